@@ -1,8 +1,8 @@
-//! The clients: each asks one thing after the other, and checks the order of all answers.
+//! The clients, which each send one request at a time, and the check of linearizability.
 //!
-//! Every operation has a place in the log: that of its command, or that up to which the state was
-//! that a read saw. A history is linearizable if no operation has an earlier place than one that
-//! was answered before it began.
+//! Every operation has a log index: that of its command, or the applied index of the state that a
+//! read saw. A history is linearizable if no operation has a lower index than an operation that
+//! completed before it began.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use raft_core::Index;
 use raft_node::RequestError;
 use raft_node::replica::{Call, Event, Request};
 
-use crate::cluster::{Cluster, Happening};
+use crate::cluster::{Cluster, SimEvent};
 use crate::ledger::envelope;
 use crate::operator::OPERATOR;
 use crate::parts::violation::{Checked, check};
 
-/// The mean time between an answer and the next request.
+/// The mean time between a response and the next request.
 const THINK_TIME: Duration = Duration::from_millis(20);
 
-/// How long a client waits for an answer.
+/// How long a client waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a client waits on slow hardware, where a commit alone can take four seconds.
@@ -27,40 +27,41 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(7);
 /// How many requests in a thousand are reads.
 const READS_PER_MILLE: u64 = 300;
 
-/// A request of a client.
-pub(crate) struct Asked {
-    /// The client that waits for the answer, if it still does.
+pub(crate) struct ClientRequest {
+    /// The client that waits for the response, unless it has given up.
     client: Option<usize>,
     is_write: bool,
-    is_answered: bool,
-    /// The last place in the log that was answered before this request.
+    has_response: bool,
+    /// The highest log index at which a request had succeeded when this one was sent.
     after: Index,
 }
 
 impl Cluster<'_> {
-    /// Lets a client ask again, after a while.
-    pub(crate) fn think(&mut self, client: usize) {
+    /// Schedules the next request of a client, after a random think time.
+    pub(crate) fn schedule_request(&mut self, client: usize) {
         let pause = self.rng.around(THINK_TIME);
-        self.later(pause, Happening::Ask(client));
+        self.schedule_after(pause, SimEvent::SendRequest(client));
     }
 
-    /// A client asks a node, usually the leader.
-    pub(crate) fn ask(&mut self, client: usize) -> Checked {
+    /// Sends a client's next request to a node, usually the leader.
+    pub(crate) fn send_request(&mut self, client: usize) -> Checked {
         if self.is_served(client) {
             return Ok(());
         }
+
         let any = self.rng.place(self.nodes.len());
         let at = self.leader().filter(|_| self.rng.chance(800)).unwrap_or(any);
         if self.nodes[at].process.is_none() {
-            self.think(client);
+            self.schedule_request(client);
             return Ok(());
         }
-        let number = self.asked.len();
+
+        let number = self.requests.len();
         let is_write = self.is_calm() || !self.rng.chance(READS_PER_MILLE);
         let call = if is_write {
             let command = (self.programs[self.nodes[at].program].command)(&mut self.commands);
             if !self.accepts(at, &command)? {
-                self.think(client);
+                self.schedule_request(client);
                 return Ok(());
             }
             self.note(|| format!("#{number} \"{}\" to node {}", command.escape_ascii(), at + 1));
@@ -69,56 +70,69 @@ impl Cluster<'_> {
             self.note(|| format!("#{number} a read to node {}", at + 1));
             Call::Read(())
         };
-        let (client, after) = (Some(client), self.answered_up_to);
-        self.asked.push(Asked { client, is_write, is_answered: false, after });
+
+        self.requests.push(ClientRequest {
+            client: Some(client),
+            is_write,
+            has_response: false,
+            after: self.acknowledged_up_to,
+        });
+
         let timeout = if self.conditions.is_some() { SLOW_TIMEOUT } else { TIMEOUT };
-        // The node answers before, unless its process ends.
-        self.later(2 * timeout, Happening::GiveUp(number));
+        // The node responds before the client gives up, unless its process exits.
+        self.schedule_after(2 * timeout, SimEvent::GiveUp(number));
         let request = Request { waiter: number, timeout, call };
         self.turn(at, vec![Event::Requests(vec![request])])
     }
 
-    /// A client does not wait any longer.
+    /// Lets the client of this request stop waiting, and move on to its next request.
     pub(crate) fn give_up(&mut self, number: usize) {
-        if let Some(client) = self.asked[number].client.take() {
-            self.think(client);
+        if let Some(client) = self.requests[number].client.take() {
+            self.schedule_request(client);
         }
     }
 
-    /// A request was carried out, at this place in the log.
-    pub(crate) fn answered(&mut self, number: usize, at: Index) -> Checked {
+    /// Records that a request has succeeded at this log index, and checks linearizability.
+    pub(crate) fn succeeded(&mut self, number: usize, at: Index) -> Checked {
         if number == OPERATOR {
             return Ok(());
         }
-        let asked = &self.asked[number];
-        let is_in_order = if asked.is_write { at > asked.after } else { at >= asked.after };
+
+        let request = &self.requests[number];
+        let is_in_order = if request.is_write { at > request.after } else { at >= request.after };
         check(is_in_order, "the history of the clients is linearizable", || {
-            format!("#{number} is answered from {at}, and {} was before it", asked.after)
+            format!("#{number} is answered from {at}, and {} was before it", request.after)
         })?;
-        self.answered_up_to = self.answered_up_to.max(at);
-        self.reached.reach(if asked.is_write { "commands acknowledged" } else { "reads answered" });
-        if let Some(client) = asked.client.filter(|_| asked.is_write && self.is_calm()) {
+
+        self.acknowledged_up_to = self.acknowledged_up_to.max(at);
+        self.reached.reach(if request.is_write {
+            "commands acknowledged"
+        } else {
+            "reads answered"
+        });
+        if let Some(client) = request.client.filter(|_| request.is_write && self.is_calm()) {
             self.served[client] = true;
         }
         self.finish(number, || format!("done at {at}"))
     }
 
-    /// A request has failed.
+    /// Records that a request has failed. A write that was rejected must never be applied.
     pub(crate) fn failed(&mut self, number: usize, why: &RequestError) -> Checked {
         if number == OPERATOR {
             self.note(|| format!("the operator's request fails: {why}"));
             return Ok(());
         }
-        if self.asked[number].is_write && !why.may_be_applied() {
-            self.ledger.refuse(number)?;
+
+        if self.requests[number].is_write && !why.may_be_applied() {
+            self.ledger.reject(number)?;
         }
         self.finish(number, || why.to_string())
     }
 
     fn finish(&mut self, number: usize, outcome: impl Fn() -> String) -> Checked {
         self.note(|| format!("#{number} {}", outcome()));
-        let is_answered = std::mem::replace(&mut self.asked[number].is_answered, true);
-        check(!is_answered, "a request gets one response", || format!("#{number} {}", outcome()))?;
+        let has_response = std::mem::replace(&mut self.requests[number].has_response, true);
+        check(!has_response, "a request gets one response", || format!("#{number} {}", outcome()))?;
         self.give_up(number);
         Ok(())
     }

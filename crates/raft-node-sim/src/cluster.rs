@@ -1,5 +1,9 @@
 //! [`Cluster`]: the nodes, the network and the clients on one thread. What a real node has threads
 //! and sockets for is an event here.
+//!
+//! A node is identified by its index in [`Cluster::nodes`], which is called `at` where an event
+//! happens at that node. Each process of a node has a new *incarnation* number, so that the events
+//! of a process that has exited are ignored.
 
 use std::time::Duration;
 
@@ -8,10 +12,10 @@ use raft_node::replica::{ApplyWork, Effect, Event};
 use raft_node::simulation::NodeCommand;
 use raft_storage::thread::{LogEvent, LogRequest};
 
-use crate::clients::Asked;
+use crate::clients::ClientRequest;
 use crate::faults::{self, Fault, FaultEnd};
 use crate::ledger::{Ledger, command};
-use crate::node::{Duty, End, Loop, NeedsSnapshots, Node};
+use crate::node::{Crash, Duty, NeedsSnapshots, Node, SimApplication};
 use crate::operator::Operator;
 use crate::parts::conditions::{Conditions, check_progress};
 use crate::parts::network::Network;
@@ -24,14 +28,14 @@ use crate::program::Program;
 use crate::snapshots::Transfer;
 use crate::upgrade::OLD;
 
-/// How long a healed cluster may take to go on.
+/// How long a cluster may take to serve its clients and converge once the faults have stopped.
 const RECOVERY_TIME: Duration = Duration::from_mins(2);
 
 /// How often a node saves its state after it has applied commands, in a thousand times.
 const SAVES_PER_MILLE: u64 = 100;
 
-/// Something that is going to happen.
-pub(crate) enum Happening {
+/// An event in the schedule of the simulation.
+pub(crate) enum SimEvent {
     /// A message arrives that was sent at this time.
     Message {
         message: Message,
@@ -40,24 +44,24 @@ pub(crate) enum Happening {
     /// The timer of a process goes off, unless it was set again.
     Wake {
         at: usize,
-        start: u64,
+        incarnation: u64,
         due: Time,
     },
-    /// The log of a process has done what it was asked for.
+    /// The log thread of a process completes its next requests.
     Log {
         at: usize,
-        start: u64,
+        incarnation: u64,
     },
-    /// The apply thread of a process works off its queue.
+    /// The apply thread of a process drains its queue.
     Apply {
         at: usize,
-        start: u64,
+        incarnation: u64,
     },
-    /// The loop of a process hears this.
-    Told {
+    /// The event loop of a process receives `event`.
+    Notify {
         at: usize,
-        start: u64,
-        event: Event<Loop>,
+        incarnation: u64,
+        event: Event<SimApplication>,
     },
     /// A snapshot arrives that was sent at this time.
     Snapshot {
@@ -67,34 +71,35 @@ pub(crate) enum Happening {
     /// A process looks for the peers to which it is not connected.
     Discover {
         at: usize,
-        start: u64,
+        incarnation: u64,
     },
     /// The operator takes the next step.
     Operate,
     /// The operator starts a node that was stopped.
     Resume(usize),
-    /// A client asks.
-    Ask(usize),
+    /// This client sends its next request.
+    SendRequest(usize),
     /// The client of this request waits no longer.
     GiveUp(usize),
     /// A node restarts with the other version of the program.
     Upgrade,
-    Strike,
+    /// The next fault begins.
+    InjectFault,
     FaultEnd(FaultEnd),
 }
 
-impl Happening {
+impl SimEvent {
     /// Returns true if this event cannot happen while the process of `node` is paused.
     fn waits_for(&self, node: usize) -> bool {
         match self {
-            Self::Message { message, .. } => seat(message.to) == node,
+            Self::Message { message, .. } => index_of(message.to) == node,
             Self::Wake { at, .. }
             | Self::Log { at, .. }
             | Self::Apply { at, .. }
-            | Self::Told { at, .. }
+            | Self::Notify { at, .. }
             | Self::Discover { at, .. } => *at == node,
             // The client has not chosen its node yet.
-            Self::Ask(_) => true,
+            Self::SendRequest(_) => true,
             _ => false,
         }
     }
@@ -103,58 +108,73 @@ impl Happening {
 pub(crate) struct Cluster<'a> {
     pub(crate) seed: u64,
     pub(crate) now: Time,
-    schedule: Schedule<Happening>,
+    schedule: Schedule<SimEvent>,
+
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) faults: Vec<Fault>,
     pub(crate) operator: Operator,
-    /// The commands that the founders have applied before the log begins.
-    prehistory: Vec<Vec<u8>>,
+
+    /// The commands that the initial members have applied before the log begins.
+    initial_commands: Vec<Vec<u8>>,
     pub(crate) ledger: Ledger,
-    pub(crate) asked: Vec<Asked>,
-    /// The last place in the log from which a request was answered.
-    pub(crate) answered_up_to: Index,
+    /// All client requests, indexed by their number.
+    pub(crate) requests: Vec<ClientRequest>,
+    /// The highest log index at which a request has succeeded.
+    pub(crate) acknowledged_up_to: Index,
     /// Whether the command of each client was acknowledged since all faults are over.
     pub(crate) served: Vec<bool>,
+
     /// When all faults ended.
     calm_since: Option<Time>,
     /// The slow hardware on which the run ends.
     pub(crate) conditions: Option<Conditions>,
     /// The node that was paused last, and the end of that pause.
     pub(crate) pause: Option<(usize, Time)>,
+
     pub(crate) rng: Rng,
-    /// For the commands: what else happens does not depend on them.
+    /// Generates only the commands, so that the program's generator does not disturb other draws.
     pub(crate) commands: Rng,
     pub(crate) reached: Tally,
     trace: Trace,
+
     /// One version, or the old and the new one.
     pub(crate) programs: &'a [Program<'a>],
-    /// The place of the first of those that a node may still run.
+    /// The index of the oldest version in `programs` that a node may still run.
     pub(crate) oldest_program: usize,
 }
 
 impl<'a> Cluster<'a> {
-    pub(crate) fn new(seed: u64, programs: &'a [Program<'a>], is_traced: bool) -> Self {
+    pub(crate) fn new(seed: u64, programs: &'a [Program<'a>], trace: Trace) -> Self {
         let mut rng = Rng::new(seed, "cluster");
         let (traits, is_ordered) = faults::draw_network(&mut rng);
-        let founders = ClusterConfig::of_voters((1..=rng.pick(&[1, 3, 3, 3, 5])).map(NodeId::new));
-        let (is_operated, mut commands) = (rng.coin(), Rng::new(seed, "commands"));
+        let node_count = rng.pick(&[1, 3, 3, 3, 5]);
+        let initial_members = ClusterConfig::of_voters((1..=node_count).map(NodeId::new));
+        let is_operated = rng.coin();
+
+        // A member that the operator adds cannot get these commands from the log. They test that
+        // the member starts from a snapshot.
+        let mut commands = Rng::new(seed, "commands");
         let length = if is_operated { 5 } else { 0 };
-        let prehistory: Vec<_> =
+        let initial_commands: Vec<_> =
             (0..length).map(|_| (programs[OLD].command)(&mut commands)).collect();
-        let node = |id| Node::new(seed, id, founders.clone(), OLD);
+
+        let node = |id| Node::new(seed, id, initial_members.clone(), OLD);
         Self {
             seed,
             now: Time::ZERO,
             schedule: Schedule::default(),
-            nodes: founders.members().map(node).collect(),
+            nodes: initial_members.members().map(node).collect(),
             network: Network::new(seed, traits, is_ordered, Duration::from_secs(1)),
             faults: Fault::draw(&mut rng),
-            operator: Operator::new(is_operated),
-            ledger: Ledger::new(programs.iter().map(|it| it.after(&prehistory)), founders),
-            prehistory,
-            asked: Vec::new(),
-            answered_up_to: Index::ZERO,
+            operator: if is_operated { Operator::present() } else { Operator::absent() },
+            ledger: Ledger::new(
+                programs.iter().map(|it| it.after(&initial_commands)),
+                initial_members,
+            ),
+            initial_commands,
+            requests: Vec::new(),
+            acknowledged_up_to: Index::ZERO,
             served: vec![false; rng.pick(&[2, 5])],
             calm_since: None,
             conditions: None,
@@ -162,7 +182,7 @@ impl<'a> Cluster<'a> {
             rng,
             commands,
             reached: Tally::default(),
-            trace: Trace::new(is_traced),
+            trace,
             programs,
             oldest_program: OLD,
         }
@@ -176,16 +196,20 @@ impl<'a> Cluster<'a> {
     /// have the same state. Finally, runs the cluster on slow hardware.
     pub(crate) fn run(&mut self) -> Checked {
         self.restart_with_current_settings(0..self.nodes.len())?;
-        self.expect_operator();
-        self.expect_upgrade();
-        (0..self.served.len()).for_each(|client| self.think(client));
-        self.expect_fault();
+        self.schedule_operator();
+        self.schedule_upgrade();
+        for client in 0..self.served.len() {
+            self.schedule_request(client);
+        }
+        self.schedule_fault();
+
         let calm_from = self.now + Duration::from_secs(self.rng.pick(&[2, 5, 10]));
         while !self.is_over() {
             if !self.is_calm() && self.now >= calm_from {
                 self.calm_down()?;
             }
             self.step()?;
+
             let is_late =
                 self.calm_since.is_some_and(|since| self.now.since(since) > RECOVERY_TIME);
             check(!is_late, "the cluster makes progress once the faults stop", || {
@@ -199,7 +223,7 @@ impl<'a> Cluster<'a> {
 
     /// Handles the next event. An event of a paused node waits for the end of the pause.
     pub(crate) fn step(&mut self) -> Checked {
-        let Some((at, happening)) = self.schedule.pop() else {
+        let Some((at, event)) = self.schedule.pop() else {
             let detail = format!("nothing is scheduled after {:?}", self.now);
             return Err(Violation { rule: "a cluster is never still for ever", detail });
         };
@@ -207,56 +231,62 @@ impl<'a> Cluster<'a> {
 
         if let Some((paused, until)) = self.pause
             && self.now < until
-            && happening.waits_for(paused)
+            && event.waits_for(paused)
         {
-            self.schedule.push(until, happening);
+            self.schedule.push(until, event);
             return Ok(());
         }
-        self.happen(happening)
+        self.handle(event)
     }
 
-    fn happen(&mut self, happening: Happening) -> Checked {
-        match happening {
-            Happening::Message { message, sent } => {
-                let link = (seat(message.from), seat(message.to));
+    fn handle(&mut self, event: SimEvent) -> Checked {
+        match event {
+            SimEvent::Message { message, sent } => {
+                let link = (index_of(message.from), index_of(message.to));
                 let delivers = self.admits(link) && self.network.delivers(link, sent);
                 if delivers { self.turn(link.1, vec![Event::Message(message)]) } else { Ok(()) }
             }
-            Happening::Wake { at, start, due } => {
-                let is_due = self.nodes[at].runs(start)
+            SimEvent::Wake { at, incarnation, due } => {
+                let is_due = self.nodes[at].runs(incarnation)
                     && self.nodes[at].process.as_ref().is_some_and(|it| it.wakes_at == Some(due));
                 if is_due { self.turn(at, vec![Event::Wake]) } else { Ok(()) }
             }
-            Happening::Log { at, start } if self.nodes[at].runs(start) => self.write_log(at),
-            Happening::Apply { at, start } if self.nodes[at].runs(start) => self.apply(at),
-            Happening::Told { at, start, event } if self.nodes[at].runs(start) => {
+            SimEvent::Log { at, incarnation } if self.nodes[at].runs(incarnation) => {
+                self.write_log(at)
+            }
+            SimEvent::Apply { at, incarnation } if self.nodes[at].runs(incarnation) => {
+                self.apply(at)
+            }
+            SimEvent::Notify { at, incarnation, event } if self.nodes[at].runs(incarnation) => {
                 self.turn(at, vec![event])
             }
-            Happening::Discover { at, start } if self.nodes[at].runs(start) => self.discover(at),
-            // The process has ended.
-            Happening::Log { .. }
-            | Happening::Apply { .. }
-            | Happening::Told { .. }
-            | Happening::Discover { .. } => Ok(()),
-            Happening::Operate => self.operate(),
-            Happening::Resume(at) => self.resume(at),
-            Happening::Snapshot { transfer, sent } => self.snapshot_arrives(transfer, sent),
-            Happening::Ask(client) => self.ask(client),
-            Happening::GiveUp(number) => {
+            SimEvent::Discover { at, incarnation } if self.nodes[at].runs(incarnation) => {
+                self.discover(at)
+            }
+            // The process for which the event was scheduled has exited.
+            SimEvent::Log { .. }
+            | SimEvent::Apply { .. }
+            | SimEvent::Notify { .. }
+            | SimEvent::Discover { .. } => Ok(()),
+            SimEvent::Operate => self.operate(),
+            SimEvent::Resume(at) => self.resume(at),
+            SimEvent::Snapshot { transfer, sent } => self.snapshot_arrives(transfer, sent),
+            SimEvent::SendRequest(client) => self.send_request(client),
+            SimEvent::GiveUp(number) => {
                 self.give_up(number);
                 Ok(())
             }
-            Happening::Upgrade => self.upgrade(),
-            Happening::Strike => self.strike(),
-            Happening::FaultEnd(end) => self.heal(end),
+            SimEvent::Upgrade => self.upgrade(),
+            SimEvent::InjectFault => self.inject_fault(),
+            SimEvent::FaultEnd(end) => self.heal(end),
         }
     }
 
-    /// Schedules something.
-    pub(crate) fn later(&mut self, after: Duration, happening: Happening) {
-        self.schedule.push(self.now + after, happening);
+    pub(crate) fn schedule_after(&mut self, after: Duration, event: SimEvent) {
+        self.schedule.push(self.now + after, event);
     }
 
+    /// Adds a line to the trace.
     pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
         self.trace.note(self.now, line);
     }
@@ -266,7 +296,7 @@ impl<'a> Cluster<'a> {
         self.calm_since.is_some()
     }
 
-    /// Returns true if a client has nothing more to ask.
+    /// Returns true if a write of this client has succeeded since the faults stopped.
     pub(crate) fn is_served(&self, client: usize) -> bool {
         self.served[client]
     }
@@ -280,12 +310,16 @@ impl<'a> Cluster<'a> {
             && members.all(|node| node.applied() == Some(last))
     }
 
+    /// Stops all faults, and restarts the members that are down.
     fn calm_down(&mut self) -> Checked {
         self.note(|| "the faults stop".to_owned());
         self.calm_since = Some(self.now);
         self.network.calm_down();
         self.network.lose_nothing();
-        self.nodes.iter_mut().for_each(|node| node.is_slow = false);
+
+        for node in &mut self.nodes {
+            node.is_slow = false;
+        }
         (0..self.nodes.len()).try_for_each(|at| self.resume(at))
     }
 
@@ -304,42 +338,52 @@ impl<'a> Cluster<'a> {
         if node.process.is_some() || node.duty != Duty::Runs {
             return Ok(());
         }
-        let prehistory = if node.founders.voters.is_empty() { &[][..] } else { &self.prehistory };
-        node.start(self.seed, self.now, &self.programs[node.program], prehistory)?;
-        let (address, program) = (node.address.clone(), node.program);
+
+        let initial_commands =
+            if node.initial_members.voters.is_empty() { &[][..] } else { &self.initial_commands };
+        node.start(self.seed, self.now, &self.programs[node.program], initial_commands)?;
+        let address = node.address.clone();
+        let program = node.program;
         self.note(|| format!("node {} starts at {address}", at + 1));
+
         let Some(process) = &self.nodes[at].process else { return Ok(()) };
         if let Some(saved) = &self.nodes[at].saved {
-            self.ledger.check_state((at, program), saved.at.at.index, &*process.state)?;
+            self.ledger.check_state((at, program), saved.snapshot.at.index, &*process.state)?;
             self.reached.reach("restarts from a saved state");
         }
+
         self.turn(at, self.report_peers(at))?;
         self.discover(at)?;
         (0..self.nodes.len()).filter(|other| *other != at).try_for_each(|other| self.dial(other))
     }
 
     /// Returns what the apply thread of a node tells its loop when the members have changed.
-    fn report_peers(&self, at: usize) -> Vec<Event<Loop>> {
+    fn report_peers(&self, at: usize) -> Vec<Event<SimApplication>> {
         let Node { id, started_with, saved, process: Some(process), .. } = &self.nodes[at] else {
             return Vec::new();
         };
+
         let mut events = Vec::new();
         if let Some(saved) = saved.as_ref().filter(|_| process.records.has_members()) {
-            events.extend([Event::Notice(NeedsSnapshots), Event::Stored(saved.at.at.index)]);
+            events.extend([Event::Notice(NeedsSnapshots), Event::Stored(saved.snapshot.at.index)]);
         }
-        let peers = process.records.peers(*id, &process.at.cluster, started_with);
+
+        let peers = process.records.peers(*id, &process.applied.cluster, started_with);
         events.push(Event::PeersChanged(peers));
         events
     }
 
-    /// Ends the process of a node.
-    pub(crate) fn end(&mut self, at: usize, end: End) -> Checked {
+    /// Terminates the process of a node.
+    pub(crate) fn end(&mut self, at: usize, end: Crash) -> Checked {
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
         if let Some(transfer) = process.arrived.take() {
             self.end_transfer(&transfer, None);
         }
+
         self.nodes[at].end(end, &mut self.rng);
         self.reached.reach("processes ended");
+
+        // Only some of the nodes notice the exit immediately.
         let gone = self.nodes[at].id;
         for other in 0..self.nodes.len() {
             if self.rng.coin() {
@@ -352,10 +396,11 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// One iteration of the event loop of a node.
-    pub(crate) fn turn(&mut self, at: usize, events: Vec<Event<Loop>>) -> Checked {
+    /// Runs one iteration of a node's event loop, and executes its effects.
+    pub(crate) fn turn(&mut self, at: usize, events: Vec<Event<SimApplication>>) -> Checked {
         let now = self.now;
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+
         let mut effects = Vec::new();
         for event in events {
             process.replica.handle(now, event, &mut effects);
@@ -365,39 +410,43 @@ impl<'a> Cluster<'a> {
             process.replica.handle(now, Event::Wake, &mut effects);
         }
         process.replica.end_iteration(now, &mut effects);
+
         // Time passes before the next iteration, even if something is overdue.
         let due = process.replica.deadline().max(now + Duration::from_micros(10));
         if process.wakes_at.replace(due) != Some(due) {
-            let start = process.start;
-            self.schedule.push(due, Happening::Wake { at, start, due });
+            let incarnation = process.incarnation;
+            self.schedule.push(due, SimEvent::Wake { at, incarnation, due });
         }
-        effects.into_iter().try_for_each(|effect| self.carry_out(at, effect))
+
+        effects.into_iter().try_for_each(|effect| self.execute(at, effect))
     }
 
-    fn carry_out(&mut self, at: usize, effect: Effect<Loop>) -> Checked {
+    fn execute(&mut self, at: usize, effect: Effect<SimApplication>) -> Checked {
         match effect {
             Effect::Send(message) => {
-                let link = (seat(message.from), seat(message.to));
+                let link = (index_of(message.from), index_of(message.to));
                 if !self.is_connected(link) {
                     return Ok(());
                 }
+
                 let sent = self.now;
                 let arrivals = self.network.transmit(link, &message, sent, &mut ());
                 for arrives in arrivals.into_iter().flatten() {
                     let message = message.clone();
-                    self.schedule.push(arrives, Happening::Message { message, sent });
+                    self.schedule.push(arrives, SimEvent::Message { message, sent });
                 }
             }
-            Effect::Persist(write) => self.ask_log(at, LogRequest::Write(write)),
-            Effect::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
-            Effect::Compact(upto) => self.ask_log(at, LogRequest::Compact(upto)),
+            Effect::Persist(write) => self.queue_log_request(at, LogRequest::Write(write)),
+            Effect::ReadLog(read) => self.queue_log_request(at, LogRequest::Read(read)),
+            Effect::Compact(upto) => self.queue_log_request(at, LogRequest::Compact(upto)),
             Effect::Apply(work) => {
-                let takes = self.rng.around(Duration::from_micros(800));
+                let latency = self.rng.around(Duration::from_micros(800));
                 let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
-                process.works.push_back(work);
-                if !std::mem::replace(&mut process.is_applying, true) {
-                    let start = process.start;
-                    self.later(takes, Happening::Apply { at, start });
+                process.apply_queue.push_back(work);
+                if !process.is_applying {
+                    process.is_applying = true;
+                    let incarnation = process.incarnation;
+                    self.schedule_after(latency, SimEvent::Apply { at, incarnation });
                 }
             }
             Effect::FollowPeers(peers) => self.follow_peers(at, &peers),
@@ -415,7 +464,7 @@ impl<'a> Cluster<'a> {
                 }
                 self.note(|| format!("node {} is {:?} in {}", at + 1, change.role, change.term));
             }
-            // For people, for full disks, and for programs that change themselves.
+            // The other effects concern diagnostics, full disks and changes to the application.
             _ => {}
         }
         Ok(())
@@ -428,27 +477,30 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    fn ask_log(&mut self, at: usize, request: LogRequest) {
-        let takes = self.sync_time(at);
+    /// Queues a request for a node's log thread, and wakes the thread if it is idle.
+    fn queue_log_request(&mut self, at: usize, request: LogRequest) {
+        let latency = self.sync_time(at);
         let Some(process) = &mut self.nodes[at].process else { return };
-        process.requests.push(request);
-        if !std::mem::replace(&mut process.is_logging, true) {
-            let start = process.start;
-            self.later(takes, Happening::Log { at, start });
+        process.log_queue.push(request);
+        if !process.is_logging {
+            process.is_logging = true;
+            let incarnation = process.incarnation;
+            self.schedule_after(latency, SimEvent::Log { at, incarnation });
         }
     }
 
-    /// The log of a node does what it was asked for.
+    /// Runs one step of a node's log thread, and reports the results to the event loop.
     fn write_log(&mut self, at: usize) -> Checked {
-        let takes = self.sync_time(at);
+        let latency = self.sync_time(at);
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+
         let mut events = Vec::new();
-        if let Some(first) = process.requests.pop() {
-            let next = || process.requests.pop();
+        if let Some(first) = process.log_queue.pop() {
+            let next = || process.log_queue.pop();
             let served = process.log.serve(first, next, &mut |event| match event {
                 LogEvent::Persisted(id) => events.push(Event::Persisted(id)),
                 LogEvent::Read(read) => events.push(Event::LogRead(read)),
-                // The disks have room, and do not fail.
+                // The disks of this simulation never fill up or fail.
                 LogEvent::Room(_) | LogEvent::Failed(_) => {}
             });
             served.map_err(|error| Violation {
@@ -456,15 +508,16 @@ impl<'a> Cluster<'a> {
                 detail: error.to_string(),
             })?;
         }
-        process.is_logging = !process.requests.is_empty();
+
+        process.is_logging = !process.log_queue.is_empty();
         if process.is_logging {
-            let start = process.start;
-            self.later(takes, Happening::Log { at, start });
+            let incarnation = process.incarnation;
+            self.schedule_after(latency, SimEvent::Log { at, incarnation });
         }
         self.turn(at, events)
     }
 
-    /// The apply thread of a node works off its queue.
+    /// Drains the queue of a node's apply thread, and reports the results to the event loop.
     fn apply(&mut self, at: usize) -> Checked {
         let mut events = Vec::new();
         while let Some(work) = self.next_work(at) {
@@ -481,32 +534,37 @@ impl<'a> Cluster<'a> {
                 ApplyWork::Query(query) => match query.deadline.check(self.now) {
                     Ok(()) => {
                         let applied = self.nodes[at].applied().unwrap_or_default();
-                        self.answered(query.waiter, applied)?;
+                        self.succeeded(query.waiter, applied)?;
                     }
                     Err(why) => self.failed(query.waiter, &why)?,
                 },
-                ApplyWork::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
+                ApplyWork::ReadLog(read) => self.queue_log_request(at, LogRequest::Read(read)),
                 ApplyWork::SendSnapshot(request) => self.send_snapshot(at, &request)?,
                 ApplyWork::InstallSnapshot(snapshot) => {
                     let installed = self.install(at, &snapshot)?;
                     events.extend(self.report_peers(at));
                     events.push(installed);
                 }
-                // They arrive, or not: a node that leads no more ignores what becomes of them.
+                // Transfers in flight may continue, because a former leader ignores their outcome.
                 ApplyWork::CancelSnapshots => {}
             }
         }
-        events.extend(self.nodes[at].saved.as_ref().map(|saved| Event::Stored(saved.at.at.index)));
+
+        events.extend(
+            self.nodes[at].saved.as_ref().map(|saved| Event::Stored(saved.snapshot.at.index)),
+        );
         self.turn(at, events)
     }
 
-    fn next_work(&mut self, at: usize) -> Option<ApplyWork<Loop>> {
+    fn next_work(&mut self, at: usize) -> Option<ApplyWork<SimApplication>> {
         let process = self.nodes[at].process.as_mut()?;
-        let work = process.works.pop_front();
+        let work = process.apply_queue.pop_front();
         process.is_applying = work.is_some();
         work
     }
 
+    /// Applies the commands among `entries`, compares the outcome with the ledger, and responds to
+    /// the waiting clients.
     fn apply_entries(
         &mut self,
         at: usize,
@@ -516,33 +574,38 @@ impl<'a> Cluster<'a> {
         entries.iter().try_for_each(|entry| self.ledger.apply(at, entry))?;
         let node = (at, self.nodes[at].program);
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+
         let commands = entries.iter().filter_map(|entry| Some((entry.at.index, command(entry)?.1)));
         let (indexes, commands): (Vec<Index>, Vec<&[u8]>) = commands.unzip();
-        let answers = process.state.apply_batch(&commands);
+        let results = process.state.apply_batch(&commands);
         process.applied_bytes += entries.size_bytes() as u64;
         check(
-            answers.len() == commands.len(),
+            results.len() == commands.len(),
             "`apply_batch` returns a result for every command",
-            || format!("it returns {} results for {} commands", answers.len(), commands.len()),
+            || format!("it returns {} results for {} commands", results.len(), commands.len()),
         )?;
+
         if let Some(last) = entries.last_position() {
-            process.at.at = last;
+            process.applied.at = last;
             self.ledger.check_state(node, last.index, &*process.state)?;
         }
-        for (index, answer) in indexes.into_iter().zip(&answers) {
-            self.ledger.check_answer(node, index, &**answer)?;
+        for (index, result) in indexes.into_iter().zip(&results) {
+            self.ledger.check_result(node, index, &**result)?;
         }
-        waiters.into_iter().try_for_each(|(index, number)| self.answered(number, index))
+
+        waiters.into_iter().try_for_each(|(index, number)| self.succeeded(number, index))
     }
 
     /// Applies the records and configurations among `entries`. Returns whether there are any.
     fn apply_member_changes(&mut self, at: usize, entries: &Entries) -> Result<bool, Violation> {
         let Some(process) = &mut self.nodes[at].process else { return Ok(false) };
-        let (mut is_changed, mut recorded) = (false, Vec::new());
+
+        let mut is_changed = false;
+        let mut recorded = Vec::new();
         for entry in entries.iter() {
             if let Payload::Config(cluster) = &entry.payload {
                 process.records.follow(cluster);
-                process.at.cluster = cluster.clone();
+                process.applied.cluster = cluster.clone();
                 is_changed = true;
             } else if let Payload::Command(command) = &entry.payload
                 && let Ok(NodeCommand::Record { id, member, is_new }) = NodeCommand::decode(command)
@@ -552,12 +615,14 @@ impl<'a> Cluster<'a> {
                 is_changed = true;
             }
         }
-        // The log can only be cut for a new member when a state is saved.
+
+        // The log can only be compacted for a new member once a state is saved.
         if process.records.has_members() && self.nodes[at].saved.is_none() {
             self.save(at)?;
         }
+
         for (id, address) in recorded {
-            let node = &self.nodes[seat(id)];
+            let node = &self.nodes[index_of(id)];
             let is_own = node.address == address || node.former_addresses.contains(&address);
             check(is_own, "a member is recorded at its own address", || {
                 format!("{id} is at {}, and is recorded at {address}", node.address)
@@ -567,7 +632,12 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Returns the place of a node in the list.
-pub(crate) fn seat(id: NodeId) -> usize {
+/// Returns the id of the node with this index in [`Cluster::nodes`].
+pub(crate) fn id_of(index: usize) -> NodeId {
+    NodeId::new(index as u64 + 1)
+}
+
+/// Returns the index of a node in [`Cluster::nodes`].
+pub(crate) fn index_of(id: NodeId) -> usize {
     usize::try_from(id.get() - 1).unwrap_or(usize::MAX)
 }

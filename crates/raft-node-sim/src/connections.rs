@@ -1,6 +1,9 @@
 //! Which node reaches which: the discovery of `raft-net-tcp`, with events in place of its sockets
 //! and threads. [`Routes`] and [`is_ahead`] decide, as they do there.
 //!
+//! A *guest* is a node that is admitted although it is not a known peer, because its log is ahead.
+//! A member that has missed a membership change can thus catch up from a new member.
+//!
 //! A connection leads in one direction. Not simulated: timelines and lost data directories.
 
 use std::collections::BTreeMap;
@@ -10,7 +13,7 @@ use raft_core::{NodeId, Position, Time};
 use raft_node::replica::Event;
 use raft_node::simulation::{Routes, is_ahead};
 
-use crate::cluster::{Cluster, Happening, seat};
+use crate::cluster::{Cluster, SimEvent, id_of, index_of};
 use crate::node::Node;
 use crate::parts::violation::Checked;
 
@@ -23,16 +26,16 @@ const GUEST_GRACE: Duration = Duration::from_secs(2);
 /// What a process knows of a peer or a guest.
 pub(crate) struct Link {
     routes: Routes,
-    /// The process that has accepted the last connection.
+    /// The incarnation of the peer that has accepted the last connection.
     accepted_by: Option<u64>,
     guest: Option<Guest>,
 }
 
 /// A node that is admitted without being a peer.
 struct Guest {
-    /// How far its log went when it was admitted.
+    /// The last position of the guest's log when the guest was admitted.
     last: Position,
-    /// When it was last connected, and ahead of this node.
+    /// When the guest was last connected, and ahead of this node.
     needed_at: Time,
 }
 
@@ -45,9 +48,12 @@ impl Node {
         self.process.as_mut()?.links.get_mut(&id_of(to))
     }
 
-    /// Returns the places of its peers and guests.
+    /// Returns the indexes of this node's peers and guests.
     fn linked(&self) -> Vec<usize> {
-        self.process.iter().flat_map(|process| process.links.keys().copied().map(seat)).collect()
+        self.process
+            .iter()
+            .flat_map(|process| process.links.keys().copied().map(index_of))
+            .collect()
     }
 
     fn add_link(&mut self, peer: NodeId, address: &str, guest: Option<Guest>) {
@@ -60,7 +66,7 @@ impl Node {
     }
 
     fn applied_position(&self) -> Position {
-        self.process.as_ref().map_or(Position::ORIGIN, |process| process.at.at)
+        self.process.as_ref().map_or(Position::ORIGIN, |process| process.applied.at)
     }
 }
 
@@ -75,7 +81,7 @@ impl Cluster<'_> {
         let receiver = &self.nodes[to];
         let is_open = |link: &Link| {
             link.routes.current() == receiver.address
-                && link.accepted_by.is_some_and(|start| receiver.runs(start))
+                && link.accepted_by.is_some_and(|incarnation| receiver.runs(incarnation))
         };
         self.nodes[from].link(to).is_some_and(is_open) && self.admits((from, to))
     }
@@ -83,14 +89,15 @@ impl Cluster<'_> {
     /// From now on, a node connects to these peers, and to its guests.
     pub(crate) fn follow_peers(&mut self, at: usize, peers: &BTreeMap<NodeId, String>) {
         for (peer, address) in peers {
-            let is_connected = self.is_connected((at, seat(*peer)));
-            if let Some(link) = self.nodes[at].link_mut(seat(*peer)) {
+            let is_connected = self.is_connected((at, index_of(*peer)));
+            if let Some(link) = self.nodes[at].link_mut(index_of(*peer)) {
                 link.guest = None;
                 link.routes.configure(address, is_connected);
             } else {
                 self.nodes[at].add_link(*peer, address, None);
             }
         }
+
         if let Some(process) = &mut self.nodes[at].process {
             process.links.retain(|id, link| link.guest.is_some() || peers.contains_key(id));
         }
@@ -98,8 +105,10 @@ impl Cluster<'_> {
 
     /// One round in which a node looks for its peers. Schedules the next one.
     pub(crate) fn discover(&mut self, at: usize) -> Checked {
-        let (pause, start) = (self.rng.around(RETRY_PAUSE), self.nodes[at].starts);
-        self.later(pause, Happening::Discover { at, start });
+        let pause = self.rng.around(RETRY_PAUSE);
+        let incarnation = self.nodes[at].starts;
+        self.schedule_after(pause, SimEvent::Discover { at, incarnation });
+
         self.drop_guests(at);
         self.dial(at)?;
         if self.nodes[at].linked().into_iter().any(|to| !self.is_connected((at, to))) {
@@ -114,12 +123,14 @@ impl Cluster<'_> {
             if self.is_connected((at, to)) {
                 continue;
             }
+
             let Some(link) = self.nodes[at].link(to) else { continue };
             let address = link.routes.current().to_owned();
             let is_accepted = self.responds(at, to, &address) && self.accept(to, at);
-            let start = self.nodes[to].starts;
+
+            let incarnation = self.nodes[to].starts;
             let Some(link) = self.nodes[at].link_mut(to) else { continue };
-            link.accepted_by = is_accepted.then_some(start);
+            link.accepted_by = is_accepted.then_some(incarnation);
             if is_accepted {
                 self.turn(at, vec![Event::Connected { peer: id_of(to), client_address: None }])?;
             } else {
@@ -137,15 +148,17 @@ impl Cluster<'_> {
             && self.network.delivers((from, to), self.now)
     }
 
-    /// The handshake: a caller announces its address and its last entry.
+    /// Simulates the handshake, in which a caller announces its address and its last entry.
+    /// Returns whether the caller is admitted.
     fn accept(&mut self, at: usize, caller: usize) -> bool {
         let Some(process) = &self.nodes[caller].process else { return false };
-        let last = process.replica.raft().status().last.max(process.at.at);
+        let last = process.replica.raft().status().last.max(process.applied.at);
         self.consider_guest(at, caller, last);
         self.suggest(at, caller);
         self.admits((caller, at))
     }
 
+    /// Admits `other` as a guest if it is unknown and its log, which ends at `last`, is ahead.
     fn consider_guest(&mut self, at: usize, other: usize, last: Position) {
         if !self.admits((other, at)) && is_ahead(last, self.nodes[at].applied_position()) {
             let address = self.nodes[other].address.clone();
@@ -156,7 +169,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// A node hears where another one is.
+    /// Tells a node the current address of `other`.
     fn suggest(&mut self, at: usize, other: usize) {
         let is_connected = self.is_connected((at, other));
         let address = self.nodes[other].address.clone();
@@ -174,6 +187,7 @@ impl Cluster<'_> {
             if !address.is_some_and(|address| self.responds(at, asked, address)) {
                 continue;
             }
+
             if self.admits((at, asked)) {
                 self.consider_guest(at, asked, self.nodes[asked].applied_position());
             }
@@ -185,6 +199,7 @@ impl Cluster<'_> {
         }
     }
 
+    /// Drops the guests that have not been needed for [`GUEST_GRACE`].
     fn drop_guests(&mut self, at: usize) {
         let applied = self.nodes[at].applied_position();
         for to in self.nodes[at].linked() {
@@ -192,6 +207,7 @@ impl Cluster<'_> {
             let Some(process) = &mut self.nodes[at].process else { return };
             let link = process.links.get_mut(&id_of(to));
             let Some(guest) = link.and_then(|link| link.guest.as_mut()) else { continue };
+
             if is_connected && is_ahead(guest.last, applied) {
                 guest.needed_at = self.now;
             } else if self.now.since(guest.needed_at) >= GUEST_GRACE {
@@ -199,9 +215,4 @@ impl Cluster<'_> {
             }
         }
     }
-}
-
-/// Returns the id of the node at this place in the list.
-pub(crate) fn id_of(at: usize) -> NodeId {
-    NodeId::new(at as u64 + 1)
 }

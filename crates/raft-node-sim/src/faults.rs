@@ -1,9 +1,9 @@
-//! What goes wrong, and how it ends.
+//! Fault injection: partitions, crashes and slow disks, each of which heals after a random time.
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Happening};
-use crate::node::End;
+use crate::cluster::{Cluster, SimEvent};
+use crate::node::Crash;
 use crate::parts::network::{Links, NetworkTraits};
 use crate::parts::rng::Rng;
 use crate::parts::violation::Checked;
@@ -32,8 +32,8 @@ const PAUSE: Duration = Duration::from_millis(400);
 const DURATIONS: [u64; 4] = [50, 300, 1000, 3000];
 
 impl Fault {
-    /// Draws the kinds that a cluster has. In some clusters, little goes wrong: they reach states
-    /// that others never do.
+    /// Draws the kinds of faults that a cluster suffers. Clusters with few kinds reach states that
+    /// the others never do.
     pub(crate) fn draw(rng: &mut Rng) -> Vec<Self> {
         let all = [Self::Cut, Self::Kill, Self::PowerLoss, Self::SlowDisk];
         all.into_iter().filter(|_| rng.chance(700)).collect()
@@ -54,22 +54,24 @@ pub(crate) fn draw_network(rng: &mut Rng) -> (NetworkTraits, bool) {
 
 impl Cluster<'_> {
     /// Schedules the next fault.
-    pub(crate) fn expect_fault(&mut self) {
+    pub(crate) fn schedule_fault(&mut self) {
         let pause = self.rng.around(PAUSE);
-        self.later(pause, Happening::Strike);
+        self.schedule_after(pause, SimEvent::InjectFault);
     }
 
-    /// A fault strikes, the leader more often than others.
-    pub(crate) fn strike(&mut self) -> Checked {
+    /// Injects a fault and schedules its end. The leader is hit more often than other nodes.
+    pub(crate) fn inject_fault(&mut self) -> Checked {
         if self.is_calm() || self.faults.is_empty() {
             return Ok(());
         }
-        self.expect_fault();
+        self.schedule_fault();
+
         let any = self.rng.place(self.nodes.len());
         let at = self.leader().filter(|_| self.rng.coin()).unwrap_or(any);
         let fault = self.rng.pick(&self.faults);
         let lasts = Duration::from_millis(self.rng.pick(&DURATIONS));
         self.note(|| format!("{fault:?} at node {} for {lasts:?}", at + 1));
+
         let end = match fault {
             Fault::Cut => {
                 let links = Links::around(at, &mut self.rng);
@@ -78,11 +80,11 @@ impl Cluster<'_> {
                 FaultEnd::Links(links)
             }
             Fault::Kill => {
-                self.end(at, End::Kill)?;
+                self.end(at, Crash::Kill)?;
                 FaultEnd::Start(at)
             }
             Fault::PowerLoss => {
-                self.end(at, End::PowerLoss)?;
+                self.end(at, Crash::PowerLoss)?;
                 FaultEnd::Start(at)
             }
             Fault::SlowDisk => {
@@ -90,11 +92,10 @@ impl Cluster<'_> {
                 FaultEnd::FastDisk(at)
             }
         };
-        self.later(lasts, Happening::FaultEnd(end));
+        self.schedule_after(lasts, SimEvent::FaultEnd(end));
         Ok(())
     }
 
-    /// A fault is over.
     pub(crate) fn heal(&mut self, end: FaultEnd) -> Checked {
         match end {
             FaultEnd::Links(links) => self.network.heal(links),

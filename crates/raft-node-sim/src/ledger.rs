@@ -7,13 +7,13 @@ use raft_core::{ClusterConfig, Command, Entry, Index, Payload};
 use raft_node::simulation::NodeCommand;
 
 use crate::parts::violation::{Checked, check};
-use crate::program::{Answer, State};
+use crate::program::{DynResult, DynState};
 
 /// How many bytes there are before a command in the log: the number of its request.
 const NUMBER_BYTES: usize = 8;
 
 pub(crate) struct Ledger {
-    /// By the place of their program. `None` for one that no node runs any more.
+    /// Indexed by program. `None` for a version that no node runs any more.
     references: Vec<Option<Reference>>,
     /// The members after the last entry.
     pub(crate) cluster: ClusterConfig,
@@ -21,24 +21,33 @@ pub(crate) struct Ledger {
     /// Where each request was applied.
     applied: BTreeMap<usize, Index>,
     /// Requests that a client knows to have no effect.
-    refused: BTreeSet<usize>,
+    rejected: BTreeSet<usize>,
 }
 
+/// The reference copy of the state for one version of the program.
 struct Reference {
-    state: Box<dyn State>,
-    /// The digest of the state after each entry, and the result if that is a command.
-    history: Vec<(u64, Option<Box<dyn Answer>>)>,
+    state: Box<dyn DynState>,
+    /// One outcome for each log entry.
+    history: Vec<Outcome>,
 }
 
-/// The place of a node, and that of its program.
+/// The outcome of applying one entry to a reference copy.
+struct Outcome {
+    /// The digest of the state after the entry.
+    digest: u64,
+    /// The result, if the entry is a command.
+    result: Option<Box<dyn DynResult>>,
+}
+
+/// The index of a node, and the index of the program that the node runs.
 type Runner = (usize, usize);
 
-/// Returns a command as it is in the log.
+/// Encodes a command for the log, prefixed with the number of its request.
 pub(crate) fn envelope(number: usize, command: &[u8]) -> Command {
     NodeCommand::for_state(&[&(number as u64).to_le_bytes(), command].concat())
 }
 
-/// Returns the request and the command of an entry, if it is one.
+/// Decodes an [`envelope`] into its request number and command. Returns `None` for other entries.
 pub(crate) fn command(entry: &Entry) -> Option<(usize, &[u8])> {
     let Payload::Command(command) = &entry.payload else { return None };
     let Ok(NodeCommand::ForState(command)) = NodeCommand::decode(command) else { return None };
@@ -48,7 +57,7 @@ pub(crate) fn command(entry: &Entry) -> Option<(usize, &[u8])> {
 
 impl Ledger {
     pub(crate) fn new(
-        states: impl Iterator<Item = Box<dyn State>>,
+        states: impl Iterator<Item = Box<dyn DynState>>,
         cluster: ClusterConfig,
     ) -> Self {
         Self {
@@ -58,7 +67,7 @@ impl Ledger {
             cluster,
             entries: Vec::new(),
             applied: BTreeMap::new(),
-            refused: BTreeSet::new(),
+            rejected: BTreeSet::new(),
         }
     }
 
@@ -67,8 +76,8 @@ impl Ledger {
         self.references[program] = None;
     }
 
-    fn known(&self, program: usize, at: Index) -> Option<&(u64, Option<Box<dyn Answer>>)> {
-        self.references[program].as_ref()?.history.get(place(at))
+    fn known(&self, program: usize, at: Index) -> Option<&Outcome> {
+        self.references[program].as_ref()?.history.get(offset(at))
     }
 
     /// Returns the last index that any node has applied.
@@ -76,51 +85,53 @@ impl Ledger {
         Index::new(self.entries.len() as u64)
     }
 
-    /// A node applies this entry.
+    /// Checks an entry that a node applies. The first node to apply an entry extends the ledger.
     pub(crate) fn apply(&mut self, node: usize, entry: &Entry) -> Checked {
-        let place = place(entry.at.index);
-        if let Some(known) = self.entries.get(place) {
+        let offset = offset(entry.at.index);
+        if let Some(known) = self.entries.get(offset) {
             return check(known == entry, "all nodes apply the same log", || {
                 format!("node {} applies {} instead of {}", node + 1, entry.at, known.at)
             });
         }
-        check(place == self.entries.len(), "entries are applied in order", || {
+
+        check(offset == self.entries.len(), "entries are applied in order", || {
             format!("node {} applies {} after {}", node + 1, entry.at, self.last())
         })?;
         if let Some((number, _)) = command(entry) {
             let is_new = self.applied.insert(number, entry.at.index).is_none();
             check(is_new, "a command is applied once", || format!("#{number} was applied twice"))?;
-            self.check_refused(number)?;
+            self.check_rejected(number)?;
         }
+
         if let Payload::Config(cluster) = &entry.payload {
             self.cluster.clone_from(cluster);
         }
         for Reference { state, history } in self.references.iter_mut().flatten() {
-            let answer = command(entry).map(|(_, command)| state.apply(command));
-            history.push((state.digest()?, answer));
+            let result = command(entry).map(|(_, command)| state.apply(command));
+            history.push(Outcome { digest: state.digest()?, result });
         }
         self.entries.push(entry.clone());
         Ok(())
     }
 
-    /// A node has answered the command at this index.
-    pub(crate) fn check_answer(
+    /// Compares a node's result for the command at this index with the reference.
+    pub(crate) fn check_result(
         &self,
         (node, program): Runner,
         at: Index,
-        answer: &dyn Answer,
+        result: &dyn DynResult,
     ) -> Checked {
-        let known = self.known(program, at).and_then(|(_, answer)| answer.as_deref());
+        let known = self.known(program, at).and_then(|outcome| outcome.result.as_deref());
         check(
-            known.is_some_and(|known| known.is_equal(answer)),
+            known.is_some_and(|known| known.is_equal(result)),
             "a command has the same result on every node",
             || {
-                let command = self.entries.get(place(at)).and_then(command);
+                let command = self.entries.get(offset(at)).and_then(command);
                 let command = command.map_or(&[][..], |(_, command)| command).escape_ascii();
                 let known =
                     known.map_or_else(|| "nothing".to_owned(), |known| format!("{known:?}"));
                 format!(
-                    "node {} returns {answer:?} for \"{command}\", but another copy of the state \
+                    "node {} returns {result:?} for \"{command}\", but another copy of the state \
                  returned {known}. {ADVICE}",
                     node + 1
                 )
@@ -128,14 +139,14 @@ impl Ledger {
         )
     }
 
-    /// A node has this state after the entries up to `at`.
+    /// Compares a node's state after the entries up to `at` with the reference.
     pub(crate) fn check_state(
         &self,
         (node, program): Runner,
         at: Index,
-        state: &dyn State,
+        state: &dyn DynState,
     ) -> Checked {
-        let known = self.known(program, at).map(|(digest, _)| *digest);
+        let known = self.known(program, at).map(|outcome| outcome.digest);
         let upgrade = if self.references.len() > 1 { UPGRADE_ADVICE } else { "" };
         check(known == Some(state.digest()?), "the same commands lead to the same state", || {
             format!(
@@ -146,14 +157,14 @@ impl Ledger {
         })
     }
 
-    /// A client gets the answer that its command has no effect.
-    pub(crate) fn refuse(&mut self, number: usize) -> Checked {
-        self.refused.insert(number);
-        self.check_refused(number)
+    /// Records that a client was told that its command has no effect.
+    pub(crate) fn reject(&mut self, number: usize) -> Checked {
+        self.rejected.insert(number);
+        self.check_rejected(number)
     }
 
-    fn check_refused(&self, number: usize) -> Checked {
-        let is_sound = !(self.refused.contains(&number) && self.applied.contains_key(&number));
+    fn check_rejected(&self, number: usize) -> Checked {
+        let is_sound = !(self.rejected.contains(&number) && self.applied.contains_key(&number));
         check(is_sound, "a rejected command has no effect", || format!("#{number} was applied"))
     }
 }
@@ -166,7 +177,7 @@ pub(crate) const ADVICE: &str = "`apply` must be deterministic: no clock, no ran
 const UPGRADE_ADVICE: &str = "Both versions must apply an old command in the same way, and a new \
     part of the state may change only through new commands. ";
 
-/// Returns the place of an entry in the lists.
-fn place(index: Index) -> usize {
+/// Returns the offset of a log index in `entries` and `history`.
+fn offset(index: Index) -> usize {
     usize::try_from(index.get() - 1).unwrap_or(usize::MAX)
 }

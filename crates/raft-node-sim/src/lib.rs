@@ -98,6 +98,7 @@ pub use parts::tally::Tally;
 pub use parts::violation::Violation;
 
 use cluster::Cluster;
+use parts::trace::Trace;
 use parts::violation::catch_panics;
 use program::Program;
 
@@ -148,21 +149,25 @@ where
     New: StateMachine<Answer: Debug + PartialEq>,
 {
     let old = Program::new::<Old, New>(&old_empty, &old_command);
-    run("check_upgrade", seeds, &[old, Program::new::<New, Old>(&new_empty, &new_command)])
+    let new = Program::new::<New, Old>(&new_empty, &new_command);
+    run("check_upgrade", seeds, &[old, new])
 }
 
+/// Runs one cluster for each seed. `name` is the public function that a failure message quotes.
 #[track_caller]
 fn run(name: &str, seeds: Range<u64>, programs: &[Program<'_>]) -> Tally {
     let is_traced = seeds.end - seeds.start == 1;
     let mut reached = Tally::default();
     for seed in seeds {
-        let mut cluster = Cluster::new(seed, programs, is_traced);
+        let mut cluster = Cluster::new(seed, programs, Trace::new(is_traced));
         let result = catch_panics(|| cluster.run());
+
         let (tally, trace) = cluster.into_report();
         reached.add(&tally);
         for line in trace {
             println!("{line}");
         }
+
         if let Err(violation) = result {
             let next = seed + 1;
             panic!(

@@ -14,21 +14,20 @@ use crate::connections::Link;
 use crate::parts::disk::SimDisk;
 use crate::parts::rng::Rng;
 use crate::parts::violation::Violation;
-use crate::program::{Program, State};
+use crate::program::{DynState, Program};
 use crate::snapshots::Transfer;
 
-/// The part of the program in the loop: it refuses nothing. Clients are known by the numbers of
-/// their requests.
+/// The application's hooks in the event loop, which reject nothing. Waiters are request numbers.
 #[derive(Debug, Default)]
-pub(crate) struct Loop {
+pub(crate) struct SimApplication {
     needs_snapshots: bool,
 }
 
-/// The cluster has a new member, which does not know the state with which the founders began.
+/// The cluster has a new member, which lacks the state with which the initial members began.
 #[derive(Debug)]
 pub(crate) struct NeedsSnapshots;
 
-impl Application for Loop {
+impl Application for SimApplication {
     type Waiter = usize;
     type Query = ();
     type Error = RequestError;
@@ -49,17 +48,17 @@ impl Application for Loop {
 
 /// How the process of a node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum Crash {
     /// What was not synced may be lost.
     PowerLoss,
     /// What was written stays.
     Kill,
 }
 
-/// A state that was saved. It is replaced in one step.
+/// A saved state. Saving is atomic, and bypasses the simulated disk.
 #[derive(Clone, Debug)]
-pub(crate) struct Saved {
-    pub(crate) at: Snapshot,
+pub(crate) struct SavedState {
+    pub(crate) snapshot: Snapshot,
     pub(crate) records: Records,
     pub(crate) bytes: Arc<[u8]>,
 }
@@ -68,43 +67,49 @@ pub(crate) struct Saved {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duty {
     Runs,
-    /// It stays down while the members change.
+    /// The node stays down while the members change.
     Stopped,
     Removed,
 }
 
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    /// The members with which it began: none if it joined later.
-    pub(crate) founders: ClusterConfig,
+    /// The members with which the node was bootstrapped. Empty if the node joined later.
+    pub(crate) initial_members: ClusterConfig,
     pub(crate) address: String,
     pub(crate) former_addresses: Vec<String>,
-    /// The members in its settings.
+    /// The members in the node's settings, which may be outdated.
     pub(crate) started_with: BTreeMap<NodeId, Member>,
     pub(crate) duty: Duty,
-    /// The place of its version among the cluster's programs.
+    /// The index of the node's version among the cluster's programs.
     pub(crate) program: usize,
     pub(crate) disk: SimDisk,
-    pub(crate) saved: Option<Saved>,
+    pub(crate) saved: Option<SavedState>,
     pub(crate) process: Option<Process>,
+    /// The number of starts so far, which is the incarnation of the latest process.
     pub(crate) starts: u64,
     pub(crate) is_slow: bool,
 }
 
+/// The volatile state of a node, which a crash loses.
 pub(crate) struct Process {
     /// Tells the processes of a node apart.
-    pub(crate) start: u64,
-    pub(crate) replica: Replica<Loop>,
+    pub(crate) incarnation: u64,
+    pub(crate) replica: Replica<SimApplication>,
     pub(crate) wakes_at: Option<Time>,
+
     pub(crate) log: LogWork<Log<SimDisk>>,
-    pub(crate) requests: LogQueue,
+    pub(crate) log_queue: LogQueue,
+    /// Whether a step of the log thread is scheduled.
     pub(crate) is_logging: bool,
-    pub(crate) state: Box<dyn State>,
+
+    pub(crate) state: Box<dyn DynState>,
     /// The last applied position, and the members there.
-    pub(crate) at: Snapshot,
+    pub(crate) applied: Snapshot,
     pub(crate) records: Records,
     pub(crate) links: BTreeMap<NodeId, Link>,
-    pub(crate) works: VecDeque<ApplyWork<Loop>>,
+    pub(crate) apply_queue: VecDeque<ApplyWork<SimApplication>>,
+    /// Whether a step of the apply thread is scheduled.
     pub(crate) is_applying: bool,
     pub(crate) applied_bytes: u64,
     /// A snapshot that waits to be installed.
@@ -113,10 +118,15 @@ pub(crate) struct Process {
 }
 
 impl Node {
-    pub(crate) fn new(seed: u64, id: NodeId, founders: ClusterConfig, program: usize) -> Self {
+    pub(crate) fn new(
+        seed: u64,
+        id: NodeId,
+        initial_members: ClusterConfig,
+        program: usize,
+    ) -> Self {
         Self {
             id,
-            founders,
+            initial_members,
             address: format!("{id}-0"),
             former_addresses: Vec::new(),
             started_with: BTreeMap::new(),
@@ -142,10 +152,11 @@ impl Node {
         seed: u64,
         now: Time,
         program: &Program<'_>,
-        prehistory: &[Vec<u8>],
+        initial_commands: &[Vec<u8>],
     ) -> Result<(), Violation> {
         let broken =
             |detail: String| Violation { rule: "a node restarts from its stored state", detail };
+
         self.disk.restart();
         let options = Options {
             segment_bytes: 16 << 10,
@@ -155,18 +166,20 @@ impl Node {
         };
         let opened = Log::open(self.disk.clone(), &options);
         let (log, recovered) = opened.map_err(|error| broken(error.to_string()))?;
-        let (state, at, records) = if let Some(saved) = &self.saved {
-            (program.restore(&saved.bytes)?, saved.at.clone(), saved.records.clone())
+
+        let (state, applied, records) = if let Some(saved) = &self.saved {
+            (program.restore(&saved.bytes)?, saved.snapshot.clone(), saved.records.clone())
         } else {
-            let cluster = Arc::new(self.founders.clone());
+            let cluster = Arc::new(self.initial_members.clone());
             (
-                program.after(prehistory),
+                program.after(initial_commands),
                 Snapshot { at: Position::ORIGIN, cluster },
                 Records::default(),
             )
         };
-        let boot = raft_node::boot(&recovered, (*at.cluster).clone(), at.at);
-        // All nodes of a cluster have the same sizes, small enough that each bound is met.
+        let boot = raft_node::boot(&recovered, (*applied.cluster).clone(), applied.at);
+
+        // All nodes of a cluster have the same limits, small enough that each one is reached.
         let mut sizes = Rng::new(seed, "sizes");
         let mut config = Config::new(self.id);
         config.seed = Rng::new(seed, &format!("timeouts {} {}", self.id, self.starts)).next();
@@ -178,29 +191,32 @@ impl Node {
         // With the longest retention, a new member could get the log from its beginning.
         let entries = sizes.pick(&[0, 10, 100, 10_000]);
         let keep = LogRetention { entries, bytes: sizes.pick(&[0, 4000]) };
-        let (heartbeat, longest) = (config.heartbeat_interval, config.election_timeout_max);
+
+        let heartbeat = config.heartbeat_interval;
+        let election_timeout = config.election_timeout_max;
         let raft = Raft::restore(config, boot, now).map_err(|error| broken(error.to_string()))?;
-        let mut replica =
-            Replica::new(raft, Loop::default(), longest, keep).electing_at_start(heartbeat);
+        let mut replica = Replica::new(raft, SimApplication::default(), election_timeout, keep)
+            .electing_at_start(heartbeat);
         // With the lower limit, entries often wait in the log for the state machine.
         replica.apply_limits_mut().max_queued_bytes = sizes.pick(&[0, 1 << 20]);
         if self.id.get() == 3 && sizes.coin() {
             replica = replica.never_leading();
         }
+
         self.starts += 1;
         self.process = Some(Process {
-            start: self.starts,
+            incarnation: self.starts,
             replica,
             applied_bytes: 0,
             wakes_at: None,
             log: LogWork::new(log),
-            requests: LogQueue::default(),
+            log_queue: LogQueue::default(),
             is_logging: false,
             state,
-            at,
+            applied,
             records,
             links: BTreeMap::new(),
-            works: VecDeque::new(),
+            apply_queue: VecDeque::new(),
             is_applying: false,
             arrived: None,
             leads: false,
@@ -209,28 +225,30 @@ impl Node {
     }
 
     /// Ends the process. Some of what was being written still reaches the disk.
-    pub(crate) fn end(&mut self, end: End, rng: &mut Rng) {
+    pub(crate) fn end(&mut self, crash: Crash, rng: &mut Rng) {
         let Some(mut process) = self.process.take() else { return };
+
         self.disk.stop_after(rng.pick(&[0, 0, 1, 2, 3, 4, 6]));
-        if let Some(first) = process.requests.pop() {
-            // An error says that the process has ended.
-            let _ = process.log.serve(first, || process.requests.pop(), &mut |_| {});
+        if let Some(first) = process.log_queue.pop() {
+            // The write fails if the disk stops in the middle of it, which is intended.
+            let _ = process.log.serve(first, || process.log_queue.pop(), &mut |_| {});
         }
+
         self.disk.stop_after(0);
         drop(process);
-        if end == End::PowerLoss {
+        if crash == Crash::PowerLoss {
             self.disk.lose_power(rng);
         }
     }
 
-    /// Returns true if this process of the node runs.
-    pub(crate) fn runs(&self, start: u64) -> bool {
-        self.process.as_ref().is_some_and(|process| process.start == start)
+    /// Returns true if this incarnation of the node is running.
+    pub(crate) fn runs(&self, incarnation: u64) -> bool {
+        self.process.as_ref().is_some_and(|process| process.incarnation == incarnation)
     }
 
     /// Returns the last applied index, if a process runs.
     pub(crate) fn applied(&self) -> Option<Index> {
-        self.process.as_ref().map(|process| process.at.at.index)
+        self.process.as_ref().map(|process| process.applied.at.index)
     }
 
     /// Returns how long the next sync takes.

@@ -13,13 +13,12 @@ use raft_node::Member;
 use raft_node::replica::{Call, Event, MemberChange, Request};
 use raft_node::simulation::{NodeCommand, check_learner};
 
-use crate::cluster::{Cluster, Happening, seat};
-use crate::connections::id_of;
-use crate::node::{Duty, End, Node};
+use crate::cluster::{Cluster, SimEvent, id_of, index_of};
+use crate::node::{Crash, Duty, Node};
 use crate::parts::network::MAX_NODES;
 use crate::parts::violation::{Checked, Violation};
 
-/// The number of all requests of the operator, who does not wait for responses.
+/// The request number that all requests of the operator share. Their responses are ignored.
 pub(crate) const OPERATOR: usize = usize::MAX;
 
 /// The mean time between two steps.
@@ -32,6 +31,7 @@ pub(crate) struct Operator {
     /// Some clusters keep their members and addresses.
     is_present: bool,
     task: Option<Task>,
+    /// How often all nodes have moved to new addresses together.
     moves_of_all: u32,
 }
 
@@ -57,8 +57,12 @@ enum Task {
 }
 
 impl Operator {
-    pub(crate) fn new(is_present: bool) -> Self {
-        Self { is_present, task: None, moves_of_all: 0 }
+    pub(crate) fn present() -> Self {
+        Self { is_present: true, ..Self::absent() }
+    }
+
+    pub(crate) fn absent() -> Self {
+        Self { is_present: false, task: None, moves_of_all: 0 }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -68,16 +72,16 @@ impl Operator {
 
 impl Cluster<'_> {
     /// Schedules the next step of the operator.
-    pub(crate) fn expect_operator(&mut self) {
+    pub(crate) fn schedule_operator(&mut self) {
         if self.operator.is_present {
             let pause = self.rng.around(PAUSE);
-            self.later(pause, Happening::Operate);
+            self.schedule_after(pause, SimEvent::Operate);
         }
     }
 
     /// The operator takes a step. When all faults are over, no new task begins.
     pub(crate) fn operate(&mut self) -> Checked {
-        self.expect_operator();
+        self.schedule_operator();
         self.operator.task = match self.operator.task {
             Some(task) => self.pursue(task)?,
             None if self.is_calm() => None,
@@ -96,38 +100,38 @@ impl Cluster<'_> {
         // Without the old leader, a node may lead that not all members have heard of.
         let leader = self.leader().map(id_of).filter(|id| voters.contains(id));
         let leaving = leader.filter(|_| self.rng.coin()).unwrap_or(any);
+
         Ok(match self.rng.below(10) {
             0..=3 if self.nodes.len() < MAX_NODES => {
                 if voters.len() >= 3 && !self.has_stopped_member() && self.rng.chance(700) {
-                    self.stop_for_a_while(seat(any))?;
+                    self.stop_for_a_while(index_of(any))?;
                 }
-                let (at, new) = (self.nodes.len(), id_of(self.nodes.len()));
-                let founders = ClusterConfig::default();
-                self.nodes.push(Node::new(self.seed, new, founders, self.oldest_program));
-                self.restart_with_current_settings(at..at + 1)?;
+                let new = self.start_new_node()?;
                 Some(Task::Add { new, old: self.rng.chance(600).then_some(leaving) })
             }
             4 if voters.len() > 1 => Some(Task::Remove(leaving)),
             5 | 9 => Some(Task::ReuseId(any)),
             6 | 7 => {
                 self.reached.reach("moves of one node");
-                self.relocate(seat(any)..seat(any) + 1)?;
+                self.relocate(index_of(any)..index_of(any) + 1)?;
                 self.rng.coin().then_some(Task::Record(any))
             }
             8 => {
-                self.reached.reach("moves of all nodes");
-                self.operator.moves_of_all += 1;
-                if self.operator.moves_of_all == 2 {
-                    self.reached.reach("second moves of all nodes");
-                }
-                if voters.iter().any(|id| self.nodes[seat(*id)].founders.voters.is_empty()) {
-                    self.reached.reach("moves of a grown cluster");
-                }
+                self.count_move_of_all(&voters);
                 self.relocate(0..self.nodes.len())?;
                 self.rng.coin().then_some(Task::Record(any))
             }
             _ => None,
         })
+    }
+
+    /// Creates and starts a node that is not a member yet.
+    fn start_new_node(&mut self) -> Result<NodeId, Violation> {
+        let at = self.nodes.len();
+        let id = id_of(at);
+        self.nodes.push(Node::new(self.seed, id, ClusterConfig::default(), self.oldest_program));
+        self.restart_with_current_settings(at..at + 1)?;
+        Ok(id)
     }
 
     /// Continues a task. Returns what is left to do.
@@ -142,16 +146,16 @@ impl Cluster<'_> {
                 self.count_change("learners promoted");
                 return Ok(self.has_stopped_member().then_some(Task::Transfer(id)));
             }
-            Task::Transfer(id) if self.leader() == Some(seat(id)) => {
+            Task::Transfer(id) if self.leader() == Some(index_of(id)) => {
                 self.reached.reach("transfers to a new member");
             }
             Task::Replace { old, new } if !cluster.is_member(old) => {
-                self.retire(seat(old))?;
+                self.retire(index_of(old))?;
                 self.count_change("members replaced");
                 return Ok(self.has_stopped_member().then_some(Task::Transfer(new)));
             }
             Task::Remove(id) if !cluster.is_member(id) => {
-                self.retire(seat(id))?;
+                self.retire(index_of(id))?;
                 self.count_change("members removed");
             }
             _ => return Ok(self.ask_leader(task)?.then_some(task)),
@@ -162,18 +166,19 @@ impl Cluster<'_> {
     /// Sends the next request of a task, as [`raft_node::Node`] does. Returns whether the task
     /// continues.
     fn ask_leader(&mut self, task: Task) -> Result<bool, Violation> {
-        // The leader has applied all that any node has, as after a linearizable read.
+        // Wait until the leader has applied all that any node has, as a linearizable read would.
         let is_current = |at: &usize| self.nodes[*at].applied() == Some(self.ledger.last());
         let Some(at) = self.leader().filter(is_current) else { return Ok(true) };
         let Node { id: own, started_with, process: Some(process), .. } = &self.nodes[at] else {
             return Ok(true);
         };
+
         let cluster = process.replica.raft().cluster();
-        let members = process.records.members(&process.at.cluster, started_with);
-        let actual = |id| Member::new(self.nodes[seat(id)].address.clone());
+        let members = process.records.members(&process.applied.cluster, started_with);
+        let actual = |id| Member::new(self.nodes[index_of(id)].address.clone());
         let call = match task {
             Task::Add { new, .. } => {
-                let peers = process.records.peers(*own, &process.at.cluster, started_with);
+                let peers = process.records.peers(*own, &process.applied.cluster, started_with);
                 if peers.contains_key(&new) {
                     Call::ChangeMembers(MemberChange::AddLearner(new))
                 } else {
@@ -186,7 +191,7 @@ impl Cluster<'_> {
             Task::Transfer(id) => Call::TransferLeadership(Some(id), ()),
             Task::Record(id) => {
                 // Without the settings of the leader, only a record can supply the address.
-                let recorded = process.records.members(&process.at.cluster, &BTreeMap::new());
+                let recorded = process.records.members(&process.applied.cluster, &BTreeMap::new());
                 if recorded.get(&id) == Some(&actual(id)) {
                     self.reached.reach("addresses recorded");
                     return Ok(false);
@@ -202,9 +207,21 @@ impl Cluster<'_> {
                 record(id, member, !cluster.is_member(id))?
             }
         };
+
         let request = Request { waiter: OPERATOR, timeout: TIMEOUT, call };
         self.turn(at, vec![Event::Requests(vec![request])])?;
         Ok(true)
+    }
+
+    fn count_move_of_all(&mut self, voters: &[NodeId]) {
+        self.reached.reach("moves of all nodes");
+        self.operator.moves_of_all += 1;
+        if self.operator.moves_of_all == 2 {
+            self.reached.reach("second moves of all nodes");
+        }
+        if voters.iter().any(|id| self.nodes[index_of(*id)].initial_members.voters.is_empty()) {
+            self.reached.reach("moves of a grown cluster");
+        }
     }
 
     fn count_change(&mut self, what: &'static str) {
@@ -221,9 +238,9 @@ impl Cluster<'_> {
     fn stop_for_a_while(&mut self, at: usize) -> Checked {
         let lasts = Duration::from_secs(self.rng.pick(&[1, 3, 10, 10]));
         self.note(|| format!("the operator stops node {} for {lasts:?}", at + 1));
-        self.later(lasts, Happening::Resume(at));
+        self.schedule_after(lasts, SimEvent::Resume(at));
         self.nodes[at].duty = Duty::Stopped;
-        self.end(at, End::Kill)
+        self.end(at, Crash::Kill)
     }
 
     /// Starts a node that is down, unless it was removed.
@@ -237,23 +254,24 @@ impl Cluster<'_> {
     fn retire(&mut self, at: usize) -> Checked {
         self.note(|| format!("node {} is removed", at + 1));
         self.nodes[at].duty = Duty::Removed;
-        self.end(at, End::Kill)
+        self.end(at, Crash::Kill)
     }
 
     /// Restarts these nodes at new addresses.
-    fn relocate(&mut self, places: Range<usize>) -> Checked {
-        for at in places.clone() {
-            self.end(at, End::Kill)?;
+    fn relocate(&mut self, indexes: Range<usize>) -> Checked {
+        for at in indexes.clone() {
+            self.end(at, Crash::Kill)?;
             self.nodes[at].relocate();
         }
-        self.restart_with_current_settings(places)
+        self.restart_with_current_settings(indexes)
     }
 
     /// Starts these nodes, which are down, with the current members and addresses as settings.
-    pub(crate) fn restart_with_current_settings(&mut self, mut places: Range<usize>) -> Checked {
+    pub(crate) fn restart_with_current_settings(&mut self, mut indexes: Range<usize>) -> Checked {
         let members = self.nodes.iter().filter(|node| node.duty != Duty::Removed);
         let members: BTreeMap<_, _> = members.map(|it| (it.id, Member::new(&it.address))).collect();
-        places.try_for_each(|at| {
+
+        indexes.try_for_each(|at| {
             self.nodes[at].started_with.clone_from(&members);
             self.start(at)
         })

@@ -12,8 +12,8 @@ use crate::parts::violation::Violation;
 
 pub(crate) struct Program<'a> {
     pub(crate) version: u16,
-    empty: Box<dyn Fn() -> Box<dyn State> + 'a>,
-    restore: fn(&[u8]) -> io::Result<Box<dyn State>>,
+    empty: Box<dyn Fn() -> Box<dyn DynState> + 'a>,
+    restore: fn(&[u8]) -> io::Result<Box<dyn DynState>>,
     /// Generates the next command of a client.
     pub(crate) command: &'a dyn Fn(&mut Rng) -> Vec<u8>,
     pub(crate) required_version: fn(&[u8]) -> u16,
@@ -37,7 +37,7 @@ impl<'a> Program<'a> {
     }
 
     /// Returns the state after these commands.
-    pub(crate) fn after(&self, commands: &[Vec<u8>]) -> Box<dyn State> {
+    pub(crate) fn after(&self, commands: &[Vec<u8>]) -> Box<dyn DynState> {
         let mut state = (self.empty)();
         for command in commands {
             state.apply(command);
@@ -46,7 +46,7 @@ impl<'a> Program<'a> {
     }
 
     /// Returns the state that was saved as these bytes.
-    pub(crate) fn restore(&self, bytes: &[u8]) -> Result<Box<dyn State>, Violation> {
+    pub(crate) fn restore(&self, bytes: &[u8]) -> Result<Box<dyn DynState>, Violation> {
         (self.restore)(bytes).map_err(|error| Violation {
             rule: "`restore` reads what `save` has written",
             detail: error.to_string(),
@@ -54,33 +54,35 @@ impl<'a> Program<'a> {
     }
 }
 
-/// A [`StateMachine`].
-pub(crate) trait State {
-    fn apply(&mut self, command: &[u8]) -> Box<dyn Answer>;
-    fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Box<dyn Answer>>;
+/// A [`StateMachine`] whose type is erased.
+pub(crate) trait DynState {
+    fn apply(&mut self, command: &[u8]) -> Box<dyn DynResult>;
+    fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Box<dyn DynResult>>;
     fn save(&self) -> Result<Vec<u8>, Violation>;
     fn save_view(&self) -> Result<Vec<u8>, Violation>;
     fn digest(&self) -> Result<u64, Violation>;
 }
 
-impl<S: StateMachine<Answer: Debug + PartialEq>> State for S {
-    fn apply(&mut self, command: &[u8]) -> Box<dyn Answer> {
+impl<S: StateMachine<Answer: Debug + PartialEq>> DynState for S {
+    fn apply(&mut self, command: &[u8]) -> Box<dyn DynResult> {
         Box::new(StateMachine::apply(self, command))
     }
 
-    fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Box<dyn Answer>> {
-        let answers = StateMachine::apply_batch(self, commands);
-        answers.into_iter().map(|answer| Box::new(answer) as _).collect()
+    fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Box<dyn DynResult>> {
+        let results = StateMachine::apply_batch(self, commands);
+        results.into_iter().map(|result| Box::new(result) as _).collect()
     }
 
     fn save(&self) -> Result<Vec<u8>, Violation> {
         let mut bytes = Vec::new();
-        written(StateMachine::save(self, &mut bytes)).map(|()| bytes)
+        written(StateMachine::save(self, &mut bytes))?;
+        Ok(bytes)
     }
 
     fn save_view(&self) -> Result<Vec<u8>, Violation> {
         let mut bytes = Vec::new();
-        written(self.snapshot_view().write(&mut bytes)).map(|()| bytes)
+        written(self.snapshot_view().write(&mut bytes))?;
+        Ok(bytes)
     }
 
     fn digest(&self) -> Result<u64, Violation> {
@@ -88,18 +90,19 @@ impl<S: StateMachine<Answer: Debug + PartialEq>> State for S {
     }
 }
 
+/// Turns an error into a violation: the state is written to memory, so no I/O can fail.
 fn written<T>(result: io::Result<T>) -> Result<T, Violation> {
     let rule = "`save` fails only on I/O errors";
     result.map_err(|error| Violation { rule, detail: error.to_string() })
 }
 
 /// The result of a command.
-pub(crate) trait Answer: Any + Debug {
-    fn is_equal(&self, other: &dyn Answer) -> bool;
+pub(crate) trait DynResult: Any + Debug {
+    fn is_equal(&self, other: &dyn DynResult) -> bool;
 }
 
-impl<T: Any + Debug + PartialEq> Answer for T {
-    fn is_equal(&self, other: &dyn Answer) -> bool {
+impl<T: Any + Debug + PartialEq> DynResult for T {
+    fn is_equal(&self, other: &dyn DynResult) -> bool {
         (other as &dyn Any).downcast_ref() == Some(self)
     }
 }

@@ -41,6 +41,7 @@ pub(crate) fn check<W: StateMachine, R: StateMachine>(command: &[u8]) -> Result<
     let mut changed = own_round_trip()?.0;
     changed.retain(|field, values| returned.0.get(field) != Some(values));
 
+    // Discard the fields that also differ between the writer's own round trips.
     for _ in 0..ATTEMPTS {
         if changed.is_empty() {
             break;
@@ -49,6 +50,7 @@ pub(crate) fn check<W: StateMachine, R: StateMachine>(command: &[u8]) -> Result<
         changed.retain(|field, values| again.0.get(field) == Some(values));
     }
 
+    // The longest path names the changed field most precisely.
     match changed.keys().map(|(path, _)| path).max_by_key(|path| path.len()) {
         None => Ok(()),
         Some(path) if path.is_empty() => Err("it would read another command".to_owned()),
@@ -188,6 +190,7 @@ mod tests {
         let plain = || New { amount: 5, ..New::default() };
         assert_eq!(read_as::<Old, _>(&plain()), Ok(()));
         assert_eq!(read_as::<New, _>(&Old { amount: 0 }), Ok(()));
+
         for (name, command) in [
             ("fee", New { fee: 5, ..plain() }),
             ("speed", New { speed: Speed::Express, ..plain() }),
@@ -210,6 +213,7 @@ mod tests {
         fn yes() -> bool {
             true
         }
+
         assert!(read_as::<Old, _>(&Later { amount: 1, notifies: false }).is_err());
         assert_eq!(read_as::<Old, _>(&Later { amount: 1, notifies: true }), Ok(()));
     }
@@ -226,6 +230,7 @@ mod tests {
         fn order<T>(item: T) -> Order<T> {
             Order { fee: 0, memo: "fee".into(), extras: [("fee".into(), 0)].into(), item }
         }
+
         assert_eq!(read_as::<Order<Old>, _>(&order(New::default())), Ok(()));
         assert!(read_as::<Order<Old>, _>(&order(New { fee: 1, ..New::default() })).is_err());
     }
@@ -281,6 +286,7 @@ mod tests {
         struct Verbose {
             tags: Vec<u8>,
         }
+
         let batch = vec![Before::Deposit { fee: 0, speed: Speed::Express }, Before::Withdraw {}];
         assert_eq!(read_as::<Vec<After>, _>(&batch), Ok(()));
 
@@ -316,6 +322,7 @@ mod tests {
         fn many() -> HashSet<u8> {
             (0..20).collect()
         }
+
         assert_eq!(read_as::<Plain, _>(&Order { fee: many(), gift: Old { amount: 1 } }), Ok(()));
         let order = Order { fee: many(), gift: Gift { amount: 1, fee: many() } };
         assert!(read_as::<Order<Old>, _>(&order).is_err());
@@ -329,6 +336,7 @@ mod tests {
             #[serde(default, skip_serializing_if = "Option::is_none")]
             enabled: Option<bool>,
         }
+
         assert_eq!(read_as::<Old, _>(&Later { amount: 1, enabled: None }), Ok(()));
         assert!(read_as::<Old, _>(&Later { amount: 1, enabled: Some(false) }).is_err());
     }
@@ -345,6 +353,7 @@ mod tests {
         fn sites() -> Vec<u8> {
             vec![1, 2]
         }
+
         assert_eq!(read_as::<Old, _>(&Later { old: Old { amount: 1 }, sites: sites() }), Ok(()));
         assert!(read_as::<Old, _>(&Later { old: Old { amount: 1 }, sites: vec![2, 1] }).is_err());
     }
@@ -369,6 +378,7 @@ mod tests {
                 speed: Speed,
             },
         }
+
         let reserve = || Second::Reserve { at: Some(1), speed: Speed::Normal };
         let release = |at| Second::Release { at, speed: Speed::Normal };
         let some = || release(Some(1));
@@ -433,6 +443,7 @@ mod tests {
         }
         #[derive(Default, Serialize, Deserialize)]
         struct Empty {}
+
         let verdict =
             |fee, line| read_as::<Order<Empty>, _>(&Order { fee, line: Line { fee: line } });
         assert_eq!(verdict(None, 0), Ok(()));
@@ -454,6 +465,7 @@ mod tests {
                 letters.0.into_iter().collect()
             }
         }
+
         for _ in 0..100 {
             assert_eq!(read_as::<Letters, _>(&Letters(['a', 'b'].into())), Ok(()));
             let command = (Letters(['a', 'b'].into()), New::default());
@@ -482,6 +494,7 @@ mod tests {
             #[serde(skip_deserializing)]
             trace: String,
         }
+
         let item = |amount| (New { amount, ..New::default() }, (0..20).collect());
         let order = Order { items: (0..20).map(item).collect(), trace: "local".into() };
         assert_eq!(read_as::<Order, _>(&order), Ok(()));

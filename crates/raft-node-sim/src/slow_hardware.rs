@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use raft_core::{Term, Time};
 
-use crate::cluster::{Cluster, Happening};
+use crate::cluster::{Cluster, SimEvent};
 use crate::faults::FaultEnd;
-use crate::node::End;
+use crate::node::Crash;
 use crate::parts::conditions::{Conditions, SlowCluster};
 use crate::parts::violation::{Checked, Violation};
 
@@ -28,8 +28,8 @@ impl SlowCluster for Cluster<'_> {
 
     fn kill_leader(&mut self, downtime: Duration) -> Checked {
         let Some(leader) = self.leader() else { return Ok(()) };
-        self.later(downtime, Happening::FaultEnd(FaultEnd::Start(leader)));
-        self.end(leader, End::Kill)
+        self.schedule_after(downtime, SimEvent::FaultEnd(FaultEnd::Start(leader)));
+        self.end(leader, Crash::Kill)
     }
 
     fn pause_leader(&mut self, duration: Duration) {
@@ -38,7 +38,7 @@ impl SlowCluster for Cluster<'_> {
 
     fn start_probe(&mut self) {
         self.served[0] = false;
-        self.think(0);
+        self.schedule_request(0);
     }
 
     fn advance(&mut self) -> Result<bool, Violation> {

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Happening};
-use crate::node::{Duty, End};
+use crate::cluster::{Cluster, SimEvent};
+use crate::node::{Crash, Duty};
 use crate::parts::violation::{Checked, Violation};
 
-/// The places of the versions in [`Cluster::programs`].
+/// The indexes of the versions in [`Cluster::programs`].
 pub(crate) const OLD: usize = 0;
 const NEW: usize = 1;
 
@@ -23,10 +23,10 @@ impl Cluster<'_> {
     }
 
     /// Schedules the next restart.
-    pub(crate) fn expect_upgrade(&mut self) {
+    pub(crate) fn schedule_upgrade(&mut self) {
         if self.is_upgrading() {
             let pause = self.rng.around(PAUSE);
-            self.later(pause, Happening::Upgrade);
+            self.schedule_after(pause, SimEvent::Upgrade);
         }
     }
 
@@ -35,20 +35,22 @@ impl Cluster<'_> {
         let at = self.rng.place(self.nodes.len());
         let rolls_back = !self.is_calm() && self.rng.chance(ROLLBACKS_PER_MILLE);
         let program = if rolls_back { OLD } else { NEW };
+
         if self.nodes[at].program != program {
             let version = self.programs[program].version;
             self.note(|| format!("node {} restarts with version {version}", at + 1));
             self.reached.reach(if rolls_back { "nodes rolled back" } else { "nodes upgraded" });
-            self.end(at, End::Kill)?;
+            self.end(at, Crash::Kill)?;
             self.nodes[at].program = program;
             self.start(at)?;
         }
+
         if self.nodes.iter().all(|node| node.program == NEW || node.duty == Duty::Removed) {
             self.note(|| "the upgrade is complete".to_owned());
             self.oldest_program = NEW;
             self.ledger.retire(OLD);
         }
-        self.expect_upgrade();
+        self.schedule_upgrade();
         Ok(())
     }
 
@@ -57,12 +59,15 @@ impl Cluster<'_> {
         if !self.is_upgrading() {
             return Ok(true);
         }
+
         let program = &self.programs[self.nodes[at].program];
-        if (program.required_version)(command).min(program.version) > self.programs[OLD].version {
+        let required_version = (program.required_version)(command).min(program.version);
+        if required_version > self.programs[OLD].version {
             self.reached.reach("commands rejected until the upgrade");
             return Ok(false);
         }
-        (program.check_readable)(command).map(|()| true).map_err(|why| Violation {
+
+        (program.check_readable)(command).map_err(|why| Violation {
             rule: "both versions read all of a command that is accepted during an upgrade",
             detail: format!(
                 "the other version cannot apply \"{}\" of node {}: {why}. Increase `VERSION`, \
@@ -70,6 +75,7 @@ impl Cluster<'_> {
                 command.escape_ascii(),
                 at + 1
             ),
-        })
+        })?;
+        Ok(true)
     }
 }

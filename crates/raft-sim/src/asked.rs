@@ -1,24 +1,24 @@
-//! [`Asked`]: one thing that somebody wanted of a node, and what became of it.
+//! [`Asked`]: a request to a node, and its outcome.
 
 use raft_core::{Index, NodeId, Position};
 
 use crate::linearizability::Answer;
 use crate::machine::Command;
 
-/// One operation. Its number, its ticket and its place in the list of all are the same.
+/// One operation. Its number is both its ticket and its index in the list of all operations.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     pub(crate) by: Asker,
     pub(crate) what: What,
     pub(crate) node: NodeId,
-    /// In which start of that node.
+    /// The incarnation of that node: how often the node had started.
     pub(crate) start: u64,
-    /// In which step.
+    /// The step in which the operation was invoked.
     pub(crate) at: u64,
-    /// Everything up to here was committed when it was asked.
+    /// The commit index of the cluster when the operation was invoked.
     pub(crate) floor: Index,
     pub(crate) fate: Fate,
-    /// Its entry is committed, whoever knows of it.
+    /// Whether the operation's entry is committed, even if the client has not been told.
     pub(crate) is_committed: bool,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Asked {
 pub(crate) enum What {
     Read(u8),
     Write(Command),
-    /// Other members: the [`ConfigChange`](raft_core::ConfigChange) is in the operator's book.
+    /// A membership change. The operator keeps the [`ConfigChange`](raft_core::ConfigChange).
     Change,
     Transfer(NodeId),
 }
@@ -37,7 +37,7 @@ pub(crate) enum Asker {
     Client(usize),
     /// A client who waits no longer.
     Gone,
-    /// Somebody who reaches one node alone, and asks it time and again without waiting.
+    /// A client that can reach only one node, and keeps reading there without waiting.
     Stranded,
     /// The operator, who never waits.
     Operator,
@@ -48,14 +48,14 @@ pub(crate) enum Asker {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Open,
-    /// It is a committed write that is yet to be applied where it was asked.
+    /// The write is committed, but the node that received it has yet to apply it.
     Committed(Position),
     Answered(Answer),
-    /// It is a change of members or of leaders, and was made.
+    /// The membership change or leadership transfer has succeeded.
     Done,
-    /// It was told that nothing happened, and nothing will.
+    /// The node has reported that the operation has no effect, and never will.
     Refused,
-    /// Whoever knew is gone.
+    /// The outcome will never be reported, for example because the node has crashed.
     Lost,
 }
 
@@ -65,7 +65,7 @@ impl Asked {
     }
 }
 
-/// Where, and when, something is asked.
+/// Where and when an operation is invoked. See [`Asked`] for the fields.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Occasion {
     pub(crate) node: NodeId,

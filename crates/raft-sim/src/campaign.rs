@@ -16,11 +16,11 @@ use crate::violation::Violation;
 pub struct Campaign {
     pub from: u64,
     pub seeds: u64,
-    /// No run begins after so long.
+    /// The time after which no new run begins.
     pub time: Duration,
-    /// On so many threads; at least one.
+    /// The number of threads. Zero counts as one.
     pub jobs: usize,
-    /// What is to be otherwise than drawn, in all of them.
+    /// Applied to the scenario of every seed.
     pub overrides: Overrides,
 }
 
@@ -41,28 +41,30 @@ impl Campaign {
         let begin = Instant::now();
         let seeds = self.from..self.from.saturating_add(self.seeds);
         let summary = Mutex::new(Summary::default());
+
         for_each_seed(seeds, self.time, self.jobs, |seed| {
             let report = run(&Scenario::draw(seed, &self.overrides), false);
+
             let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
             summary.runs += 1;
             summary.steps += report.steps;
             summary.coverage.add(&report.coverage);
-            let is_right = report.result.is_ok();
+            let passes = report.result.is_ok();
             if let Err(violation) = report.result {
                 summary.fail(seed, violation);
             }
             let runs = summary.runs;
             drop(summary);
+
             on_run(runs);
-            is_right
+            passes
         });
+
         let summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
         Summary { elapsed: begin.elapsed(), ..summary }
     }
-}
 
-impl Campaign {
-    /// The same, looking for a mistake.
+    /// Returns this campaign with an injected bug, which it is expected to find.
     #[must_use]
     pub fn hunting(&self, mistake: Mistake) -> Self {
         let overrides = self.overrides.clone();
@@ -71,13 +73,13 @@ impl Campaign {
     }
 }
 
-/// Has `is_right` look at one seed after the other, on so many threads, until it finds one that is
-/// not, or the time is over. What was begun is brought to its end.
+/// Calls `passes` for each seed on `jobs` threads, until a seed fails or the time is over. Runs in
+/// progress are completed.
 pub(crate) fn for_each_seed(
     seeds: Range<u64>,
     time: Duration,
     jobs: usize,
-    is_right: impl Fn(u64) -> bool + Sync,
+    passes: impl Fn(u64) -> bool + Sync,
 ) {
     let begin = Instant::now();
     let next = AtomicU64::new(seeds.start);
@@ -88,11 +90,12 @@ pub(crate) fn for_each_seed(
             let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) else {
                 break;
             };
-            if !is_right(seed) {
+            if !passes(seed) {
                 next.store(seeds.end, Ordering::Relaxed);
             }
         }
     };
+
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(work);

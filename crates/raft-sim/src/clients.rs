@@ -1,8 +1,8 @@
-//! [`Clients`]: who asks what of whom, and what became of it.
+//! [`Clients`]: generates requests, and records and checks their outcomes.
 //!
-//! A client asks one thing, or a burst of writes, and waits for the answers, though not for ever.
-//! Every operation has a number, which is its ticket, the value that it puts, and its place in the
-//! list of all; so do those of the operator and of the simulator itself.
+//! A client sends one read or a burst of writes, and waits for the responses until a timeout. Every
+//! operation has a number, which is its ticket, the value that it puts, and its index in the list
+//! of all operations. That list includes the requests of the operator and of the simulator itself.
 
 use std::time::Duration;
 
@@ -17,14 +17,16 @@ use crate::rng::Rng;
 use crate::scenario::{Scenario, Workload};
 use crate::violation::{Checked, Violation, check};
 
-/// How often a client asks the oldest leader, in a thousand times; and where there are several.
+/// How many requests in a thousand go to the oldest leader.
 const MISLED: u64 = 150;
+
+/// Replaces [`MISLED`] while several nodes believe that they lead.
 const MISLED_OFTEN: u64 = 500;
 
 #[derive(Debug)]
 pub(crate) struct Clients {
     rng: Rng,
-    /// For whoever reaches one node alone.
+    /// The generator for [`Asker::Stranded`].
     stranded_rng: Rng,
     workload: Workload,
     reads_by_lease: bool,
@@ -36,7 +38,7 @@ pub(crate) struct Clients {
 }
 
 /// What a client asks next: the input for a node, and the operations in it.
-pub(crate) struct Question {
+pub(crate) struct ClientRequest {
     pub(crate) input: Input,
     pub(crate) operations: std::ops::Range<usize>,
 }
@@ -89,7 +91,7 @@ impl Clients {
         self.rng.around(self.workload.think)
     }
 
-    /// Whom a client asks: the leader, if it believes there is one, or anybody.
+    /// Chooses the node for a request: the leader, or a random node.
     pub(crate) fn choose(&mut self, nodes: &[Node], leader: Option<usize>) -> usize {
         let anybody = self.rng.place(nodes.len());
         match leader {
@@ -98,8 +100,8 @@ impl Clients {
         }
     }
 
-    /// Now and then, a client has not heard of the latest leader, and asks the one that has
-    /// believed for the longest time to be it.
+    /// Sometimes returns the node that still claims to lead the oldest term, to simulate a client
+    /// that has not heard of the latest leader.
     pub(crate) fn misled(&mut self, nodes: &[Node]) -> Option<usize> {
         let leads = |at: &usize| nodes[*at].raft.is_some() && nodes[*at].seen.leads;
         let leaders = (0..nodes.len()).filter(leads);
@@ -108,18 +110,20 @@ impl Clients {
         oldest.filter(|_| self.rng.chance(often))
     }
 
-    pub(crate) fn ask(&mut self, client: usize, occasion: Occasion) -> Question {
+    pub(crate) fn ask(&mut self, client: usize, occasion: Occasion) -> ClientRequest {
         let is_read = self.rng.chance(self.workload.read_per_mille);
         let burst = 1 + self.rng.place(usize::try_from(self.workload.burst).unwrap_or(1));
         let count = if is_read { 1 } else { burst.min(self.left) };
         self.left = self.left.saturating_sub(count);
         self.waiting[client] = count;
+
         let first = self.asked.len();
         if is_read {
             let key = self.key();
             let input = self.read(Asker::Client(client), key, occasion);
-            return Question { input, operations: first..first + 1 };
+            return ClientRequest { input, operations: first..first + 1 };
         }
+
         let mut proposal = || {
             let key = self.key();
             self.write(Asker::Client(client), key, occasion)
@@ -130,15 +134,15 @@ impl Clients {
         } else {
             Input::Propose((0..count).map(|_| proposal()).collect())
         };
-        Question { input, operations: first..first + count }
+        ClientRequest { input, operations: first..first + count }
     }
 
-    /// How long somebody who reaches one node alone waits before the next question.
+    /// Draws the time between two reads of a stranded client.
     pub(crate) fn think_stranded(&mut self, election: Duration) -> Duration {
         self.stranded_rng.around(election / 10)
     }
 
-    /// What somebody asks who reaches one node alone.
+    /// Returns the next read of a stranded client.
     pub(crate) fn read_stranded(&mut self, occasion: Occasion) -> Input {
         let key = self.stranded_rng.below(u64::from(self.workload.keys));
         let what = What::Read(u8::try_from(key).unwrap_or(0));
@@ -149,7 +153,7 @@ impl Clients {
         u8::try_from(self.rng.below(u64::from(self.workload.keys))).unwrap_or(0)
     }
 
-    /// Takes note of something that is asked now, by whomever.
+    /// Records the invocation of an operation, and returns its ticket.
     pub(crate) fn note(&mut self, by: Asker, what: What, occasion: Occasion) -> Ticket {
         self.asked.push(occasion.ask(by, what));
         Ticket::new(self.asked.len() as u64 - 1)
@@ -169,7 +173,8 @@ impl Clients {
     ) -> (Ticket, raft_core::Command) {
         let command = Command { number: self.asked.len() as u64, key };
         let ticket = self.note(by, What::Write(command), occasion);
-        // What the simulator itself wants to write fits every limit.
+
+        // A probe has no padding, so that no size limit rejects it.
         let is_padded = by != Asker::Probe;
         let padding = if is_padded { self.rng.below(self.workload.padding_bytes + 1) } else { 0 };
         let bytes = command.encode(usize::try_from(padding).unwrap_or(0));
@@ -190,14 +195,16 @@ impl Clients {
             check(false, "an outcome has a ticket that was given", || format!("{ticket:?}"))?;
             return Ok(None);
         };
+
         let is_its = asked.node == node.id && asked.start == node.start;
         check(is_its && asked.fate == Fate::Open, "a ticket has one outcome", || {
             format!("{} tells {outcome:?} of #{number}, which is {asked:?}", node.id)
         })?;
-        let is_refusal = matches!(outcome, Outcome::Rejected(_) | Outcome::Overwritten);
-        check(!is_refusal || !asked.is_committed, "what was refused is dead", || {
+        let is_rejection = matches!(outcome, Outcome::Rejected(_) | Outcome::Overwritten);
+        check(!is_rejection || !asked.is_committed, "what was refused is dead", || {
             format!("{} tells {outcome:?} of #{number}, which is committed", node.id)
         })?;
+
         count(asked.what, outcome, node, coverage);
         let fate = match (outcome, asked.what) {
             (Outcome::Committed(position), What::Write(_)) => Fate::Committed(position),
@@ -208,7 +215,7 @@ impl Clients {
             (Outcome::Committed(_), What::Change) | (Outcome::Transferred, What::Transfer(_)) => {
                 Fate::Done
             }
-            // Somebody else knows, but not this node any more.
+            // Another node may know the outcome, but this node cannot report it.
             (Outcome::Unknown, What::Write(_) | What::Change) => Fate::Lost,
             (Outcome::Rejected(_), _) | (Outcome::Overwritten, What::Write(_) | What::Change) => {
                 Fate::Refused
@@ -223,6 +230,7 @@ impl Clients {
                 Fate::Lost
             }
         };
+
         self.asked[number].fate = fate;
         Ok(if matches!(fate, Fate::Committed(_)) { None } else { self.answer(number, coverage) })
     }
@@ -242,22 +250,25 @@ impl Clients {
         if asked.node != node.id || asked.start != node.start {
             return Ok(None);
         }
+
         let is_told = matches!(asked.fate, Fate::Committed(at) if at == node.machine.applied);
         check(is_told, "an outcome is told before its entry is applied", || {
             format!("{} applies #{number} at {}: {asked:?}", node.id, node.machine.applied)
         })?;
+
         self.asked[number].fate = Fate::Answered(Answer { at, value: replaced });
         Ok(self.answer(number, coverage))
     }
 
-    /// An entry is committed, which was asked for under this ticket if it is a change of members:
-    /// nobody may have been told that it never will be.
+    /// Records that an entry is committed, and checks that its operation was not rejected. `change`
+    /// is the ticket if the entry is a membership change.
     pub(crate) fn committed(&mut self, entry: &Entry, change: Option<Ticket>) -> Checked {
         let number = match &entry.payload {
             Payload::Command(bytes) => Command::decode(bytes).map(|command| command.number),
             Payload::Config(_) if change.is_some() => change.map(Ticket::get),
             Payload::Config(_) | Payload::Noop => return Ok(()),
         };
+
         let place = number.and_then(|number| usize::try_from(number).ok());
         let asked = place.and_then(|place| self.asked.get_mut(place));
         let fate = asked.map(|asked| {
@@ -293,8 +304,8 @@ impl Clients {
         (self.waiting[client] == 0).then_some(client)
     }
 
-    /// A snapshot took the place of the state of this node, and of what it was to apply up to
-    /// there. Returns the clients that have nothing left to wait for.
+    /// Gives up the writes that a node will never apply, because it has installed a snapshot that
+    /// covers them. Returns the clients that have nothing left to wait for.
     pub(crate) fn overtaken(&mut self, node: NodeId, upto: Index) -> Vec<usize> {
         let is_overtaken = |asked: &Asked| {
             let is_covered = matches!(asked.fate, Fate::Committed(at) if at.index <= upto);
@@ -302,15 +313,17 @@ impl Clients {
         };
         let all = 0..self.asked.len();
         let overtaken: Vec<_> = all.filter(|number| is_overtaken(&self.asked[*number])).collect();
-        let ends = |number: usize| {
+
+        let mut released = Vec::new();
+        for number in overtaken {
             self.asked[number].fate = Fate::Lost;
-            self.release(number)
-        };
-        overtaken.into_iter().filter_map(ends).collect()
+            released.extend(self.release(number));
+        }
+        released
     }
 
-    /// Answers a read from this state at once: a mistake to be noticed.
-    pub(crate) fn answer_at_once(&mut self, number: usize, machine: &Machine, at: u64) {
+    /// Injects a bug: serves a read from this state immediately, without consulting Raft.
+    pub(crate) fn serve_stale_read(&mut self, number: usize, machine: &Machine, at: u64) {
         let asked = &mut self.asked[number];
         if let What::Read(key) = asked.what {
             asked.fate = Fate::Answered(Answer { at, value: machine.read(key) });
@@ -330,14 +343,15 @@ impl Clients {
     pub(crate) fn stopped(&mut self, node: NodeId) -> (usize, Vec<usize>) {
         let nodes = [node];
         let lost: Vec<_> = self.open(&nodes).collect();
+
         let mut proposals = 0;
-        let ends = |number: usize| {
+        let mut released = Vec::new();
+        for number in lost {
             self.asked[number].fate = Fate::Lost;
             proposals += usize::from(matches!(self.asked[number].what, What::Write(_)));
-            self.release(number)
-        };
-        let free = lost.into_iter().filter_map(ends).collect();
-        (proposals, free)
+            released.extend(self.release(number));
+        }
+        (proposals, released)
     }
 
     /// The operations that were asked of these nodes and have no outcome yet.
@@ -349,8 +363,8 @@ impl Clients {
 
     pub(crate) fn history(&self, coverage: &mut Coverage) -> Vec<Operation> {
         let mut history = Vec::with_capacity(self.asked.len());
-        // Reads of stranded clients are judged by what was committed when they came. To explain
-        // them as well takes long where nobody else reads, and much has no known outcome.
+        // `check_read` covers the reads of stranded clients. Including them here would slow down
+        // the search when no other client reads and many outcomes are unknown.
         for asked in self.asked.iter().filter(|asked| asked.by != Asker::Stranded) {
             let (key, call) = match asked.what {
                 What::Read(key) => (key, Call::Read),
@@ -371,11 +385,12 @@ impl Clients {
     }
 }
 
-/// A read must see everything that was committed when it was asked, and may be answered.
+/// Checks that a read index covers all commits before the read, and that the node has applied it.
 fn check_read(node: &Node, number: usize, index: Index, floor: Index) -> Checked {
     check(index >= floor, "a read sees everything committed before it", || {
         format!("#{number} may read at {index}, and {floor} was committed when it came")
     })?;
+
     let applied = node.machine.applied;
     check(applied.index >= index, "a read is answered when it may be served", || {
         format!("{} may answer #{number} at {index}, and has applied {applied}", node.id)
@@ -392,12 +407,12 @@ fn count(what: What, outcome: Outcome, node: &Node, coverage: &mut Coverage) {
         Outcome::Overwritten => Mark::Overwritten,
         Outcome::Transferred => Mark::Transferred,
         Outcome::Unknown => Mark::OutcomeOvertaken,
-        Outcome::Rejected(why) => return count_refusal(why, coverage),
+        Outcome::Rejected(why) => return count_rejection(why, coverage),
     };
     coverage.reach(mark);
 }
 
-fn count_refusal(why: Rejection, coverage: &mut Coverage) {
+fn count_rejection(why: Rejection, coverage: &mut Coverage) {
     coverage.reach(match why {
         Rejection::NotLeader { .. } => Mark::NotLeader,
         Rejection::Busy => Mark::Busy,

@@ -27,6 +27,13 @@ impl Speed {
     }
 }
 
+/// The direction of a clock jump.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Direction {
+    Forward,
+    Back,
+}
+
 /// A clock that shows `shown` at the true time `since`, and runs on from there at its speed.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
@@ -64,13 +71,16 @@ impl Clock {
         *self = Self { since: now, shown: self.at(now), speed, latest: self.latest };
     }
 
-    pub(crate) fn jump(&mut self, is_forward: bool, by: Duration, now: Time) {
+    pub(crate) fn jump(&mut self, direction: Direction, by: Duration, now: Time) {
         let shown = self.at(now);
-        self.shown = if is_forward { shown + by } else { shown - by };
+        self.shown = match direction {
+            Direction::Forward => shown + by,
+            Direction::Back => shown - by,
+        };
         self.since = now;
     }
 
-    /// Makes it a true clock again that never goes back behind what it has shown.
+    /// Restores the true speed, and advances the clock to at least the latest time it has shown.
     pub(crate) fn heal(&mut self, now: Time) {
         self.shown = self.at(now).max(self.latest);
         self.since = now;
@@ -90,6 +100,7 @@ mod tests {
             clock.set_speed(speed, now);
             let target = clock.read(now) + Duration::from_nanos(12_345_677);
             let due = clock.reaches(target, now);
+
             assert!(clock.read(due) >= target, "{speed:?}");
             assert!(clock.read(due - Duration::from_nanos(20)) < target, "{speed:?}");
             assert_eq!(clock.reaches(Time::ZERO, now), now, "what is past is due now");
@@ -99,10 +110,11 @@ mod tests {
     #[test]
     fn a_mended_clock_never_goes_back() {
         let mut clock = Clock::showing(Time::from_millis(90_000_000), Speed::TRUE);
-        clock.jump(true, Duration::from_hours(24), Time::ZERO);
+        clock.jump(Direction::Forward, Duration::from_hours(24), Time::ZERO);
         let shown = clock.read(Time::ZERO);
-        clock.jump(false, Duration::from_hours(24), Time::ZERO);
+        clock.jump(Direction::Back, Duration::from_hours(24), Time::ZERO);
         assert!(clock.read(Time::from_millis(1)) < shown);
+
         clock.heal(Time::from_millis(1));
         assert_eq!(clock.read(Time::from_millis(1)), shown);
     }

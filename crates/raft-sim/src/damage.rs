@@ -1,4 +1,4 @@
-//! [`Damage`]: what befalls a real log while no process runs: its bits, sectors and whole files.
+//! [`Damage`]: corruption of a real log's bits, sectors and files while its process is down.
 //!
 //! Every damage here is one that the log promises to notice, or that takes nothing away which was
 //! acknowledged. `docs/internals/formats/log.md` names what no single machine can tell from a
@@ -24,7 +24,7 @@ const REPLACING_PER_MILLE: u64 = 250;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
-    /// One bit of a segment is another one.
+    /// One bit of a segment is inverted.
     FlippedBit,
     /// What one sector holds turns up in the place of another: written there by mistake, or both
     /// swapped.
@@ -60,10 +60,12 @@ impl Damage {
     }
 }
 
-/// Damages the log on this disk once, if there is anything to damage. No later record
-/// proves what is `fresh`; where entries were last replaced is `replacing`, and what is left
-/// without that is a log that ends in the entries of another leader; whether a witness may be
-/// damaged is for the caller to know.
+/// Damages the log on this disk once, if there is anything to damage.
+///
+/// - `fresh` sectors are never zeroed, because no later record proves that they were written.
+/// - `replacing` sectors hold the last write that replaced entries. They are a favored target,
+///   because the log ends in another leader's entries without them.
+/// - `may_hit_copy` allows damage to the witness, which holds the copy of the hard state.
 pub(crate) fn strike(
     disk: &SimDisk,
     fresh: &[Extent],
@@ -75,8 +77,10 @@ pub(crate) fn strike(
     if segments.is_empty() {
         return None;
     }
+
     let (name, file) = segments[rng.place(segments.len())].clone();
     let written = written_sectors(disk, &segments);
+
     let is_held = |file: &usize| segments.iter().any(|(_, held)| held == file);
     if let Some((file, sectors)) = replacing.iter().find(|(file, _)| is_held(file))
         && rng.chance(REPLACING_PER_MILLE)
@@ -84,6 +88,7 @@ pub(crate) fn strike(
         disk.tamper(*file, |bytes| flip(bytes, sectors.start, rng));
         return Some(Damage::FlippedBit);
     }
+
     let damage = rng.pick(&Damage::ALL);
     let is_done = match damage {
         Damage::FlippedBit => false,
@@ -99,7 +104,8 @@ pub(crate) fn strike(
     if is_done {
         return Some(damage);
     }
-    // What there always is.
+
+    // Fall back to flipping a bit, which is always possible.
     let is_written = !written.is_empty() && rng.chance(WRITTEN_PER_MILLE);
     let (file, sector) = if is_written {
         written[rng.place(written.len())]
@@ -118,6 +124,7 @@ pub(crate) fn strike_proven(disk: &SimDisk, fresh: &[Extent], rng: &mut Rng) -> 
     if written.is_empty() {
         return false;
     }
+
     let (file, sector) = written[rng.place(written.len())];
     match rng.below(3) {
         0 if zero_sectors(disk, &written, fresh, rng) => {}
@@ -129,7 +136,7 @@ pub(crate) fn strike_proven(disk: &SimDisk, fresh: &[Extent], rng: &mut Rng) -> 
 
 /// The segments that are part of the log: their names, and the numbers of their files.
 fn segments(disk: &SimDisk) -> Vec<(String, usize)> {
-    // Where `docs/internals/formats/log.md` has the number of the first.
+    // The `meta` file holds the number of the first segment (`docs/internals/formats/log.md`).
     let first = disk.files("meta").first().and_then(|(_, file)| {
         disk.look(*file, |bytes| Some(u32::from_le_bytes(bytes.get(40..44)?.try_into().ok()?)))
     });
@@ -182,6 +189,7 @@ fn stray_sector(disk: &SimDisk, written: &[(usize, usize)], to_file: usize, rng:
     if (from_file, from) == (to_file, to) {
         return false;
     }
+
     let content = disk.tamper(from_file, |bytes| sector_of(bytes, from).to_vec());
     let replaced = disk.tamper(to_file, |bytes| {
         let place = sector_of(bytes, to);
@@ -190,7 +198,8 @@ fn stray_sector(disk: &SimDisk, written: &[(usize, usize)], to_file: usize, rng:
         place[..both].copy_from_slice(&content[..both]);
         replaced
     });
-    // Swapped for one that was never written, it would be one as well.
+
+    // Swap only written sectors. Otherwise the source would look as if it was never written.
     if rng.coin() && written.contains(&(to_file, to)) {
         disk.tamper(from_file, |bytes| sector_of(bytes, from).copy_from_slice(&replaced));
     }
@@ -210,6 +219,7 @@ fn zero_sectors(
     if proven.is_empty() {
         return false;
     }
+
     let first = rng.place(proven.len());
     let count = 1 + rng.place(MAX_ZEROED);
     for (file, sector) in proven.into_iter().skip(first).take(count) {

@@ -7,8 +7,8 @@
 //!    is repaired, and what is left is what it held at some earlier time, with its latest term and
 //!    vote, and with the mark of one that recovers.
 //! 3. Damage that the log does not report has taken nothing away: rule 1 holds.
-//! 4. A log that is damaged beyond repair is refused with a sentence, and
-//!    every byte of it stays as it is: if the file that is missing comes back, rule 1 holds.
+//! 4. A log that is damaged beyond repair fails to open with the matching error, and is left
+//!    unchanged: if the missing file is restored, rule 1 holds.
 
 use raft_core::{Entries, HardState, Index, NodeId, ReadLog, Write};
 use raft_storage::{Log, META_FILE, OpenError, Options, ReadError, Recovered, RepairError, repair};
@@ -39,7 +39,7 @@ const CUT_SHORT_PER_MILLE: u64 = 100;
 /// How often damage cannot be repaired, in a thousand times.
 const FATAL_PER_MILLE: u64 = 150;
 
-/// The same if the log was damaged.
+/// Replaces [`CUT_SHORT_PER_MILLE`] if the log was damaged.
 const REPAIR_CUT_SHORT_PER_MILLE: u64 = 400;
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct DiskLog {
     /// Every batch that is durable, since the log was made.
     history: Vec<Write>,
     /// The batch that was being written when the process ended.
-    untold: Vec<Write>,
+    interrupted_batch: Vec<Write>,
     /// The last hard state that was acknowledged, and every one that was written since. They have a
     /// file of their own, which may get further than the log, and may come to nothing after all.
     hard_states: Vec<HardState>,
@@ -70,7 +70,7 @@ pub(crate) struct DiskLog {
     is_damaged: bool,
     /// The damage that cannot be repaired, if any was done.
     fatal_damage: Option<FatalDamage>,
-    /// Decides when it is.
+    /// Decides whether damage is fatal, and how.
     fatal_damage_rng: Rng,
     /// The node has refused to start, and will always do.
     is_lost: bool,
@@ -90,12 +90,13 @@ impl DiskLog {
             scenario.has(DriverMutation::NoFileSync),
             scenario.has(DriverMutation::NoDirectorySync),
         );
+
         Self {
             disk,
             options,
             log: None,
             history: Vec::new(),
-            untold: Vec::new(),
+            interrupted_batch: Vec::new(),
             hard_states: vec![HardState::default()],
             fresh: Vec::new(),
             replacing: Vec::new(),
@@ -129,6 +130,7 @@ impl DiskLog {
         if self.disk.file_count() > files {
             coverage.reach(Mark::SegmentRolled);
         }
+
         if let Some(last) = batch.last() {
             self.hard_states.clear();
             self.hard_states.push(last.hard_state);
@@ -156,7 +158,7 @@ impl DiskLog {
         replaces
     }
 
-    /// Takes note of what has to be looked at again after this.
+    /// Lowers `seen`, so that the next start verifies the entries that this batch touches.
     fn note(&mut self, batch: &[Write]) {
         let firsts = batch.iter().filter_map(|write| write.entries.first());
         let starts = batch.iter().filter_map(|write| write.reset);
@@ -185,6 +187,7 @@ impl DiskLog {
             Err(ReadError::NotInLog { .. }) => Entries::empty(),
             Err(error) => return Err(Violation { rule, detail: error.to_string() }),
         };
+
         check(entries == *expected, rule, || {
             format!("{request:?} is answered with {entries:?} for {expected:?}")
         })
@@ -192,13 +195,16 @@ impl DiskLog {
 
     /// The process ends while it writes `batch`: any prefix of it may become durable.
     pub(crate) fn stop(&mut self, batch: Vec<Write>, end: End, rng: &mut Rng) {
-        if let (Some(log), false) = (&mut self.log, batch.is_empty()) {
+        if let Some(log) = &mut self.log
+            && !batch.is_empty()
+        {
             self.disk.stop_after(rng.pick(&LAST_CHANGES));
-            // Whether it says so or not: nobody is left to be told.
+            // The process crashes before it can act on the result.
             let _ = log.append(&batch);
         }
+
         self.note(&batch);
-        self.untold = batch;
+        self.interrupted_batch = batch;
         self.end_process(end, rng);
     }
 
@@ -212,9 +218,10 @@ impl DiskLog {
     }
 
     /// Damages the files while no process runs. Returns whether there was anything to damage.
-    /// Nobody but the witness knows of a node whose log has not been written since its repair that
-    /// it recovers: then it is left alone. And damage is found before more is done:
-    /// a log and a witness that are both damaged cannot be repaired.
+    ///
+    /// The witness of a recovering node is spared, because it may hold the only record of the
+    /// recovery. Damage does not accumulate between starts, because a log and a witness that are
+    /// both damaged cannot be repaired.
     pub(crate) fn damage(
         &mut self,
         durable: &Model,
@@ -224,6 +231,7 @@ impl DiskLog {
         if self.is_damaged {
             return false;
         }
+
         let may_hit_copy = !durable.hard_state.recovering;
         if self.fatal_damage_rng.chance(FATAL_PER_MILLE) {
             let rng = &mut self.fatal_damage_rng;
@@ -234,14 +242,16 @@ impl DiskLog {
             None => damage::strike(&self.disk, &self.fresh, &self.replacing, may_hit_copy, rng)
                 .map(Damage::mark),
         };
+
         if let Some(mark) = mark {
             coverage.reach(mark);
-            (self.is_damaged, self.seen) = (true, Index::ZERO);
+            self.is_damaged = true;
+            self.seen = Index::ZERO;
         }
         mark.is_some()
     }
 
-    /// The process starts; whether it got through. What is found becomes `durable`.
+    /// Opens the log and updates `durable` to its contents. Returns false if the start fails.
     pub(crate) fn open(
         &mut self,
         durable: &mut Model,
@@ -255,6 +265,7 @@ impl DiskLog {
             coverage.reach(Mark::StartRefused);
             return Ok(false);
         }
+
         let (often, changes) = if self.is_damaged {
             (REPAIR_CUT_SHORT_PER_MILLE, CHANGES_OF_A_REPAIR)
         } else {
@@ -264,6 +275,7 @@ impl DiskLog {
         if is_cut_short {
             self.disk.stop_after(rng.below(changes));
         }
+
         match self.open_sound() {
             Err(_) if is_cut_short => {
                 let is_repair = self.is_damaged;
@@ -287,8 +299,8 @@ impl DiskLog {
         }
     }
 
-    /// Whether the node refuses to start on its log, as it must after fatal damage. A log that has
-    /// lost nothing may start; that it has not is seen then.
+    /// Checks rule 4, and returns whether the start fails. A log that reports no damage may start,
+    /// and `settle` then checks that nothing is lost.
     fn is_refused(&mut self, fatal_damage: FatalDamage) -> Result<bool, Violation> {
         let before = self.disk.content();
         let refusal = match Log::open(self.disk.clone(), &self.options) {
@@ -299,6 +311,7 @@ impl DiskLog {
             }
             Err(error) => Err(RepairError::Open(error)),
         };
+
         let is_right = match (&refusal, &fatal_damage) {
             (Err(RepairError::Open(error)), FatalDamage::Meta { .. }) => {
                 matches!(error, OpenError::DamagedMeta { .. } | OpenError::MissingMeta { .. })
@@ -311,6 +324,7 @@ impl DiskLog {
         check(is_right && before == after, rule, || {
             format!("{fatal_damage:?} leads to {refusal:?}")
         })?;
+
         match fatal_damage {
             FatalDamage::Meta { copy } => {
                 self.disk.put(META_FILE, copy);
@@ -329,13 +343,14 @@ impl DiskLog {
         if !self.is_damaged || recovered.damage.is_none() {
             return Ok((log, recovered));
         }
-        // It holds the lock.
+
+        // The repair needs the lock that the open log holds.
         drop(log);
         repair(&self.disk, &self.options).map_err(|error| error.to_string())?;
         open()
     }
 
-    /// Holds what was recovered to the promise.
+    /// Checks the recovered log against rules 1 to 3, and updates `durable` to match.
     fn settle(
         &mut self,
         durable: &mut Model,
@@ -346,11 +361,14 @@ impl DiskLog {
         if recovered.torn.is_some() {
             coverage.reach(Mark::TornWrite);
         }
+
         let entries = self.entries(recovered)?;
-        let untold = std::mem::take(&mut self.untold);
-        self.hard_states.extend(untold.iter().map(|write| write.hard_state));
+        let interrupted_batch = std::mem::take(&mut self.interrupted_batch);
+        self.hard_states.extend(interrupted_batch.iter().map(|write| write.hard_state));
         let is_known = self.knows(recovered.hard_state);
-        let mut survivors = untold.into_iter();
+
+        // Apply the interrupted batch write by write, until the model matches the log.
+        let mut survivors = interrupted_batch.into_iter();
         while !is_known || !is_same_log(durable, recovered, &entries, self.seen) {
             let Some(write) = survivors.next() else {
                 return self.settle_for_less(durable, recovered, &entries, coverage);
@@ -359,13 +377,13 @@ impl DiskLog {
             self.history.push(write);
             coverage.reach(Mark::UntoldWriteSurvived);
         }
+
         durable.hard_state = recovered.hard_state;
         self.seen = recovered.last.index.min(self.before_last);
         Ok(())
     }
 
-    /// What was acknowledged is not all there: damage was done, and the node knows that it
-    /// recovers.
+    /// Checks rule 2 for a log that lacks acknowledged writes, and rewinds `durable` to match.
     fn settle_for_less(
         &mut self,
         durable: &mut Model,
@@ -382,6 +400,7 @@ impl DiskLog {
                 detail: format!("{recovered:?} for a log that ended at {}", durable.last()),
             });
         };
+
         coverage.reach(Mark::LogRepaired);
         self.history.truncate(left);
         *durable = Model::default();
@@ -392,7 +411,7 @@ impl DiskLog {
         Ok(())
     }
 
-    /// After how many of all its writes the log was what is left of it now, if it ever was.
+    /// Returns the length of the longest prefix of `history` that yields the recovered log.
     fn writes_left(
         &self,
         recovered: &Recovered,
@@ -409,8 +428,8 @@ impl DiskLog {
         Ok(left)
     }
 
-    /// Whether the latest hard state is this one. A recovery may end in the one of two places where
-    /// it is told, and go on in the other.
+    /// Returns whether `found` is one of `hard_states`. The `recovering` flag is compared
+    /// separately, because the log and the witness may disagree on it.
     fn knows(&self, found: HardState) -> bool {
         let is_same =
             |known: &HardState| HardState { recovering: found.recovering, ..*known } == found;
@@ -445,7 +464,7 @@ fn is_same_log(model: &Model, recovered: &Recovered, entries: &Entries, seen: In
         && model.entries_after(start.max(seen)) == &entries[first.unwrap_or(entries.len())..]
 }
 
-/// The same where the log was cut, and the model never was.
+/// Like [`is_same_log`], for a model that was never compacted.
 fn is_rest(model: &Model, recovered: &Recovered, entries: &Entries) -> bool {
     let start = recovered.start;
     model.commit.max(start.index) == recovered.commit

@@ -1,4 +1,4 @@
-//! Mistakes of what drives the core, and of simulated disks.
+//! Bugs that can be injected into the core's driver and into simulated disks.
 
 use mutations::Level;
 
@@ -35,7 +35,7 @@ driver_mutations! {
 }
 
 impl Mistake {
-    /// Returns what the logs have to be kept on for it to be made, if that matters.
+    /// Returns the log medium that this bug needs, if it needs a particular one.
     pub fn medium(self) -> Option<MediumKind> {
         match self {
             Self::Driver(mutation) => Some(mutation.medium()),
@@ -69,8 +69,10 @@ mod tests {
         for mistake in Mistake::all() {
             assert_eq!(Mistake::named(&mistake.to_string()), Ok(mistake));
         }
+
         let early = Mistake::Driver(DriverMutation::EarlyPersisted);
         assert_eq!(early.to_string(), "early-persisted");
+
         let unknown = Mistake::named("no-such-mistake").expect_err("there is none");
         assert!(unknown.starts_with("unknown mistake \"no-such-mistake\": expected one of early-"));
     }

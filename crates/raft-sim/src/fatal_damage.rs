@@ -31,8 +31,8 @@ impl FatalDamage {
     }
 }
 
-/// Ruins the log on this disk, if there is one. No later record proves what is `fresh`; whether a
-/// witness may be damaged is for the caller to know.
+/// Damages the log on this disk beyond repair, if possible. See [`damage::strike`] for the
+/// arguments.
 pub(crate) fn strike(
     disk: &SimDisk,
     fresh: &[Extent],
@@ -42,6 +42,7 @@ pub(crate) fn strike(
     if rng.coin() {
         return damage_meta(disk, rng);
     }
+
     let is_done = may_hit_copy
         && damage::strike_proven(disk, fresh, rng)
         && damage::damage_hard_state_copy(disk, rng);

@@ -1,5 +1,4 @@
-//! What can go wrong, and what is done to a cluster on purpose: the kinds of faults, and sets of
-//! them.
+//! The kinds of faults and operator actions, and sets of them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,11 +16,11 @@ pub enum Fault {
     Cuts,
     /// The cluster falls into parts that do not hear each other.
     Partitions,
-    /// Connections break: what is under way is lost, and the sender is told.
+    /// Connections break: messages in flight are lost, and the sender may be notified.
     Disconnects,
-    /// The power of a node goes: what was not synced is there in part, or not at all.
+    /// A node loses power, and any part of its unsynced data.
     Crashes,
-    /// A process is killed: what it handed to the operating system is there.
+    /// A process is killed. The operating system keeps the data that was written.
     Kills,
     /// A process is stopped and goes on later, with all its input waiting.
     Pauses,
@@ -34,19 +33,18 @@ pub enum Fault {
     ClockJumps,
     /// Logs are found damaged when a node starts: what comes after some entry is gone.
     Damage,
-    /// An operator changes the members: no fault, but trouble enough.
+    /// An operator changes the members.
     Changes,
     /// An operator hands leadership over, to anybody.
     Transfers,
     Campaigns,
-    /// Leaders are cut off from everybody. Where reads rely on clocks, the leader's then runs as
-    /// slow as it may, and all others as fast; and somebody goes on reading there. Whoever looks
-    /// after the others may restart them, where processes are killed, and tells one of them to
-    /// campaign, where elections are called.
+    /// The leader is cut off from all nodes. With lease reads, the clocks then drift apart as far
+    /// as permitted, and a client keeps reading from that leader. With `Kills`, the other nodes may
+    /// restart. With `Campaigns`, one of them is told to campaign.
     Isolation,
-    /// What comes to a node, what goes out from it and what goes to one other takes up to several
-    /// elections for a while, each by a span of its own. If it leads, clocks and reads are as with
-    /// isolation.
+    /// A node's inbound links, its outbound links and its link to one peer each get their own extra
+    /// latency, of up to several election timeouts. For a leader, clocks and reads behave as with
+    /// `Isolation`.
     Lags,
 }
 
@@ -126,7 +124,7 @@ impl Fault {
         }
     }
 
-    /// Whether somebody wants it to happen: then the `operator` sees to it, not the nemesis.
+    /// Whether this is a deliberate action, which the `operator` handles instead of the nemesis.
     pub(crate) const fn is_wanted(self) -> bool {
         matches!(self, Self::Changes | Self::Transfers | Self::Campaigns)
     }
@@ -147,7 +145,6 @@ impl Faults {
         self.0 & fault.bit() != 0
     }
 
-    /// The same with this kind among them.
     #[must_use]
     pub const fn with(self, fault: Fault) -> Self {
         Self(self.0 | fault.bit())
@@ -158,7 +155,7 @@ impl Faults {
         Self(self.0 & !fault.bit())
     }
 
-    /// Those among them, in the order of [`Fault::ALL`].
+    /// Returns the kinds in this set, in the order of [`Fault::ALL`].
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         Fault::ALL.into_iter().filter(move |fault| self.has(*fault))
     }
@@ -198,6 +195,7 @@ impl FromStr for Faults {
         if text == "none" {
             return Ok(Self::NONE);
         }
+
         let named = |name: &str| {
             let found = Fault::ALL.into_iter().find(|fault| fault.name() == name);
             found.ok_or_else(|| UnknownFault(name.to_owned()))
@@ -217,6 +215,7 @@ mod tests {
             assert_eq!(faults.to_string().parse(), Ok(faults));
         }
         assert_eq!("loss,kills".parse::<Faults>().map(|set| set.iter().count()), Ok(2));
+
         let unknown = "loss,fire".parse::<Faults>().expect_err("no such fault");
         assert!(unknown.to_string().starts_with("there is no fault called \"fire\""));
     }

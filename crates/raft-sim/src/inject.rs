@@ -1,12 +1,11 @@
-//! What befalls nodes and links: processes end and start, stop and go on; links are cut; clocks go
-//! wrong.
+//! Fault injection: crashes and restarts, pauses, cut and slow links, and wrong clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{Input, Raft};
 
-use crate::clock::Speed;
+use crate::clock::{Direction, Speed};
 use crate::coverage::Mark;
 use crate::driver_mutations::DriverMutation;
 use crate::faults::Fault;
@@ -21,8 +20,8 @@ use crate::violation::{Checked, Violation};
 use crate::world::World;
 
 impl World {
-    /// A fault of this kind will strike.
-    pub(crate) fn expect(&mut self, fault: Fault) {
+    /// Schedules the next fault of this kind.
+    pub(crate) fn schedule_fault(&mut self, fault: Fault) {
         let at = self.now + self.nemesis.gap(fault);
         self.queue.push(at, Event::Strike(fault));
     }
@@ -32,7 +31,8 @@ impl World {
         if self.recovery.is_some() {
             return Ok(());
         }
-        self.expect(fault);
+        self.schedule_fault(fault);
+
         if fault.is_wanted() {
             return self.intervene(fault);
         }
@@ -40,11 +40,12 @@ impl World {
             self.at_election = Some(fault);
             return Ok(());
         }
+
         let leader = self.leader();
         self.nemesis.action(fault, leader).map_or(Ok(()), |action| self.inject(fault, action))
     }
 
-    /// A fault that waited for it strikes who has just been elected.
+    /// Injects a fault that has waited for an election into the new leader.
     pub(crate) fn strike_elected(&mut self, fault: Fault, at: usize) -> Checked {
         if self.recovery.is_some() {
             return Ok(());
@@ -62,20 +63,20 @@ impl World {
                 self.cut(links, lasts);
                 Ok(())
             }
-            FaultAction::Isolate(at, lasts, restart) => self.isolate(at, lasts, restart),
+            FaultAction::Isolate { leader, lasts, restart } => self.isolate(leader, lasts, restart),
             FaultAction::Lag { first, then, turn, lasts } => {
-                self.lag_behind(first, then, (turn, lasts))
+                self.lag_behind(first, then, turn, lasts)
             }
-            FaultAction::Disconnect { from, to, is_told, is_both } => {
-                self.disconnect(from, to, is_told)?;
-                if is_both { self.disconnect(to, from, is_told) } else { Ok(()) }
+            FaultAction::Disconnect { from, to, notifies_sender, is_bidirectional } => {
+                self.disconnect(from, to, notifies_sender)?;
+                if is_bidirectional { self.disconnect(to, from, notifies_sender) } else { Ok(()) }
             }
             FaultAction::Stop(at, stop, Moment::Now) => self.stop(at, stop),
             FaultAction::Stop(at, stop, moment) => {
                 self.nodes[at].pending_stop = Some((stop, moment));
                 Ok(())
             }
-            FaultAction::Damage(at, stop, again) => {
+            FaultAction::Damage { at, stop, again } => {
                 if let Some(after) = again {
                     self.queue.push(self.now + stop.lasts + after, Event::DamageAgain(at));
                 }
@@ -95,11 +96,14 @@ impl World {
                 self.set_timer(at);
                 Ok(())
             }
-            FaultAction::Jump(at, is_forward, by) => {
-                self.coverage.reach(if is_forward { Mark::ClockForward } else { Mark::ClockBack });
-                let way = if is_forward { "forward" } else { "back" };
+            FaultAction::Jump(at, direction, by) => {
+                let (mark, way) = match direction {
+                    Direction::Forward => (Mark::ClockForward, "forward"),
+                    Direction::Back => (Mark::ClockBack, "back"),
+                };
+                self.coverage.reach(mark);
                 self.trace.note(self.now, || format!("{} clock {way} by {by:?}", node::id(at)));
-                self.nodes[at].clock.jump(is_forward, by, self.now);
+                self.nodes[at].clock.jump(direction, by, self.now);
                 self.set_timer(at);
                 Ok(())
             }
@@ -110,20 +114,24 @@ impl World {
     /// tells one of them to campaign.
     fn isolate(&mut self, at: usize, lasts: Duration, restart: Option<Stop>) -> Checked {
         self.coverage.reach(Mark::LeaderIsolated);
-        let (out, back) = (|node| node == at, |node| node != at);
-        self.cut(Links::between(out, back).union(Links::between(back, out)), lasts);
+        let outbound = Links::between(|from| from == at, |to| to != at);
+        let inbound = Links::between(|from| from != at, |to| to == at);
+        self.cut(outbound.union(inbound), lasts);
         if self.scenario.faults.has(Fault::Disconnects) {
             // The firewall rejects connections, so that all others take a live leader for dead.
             (0..self.nodes.len()).for_each(|other| self.suspect(other, at));
         }
+
         self.pull_clocks_apart(at);
-        self.strand_somebody(at);
+        self.start_stranded_client(at);
+
         let restart = restart.filter(|_| self.scenario.faults.has(Fault::Kills));
         if let Some(stop) = restart {
             self.coverage.reach(Mark::OthersRestarted);
             let mut others = (0..self.nodes.len()).filter(|other| *other != at);
             others.try_for_each(|other| self.stop(other, stop))?;
         }
+
         if self.scenario.faults.has(Fault::Campaigns) {
             let (whom, soon) = self.operator.summon(at, self.scenario.timing.election_min);
             let after = restart.map_or(Duration::ZERO, |stop| stop.lasts);
@@ -132,29 +140,31 @@ impl World {
         Ok(())
     }
 
-    /// The links of a node lag, after a turn perhaps in another way, and catch up in the end.
+    /// Injects [`FaultAction::Lag`], and schedules its end.
     fn lag_behind(
         &mut self,
         first: Lag,
         then: Option<Lag>,
-        spans: (Duration, Duration),
+        turn: Duration,
+        lasts: Duration,
     ) -> Checked {
-        let (turn, lasts) = spans;
         self.coverage.reach(Mark::LinksLagged);
         self.lag(first);
         if let Some(then) = then {
             self.queue.push(self.now + turn, Event::Lag(then));
         }
         self.queue.push(self.now + 2 * turn + lasts, Event::CatchUp(first.node));
+
         if self.leader() == Some(first.node) {
             self.pull_clocks_apart(first.node);
-            self.strand_somebody(first.node);
+            self.start_stranded_client(first.node);
         }
+
         let (other, lag) = first.to_one;
         if lag > first.outward { self.hand_over_late(first.node, other) } else { Ok(()) }
     }
 
-    /// The links of a node take so much longer from now on, unless the faults have ended.
+    /// Adds latency to the links of a node, unless the faults have stopped.
     pub(crate) fn lag(&mut self, lag: Lag) {
         if self.recovery.is_none() {
             self.trace.note(self.now, || format!("{lag:?}"));
@@ -170,12 +180,13 @@ impl World {
         self.queue.push(self.now + lasts, Event::Heal(links));
     }
 
-    /// Where reads rely on clocks, that of this node runs as slow as it may from now on, and all
-    /// others as fast.
+    /// If lease reads are enabled, creates the worst permitted drift: this node's clock runs at the
+    /// minimum speed, and all other clocks at the maximum.
     fn pull_clocks_apart(&mut self, slow: usize) {
         if self.scenario.lease_drift.is_none() {
             return;
         }
+
         for at in 0..self.nodes.len() {
             let speed = if at == slow { Speed::SLOWEST_SOUND } else { Speed::FASTEST_SOUND };
             self.nodes[at].clock.set_speed(speed, self.now);
@@ -188,8 +199,8 @@ impl World {
         self.stop(at, stop)
     }
 
-    /// A log that was damaged is damaged again, and the node is back at once: what it asked before
-    /// may be answered now.
+    /// Damages a log a second time. The node restarts almost immediately, so it may receive
+    /// responses to the requests of its first recovery.
     pub(crate) fn damage_again(&mut self, at: usize) -> Checked {
         if self.recovery.is_some() || self.nodes[at].raft.is_none() {
             return Ok(());
@@ -198,24 +209,28 @@ impl World {
         self.damage(at, Stop { end: End::PowerLoss, lasts: self.scenario.timing.heartbeat / 4 })
     }
 
-    /// Whether the others could go on.
+    /// Returns whether every possible configuration has a quorum of intact logs without this node.
     fn may_damage(&self, at: usize) -> bool {
-        let votes = |id| node::seat(id) != at && !self.nodes[node::seat(id)].is_recovering();
+        let votes =
+            |id| node::index_of(id) != at && !self.nodes[node::index_of(id)].is_recovering();
         let clusters = self.oracle.possible_clusters();
         clusters.iter().all(|cluster| is_quorum(cluster, votes))
     }
 
-    fn disconnect(&mut self, from: usize, to: usize, is_told: bool) -> Checked {
+    fn disconnect(&mut self, from: usize, to: usize, notifies_sender: bool) -> Checked {
         if from == to {
             return Ok(());
         }
+
         self.coverage.reach(Mark::Disconnected);
-        let (name, peer) = (node::id(from), node::id(to));
+        let name = node::id(from);
+        let peer = node::id(to);
         self.trace.note(self.now, || format!("{name} -> {peer} loses what is under way"));
         self.network.lose_under_way((from, to), self.now);
-        if !is_told {
+        if !notifies_sender {
             return Ok(());
         }
+
         // A firewall that rejects the next connection makes a live peer look dead.
         self.suspect(from, to);
         self.input(from, Input::Unreachable(peer))
@@ -225,6 +240,7 @@ impl World {
     fn suspect(&mut self, at: usize, peer: usize) {
         let node = &mut self.nodes[at];
         let Some(raft) = node.raft.as_mut().filter(|_| !node.is_paused) else { return };
+
         let deadline = raft.deadline();
         raft.suspect(node.clock.read(self.now), node::id(peer));
         if raft.deadline() < deadline {
@@ -247,6 +263,7 @@ impl World {
         if self.nodes[at].raft.is_none() {
             return Ok(());
         }
+
         self.coverage.reach(match end {
             End::PowerLoss => Mark::Crashed,
             End::Kill => Mark::Killed,
@@ -256,6 +273,7 @@ impl World {
         if node.storage.is_writing() {
             self.coverage.reach(Mark::CrashedWhileWriting);
         }
+
         node.storage.stop(end)?;
         node.raft = None;
         node.is_paused = false;
@@ -264,8 +282,10 @@ impl World {
         node.pending_stop = None;
         node.received.clear();
         node.installing = None;
+
         self.queue.set_timer(at, None);
         self.queue.push(self.now + lasts, Event::Restart(at));
+
         let (proposals, free) = self.clients.stopped(node::id(at));
         if proposals > 0 {
             self.coverage.reach(Mark::CrashedWithProposals);
@@ -273,6 +293,7 @@ impl World {
         for client in free {
             self.think(client);
         }
+
         if end == End::Kill {
             // Its host is up, and refuses connections.
             (0..self.nodes.len()).for_each(|other| self.suspect(other, at));
@@ -289,9 +310,12 @@ impl World {
         if is_up || self.nodes[at].storage.is_lost() || self.is_given_up(at) {
             return Ok(());
         }
+
         let may_fail = self.recovery.is_none() && self.nodes[at].start > 0;
         let mut config = node::config(&self.scenario, at);
         let node = &mut self.nodes[at];
+
+        // Inject the bugs and the damage that take effect while a node is down.
         if self.scenario.has(DriverMutation::Amnesia) && node.start.is_multiple_of(4) {
             node.saved = Machine::new(node::first_known(&self.scenario, at));
             node.storage = Storage::new(&self.scenario, at);
@@ -304,13 +328,16 @@ impl World {
             self.trace.note(self.now, || format!("{} is damaged", node.id));
             self.coverage.reach(Mark::LogDamaged);
         }
-        let (saved, coverage) = (node.saved.clone(), &mut self.coverage);
+
+        let saved = node.saved.clone();
+        let coverage = &mut self.coverage;
         let Some(boot) = node.storage.restart(&saved, may_fail, coverage)? else {
             self.trace.note(self.now, || format!("{} fails to start", node::id(at)));
             let again = self.now + self.scenario.timing.election_min;
             self.queue.push(again, Event::Restart(at));
             return Ok(());
         };
+
         if node.start > 0 {
             coverage.reach(Mark::Restarted);
         }
@@ -321,6 +348,7 @@ impl World {
         if saved.applied.index.get() > 0 {
             coverage.reach(Mark::StateRestored);
         }
+
         node.start += 1;
         config.seed ^= node.start;
         self.trace.note(self.now, || format!("{} starts with {}", node.id, boot.last));
@@ -331,13 +359,15 @@ impl World {
             rule: "a node starts with what its disk held",
             detail: format!("{} does not: {error}", node.id),
         })?;
-        // From here on, the two are the very same, and compared at no cost.
+
+        // Share the core's allocation, so that the oracle only has to compare pointers.
         let told = raft.status().cluster;
         if *told == *node.machine.cluster {
             node.machine.cluster = told;
         }
+
         node.raft = Some(raft);
-        self.replay_old_answers(at);
+        self.replay_old_responses(at);
         self.drive(at, Input::Wake)
     }
 
@@ -348,17 +378,19 @@ impl World {
         self.nodes[at].is_paused = true;
     }
 
-    /// A process that was stopped goes on: with all its input first, or with its timer.
+    /// Resumes a paused process. Depending on the incarnation, its timer or its inbox comes first.
     pub(crate) fn resume(&mut self, at: usize) -> Checked {
         if !self.nodes[at].is_paused || self.is_given_up(at) {
             return Ok(());
         }
+
         self.trace.note(self.now, || format!("{} goes on", node::id(at)));
         let node = &mut self.nodes[at];
         node.is_paused = false;
         if node.seen.leads && self.oracle.has_leader_after(node.seen.led) {
             self.coverage.reach(Mark::DeposedWhilePaused);
         }
+
         let inbox = std::mem::take(&mut node.inbox);
         if node.start.is_multiple_of(2) {
             self.drive(at, Input::Wake)?;
@@ -366,6 +398,7 @@ impl World {
         for input in inbox {
             self.input(at, input)?;
         }
+
         self.start_disk(at);
         self.set_timer(at);
         Ok(())

@@ -1,10 +1,10 @@
 //! Whether a history of registers is linearizable (Herlihy and Wing): whether each operation can
-//! be given one moment between its question and its answer, such that all answers are what a
-//! single copy would have said.
+//! be given one moment between its invocation and its response, such that all responses are those
+//! of a single copy.
 //!
-//! Linearizability is local, so each key is judged by itself, by the search of Wing and Gong with
-//! Lowe's memory of what was tried. An operation without an answer may have happened at any moment
-//! after its question, or never; it is called open.
+//! Linearizability is local, so each key is checked by itself, by the search of Wing and Gong with
+//! Lowe's memoization. An operation without a response is *open*: it may have taken effect at any
+//! moment after its invocation, or never.
 //!
 //! What makes the search short:
 //!
@@ -18,7 +18,6 @@
 //!    One that finds nothing to delete can be left out.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fmt;
 
 pub use crate::machine::Value;
 
@@ -27,8 +26,8 @@ pub struct Operation {
     pub key: u8,
     pub call: Call,
     pub invoked: u64,
-    /// What was answered; none if nobody knows what became of it. An operation that certainly did
-    /// nothing does not belong into a history.
+    /// The response, or `None` if the outcome is unknown. An operation that certainly had no effect
+    /// does not belong in a history.
     pub answer: Option<Answer>,
 }
 
@@ -36,45 +35,33 @@ pub struct Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     Read,
-    /// To hold this from now on. No two puts of a history have the same value.
+    /// Stores this value. No two puts of a history have the same value.
     Write(Value),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// When. An operation that was asked at this very moment counts as concurrent.
+    /// The time of the response. An operation invoked at the same time counts as concurrent.
     pub at: u64,
     /// What a read found, or what a write replaced.
     pub value: Value,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why a history was not accepted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
+    #[error(
+        "the history of key {key} has no valid order; the longest beginning found is {order:?}"
+    )]
     NotLinearizable {
         key: u8,
-        /// The longest valid beginning that was found, by places in the history.
+        /// The longest valid prefix that was found, as indexes into the history.
         order: Vec<usize>,
     },
-    /// So many steps were not enough to find out.
+    /// The search has exceeded its step limit.
+    #[error("{steps} steps were not enough to judge the history of key {key}")]
     GaveUp { key: u8, steps: u64 },
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotLinearizable { key, order } => write!(
-                f,
-                "the history of key {key} has no valid order; the longest beginning found is \
-                 {order:?}"
-            ),
-            Self::GaveUp { key, steps } => {
-                write!(f, "{steps} steps were not enough to judge the history of key {key}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 /// A search that takes more steps than this gives up. Correct histories take a few per operation.
 const MAX_STEPS: u64 = 1_000_000;
@@ -104,34 +91,36 @@ fn relevant(operations: Vec<(usize, Operation)>) -> Vec<(usize, Operation)> {
     operations.into_iter().filter(|(_, operation)| matters(operation)).collect()
 }
 
-/// A question or an answer, in a list ordered by time from which operations are taken out and put
-/// back (Lowe's "dancing" list).
+/// An invocation or a response, in a list ordered by time from which operations are taken out and
+/// put back (Lowe's "dancing" list).
 #[derive(Clone, Copy, Debug)]
 struct Link {
     operation: usize,
-    is_answer: bool,
+    is_response: bool,
     prev: usize,
     next: usize,
 }
 
-/// The place before the first and behind the last link.
+/// The sentinel before the first link and after the last one.
 const ENDS: usize = 0;
 
 struct Search {
     key: u8,
-    /// With their places in the history, for people.
+    /// The operations on `key`, with their indexes in the history for error messages.
     operations: Vec<(usize, Operation)>,
     /// Link 0 is both ends of the list.
     list: Vec<Link>,
-    /// For each operation, where its question and its answer are in the list.
+    /// For each operation, where its invocation and its response are in the list.
     places: Vec<(usize, Option<usize>)>,
-    /// In the order in which they were asked for.
+    /// In the order of their invocation.
     open_deletes: Vec<usize>,
     /// How many operations that are not done have seen each value.
     unseen: HashMap<Value, u32>,
     /// Whether a register may hold nothing more than once.
     has_deletes: bool,
+
     state: Value,
+    /// A bit set of the operations in `order`.
     done: Vec<u64>,
     /// Operations in the order that is being tried, each with the state before it.
     order: Vec<(usize, Value)>,
@@ -143,19 +132,20 @@ struct Search {
 
 impl Search {
     fn new(key: u8, operations: Vec<(usize, Operation)>) -> Self {
-        // At one moment, questions come before answers: the two are concurrent.
+        // At equal times, invocations sort before responses, which makes the two concurrent.
         let mut moments: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
         for (number, (_, operation)) in operations.iter().enumerate() {
             moments.push((operation.invoked, false, number));
             moments.extend(operation.answer.map(|answer| (answer.at, true, number)));
         }
         moments.sort_unstable();
-        let ends = Link { operation: usize::MAX, is_answer: false, prev: moments.len(), next: 1 };
+
+        let ends = Link { operation: usize::MAX, is_response: false, prev: moments.len(), next: 1 };
         let mut list = vec![ends];
         let mut places = vec![(ENDS, None); operations.len()];
-        for (before, (_, is_answer, operation)) in moments.into_iter().enumerate() {
-            list.push(Link { operation, is_answer, prev: before, next: before + 2 });
-            if is_answer {
+        for (before, (_, is_response, operation)) in moments.into_iter().enumerate() {
+            list.push(Link { operation, is_response, prev: before, next: before + 2 });
+            if is_response {
                 places[operation].1 = Some(before + 1);
             } else {
                 places[operation].0 = before + 1;
@@ -164,6 +154,7 @@ impl Search {
         if let Some(last) = list.last_mut() {
             last.next = ENDS;
         }
+
         let is_open_delete = |link: &Link| match operations.get(link.operation) {
             Some((_, Operation { call, answer, .. })) => {
                 answer.is_none() && *call == Call::Write(None)
@@ -172,12 +163,15 @@ impl Search {
         };
         let open_deletes = list.iter().filter(|link| is_open_delete(link));
         let open_deletes = open_deletes.map(|link| link.operation).collect();
+
         let mut unseen = HashMap::new();
         for answer in operations.iter().filter_map(|(_, operation)| operation.answer) {
             *unseen.entry(answer.value).or_default() += 1;
         }
+
         let is_delete = |(_, it): &(usize, Operation)| it.call == Call::Write(None);
         let has_deletes = operations.iter().any(is_delete);
+
         Self {
             key,
             done: vec![0; operations.len().div_ceil(64)],
@@ -203,8 +197,9 @@ impl Search {
             if self.steps > MAX_STEPS {
                 return Err(Refusal::GaveUp { key: self.key, steps: self.steps });
             }
-            let Link { operation, is_answer, next, .. } = self.list[at];
-            if !is_answer && at != ENDS {
+
+            let Link { operation, is_response, next, .. } = self.list[at];
+            if !is_response && at != ENDS {
                 at = if self.take(operation) {
                     open_answers -= usize::from(self.places[operation].1.is_some());
                     self.list[ENDS].next
@@ -213,7 +208,8 @@ impl Search {
                 };
                 continue;
             }
-            // This answer must come before anything that has not been tried: go back.
+
+            // This response precedes every invocation that has not been tried: backtrack.
             let Some(undone) = self.put_back() else {
                 return Err(self.refusal());
             };
@@ -223,7 +219,7 @@ impl Search {
         Ok(())
     }
 
-    /// Tries this operation next; whether that is possible and new.
+    /// Linearizes this operation next. Returns false if that is impossible or was tried before.
     fn take(&mut self, operation: usize) -> bool {
         let Operation { call, answer, .. } = self.operations[operation].1;
         let after = match call {
@@ -239,28 +235,32 @@ impl Search {
         if !is_possible || (matches!(call, Call::Write(_)) && !self.may_replace(answer.is_some())) {
             return false;
         }
-        let (word, bit) = (operation / 64, 1 << (operation % 64));
+
+        let word = operation / 64;
+        let bit = 1 << (operation % 64);
         self.done[word] |= bit;
         if !self.tried.insert((self.done.clone(), after, answer.is_none())) {
             self.done[word] &= !bit;
             return false;
         }
+
         self.order.push((operation, self.state));
         if self.order.len() > self.longest.len() {
             self.longest = self.order.iter().map(|(operation, _)| *operation).collect();
         }
         self.count_unseen(operation, u32::wrapping_sub);
         self.state = after;
-        let (question, answer) = self.places[operation];
-        self.unlink(question);
+
+        let (invocation, answer) = self.places[operation];
+        self.unlink(invocation);
         if let Some(answer) = answer {
             self.unlink(answer);
         }
         true
     }
 
-    /// Whether nothing is left that has seen the state, but for the write that replaces it if that
-    /// has.
+    /// Returns whether the current value may be overwritten (rule 1): no remaining operation has
+    /// seen the value, except for the overwriting one.
     fn may_replace(&self, by_one_that_saw_it: bool) -> bool {
         let left = self.unseen.get(&self.state).copied().unwrap_or(0);
         let may_return = self.state.is_none() && self.has_deletes;
@@ -291,11 +291,12 @@ impl Search {
         self.state = state;
         self.done[operation / 64] &= !(1 << (operation % 64));
         self.count_unseen(operation, u32::wrapping_add);
-        let (question, answer) = self.places[operation];
+
+        let (invocation, answer) = self.places[operation];
         if let Some(answer) = answer {
             self.link(answer);
         }
-        self.link(question);
+        self.link(invocation);
         Some(operation)
     }
 

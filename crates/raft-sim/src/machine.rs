@@ -30,7 +30,7 @@ impl Command {
         bytes
     }
 
-    /// None if these bytes are no command: nobody proposes any such.
+    /// Returns `None` if the bytes are too short for a command.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (number, rest) = bytes.split_first_chunk()?;
         Some(Self { number: u64::from_le_bytes(*number), key: *rest.first()? })
@@ -41,7 +41,7 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) applied: Position,
-    /// The members as of there.
+    /// The members as of `applied`.
     pub(crate) cluster: Arc<ClusterConfig>,
     /// Sums up everything that was applied, in order.
     pub(crate) digest: u64,
@@ -75,6 +75,7 @@ impl Machine {
         if let Payload::Config(config) = &entry.payload {
             self.cluster = Arc::clone(config);
         }
+
         let Payload::Command(bytes) = &entry.payload else { return None };
         let command = Command::decode(bytes)?;
         let register = &mut self.values[usize::from(command.key) % MAX_KEYS];
@@ -84,7 +85,7 @@ impl Machine {
         Some((command, replaced))
     }
 
-    /// Leaves out the next entry: a mistake to be noticed.
+    /// Injects a bug: skips the next entry.
     pub(crate) fn skip(&mut self, entry: &Entry) {
         self.applied = entry.at;
     }

@@ -23,10 +23,10 @@ use raft_sim::{Violation, run};
 /// How many runs the shrinker may take.
 const MAX_SHRINK_RUNS: u32 = 500;
 
-/// How many lines of a failing run are shown unasked.
+/// How many of the last trace lines of a failing run are shown.
 const SHOWN_LINES: usize = 60;
 
-/// How many runs pass between two signs of life.
+/// The number of runs between two progress messages.
 const RUNS_PER_SIGN: u64 = 1000;
 
 /// Simulate Raft clusters, one per seed, until an invariant is violated
@@ -114,6 +114,7 @@ impl Arguments {
             (None, false) => 1000,
         };
         let minutes = self.minutes.map(|minutes| Duration::from_secs(minutes.saturating_mul(60)));
+
         Ok(Campaign {
             from: self.from,
             seeds: self.seeds.unwrap_or(unbounded),
@@ -123,7 +124,7 @@ impl Arguments {
         })
     }
 
-    /// Runs what is asked for; whether everything is right.
+    /// Runs the requested mode. Returns whether it has passed.
     fn run(&self) -> Result<bool, String> {
         let campaign = self.campaign()?;
         if self.server {
@@ -136,6 +137,7 @@ impl Arguments {
                 (None, None) => servers::explore(&campaign),
             });
         }
+
         Ok(match (self.seed, &self.mutations) {
             (Some(seed), _) => replay(seed, &campaign.overrides),
             (None, Some(names)) => {
@@ -165,10 +167,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// Shows all that happens in one run; whether it breaks no rule.
+/// Prints the trace of one run. Returns whether the run has passed.
 fn replay(seed: u64, overrides: &Overrides) -> bool {
     let scenario = Scenario::draw(seed, overrides);
     show(&format!("{scenario:#?}"));
+
     let report = run(&scenario, true);
     report.trace.iter().for_each(|line| show(line));
     show(&format!("\n{}", report.coverage));
@@ -179,19 +182,21 @@ fn replay(seed: u64, overrides: &Overrides) -> bool {
     report.result.is_ok()
 }
 
-/// Runs many seeds; whether none of them breaks a rule.
+/// Runs many seeds. Returns whether all have passed.
 fn explore(campaign: &Campaign) -> bool {
     let summary = campaign.run(|runs| {
         if runs.is_multiple_of(RUNS_PER_SIGN) {
             eprintln!("{runs} runs");
         }
     });
+
     show(&summary.coverage.to_string());
     let missing: Vec<_> = summary.coverage.missing().map(Mark::name).collect();
     if !missing.is_empty() {
         show(&format!("never reached: {}", missing.join(", ")));
     }
     show(&figures(&summary, campaign.jobs));
+
     match summary.failure {
         None => true,
         Some((seed, violation)) => {
@@ -201,7 +206,7 @@ fn explore(campaign: &Campaign) -> bool {
     }
 }
 
-/// Makes the mistakes of these names, or every one there is. Returns whether all were found. `find`
+/// Injects the bugs with these names, or all bugs. Returns whether all were found. `find`
 /// returns the seed that finds a mistake, and the rule that it breaks.
 fn hunt<D: DriverMutations>(
     names: &[String],
@@ -212,6 +217,7 @@ fn hunt<D: DriverMutations>(
         [] => mistake::Mistake::all(),
         _ => names.iter().map(|it| mistake::Mistake::named(it)).collect::<Result<_, _>>()?,
     };
+
     show("  seeds  mistake, and the rule that it breaks");
     let mut missed = 0;
     for mistake in mistakes.iter().copied() {
@@ -224,6 +230,7 @@ fn hunt<D: DriverMutations>(
             show(&format!("      -  {mistake}: {what}\n{:>11}not found", ""));
         }
     }
+
     show(&format!("{} of {} mistakes found", mistakes.len() - missed, mistakes.len()));
     Ok(missed == 0)
 }
@@ -249,13 +256,14 @@ fn figures(summary: &Summary, jobs: usize) -> String {
     )
 }
 
-/// Says what is wrong in as few events as can be.
+/// Shrinks a failing run, and prints the end of its trace and the command that replays it.
 fn explain(seed: u64, overrides: &Overrides, violation: &Violation) {
     show(&format!("\nseed {seed}{overrides} breaks a rule: {violation}"));
     show("looking for the simplest run that does...");
     let Some(shrunk) = shrink(seed, overrides, MAX_SHRINK_RUNS) else {
         return show("run again, it breaks none: a run depends on more than its seed");
     };
+
     let report = run(&Scenario::draw(seed, &shrunk.overrides), true);
     let skipped = report.trace.len().saturating_sub(SHOWN_LINES);
     show(&format!("\n... {skipped} lines"));
@@ -264,7 +272,7 @@ fn explain(seed: u64, overrides: &Overrides, violation: &Violation) {
     show(&format!("cargo xtask sim --seed {seed}{}", shrunk.overrides));
 }
 
-/// Prints a line. Whoever closes the pipe has seen enough.
+/// Prints a line. Exits if that fails, as it does when the reader has closed the pipe.
 fn show(line: &str) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(0);

@@ -1,19 +1,18 @@
-//! [`Mistake`]: what is done wrong on purpose, to see that it is found.
+//! [`Mistake`]: a bug that is injected on purpose, to test that the simulator finds it.
 //!
-//! A simulator that finds nothing may be looking away. Each of these mistakes has been made in
-//! some implementation of Raft, or in what drives one; each must be found within a stated number
-//! of seeds, and one that is not shows a hole.
+//! A simulator that finds nothing may have a blind spot. Each of these bugs has occurred in some
+//! implementation of Raft, or in its driver. Each must be found within a stated number of seeds.
 
 use std::fmt;
 
 use mutations::{Level, Mutation, PATCHES, Patch};
 
-/// One mistake, where `D` has those of what drives the product.
+/// One injected bug. `D` lists the bugs of the simulation's driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake<D> {
-    /// Of what drives the product, or of the disk.
+    /// A bug in the driver, or in the simulated disk.
     Driver(D),
-    /// Of the product, where it has any: see [`mutations`].
+    /// A bug in the product, which only patched sources contain: see [`mutations`].
     Product(Mutation),
 }
 
@@ -38,7 +37,7 @@ impl<D: DriverMutations> Mistake<D> {
     ///
     /// # Errors
     ///
-    /// A sentence with the names that there are, if this is none of them.
+    /// If the name is unknown. The message lists the valid names.
     pub fn named(name: &str) -> Result<Self, String> {
         let all = Self::all();
         all.iter().find(|mistake| mistake.to_string() == name).copied().ok_or_else(|| {
@@ -54,8 +53,7 @@ impl<D: DriverMutations> Mistake<D> {
         }
     }
 
-    /// Has the product make this mistake, if it is one of the product, in everything that this
-    /// thread does from now on.
+    /// Activates this bug on the current thread if it is a product bug, and deactivates any other.
     pub(crate) fn select(mistake: Option<Self>) {
         mutations::select(match mistake {
             Some(Self::Product(mutation)) => Some(mutation.name),
@@ -71,6 +69,7 @@ impl<D: fmt::Debug> fmt::Display for Mistake<D> {
             Self::Driver(mutation) => format!("{mutation:?}"),
             Self::Product(mutation) => return f.write_str(mutation.name),
         };
+
         let words = name.char_indices().flat_map(|(at, letter)| {
             let hyphen = (at > 0 && letter.is_uppercase()).then_some('-');
             hyphen.into_iter().chain(letter.to_lowercase())

@@ -1,5 +1,5 @@
-//! [`Model`]: what a log holds, as simply as it can be said. The truth that disks are measured by,
-//! and the log itself where a run does without a disk.
+//! [`Model`]: a minimal in-memory log. It is the reference for the real log, and replaces the real
+//! log in runs without a disk.
 
 use std::sync::Arc;
 
@@ -31,14 +31,14 @@ impl Model {
         self.entries.last().map_or(self.start, |entry| entry.at)
     }
 
-    /// Where the entry of this index lies among the entries, if it is not before all of them.
-    fn place(&self, index: Index) -> Option<usize> {
+    /// Returns the offset of a log index in `entries`, or `None` if that index is compacted.
+    fn offset(&self, index: Index) -> Option<usize> {
         let before = index.get().checked_sub(self.start.index.get() + 1)?;
         usize::try_from(before).ok()
     }
 
     pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
-        self.entries.get(self.place(index)?)
+        self.entries.get(self.offset(index)?)
     }
 
     pub(crate) fn entries(&self) -> &[Entry] {
@@ -46,8 +46,8 @@ impl Model {
     }
 
     pub(crate) fn entries_after(&self, index: Index) -> &[Entry] {
-        let place = self.place(index.next()).unwrap_or(0);
-        self.entries.get(place..).unwrap_or_default()
+        let offset = self.offset(index.next()).unwrap_or(0);
+        self.entries.get(offset..).unwrap_or_default()
     }
 
     /// The position at `index`, where the log begins included.
@@ -69,9 +69,10 @@ impl Model {
         latest.map(|(at, cluster)| (*at, cluster))
     }
 
-    /// Takes in a write, if it fits what is here.
+    /// Applies a write, and checks that it is a valid continuation of the log.
     pub(crate) fn apply(&mut self, write: &Write) -> Checked {
-        let (old, new) = (self.hard_state, write.hard_state);
+        let old = self.hard_state;
+        let new = write.hard_state;
         check(new.term >= old.term, "terms never go back", || {
             format!("term {} is written over term {}", new.term, old.term)
         })?;
@@ -83,12 +84,14 @@ impl Model {
             format!("{} is written over {}", new.boots, old.boots)
         })?;
         self.hard_state = new;
+
         if let Some(start) = write.reset {
             check(start.index >= self.commit, "what is committed stays as it is", || {
                 format!("{} is committed, and the log begins anew at {start}", self.commit)
             })?;
             self.reset(start);
         }
+
         if let Some(first) = write.entries.first() {
             let prev = first.at.index.prev();
             let follows = self.position(prev).is_some_and(|prev| write.entries.follows(prev));
@@ -98,6 +101,7 @@ impl Model {
             self.truncate(prev);
             self.append(&write.entries);
         }
+
         check(write.commit <= self.last().index, "what is committed is in the log", || {
             format!("commit {} is written to a log that ends at {}", write.commit, self.last())
         })?;
@@ -109,7 +113,7 @@ impl Model {
     }
 
     fn truncate(&mut self, last: Index) {
-        self.entries.truncate(self.place(last.next()).unwrap_or(0));
+        self.entries.truncate(self.offset(last.next()).unwrap_or(0));
         self.configs.retain(|(at, _)| *at <= last);
     }
 
@@ -130,22 +134,22 @@ impl Model {
     /// Forgets the entries up to `upto`, which are committed.
     pub(crate) fn compact(&mut self, upto: Index) {
         let Some(start) = self.position(upto) else { return };
-        let count = self.place(upto.next()).unwrap_or(0);
+        let count = self.offset(upto.next()).unwrap_or(0);
         self.entries.drain(..count);
         self.start = start;
         self.commit = self.commit.max(upto);
         self.configs.retain(|(at, _)| *at > upto);
     }
 
-    /// The log lost what comes after `last`, as far as anybody can tell: the node has to be told
-    /// that it may have forgotten what others rely on.
+    /// Drops the entries after `last`, and marks the log as recovering, because other nodes may
+    /// rely on those entries.
     pub(crate) fn damage(&mut self, last: Index) {
         self.truncate(last.max(self.start.index));
         self.commit = self.commit.min(self.last().index);
         self.hard_state.recovering = true;
     }
 
-    /// The log keeps the next entry, of which something is another: a mistake to be noticed.
+    /// Injects a bug: appends a corrupted copy of this entry.
     pub(crate) fn keep_damaged(&mut self, entry: &Entry) {
         if let Payload::Command(bytes) = &entry.payload {
             let changed = bytes.iter().map(|byte| byte ^ 1).collect();
@@ -153,11 +157,12 @@ impl Model {
         }
     }
 
-    /// What a log would answer to this.
+    /// Returns the requested entries up to the size limit, from which the first entry is exempt.
     pub(crate) fn read(&self, request: &ReadLog) -> Entries {
-        let Some(first) = self.place(request.first) else { return Entries::empty() };
-        let end = self.place(request.last.next()).unwrap_or(0).min(self.entries.len());
+        let Some(first) = self.offset(request.first) else { return Entries::empty() };
+        let end = self.offset(request.last.next()).unwrap_or(0).min(self.entries.len());
         let wanted = self.entries.get(first..end).unwrap_or_default();
+
         let mut bytes = 0_usize;
         let fits = wanted.iter().take_while(|entry| {
             let is_first = bytes == 0;
@@ -167,7 +172,7 @@ impl Model {
         fits.cloned().collect()
     }
 
-    /// What a node is told that starts with this, and with this state.
+    /// Returns what the core boots from, given this log and this state.
     pub(crate) fn boot(&self, state: &Machine) -> Boot {
         let mut term_starts: Vec<Position> = Vec::new();
         let mut term = self.start.term;
@@ -177,6 +182,7 @@ impl Model {
                 term_starts.push(entry.at);
             }
         }
+
         Boot {
             hard_state: self.hard_state,
             start: self.start,
@@ -189,7 +195,7 @@ impl Model {
         }
     }
 
-    /// Takes in only the entries of a write: a mistake to be noticed.
+    /// Injects a bug: applies the entries of a write without its hard state.
     pub(crate) fn apply_half(&mut self, write: &Write) {
         if let Some(first) = write.entries.first() {
             self.truncate(first.at.index.prev());
@@ -197,7 +203,7 @@ impl Model {
         }
     }
 
-    /// Forgets its last entry, if that is not known to be committed: a mistake to be noticed.
+    /// Injects a bug: drops the last entry, unless it is known to be committed.
     pub(crate) fn forget_last_entry(&mut self, applied: Index) {
         let last = self.last().index;
         if last > applied.max(self.commit) {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::clock::Speed;
+use crate::clock::{Direction, Speed};
 use crate::faults::Fault;
 use crate::network::{Lag, Links};
 use crate::rng::Rng;
 use crate::scenario::{FaultTiming, Scenario};
 use crate::storage::End;
 
-/// A jump of a clock is at most so long, either way.
+/// The maximum size of a clock jump, in either direction.
 const LONGEST_JUMP: Duration = Duration::from_hours(24);
 
 /// How often a fault looks for the leader rather than for anybody, in a thousand times.
@@ -29,34 +29,40 @@ const RESTARTED_PER_MILLE: u64 = 300;
 pub(crate) enum FaultAction {
     /// These links are cut for so long.
     Cut(Links, Duration),
-    /// This node, which leads, hears nobody and is not heard for so long; and the processes of all
-    /// others end, if so.
-    Isolate(usize, Duration, Option<Stop>),
-    /// The links of a node take longer, first so, and from its turn on in another way if so.
+    /// Cuts all links of the leader, and optionally restarts all other nodes.
+    Isolate {
+        leader: usize,
+        lasts: Duration,
+        restart: Option<Stop>,
+    },
+    /// Adds the latency `first` to a node's links. After `turn`, `then` replaces it.
     Lag {
         first: Lag,
         then: Option<Lag>,
         turn: Duration,
         lasts: Duration,
     },
-    /// What is under way on this link is lost, and the sender told, if so; and the same on the
-    /// way back, if so.
+    /// Drops the messages in flight on a link. With `notifies_sender`, the sender learns of the
+    /// loss. With `is_bidirectional`, the same happens on the reverse link.
     Disconnect {
         from: usize,
         to: usize,
-        is_told: bool,
-        is_both: bool,
+        notifies_sender: bool,
+        is_bidirectional: bool,
     },
     Stop(usize, Stop, Moment),
-    /// The process of this node ends, and its log is found damaged when it starts again; and then,
-    /// if so, the same once more, after so long.
-    Damage(usize, Stop, Option<Duration>),
-    /// The process of this node is stopped for so long.
+    /// Crashes a node and damages its log. `again` is the time from the restart to a repetition.
+    Damage {
+        at: usize,
+        stop: Stop,
+        again: Option<Duration>,
+    },
+    /// Pauses the process of this node.
     Pause(usize, Duration),
     /// The clock of this node runs at this speed from now on.
     Speed(usize, Speed),
-    /// The clock of this node jumps so far, forward if so.
-    Jump(usize, bool, Duration),
+    /// The clock of this node jumps by this much.
+    Jump(usize, Direction, Duration),
 }
 
 /// How a process ends, and after how long it starts again.
@@ -71,7 +77,7 @@ pub(crate) enum Moment {
     Now,
     /// In the middle of its next write.
     WhileWriting,
-    /// Right after its next write, with all that waited for it just told.
+    /// Right after its next write, once the core has acted on the write's completion.
     AfterWriting,
 }
 
@@ -111,13 +117,13 @@ impl Nemesis {
         self.rng(fault).around(mean)
     }
 
-    /// Whether a fault of this kind waits for the next election, to strike who has won it.
+    /// Draws whether a fault of this kind waits for the next election, to hit the winner.
     pub(crate) fn waits(&mut self, fault: Fault) -> bool {
         matches!(fault, Fault::Isolation | Fault::Lags)
             && self.rng(fault).chance(AT_ELECTION_PER_MILLE)
     }
 
-    /// What a fault of this kind does; nothing if it is none that strikes.
+    /// Draws a victim and an action. Returns `None` if the fault has no action to inject.
     pub(crate) fn action(&mut self, fault: Fault, leader: Option<usize>) -> Option<FaultAction> {
         let nodes = self.nodes;
         let rng = self.rng(fault);
@@ -127,27 +133,36 @@ impl Nemesis {
         self.action_at(fault, victim, leader)
     }
 
-    /// What a fault of this kind does to this node, whoever leads.
+    /// Like [`Self::action`], for a given victim.
     pub(crate) fn action_at(
         &mut self,
         fault: Fault,
         victim: usize,
         leader: Option<usize>,
     ) -> Option<FaultAction> {
-        let (nodes, mean, timeout) = (self.nodes, self.fault_timing.duration, self.timeout);
+        let nodes = self.nodes;
+        let mean = self.fault_timing.duration;
+        let timeout = self.timeout;
         let rng = self.rng(fault);
         let lasts = rng.around(mean);
+
         Some(match fault {
             Fault::Cuts => FaultAction::Cut(cut(rng, victim, nodes), lasts),
             Fault::Partitions => FaultAction::Cut(partition(rng), lasts),
             Fault::Disconnects => {
-                let (from, is_told, is_both) = (rng.place(nodes), rng.coin(), rng.coin());
-                FaultAction::Disconnect { from, to: victim, is_told, is_both }
+                let from = rng.place(nodes);
+                let notifies_sender = rng.coin();
+                let is_bidirectional = rng.coin();
+                FaultAction::Disconnect { from, to: victim, notifies_sender, is_bidirectional }
             }
             Fault::Isolation => {
                 let is_restarted = rng.chance(RESTARTED_PER_MILLE);
                 let restart = Stop { end: End::Kill, lasts: rng.around(timeout / 20) };
-                FaultAction::Isolate(leader?, mean + lasts, is_restarted.then_some(restart))
+                FaultAction::Isolate {
+                    leader: leader?,
+                    lasts: mean + lasts,
+                    restart: is_restarted.then_some(restart),
+                }
             }
             Fault::Crashes => {
                 FaultAction::Stop(victim, stop(rng, End::PowerLoss, lasts), moment(rng))
@@ -156,17 +171,18 @@ impl Nemesis {
             Fault::Damage => {
                 let stop = stop(rng, End::PowerLoss, lasts);
                 let again = rng.chance(AGAIN_PER_MILLE).then(|| rng.around(timeout));
-                FaultAction::Damage(victim, stop, again)
+                FaultAction::Damage { at: victim, stop, again }
             }
             Fault::Lags => {
-                let (first, then) = lags(rng, victim, (nodes, timeout));
+                let (first, then) = lags(rng, victim, nodes, timeout);
                 FaultAction::Lag { first, then, turn: timeout + lasts.min(timeout), lasts }
             }
             Fault::Pauses => FaultAction::Pause(victim, lasts),
             Fault::ClockSpeeds => FaultAction::Speed(victim, speed(rng)),
             Fault::ClockJumps => {
                 let longest = if rng.coin() { LONGEST_JUMP } else { mean };
-                FaultAction::Jump(victim, rng.coin(), rng.between(Duration::ZERO, longest))
+                let direction = if rng.coin() { Direction::Forward } else { Direction::Back };
+                FaultAction::Jump(victim, direction, rng.between(Duration::ZERO, longest))
             }
             Fault::Loss
             | Fault::Duplication
@@ -181,7 +197,7 @@ impl Nemesis {
     }
 }
 
-/// Some processes start again at once.
+/// Draws a crash. Half of the processes restart almost immediately.
 fn stop(rng: &mut Rng, end: End, lasts: Duration) -> Stop {
     let lasts = if rng.coin() { lasts } else { lasts / 30 };
     Stop { end, lasts }
@@ -191,7 +207,7 @@ fn moment(rng: &mut Rng) -> Moment {
     rng.pick(&[Moment::Now, Moment::WhileWriting, Moment::WhileWriting, Moment::AfterWriting])
 }
 
-/// One way of a single link, or all that one node sends, or all that it should hear.
+/// Draws one outbound link of the victim, all outbound links, or all inbound links.
 fn cut(rng: &mut Rng, victim: usize, nodes: usize) -> Links {
     let other = rng.place(nodes);
     match rng.below(3) {
@@ -201,21 +217,23 @@ fn cut(rng: &mut Rng, victim: usize, nodes: usize) -> Links {
     }
 }
 
-/// What a node hears comes late, so that it goes on believing what was so. Its peers may hear of
-/// it first as ever and then no more, in time to elect another while their answers are still under
-/// way; or only one hears of everything an election too late; or each span is drawn by itself.
-fn lags(rng: &mut Rng, node: usize, (nodes, timeout): (usize, Duration)) -> (Lag, Option<Lag>) {
+/// Draws the latency of a node's links, and optionally a second phase. Late inbound messages let
+/// the node act on outdated information.
+fn lags(rng: &mut Rng, node: usize, nodes: usize, timeout: Duration) -> (Lag, Option<Lag>) {
     let other = (node + 1 + rng.place(nodes.saturating_sub(1))) % nodes;
     let lag = |inward: u32, outward: u32, to_other: u32| {
         let percent = |count: u32| count * timeout / 100;
         let to_one = (other, percent(to_other));
         Lag { node, inward: percent(inward), outward: percent(outward), to_one }
     };
+
     match rng.below(3) {
+        // The peers stop hearing the node, and elect a leader while their responses are in flight.
         0 => {
             let inward = rng.pick(&[50, 75, 100]);
             (lag(inward, 0, 0), Some(lag(inward, 400, 400)))
         }
+        // One peer receives everything more than an election timeout late.
         1 => (lag(rng.pick(&[25, 50]), 0, rng.pick(&[105, 120, 130, 150])), None),
         _ => {
             let inward = rng.pick(&[0, 25, 50, 100, 200]);
@@ -224,7 +242,7 @@ fn lags(rng: &mut Rng, node: usize, (nodes, timeout): (usize, Duration)) -> (Lag
     }
 }
 
-/// Everything between two parts of the cluster.
+/// Draws a partition of the cluster, and returns all links between its two sides.
 fn partition(rng: &mut Rng) -> Links {
     let sides = rng.next();
     let is_left = |node: usize| sides >> node & 1 == 1;
@@ -232,7 +250,7 @@ fn partition(rng: &mut Rng) -> Links {
     one_way.union(Links::between(|from| !is_left(from), is_left))
 }
 
-/// Broken, or right again.
+/// Draws the speed of a broken clock, or sometimes the true speed.
 fn speed(rng: &mut Rng) -> Speed {
     if rng.chance(300) { Speed::TRUE } else { rng.pick(&Speed::BROKEN) }
 }

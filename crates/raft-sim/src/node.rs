@@ -20,7 +20,7 @@ const CLOCK_ORIGIN: Time = Time::from_millis(365 * 24 * 3600 * 1000);
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) raft: Option<Raft>,
-    /// The process is stopped: it does nothing, and everything waits in the inbox.
+    /// A paused process does nothing, and its input waits in the inbox.
     pub(crate) is_paused: bool,
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) clock: Clock,
@@ -28,17 +28,18 @@ pub(crate) struct Node {
     pub(crate) machine: Machine,
     /// The state as it was last saved: what a restart begins with.
     pub(crate) saved: Machine,
+    /// The snapshots that have arrived, and that the core may ask to install.
     pub(crate) received: Vec<Machine>,
-    /// The snapshot that is being put in the place of the state.
+    /// The snapshot that is being installed.
     pub(crate) installing: Option<Machine>,
-    /// Its log is found damaged when it starts the next time.
+    /// Whether the log will be damaged before the next start.
     pub(crate) is_damaged: bool,
     /// How often the process has started.
     pub(crate) start: u64,
     pub(crate) seen: Seen,
-    /// What it may hear again when it starts the next time.
+    /// Old responses that the network may deliver again.
     pub(crate) replays: Replays,
-    /// How its process ends with its next write.
+    /// A crash that waits for the next write.
     pub(crate) pending_stop: Option<(Stop, Moment)>,
 }
 
@@ -55,7 +56,7 @@ pub(crate) struct Seen {
 }
 
 impl Node {
-    /// The node at this place, which was never started.
+    /// Creates the node with this index, without starting it.
     pub(crate) fn new(scenario: &Scenario, at: usize) -> Self {
         Self {
             id: id(at),
@@ -93,10 +94,10 @@ impl Node {
         self.storage.durable.holds(at) || at.index <= self.saved.applied.index
     }
 
-    /// Whether its log has lost entries, and does not have them back yet, or will be found so.
+    /// Whether the log is damaged, is about to be, or has yet to get its lost entries back.
     pub(crate) fn is_recovering(&self) -> bool {
         let is_damaged = self.is_damaged || self.storage.is_damaged();
-        // A process that ended may have been whole without having written that.
+        // A process may have recovered and then crashed before it persisted that fact.
         let is_up = self.raft.is_some();
         let log = if is_up { &self.storage.newest } else { &self.storage.durable };
         is_damaged || log.hard_state.recovering
@@ -107,13 +108,13 @@ impl Node {
     }
 }
 
-/// The name of the node at this place.
+/// Returns the id of the node with this index.
 pub(crate) fn id(at: usize) -> NodeId {
     NodeId::new(at as u64 + 1)
 }
 
-/// The place of the node of this name.
-pub(crate) fn seat(id: NodeId) -> usize {
+/// Returns the index of the node with this id.
+pub(crate) fn index_of(id: NodeId) -> usize {
     usize::try_from(id.get().saturating_sub(1)).unwrap_or(usize::MAX)
 }
 
@@ -122,13 +123,12 @@ pub(crate) fn bootstrap_members(scenario: &Scenario) -> ClusterConfig {
     ClusterConfig::of_voters((0..scenario.nodes).map(id))
 }
 
-/// The members that the node at this place knows when it starts for the first time: nobody, if it
-/// joins later.
+/// Returns the members that a node knows at its first start: none, if the node joins later.
 pub(crate) fn first_known(scenario: &Scenario, at: usize) -> ClusterConfig {
     if at < scenario.nodes { bootstrap_members(scenario) } else { ClusterConfig::default() }
 }
 
-/// How the node at this place behaves. Each start has a seed of its own.
+/// Returns the configuration of a node. The caller varies the seed for each start.
 pub(crate) fn config(scenario: &Scenario, at: usize) -> Config {
     let timing = scenario.timing_of(at);
     Config {
@@ -163,16 +163,20 @@ mod tests {
         let mut node = Node::new(&scenario, 0);
         let coverage = &mut Coverage::default();
         assert!(node.storage.damage(coverage));
+
         let saved = node.saved.clone();
         let boot = node.storage.restart(&saved, false, coverage).unwrap().expect("it starts");
         let hard_state = HardState { recovering: false, ..boot.hard_state };
         let raft = Raft::restore(config(&scenario, 0), boot, Time::ZERO).unwrap();
         node.raft = Some(raft);
         assert!(node.is_recovering());
+
         let id = PersistId::new(1);
-        let (commit, entries) = (Index::ZERO, Entries::empty());
+        let commit = Index::ZERO;
+        let entries = Entries::empty();
         node.storage.write(Write { id, hard_state, commit, reset: None, entries }).unwrap();
         assert!(!node.is_recovering(), "it has its log back, and is about to write that");
+
         node.storage.stop(End::PowerLoss).unwrap();
         node.raft = None;
         assert!(node.is_recovering(), "that was never written");

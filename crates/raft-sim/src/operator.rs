@@ -1,5 +1,5 @@
-//! [`Operator`]: changes the members, hands leadership over and calls elections, at random and
-//! without waiting to see what comes of it.
+//! [`Operator`]: requests membership changes, leadership transfers and elections, at random and
+//! without waiting for the outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,6 @@ const LEADER_PER_MILLE: u64 = 850;
 /// How many voters there are to be: drawn again for every change.
 const WANTED_VOTERS: [usize; 6] = [1, 2, 3, 3, 4, 5];
 
-/// Somebody who is in charge of the cluster, and sure of what they do.
 #[derive(Debug)]
 pub(crate) struct Operator {
     rng: Rng,
@@ -31,7 +30,7 @@ pub(crate) struct Operator {
     changes: BTreeMap<Ticket, ConfigChange>,
     /// The latest hand-over that each node was asked for.
     transfers: BTreeMap<NodeId, Ticket>,
-    /// Where the entries are that leaders made of it.
+    /// The ticket of each membership change, by the position of its entry.
     entries: BTreeMap<Position, Ticket>,
 }
 
@@ -56,11 +55,11 @@ impl Operator {
         if nodes.is_empty() { self.anybody() } else { self.rng.pick(&nodes) }
     }
 
-    /// A change for a cluster with these members, led by this node if the operator is right.
+    /// Draws a change for this cluster. `leader` is the node that will receive the request.
     fn plan(&mut self, cluster: &ClusterConfig, leader: NodeId) -> ConfigChange {
         let is_small = cluster.voters.len() < self.rng.pick(&WANTED_VOTERS);
         match self.rng.below(10) {
-            0 => self.mutation(),
+            0 => self.arbitrary_change(),
             1 | 2 => self.replacement(cluster),
             _ if is_small && self.rng.coin() => {
                 ConfigChange::Promote(self.one_of(cluster.learners.iter().copied()))
@@ -73,22 +72,23 @@ impl Operator {
             _ => {
                 let is_leader = self.rng.chance(300);
                 let member = self.one_of(cluster.members());
-                let whom = if is_leader { leader } else { member };
+                let target = if is_leader { leader } else { member };
                 let demote = self.rng.chance(300);
-                if demote { ConfigChange::Demote(whom) } else { ConfigChange::Remove(whom) }
+                if demote { ConfigChange::Demote(target) } else { ConfigChange::Remove(target) }
             }
         }
     }
 
-    fn mutation(&mut self) -> ConfigChange {
-        let whom = self.anybody();
+    /// Draws a change without regard to the current members, so it is often invalid.
+    fn arbitrary_change(&mut self) -> ConfigChange {
+        let target = self.anybody();
         match self.rng.below(5) {
-            0 => ConfigChange::AddLearner(whom),
-            1 => ConfigChange::Promote(whom),
-            2 => ConfigChange::Demote(whom),
-            3 => ConfigChange::Remove(whom),
+            0 => ConfigChange::AddLearner(target),
+            1 => ConfigChange::Promote(target),
+            2 => ConfigChange::Demote(target),
+            3 => ConfigChange::Remove(target),
             _ => {
-                let learners = BTreeSet::from([whom]);
+                let learners = BTreeSet::from([target]);
                 ConfigChange::Replace { voters: BTreeSet::new(), learners }
             }
         }
@@ -103,20 +103,20 @@ impl Operator {
         ConfigChange::Replace { voters, learners }
     }
 
-    /// Who is to campaign in the place of the leader here, and how soon.
+    /// Draws the node that campaigns to replace an isolated leader, and its delay.
     pub(crate) fn summon(&mut self, leader: usize, election: Duration) -> (usize, Duration) {
         let others = self.seats.saturating_sub(1).max(1);
-        let whom = (leader + 1 + self.summons.place(others)) % self.seats;
-        (whom, self.summons.around(election / 20))
+        let target = (leader + 1 + self.summons.place(others)) % self.seats;
+        (target, self.summons.around(election / 20))
     }
 
-    /// A leader made this entry of what was asked under this ticket.
-    pub(crate) fn placed(&mut self, ticket: Ticket, at: Position) {
+    /// Records the entry that a leader has appended for this change.
+    pub(crate) fn change_appended(&mut self, ticket: Ticket, at: Position) {
         self.entries.insert(at, ticket);
     }
 
-    /// A node is asked for a hand-over.
-    pub(crate) fn begun(&mut self, node: NodeId, ticket: Ticket) {
+    /// Records that a node was asked to transfer its leadership.
+    pub(crate) fn transfer_requested(&mut self, node: NodeId, ticket: Ticket) {
         self.transfers.insert(node, ticket);
     }
 
@@ -130,7 +130,7 @@ impl Operator {
         self.entries.get(&at).copied()
     }
 
-    /// A change is told to be done by the entry at `at`, which holds this configuration.
+    /// Checks that the entry at `at`, which holds `made`, implements the requested change.
     pub(crate) fn check_done(
         &self,
         ticket: Ticket,
@@ -139,11 +139,13 @@ impl Operator {
     ) -> Checked {
         let rule = "a change is done as it was asked for";
         let asked = self.changes.get(&ticket);
-        let is_so = match (asked, made) {
+        let is_as_requested = match (asked, made) {
             (Some(change), Some(made)) => self.ticket_at(at) == Some(ticket) && is_in(change, made),
             _ => false,
         };
-        check(is_so, rule, || format!("{asked:?} is said to be done at {at}, which has {made:?}"))
+        check(is_as_requested, rule, || {
+            format!("{asked:?} is said to be done at {at}, which has {made:?}")
+        })
     }
 }
 
@@ -167,12 +169,13 @@ impl World {
         if self.nodes[at].raft.is_none() {
             return Ok(());
         }
+
         match what {
             Fault::Changes => self.change_members(at),
             Fault::Transfers => self.hand_over(at),
             _ => {
-                let whom = self.operator.rng.place(self.nodes.len());
-                self.call_election(whom)
+                let target = self.operator.rng.place(self.nodes.len());
+                self.call_election(target)
             }
         }
     }
@@ -198,8 +201,8 @@ impl World {
         self.hand_over_to(at, to)
     }
 
-    /// Where leadership is handed over, a leader whose links begin to lag is often asked to hand
-    /// it to the node which hears of that so late.
+    /// If transfers are enabled, often asks a lagging leader to transfer its leadership to the node
+    /// that receives its messages last.
     pub(crate) fn hand_over_late(&mut self, at: usize, to: usize) -> Checked {
         let is_wanted = self.scenario.faults.has(Fault::Transfers) && self.operator.rng.coin();
         let leads = self.nodes[at].runs() && self.nodes[at].seen.leads;

@@ -24,7 +24,7 @@ pub(crate) enum Event {
         start: u64,
     },
     Client(usize),
-    /// Somebody who reaches no other node asks this one, and again until then.
+    /// A client that can reach only this node reads there, repeatedly until `until`.
     Stranded {
         node: usize,
         until: Time,
@@ -40,10 +40,10 @@ pub(crate) enum Event {
     Lag(Lag),
     /// The links of this node, which took long, take their usual time again.
     CatchUp(usize),
-    /// The process of a node ends, whose log was damaged before, and its log is damaged again.
+    /// A node whose log was damaged crashes, and its log is damaged again.
     DamageAgain(usize),
     Restart(usize),
-    /// A process that was stopped goes on.
+    /// A paused process resumes.
     Resume(usize),
     /// The driver of a node looks whether its log can be cut.
     Compact(usize),
@@ -59,38 +59,38 @@ pub(crate) enum Event {
         node: usize,
         start: u64,
     },
-    /// It is looked whether the cluster has recovered.
+    /// The simulator checks whether the cluster has recovered.
     Probe,
 }
 
-/// When an event happens; then, in one word, its number among all, and where it is.
+/// Orders events by time, then by sequence number. The number shares a word with the event's slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     at: Time,
-    number_and_place: u64,
+    number_and_slot: u64,
 }
 
 /// Enough for many more events than are ever under way.
-const PLACE_BITS: u32 = 20;
+const SLOT_BITS: u32 = 20;
 
 impl Key {
-    fn new(at: Time, number: u64, place: usize) -> Self {
-        Self { at, number_and_place: number << PLACE_BITS | place as u64 }
+    fn new(at: Time, number: u64, slot: usize) -> Self {
+        Self { at, number_and_slot: number << SLOT_BITS | slot as u64 }
     }
 
-    fn place(self) -> usize {
-        let mask = (1 << PLACE_BITS) - 1;
-        usize::try_from(self.number_and_place & mask).unwrap_or(usize::MAX)
+    fn slot(self) -> usize {
+        let mask = (1 << SLOT_BITS) - 1;
+        usize::try_from(self.number_and_slot & mask).unwrap_or(usize::MAX)
     }
 }
 
 /// Events in the order of their times; those of one time in the order in which they were added, and
-/// timers after them. A timer is set again all the time, so it is no event among the others.
+/// timers after them. Timers are reset in almost every step, so they are kept out of the heap.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     /// When each node's timer goes off.
     timers: [Option<Time>; MAX_NODES],
-    // Small keys in the heap, events beside it: a heap moves what it holds.
+    /// Holds only small keys, because a heap moves its elements. The events stay in their slots.
     heap: BinaryHeap<Reverse<Key>>,
     events: Vec<Option<Event>>,
     free: Vec<usize>,
@@ -99,18 +99,19 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn push(&mut self, at: Time, event: Event) {
-        let place = if let Some(place) = self.free.pop() {
-            self.events[place] = Some(event);
-            place
+        let slot = if let Some(slot) = self.free.pop() {
+            self.events[slot] = Some(event);
+            slot
         } else {
             self.events.push(Some(event));
             self.events.len() - 1
         };
+
         self.added += 1;
-        self.heap.push(Reverse(Key::new(at, self.added, place)));
+        self.heap.push(Reverse(Key::new(at, self.added, slot)));
     }
 
-    /// Has the timer of a node go off at this time and no other, or never.
+    /// Replaces or cancels the timer of a node.
     pub(crate) fn set_timer(&mut self, node: usize, at: Option<Time>) {
         self.timers[node] = at;
     }
@@ -123,10 +124,11 @@ impl Queue {
             self.timers[node] = None;
             return Some((at, Event::Wake(node)));
         }
+
         let Reverse(key) = self.heap.pop()?;
-        let place = key.place();
-        let event = self.events[place].take()?;
-        self.free.push(place);
+        let slot = key.slot();
+        let event = self.events[slot].take()?;
+        self.free.push(slot);
         Some((key.at, event))
     }
 
@@ -150,6 +152,7 @@ mod tests {
         queue.set_timer(6, Some(Time::from_millis(5)));
         queue.set_timer(7, Some(Time::from_millis(1)));
         queue.set_timer(7, None);
+
         let order = std::iter::from_fn(|| queue.pop()).map(|(_, event)| match event {
             Event::Restart(node) | Event::Wake(node) => node,
             other => panic!("{other:?} was never added"),

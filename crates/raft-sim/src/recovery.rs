@@ -3,7 +3,7 @@
 //!
 //! All nodes are healed, or only so many as are needed, chosen at random: a majority of the last
 //! committed configuration, and of each that may yet turn out to be in force. The others stay as
-//! they are for ever: down, stopped, deaf, dumb, or with clocks that run wild. Then, within a
+//! they are for ever: down, paused, cut off in either direction, or with wrong clocks. Within a
 //! bounded time and a bounded number of elections, a write is accepted, each healed member serves a
 //! read that was asked after it, and every ticket given to a healed member has its outcome. (Nobody
 //! tells a node that was removed what became of its tickets.) The time is bounded between one step
@@ -21,7 +21,7 @@ use raft_node_sim::parts::conditions::check_progress;
 use crate::asked::{Asker, Fate};
 use crate::coverage::Mark;
 use crate::network::Links;
-use crate::node::seat;
+use crate::node::index_of;
 use crate::oracle::is_quorum;
 use crate::queue::Event;
 use crate::rng::Rng;
@@ -31,25 +31,26 @@ use crate::world::World;
 /// A recovery takes fewer elections than this.
 const MAX_ELECTIONS: u64 = 20;
 
-/// In so many times the longest election timeout, something has come forward. A sync that began
-/// before the faults ended may take a good part of it.
+/// The maximum time without progress, in election timeouts. A slow sync that began before the
+/// faults stopped may take much of that time.
 const MAX_TIMEOUTS: u32 = 40;
 
 /// The extra time for nodes that the faults have made back off. A few messages are still lost, so
 /// this allows for three campaigns that fail.
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
 
-/// So many times the longest election timeout it takes until everybody follows the leader, once
-/// nothing is lost; and so many more it is watched.
+/// How many election timeouts the nodes get to agree on a leader once no messages are lost.
 const SETTLING_TIMEOUTS: u32 = 3;
+
+/// For how many election timeouts that leader must then stay unchallenged.
 const WATCHED_TIMEOUTS: u32 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Recovery {
     is_healed: Vec<bool>,
-    /// A write that was asked for since.
+    /// The number of the write that probes the cluster.
     write: Option<usize>,
-    /// For each node, a read that was asked for after that was done.
+    /// For each node, the number of the read that was sent after that write succeeded.
     reads: Vec<Option<usize>>,
     is_done: bool,
     /// From now on, nobody has a reason to look for another leader.
@@ -66,17 +67,20 @@ impl World {
             self.coverage.reach(Mark::TooManyDamaged);
             return Ok(());
         };
+
         let is_all = is_healed.iter().all(|is_healed| *is_healed);
         self.coverage.reach(if is_all { Mark::RecoveredAll } else { Mark::RecoveredMajority });
         if self.oracle.cluster().0 > Index::ZERO {
             self.coverage.reach(Mark::RecoveredChanged);
         }
+
         self.trace.note(self.now, || format!("the faults end: {is_healed:?}"));
         self.network.calm_down();
         self.snapshot_sender.calm_down();
         for outsider in (0..count).filter(|at| !is_healed[*at]) {
             self.network.cut(cut_off_outsider(&mut rng, outsider));
         }
+
         let reads = vec![None; count];
         let healed: Vec<usize> = (0..count).filter(|at| is_healed[*at]).collect();
         self.recovery =
@@ -90,6 +94,7 @@ impl World {
             self.restart(at)?;
             self.set_timer(at);
         }
+
         self.queue.push(self.now, Event::Probe);
         self.wait_for_recovery()?;
         self.watch()?;
@@ -111,8 +116,8 @@ impl World {
         self.recovery.as_ref().is_some_and(|recovery| recovery.is_done)
     }
 
-    /// No change of members waits in the inbox of a process that was stopped: once begun, it could
-    /// take more nodes than are healed.
+    /// Removes membership changes from the inboxes of paused processes. Such a change could need a
+    /// quorum that includes nodes which are not healed.
     fn withdraw_changes(&mut self) {
         for node in &mut self.nodes {
             let is_change = |input: &mut Input| matches!(input, Input::ChangeConfig(..));
@@ -124,7 +129,7 @@ impl World {
         }
     }
 
-    /// Lets the recovered cluster be, and looks whether it is content.
+    /// Lets the recovered cluster run undisturbed, to check that it keeps its leader.
     fn watch(&mut self) -> Checked {
         self.network.lose_nothing();
         let election = self.scenario.timing.election_max;
@@ -132,6 +137,7 @@ impl World {
         while self.now < settled {
             self.step()?;
         }
+
         let is_settled = !self.is_takeover_due();
         if let Some(recovery) = &mut self.recovery {
             recovery.is_settled = is_settled;
@@ -143,9 +149,9 @@ impl World {
         Ok(())
     }
 
-    /// Whether a node that was not healed is in a later term than the healed: it was asked to take
-    /// over before, and its disk holds back what it says of that, for as long as it likes. Then it
-    /// is heard once, and costs an election: a node in a later term has to be let in again.
+    /// Returns whether a node that was not healed is in a later term than the healed members. Such
+    /// a node was the target of a leadership transfer, and its slow disk may delay its vote
+    /// requests indefinitely. When they arrive, they legitimately cause an election.
     fn is_takeover_due(&self) -> bool {
         let term = |at: usize| self.nodes[at].raft.as_ref().map(Raft::term);
         let (healed, others): (Vec<usize>, Vec<usize>) =
@@ -153,8 +159,8 @@ impl World {
         others.into_iter().filter_map(term).max() > healed.into_iter().filter_map(term).max()
     }
 
-    /// A node looks for another leader.
-    pub(crate) fn check_content(&self, at: usize) -> Checked {
+    /// Checks that an election timeout does not hit a healed member of a settled cluster.
+    pub(crate) fn check_election_timeout(&self, at: usize) -> Checked {
         let is_settled = self.recovery.as_ref().is_some_and(|recovery| recovery.is_settled);
         let is_right = !is_settled || !self.is_healed_member(at);
         check(is_right, "healthy nodes keep the leader they have", || {
@@ -165,21 +171,24 @@ impl World {
     fn wait_for_recovery(&mut self) -> Checked {
         let timeout = MAX_TIMEOUTS * self.scenario.timing.election_max + MAX_BACKOFF;
         let elections = self.coverage.count(Mark::Elected) + MAX_ELECTIONS;
-        let (mut limit, mut reached) = (self.now + timeout, 0);
+        let mut limit = self.now + timeout;
+        let mut reached = 0;
+
         while !self.has_recovered() {
             self.step()?;
             let progress = self.progress();
             if progress > reached {
-                (limit, reached) = (self.now + timeout, progress);
+                limit = self.now + timeout;
+                reached = progress;
             }
+
             let is_early = self.now <= limit && self.coverage.count(Mark::Elected) <= elections;
             check(is_early, "a cluster recovers when the faults end", || self.obstacle())?;
         }
         Ok(())
     }
 
-    /// How far the logs of the healed nodes have come: it may go back for a while, and grows in
-    /// the end.
+    /// Measures the progress of the healed logs. The value may fall, but eventually grows.
     fn progress(&self) -> u64 {
         let healed = (0..self.nodes.len()).filter(|at| !self.is_given_up(*at));
         let reached = healed.map(|at| {
@@ -200,13 +209,13 @@ impl World {
         !self.is_given_up(at) && self.oracle.cluster().1.is_member(self.nodes[at].id)
     }
 
-    /// Everybody, or, in random order, as many as are needed. Who has no vote may be among them.
-    /// Nobody, if too many logs are damaged.
+    /// Chooses the nodes to heal: all, or a random minimal quorum and possibly some non-voters.
+    /// Returns `None` if too many logs are damaged for a quorum.
     fn choose(&self, rng: &mut Rng) -> Option<Vec<bool>> {
         let count = self.nodes.len();
         let clusters = self.oracle.possible_clusters();
         let suffices = |is_healed: &[bool]| {
-            let votes = |id| is_healed[seat(id)] && !self.nodes[seat(id)].is_recovering();
+            let votes = |id| is_healed[index_of(id)] && !self.nodes[index_of(id)].is_recovering();
             clusters.iter().all(|cluster| is_quorum(cluster, votes))
         };
         if !suffices(&vec![true; count]) {
@@ -215,13 +224,18 @@ impl World {
         if rng.coin() {
             return Some(vec![true; count]);
         }
+
+        // Shuffle the nodes, and heal one after the other until they form a quorum.
         let mut is_healed = vec![false; count];
         let mut order: Vec<usize> = (0..count).collect();
-        (1..count).rev().for_each(|at| order.swap(at, rng.place(at + 1)));
+        for at in (1..count).rev() {
+            order.swap(at, rng.place(at + 1));
+        }
         for at in &order {
             is_healed[*at] = !suffices(&is_healed);
         }
-        // Of those that came early, some may not be needed after all.
+
+        // Drop the voters that later choices have made unnecessary.
         let votes = |id| clusters.iter().any(|cluster| cluster.is_voter(id));
         for at in order.into_iter().filter(|at| votes(self.nodes[*at].id)) {
             let was_healed = std::mem::replace(&mut is_healed[at], false);
@@ -230,7 +244,7 @@ impl World {
         Some(is_healed)
     }
 
-    /// Asks for what is missing, and looks whether everything is there.
+    /// Sends the write or the reads that have yet to succeed.
     pub(crate) fn probe(&mut self) -> Checked {
         let Some(recovery) = &self.recovery else { return Ok(()) };
         if self.is_answered(recovery.write) {
@@ -259,6 +273,7 @@ impl World {
             if !self.is_healed_member(at) || is_asked || !self.nodes[at].runs() {
                 continue;
             }
+
             if let Some(recovery) = &mut self.recovery {
                 recovery.reads[at] = Some(self.clients.asked());
             }
@@ -268,15 +283,17 @@ impl World {
         Ok(())
     }
 
+    /// Marks the recovery as done, or schedules another probe.
     fn conclude(&mut self) {
         let Some(recovery) = &self.recovery else { return };
         let mut members = (0..self.nodes.len()).filter(|at| self.is_healed_member(*at));
         let is_served = members.all(|at| self.is_answered(recovery.reads[at]));
         let is_joint = self.oracle.cluster().1.outgoing.is_some();
         let mut members = (0..self.nodes.len()).filter(|at| self.is_healed_member(*at));
-        let is_whole = members.all(|at| !self.nodes[at].is_recovering());
-        let is_settled = !is_joint && is_whole;
+        let is_intact = members.all(|at| !self.nodes[at].is_recovering());
+        let is_settled = !is_joint && is_intact;
         let is_done = is_served && is_settled && self.unresolved().is_empty();
+
         if let Some(recovery) = &mut self.recovery {
             recovery.is_done = is_done;
         }
@@ -299,14 +316,14 @@ impl World {
         matches!(fate, Some(Fate::Answered(_)))
     }
 
-    /// Whether its outcome is yet to come. Who was removed meanwhile may never hear of it.
+    /// Whether an outcome is still expected. A node that was removed may never report one.
     fn is_open(&self, operation: Option<usize>) -> bool {
         let Some(operation) = operation else { return false };
-        let is_told = self.is_healed_member(seat(self.clients.asked_of(operation)));
+        let is_told = self.is_healed_member(index_of(self.clients.asked_of(operation)));
         is_told && matches!(self.clients.fate(operation), Fate::Open | Fate::Committed(_))
     }
 
-    /// What is in the way of a recovery.
+    /// Describes why the cluster has not recovered.
     fn obstacle(&self) -> String {
         let open = self.unresolved();
         let leader = self.leader().map(|at| self.nodes[at].id);
@@ -321,13 +338,13 @@ impl World {
     }
 }
 
-/// What an outsider is cut off from: everything, or all it could hear, or all that could hear it.
+/// Draws the links to cut around a node that is not healed: outbound, inbound, or both.
 fn cut_off_outsider(rng: &mut Rng, outsider: usize) -> Links {
-    let is_dumb = Links::between(|from| from == outsider, |_| true);
-    let is_deaf = Links::between(|_| true, |to| to == outsider);
+    let outbound = Links::between(|from| from == outsider, |_| true);
+    let inbound = Links::between(|_| true, |to| to == outsider);
     match rng.below(3) {
-        0 => is_dumb,
-        1 => is_deaf,
-        _ => is_dumb.union(is_deaf),
+        0 => outbound,
+        1 => inbound,
+        _ => outbound.union(inbound),
     }
 }

@@ -1,5 +1,5 @@
-//! [`Replays`]: answers that a node has heard, and may hear again after its next start, or when it
-//! asks the like. A network that repeats messages keeps some for longer than a process lives.
+//! [`Replays`]: responses that a node may receive again, after a restart or after a similar
+//! request. A network that duplicates messages may keep them for longer than a process lives.
 
 use std::mem::discriminant;
 
@@ -7,16 +7,17 @@ use raft_core::{Body, Message};
 
 use crate::rng::Rng;
 
-/// One answer of each kind that some node has heard.
+/// One response of each kind that a node has received.
 #[derive(Debug, Default)]
 pub(crate) struct Replays(Vec<Message>);
 
 impl Replays {
-    /// A node hears this message. Of each kind of answer one is kept, not always the latest.
+    /// Records a received message. One response of each kind is kept, not always the latest.
     pub(crate) fn hear(&mut self, message: &Message, rng: &mut Rng) {
-        if !is_answer(&message.body) {
+        if !is_response(&message.body) {
             return;
         }
+
         let kind = discriminant(&message.body);
         match self.0.iter_mut().find(|kept| discriminant(&kept.body) == kind) {
             Some(kept) if rng.coin() => *kept = message.clone(),
@@ -25,11 +26,11 @@ impl Replays {
         }
     }
 
-    /// An answer from before to what the node asks now, if there is one.
-    pub(crate) fn answering(&self, question: &Body) -> Option<&Message> {
+    /// Returns an old response of the kind that this request expects.
+    pub(crate) fn response_to(&self, request: &Body) -> Option<&Message> {
         self.0.iter().find(|kept| {
             matches!(
-                (question, &kept.body),
+                (request, &kept.body),
                 (Body::Recover { .. }, Body::RecoverReply { .. })
                     | (Body::ReadIndex { .. }, Body::ReadIndexReply { .. })
             )
@@ -42,8 +43,8 @@ impl Replays {
     }
 }
 
-/// Whether this answers something, or is said because of an answer.
-fn is_answer(body: &Body) -> bool {
+/// Whether this message is a response, or is triggered by one.
+fn is_response(body: &Body) -> bool {
     match body {
         Body::PreVoteReply { .. }
         | Body::VoteReply { .. }
@@ -74,14 +75,17 @@ mod tests {
     fn one_answer_of_each_kind_is_kept_and_nothing_else() {
         let message =
             |body| Message { from: NodeId::new(2), to: NodeId::new(1), term: Term::new(3), body };
-        let (mut replays, mut rng) = (Replays::default(), Rng::new(1, "test"));
+        let mut replays = Replays::default();
+        let mut rng = Rng::new(1, "test");
+
         for index in 1..=20 {
             let matched = Index::new(index);
             replays.hear(&message(Body::Appended { matched }), &mut rng);
             replays.hear(&message(Body::HeartbeatReply { round: index }), &mut rng);
             replays.hear(&message(Body::Heartbeat { commit: matched, round: index }), &mut rng);
         }
-        let kinds: Vec<_> = replays.iter().map(|kept| is_answer(&kept.body)).collect();
+
+        let kinds: Vec<_> = replays.iter().map(|kept| is_response(&kept.body)).collect();
         assert_eq!(kinds, [true, true]);
     }
 }

@@ -1,4 +1,4 @@
-//! [`run`]: one scenario from beginning to end, and what came of it.
+//! [`run`]: runs one scenario, and reports the result.
 
 use crate::coverage::Coverage;
 use crate::driver_mutations::Mistake;
@@ -14,7 +14,7 @@ pub struct Report {
     /// How many operations the clients asked for.
     pub operations: usize,
     pub coverage: Coverage,
-    /// What happened, line by line, if that was wanted.
+    /// Empty unless tracing was requested.
     pub trace: Vec<String>,
 }
 

@@ -20,9 +20,9 @@ use crate::rng::Rng;
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub seed: u64,
-    /// How many nodes found the cluster: all of them vote.
+    /// The number of initial members, all of which are voters.
     pub nodes: usize,
-    /// How many more there are, which know nobody and may be added.
+    /// The number of additional nodes, which the operator may add.
     pub spares: usize,
     /// How many events happen before the faults end.
     pub steps: u64,
@@ -40,8 +40,8 @@ pub struct Scenario {
     pub disk: DiskTraits,
     /// Whether logs are cut, and how snapshots travel.
     pub snapshots: SnapshotTraits,
-    /// By how much clocks may differ within an election timeout, if reads may rely on that. Then
-    /// they do, and are never worse.
+    /// The maximum clock drift within an election timeout, if lease reads are enabled. The
+    /// simulated clocks then drift, but stay within this bound.
     pub lease_drift: Option<Duration>,
     pub workload: Workload,
     /// How often faults strike, and how long they last.
@@ -64,7 +64,6 @@ pub struct Timing {
     /// Between two heartbeats.
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// The longest one.
     pub election_max: Duration,
 }
 
@@ -87,9 +86,9 @@ pub struct DiskTraits {
 pub struct Workload {
     pub clients: usize,
     pub keys: u8,
-    /// How long one thinks between two questions, on average.
+    /// The mean time that a client waits between two requests.
     pub think: Duration,
-    /// How long one waits for an answer.
+    /// How long a client waits for a response.
     pub timeout: Duration,
     /// Reads, in a thousand operations.
     pub read_per_mille: u64,
@@ -97,7 +96,7 @@ pub struct Workload {
     pub leader_per_mille: u64,
     /// How many writes are proposed at once, at most.
     pub burst: u64,
-    /// How large a command is beyond what it says, at most.
+    /// The maximum padding of a command.
     pub padding_bytes: u64,
     /// After how many entries a state machine saves its state; never if there is none.
     pub save_every: Option<u64>,
@@ -108,7 +107,7 @@ pub struct Workload {
 pub struct SnapshotTraits {
     /// How many committed entries a log keeps; no log is ever cut if there is none.
     pub keep: Option<u64>,
-    /// The longest way.
+    /// The maximum duration of a transfer.
     pub longest: Duration,
     /// Snapshots lost on their way, in a thousand.
     pub lost_per_mille: u64,
@@ -151,14 +150,17 @@ impl Scenario {
         let nodes = rng("nodes").pick(&[1, 2, 3, 3, 3, 3, 4, 5, 5]);
         let nodes = overrides.nodes.unwrap_or(nodes);
         let timing = Timing::draw(&mut rng("timing"));
-        let faults = overrides.faults.unwrap_or(draw_faults(&mut rng("faults")));
+
+        let mut faults = overrides.faults.unwrap_or(draw_faults(&mut rng("faults")));
         let lease_drift = rng("lease").chance(300).then_some(timing.election_min / 3);
-        // A lease is as good as the clocks.
-        let clocks = [Fault::ClockSpeeds, Fault::ClockJumps].into_iter();
-        let broken = clocks.filter(|_| lease_drift.is_some());
-        let faults = broken.fold(faults, Faults::without);
+        if lease_drift.is_some() {
+            // Lease reads are only safe while clock drift is bounded.
+            faults = faults.without(Fault::ClockSpeeds).without(Fault::ClockJumps);
+        }
+
         let spares = if faults.has(Fault::Changes) { rng("spares").pick(&[0, 1, 2, 3]) } else { 0 };
         let spares = overrides.spares.unwrap_or(spares).min(MAX_NODES.saturating_sub(nodes));
+
         let mut workload = Workload::draw(&mut rng("workload"), timing);
         let mut limits = draw_limits(&mut rng("limits"));
         let medium = overrides.medium.unwrap_or(MediumKind::draw(&mut rng("medium")));
@@ -171,6 +173,7 @@ impl Scenario {
             limits = Limits::default();
             workload.padding_bytes = 0;
         }
+
         Self {
             seed,
             nodes,
@@ -192,12 +195,13 @@ impl Scenario {
         }
     }
 
-    /// The timing of the node at this place. However they are mixed, every leader's heartbeats come
-    /// well within every follower's patience.
+    /// Returns the timing of a node. In any mix, every leader's heartbeat interval is well below
+    /// every follower's election timeout.
     pub(crate) fn timing_of(&self, at: usize) -> Timing {
         if !self.is_mixed {
             return self.timing;
         }
+
         let percent = Rng::new(self.seed, &format!("timing {at}")).pick(&[85, 100, 115]);
         let scaled = |span: Duration| span * percent / 100;
         let Timing { heartbeat, election_min, election_max } = self.timing;
@@ -388,8 +392,9 @@ mod tests {
     #[test]
     fn an_override_changes_what_it_names_and_nothing_else() {
         let overrides = Overrides { nodes: Some(1), steps: Some(7), ..Overrides::default() };
-        let (plain, other) =
-            (Scenario::draw(3, &Overrides::default()), Scenario::draw(3, &overrides));
+        let plain = Scenario::draw(3, &Overrides::default());
+        let other = Scenario::draw(3, &overrides);
+
         assert_eq!((other.nodes, other.steps), (1, 7));
         assert_eq!(plain.faults, other.faults);
         assert_eq!(overrides.to_string(), " --nodes 1 --steps 7");

@@ -5,10 +5,11 @@ use raft_sim::server::{Mistake, Plan, run};
 
 use super::show;
 
-/// Shows all that happens in one run; whether it breaks no rule.
+/// Prints the trace of one run. Returns whether the run has passed.
 pub(super) fn replay(seed: u64, mistake: Option<Mistake>) -> bool {
     let plan = Plan { mistake, ..Plan::draw(seed) };
     show(&format!("{plan:#?}"));
+
     let report = run(&plan, true);
     report.trace.iter().for_each(|line| show(line));
     show(&format!("\n{}", report.tally));
@@ -19,11 +20,12 @@ pub(super) fn replay(seed: u64, mistake: Option<Mistake>) -> bool {
     report.result.is_ok()
 }
 
-/// Runs many seeds; whether none of them breaks a rule, and enough of them reach every path.
+/// Runs many seeds. Returns whether all have passed and, given enough seeds, reached every path.
 pub(super) fn explore(campaign: &Campaign) -> bool {
     let summary = campaign.run();
     show(&summary.tally.to_string());
     show(&figures(&summary, campaign.jobs));
+
     let Some((seed, violation)) = summary.failure else {
         let unreached = summary.unreached();
         for path in &unreached {
@@ -31,13 +33,14 @@ pub(super) fn explore(campaign: &Campaign) -> bool {
         }
         return unreached.is_empty() || summary.runs < ENOUGH_SEEDS;
     };
+
     show(&format!("\nseed {seed} breaks a rule: {violation}\n\nall of it:"));
     let mutation = campaign.mistake.map_or_else(String::new, |it| format!(" --mutation {it}"));
     show(&format!("cargo xtask sim --server --seed {seed}{mutation}"));
     false
 }
 
-/// Makes the mistakes of these names, or every one there is. Returns whether all were found.
+/// Injects the bugs with these names, or all bugs. Returns whether all were found.
 pub(super) fn hunt(campaign: &Campaign, names: &[String]) -> Result<bool, String> {
     let find = |mistake| {
         let failure = Campaign { mistake: Some(mistake), ..*campaign }.run().failure;

@@ -72,7 +72,8 @@ pub(crate) fn action(action: &Action) -> String {
         Action::Send(sent) => message(sent),
         Action::Persist(Write { id, hard_state, commit, entries: run, .. }) => {
             let vote = hard_state.vote.map_or("nobody".to_owned(), |vote| vote.to_string());
-            let (id, term) = (id.get(), hard_state.term);
+            let id = id.get();
+            let term = hard_state.term;
             format!("write {id}: t{term} vote {vote} commit {commit} [{}]", entries(run))
         }
         Action::Apply(run) => format!("apply [{}]", entries(run)),

@@ -30,9 +30,13 @@ pub fn shrink(seed: u64, overrides: &Overrides, max_runs: u32) -> Option<Shrunk>
         for cut in cuts(&best) {
             let Some(simpler) = cut.of(&best).filter(|_| runs < max_runs) else { continue };
             runs += 1;
-            let failing = Failing::of(seed, simpler);
-            best = failing.filter(|it| it.violation.rule == best.violation.rule).unwrap_or(best);
+            if let Some(failing) = Failing::of(seed, simpler)
+                && failing.violation.rule == best.violation.rule
+            {
+                best = failing;
+            }
         }
+
         if best.overrides == before || runs >= max_runs {
             let Failing { overrides, violation, .. } = best;
             return Some(Shrunk { overrides, violation, runs });
@@ -82,19 +86,22 @@ fn cuts(failing: &Failing) -> Vec<Cut> {
     cuts.extend([1, 2, 3].map(Cut::Nodes));
     cuts.extend([0, 1].map(Cut::Spares));
     cuts.extend([Cut::Disk, Cut::Limits]);
+
     let singles = scenario.faults.iter().map(|fault| Faults::NONE.with(fault));
     cuts.extend([Faults::NONE].into_iter().chain(singles).map(Cut::Faults));
     cuts.extend(scenario.faults.iter().map(Cut::Fault));
+
     let operations = report.operations;
     cuts.extend([0, operations / 2, operations - operations / 4].map(Cut::Operations));
     cuts.extend([operations - operations / 10, operations.saturating_sub(1)].map(Cut::Operations));
+
     let steps = scenario.steps.min(report.steps);
     cuts.extend([0, steps / 2, steps - steps / 4, steps - steps / 10].map(Cut::Steps));
     cuts
 }
 
 impl Cut {
-    /// The same run without this; none if there is no such thing in it any more.
+    /// Returns the overrides with this cut, or `None` if the cut would not simplify the run.
     fn of(self, failing: &Failing) -> Option<Overrides> {
         let Failing { scenario, overrides, .. } = failing;
         let mut simpler = overrides.clone();

@@ -1,8 +1,8 @@
-//! Snapshots: states are saved, logs are cut, snapshots travel, and take the place of states.
+//! Log compaction, and the transfer and installation of snapshots.
 //!
-//! A snapshot is a copy of a [`Machine`]. It goes its own way, which may be long, and ends in
-//! nothing; whoever sent it may be told so, or told nothing for certain. Where it is installed, the
-//! power may fail before, or right after: then the log has yet to be told.
+//! A snapshot is a copy of a [`Machine`]. It travels separately from messages, and may be slow or
+//! get lost. The sender may be told of a failure although the snapshot has arrived. The receiver
+//! may lose power right after the installation, before its log reflects the snapshot.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::driver_mutations::DriverMutation;
 use crate::faults::Fault;
 use crate::machine::Machine;
 use crate::nemesis::Stop;
-use crate::node::seat;
+use crate::node::index_of;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::scenario::{Scenario, SnapshotTraits};
@@ -24,11 +24,11 @@ use crate::world::World;
 /// Senders that are not told that a snapshot arrived, though it did, in a thousand.
 const UNTOLD_PER_MILLE: u64 = 100;
 
-/// Where nodes stop, or disks fail: installs that end so, in a thousand.
+/// How many installations in a thousand fail or crash, if those faults are enabled.
 const CUT_SHORT_PER_MILLE: u64 = 150;
 
-/// A snapshot may wait for its receiver's disk to be at work, and looks so often.
-const LOOKS: u8 = 8;
+/// How often a transfer may be postponed so that it arrives during a write of the receiver.
+const MAX_POSTPONEMENTS: u8 = 8;
 
 #[derive(Debug)]
 pub(crate) struct SnapshotSender {
@@ -40,9 +40,9 @@ pub(crate) struct SnapshotSender {
 pub(crate) struct SnapshotTransfer {
     request: SendSnapshot,
     content: Machine,
-    /// How often it may yet look whether its receiver's disk is at work.
-    looks: u8,
-    /// In which start of the sender.
+    /// How often the transfer may still be postponed.
+    postponements: u8,
+    /// The incarnation of the sender.
     start: u64,
 }
 
@@ -59,27 +59,26 @@ impl SnapshotSender {
         Self { rng: Rng::new(scenario.seed, "snapshots"), traits: scenario.snapshots }
     }
 
-    /// Loses nothing any more.
+    /// Stops losing snapshots.
     pub(crate) fn calm_down(&mut self) {
         self.traits.lost_per_mille = 0;
     }
 
-    fn takes(&mut self) -> Duration {
+    fn transfer_time(&mut self) -> Duration {
         self.rng.between(Duration::ZERO, self.traits.longest)
     }
 
-    /// How long it takes to put a snapshot in the place of a state: one sync, or as long as it
-    /// travelled, if the state is large.
-    fn install_takes(&mut self, sync: Duration) -> Duration {
+    /// Draws the duration of an installation: like a sync, or like a transfer for a large state.
+    fn install_time(&mut self, sync: Duration) -> Duration {
         let is_large = self.rng.coin();
         self.rng.between(Duration::ZERO, if is_large { self.traits.longest } else { sync })
     }
 }
 
-/// Saving states, and cutting logs.
+/// Compaction.
 impl World {
-    /// The state of a node was saved: the log may be cut, soon.
-    pub(crate) fn expect_compaction(&mut self, at: usize) {
+    /// Sometimes schedules a compaction, after a node has saved its state.
+    pub(crate) fn schedule_compaction(&mut self, at: usize) {
         if self.scenario.snapshots.keep.is_some() && self.snapshot_sender.rng.coin() {
             let soon = self.now
                 + self.snapshot_sender.rng.between(Duration::ZERO, self.scenario.disk.sync_max);
@@ -87,17 +86,17 @@ impl World {
         }
     }
 
-    /// The driver says how much of the log it does not need.
+    /// Tells the core how much of the log the saved state covers.
     pub(crate) fn suggest_compaction(&mut self, at: usize) -> Checked {
         let Some(keep) = self.scenario.snapshots.keep else { return Ok(()) };
         let node = &self.nodes[at];
-        let has =
+        let state =
             if self.scenario.has(DriverMutation::CutUnsaved) { &node.machine } else { &node.saved };
-        let upto = has.applied.index;
+        let upto = state.applied.index;
         self.input(at, Input::Compact { upto, keep })
     }
 
-    /// The core says that the log may be cut.
+    /// Compacts the log as the core requests.
     pub(crate) fn compact(&mut self, at: usize, upto: Index) -> Checked {
         let node = &mut self.nodes[at];
         let is_saved =
@@ -105,6 +104,7 @@ impl World {
         check(is_saved, "a log is cut where the state holds what is cut off", || {
             format!("{} cuts {upto}, and saved {}", node.id, node.saved.applied)
         })?;
+
         self.coverage.reach(Mark::Compacted);
         node.storage.compact(upto);
         Ok(())
@@ -124,10 +124,11 @@ impl World {
         check(reaches, "a snapshot reaches where the log begins", || {
             format!("{} is to send {request:?}, and applied {}", node.id, content.applied)
         })?;
+
         self.coverage.reach(Mark::SnapshotSent);
-        let looks = if self.snapshot_sender.rng.coin() { LOOKS } else { 0 };
-        let transfer = SnapshotTransfer { request, content, looks, start: node.start };
-        let at = self.now + self.snapshot_sender.takes();
+        let postponements = if self.snapshot_sender.rng.coin() { MAX_POSTPONEMENTS } else { 0 };
+        let transfer = SnapshotTransfer { request, content, postponements, start: node.start };
+        let at = self.now + self.snapshot_sender.transfer_time();
         if self.snapshot_sender.rng.chance(self.snapshot_sender.traits.lost_per_mille) {
             self.coverage.reach(Mark::SnapshotLost);
             self.send_receipt(at, &transfer, None);
@@ -150,10 +151,10 @@ impl World {
 
     pub(crate) fn take_receipt(&mut self, receipt: &Receipt) -> Checked {
         let SendSnapshot { from, to, .. } = receipt.request;
-        if self.nodes[seat(from)].start != receipt.start {
+        if self.nodes[index_of(from)].start != receipt.start {
             return Ok(());
         }
-        self.input(seat(from), Input::SnapshotSent { to, arrived: receipt.arrived })
+        self.input(index_of(from), Input::SnapshotSent { to, arrived: receipt.arrived })
     }
 
     /// A snapshot arrives; half of them do so in the middle of a write, if there is one soon.
@@ -162,9 +163,9 @@ impl World {
         mut transfer: Box<SnapshotTransfer>,
         sent: raft_core::Time,
     ) -> Checked {
-        let to = seat(transfer.request.to);
-        if transfer.looks > 0 && !self.nodes[to].storage.is_writing() {
-            transfer.looks -= 1;
+        let to = index_of(transfer.request.to);
+        if transfer.postponements > 0 && !self.nodes[to].storage.is_writing() {
+            transfer.postponements -= 1;
             let soon =
                 self.snapshot_sender.rng.between(Duration::ZERO, self.scenario.disk.sync_max);
             self.queue.push(self.now + soon, Event::SnapshotTransfer { transfer, sent });
@@ -175,8 +176,10 @@ impl World {
 
     fn hand_in(&mut self, transfer: &SnapshotTransfer, sent: raft_core::Time) -> Checked {
         let SnapshotTransfer { request, content, .. } = transfer;
-        let (from, to) = (seat(request.from), seat(request.to));
+        let from = index_of(request.from);
+        let to = index_of(request.to);
         let is_there = self.network.delivers((from, to), sent) && self.nodes[to].raft.is_some();
+
         let is_told = !self.snapshot_sender.rng.chance(UNTOLD_PER_MILLE);
         let told_at = self.now
             + self.snapshot_sender.rng.between(Duration::ZERO, self.scenario.network.delay_max);
@@ -186,6 +189,7 @@ impl World {
             self.coverage.reach(Mark::SnapshotLost);
             return Ok(());
         }
+
         let mut snapshot = content.snapshot();
         if self.scenario.has(DriverMutation::SnapshotWithoutMembers) {
             snapshot.cluster = std::sync::Arc::new(crate::node::bootstrap_members(&self.scenario));
@@ -203,20 +207,21 @@ impl World {
 
 /// Installing.
 impl World {
-    /// The core wants this snapshot, which has arrived, in the place of the state.
+    /// Begins to install a received snapshot, as the core requests.
     pub(crate) fn begin_install(&mut self, at: usize, snapshot: &Snapshot) -> Checked {
         let node = &mut self.nodes[at];
         let content = node.received.iter().rfind(|content| content.applied == snapshot.at);
         check(content.is_some(), "what is installed has arrived", || {
             format!("{} has no {snapshot:?}", node.id)
         })?;
+
         node.installing = content.cloned();
-        let takes = self.snapshot_sender.install_takes(self.scenario.disk.sync_max);
+        let takes = self.snapshot_sender.install_time(self.scenario.disk.sync_max);
         self.queue.push(self.now + takes, Event::Installed { node: at, start: node.start });
         Ok(())
     }
 
-    /// The state has been replaced, or has not.
+    /// Completes an installation, unless a disk error or a crash interrupts it.
     pub(crate) fn end_install(&mut self, at: usize, start: u64) -> Checked {
         let node = &mut self.nodes[at];
         if node.start != start || node.raft.is_none() {
@@ -227,8 +232,10 @@ impl World {
             self.queue.push(later, Event::Installed { node: at, start });
             return Ok(());
         }
+
         let Some(content) = node.installing.take() else { return Ok(()) };
         node.received.clear();
+
         let is_cut_short =
             self.recovery.is_none() && self.snapshot_sender.rng.chance(CUT_SHORT_PER_MILLE);
         let faults = self.scenario.faults;
@@ -236,16 +243,19 @@ impl World {
             self.coverage.reach(Mark::InstallFailed);
             return self.input(at, Input::SnapshotInstalled(false));
         }
+
         node.saved = content.clone();
         if is_cut_short && faults.has(Fault::Crashes) {
             self.coverage.reach(Mark::CrashedAfterInstall);
             let lasts = self.scenario.timing.election_min;
             return self.stop(at, Stop { end: End::PowerLoss, lasts });
         }
+
         self.coverage.reach(Mark::SnapshotInstalled);
         let upto = content.applied;
         node.machine = content;
-        self.oracle.has_state(&self.nodes[at], &self.nodes[at].machine)?;
+        self.oracle.check_state(&self.nodes[at], &self.nodes[at].machine)?;
+
         for client in self.clients.overtaken(self.nodes[at].id, upto.index) {
             self.release(Some(client));
         }

@@ -1,5 +1,5 @@
-//! [`Storage`]: a node's log thread. It works off one queue, syncs all writes that wait together,
-//! and takes its time.
+//! [`Storage`]: a node's log thread. It serves one queue in order, with simulated latency, and
+//! syncs consecutive writes as one batch.
 //!
 //! Beside the log, which may be a real one, stand two models: `newest`, what the node has handed
 //! over, and `durable`, what has been promised to survive. A real log is measured by the second one
@@ -24,9 +24,9 @@ use crate::violation::{Checked, Violation, check};
 /// The log thread of one node, and what it keeps.
 #[derive(Debug)]
 pub(crate) struct Storage {
-    /// What would survive a loss of power, as far as anybody was told.
+    /// The log with all writes that were acknowledged as durable.
     pub(crate) durable: Model,
-    /// The same with every write that was handed over.
+    /// The log with all writes that the core has issued.
     pub(crate) newest: Model,
     /// What was durable before the log was damaged, and may have been acknowledged.
     lost: Vec<Position>,
@@ -34,7 +34,7 @@ pub(crate) struct Storage {
     job: Job,
     /// The number of the latest write of this start.
     last_write: PersistId,
-    /// The real log; nothing but the models if there is none.
+    /// The real log. `None` if the run uses only the models.
     log: Option<Box<DiskLog>>,
     rng: Rng,
     traits: DiskTraits,
@@ -63,15 +63,16 @@ pub(crate) enum Done {
     Nothing,
     Persisted(PersistId),
     Read(LogRead),
-    /// The disk refused: the process has to end.
+    /// The write has failed, so the process has to exit.
     Failed,
 }
 
+/// How a process crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// With the power: what was not synced may be lost.
+    /// Unsynced data may be lost.
     PowerLoss,
-    /// By itself: the system keeps what it was handed.
+    /// The operating system keeps all data that was written.
     Kill,
 }
 
@@ -84,6 +85,7 @@ impl Storage {
             ..scenario.disk
         };
         let log = || Box::new(DiskLog::new(scenario, node));
+
         Self {
             durable: Model::default(),
             newest: Model::default(),
@@ -117,6 +119,7 @@ impl Storage {
         check(is_next, "writes are numbered one by one", || {
             format!("write {} after {}", write.id.get(), self.last_write.get())
         })?;
+
         self.last_write = write.id;
         self.newest.apply(&write)?;
         self.queue.push_back(Request::Write(write));
@@ -133,8 +136,7 @@ impl Storage {
         self.queue.push_back(Request::Read(request));
     }
 
-    /// Whether this was durable until the log was damaged, and the node goes by that: it does not
-    /// vote until it has it back.
+    /// Whether this entry was durable until the log was damaged, and the node is still recovering.
     pub(crate) fn has_lost(&self, at: Position) -> bool {
         self.durable.hard_state.recovering && self.lost.contains(&at)
     }
@@ -144,7 +146,7 @@ impl Storage {
         &self.lost
     }
 
-    /// Whether there is a write that nobody was told of.
+    /// Whether a write is in progress.
     pub(crate) fn is_writing(&self) -> bool {
         matches!(self.job, Job::Writing { .. })
     }
@@ -174,8 +176,10 @@ impl Storage {
         while let Some(Request::Write(write)) = self.queue.pop_front_if(is_write) {
             batch.push(write);
         }
+
         let fails = self.rng.chance(self.traits.fail_per_mille);
         self.job = Job::Writing { batch, fails };
+
         let mut takes = self.rng.between(self.traits.sync_min, self.traits.sync_max);
         if self.rng.chance(self.traits.slow_per_mille) {
             coverage.reach(Mark::SlowSync);
@@ -206,6 +210,7 @@ impl Storage {
                 if let Some(log) = &mut self.log {
                     log.append(&batch, coverage)?;
                 }
+
                 let is_early = self.has(DriverMutation::EarlyPersisted);
                 let last =
                     batch.last().map(|write| if is_early { self.last_write } else { write.id });
@@ -222,6 +227,7 @@ impl Storage {
         if self.has(DriverMutation::UnansweredRead) {
             return Ok(Done::Nothing);
         }
+
         // The queue is worked off in order: everything that was handed over before is durable.
         let entries = self.durable.read(request);
         if let Some(log) = &mut self.log {
@@ -231,7 +237,7 @@ impl Storage {
         Ok(Done::Read(LogRead { purpose, first, entries }))
     }
 
-    /// The process ends, whatever it was at.
+    /// Crashes the process. Any prefix of the batch in progress may survive.
     pub(crate) fn stop(&mut self, end: End) -> Checked {
         self.queue.clear();
         self.last_write = PersistId::ZERO;
@@ -239,6 +245,7 @@ impl Storage {
             Job::Writing { batch, .. } => batch,
             Job::Nothing | Job::Reading(_) | Job::Compacting(_) => Vec::new(),
         };
+
         if self.has(DriverMutation::SplitWrite)
             && let Some(write) = batch.first()
         {
@@ -249,32 +256,37 @@ impl Storage {
             log.stop(batch, end, &mut self.rng);
             return Ok(());
         }
+
         let survive = self.rng.place(batch.len() + 1);
         batch[..survive].iter().try_for_each(|write| self.durable.apply(write))
     }
 
-    /// Damages the log somewhere; whether it did. A model loses what comes after some entry, files
-    /// suffer whatever files do.
+    /// Damages the log, and returns whether there was anything to damage. A model loses a suffix,
+    /// and a real log has its files corrupted.
     pub(crate) fn damage(&mut self, coverage: &mut Coverage) -> bool {
         if let Some(log) = &mut self.log {
             return log.damage(&self.durable, &mut self.rng, coverage);
         }
+
         let entries = self.durable.entries().len();
-        // Mostly near the end: what is further back is known to everybody.
+        // Favor the last entries, which are the least likely to be on all other nodes.
         let lost = if self.rng.coin() { entries.min(8) } else { entries };
         let kept = entries - self.rng.place(lost + 1);
+
         let before = self.durable.entries().to_vec();
         self.durable.damage(self.durable.start().index.plus(kept as u64));
-        self.miss(&before);
-        if let (Some(first), true) = (before.get(kept), self.has(DriverMutation::DamagedRecordKept))
+        self.record_lost(&before);
+
+        if self.has(DriverMutation::DamagedRecordKept)
+            && let Some(first) = before.get(kept)
         {
             self.durable.keep_damaged(first);
         }
         true
     }
 
-    /// Takes note of what is missing of that which was durable before.
-    fn miss(&mut self, before: &[Entry]) {
+    /// Records which of the formerly durable entries are missing now.
+    fn record_lost(&mut self, before: &[Entry]) {
         let is_missing = |at: &Position| !self.durable.holds(*at);
         let start = self.durable.start().index;
         let after = before.iter().map(|entry| entry.at).filter(|at| at.index > start);
@@ -291,7 +303,7 @@ impl Storage {
         self.log.as_ref().is_some_and(|log| log.is_lost())
     }
 
-    /// The process starts again: what the node is told, unless it is cut short, too.
+    /// Reopens the log. Returns what the core boots from, or `None` if the start fails.
     pub(crate) fn restart(
         &mut self,
         state: &Machine,
@@ -303,12 +315,14 @@ impl Storage {
             if !log.open(&mut self.durable, may_fail, &mut self.rng, coverage)? {
                 return Ok(None);
             }
-            self.miss(&before.unwrap_or_default());
+            self.record_lost(&before.unwrap_or_default());
         }
+
         if let Some(Mistake::Driver(mutation)) = self.mistake {
             self.forget(mutation, state.applied.index);
         }
         self.newest = self.durable.clone();
+
         let mut boot = self.durable.boot(state);
         if self.has(DriverMutation::CommittedOnRestart) {
             boot.commit = boot.last.index;
@@ -323,7 +337,7 @@ impl Storage {
         self.mistake == Some(Mistake::Driver(mutation))
     }
 
-    /// What a restart forgets by this mistake.
+    /// Injects the bugs that lose durable state in a restart.
     fn forget(&mut self, mutation: DriverMutation, applied: Index) {
         let last = self.durable.last();
         let HardState { term, vote, boots, recovering } = &mut self.durable.hard_state;
@@ -332,7 +346,8 @@ impl Storage {
             DriverMutation::VoteDamaged if *recovering => *vote = None,
             DriverMutation::DamageUnmarked => *recovering = false,
             DriverMutation::ForgottenTerm => {
-                (*term, *vote) = (last.term, None);
+                *term = last.term;
+                *vote = None;
             }
             DriverMutation::ForgottenStarts => *boots = 0,
             DriverMutation::LostTail => self.durable.forget_last_entry(applied),

@@ -1,20 +1,20 @@
-//! [`World`]: a whole cluster, its clients and its troubles, on one thread. Nothing happens but the
-//! events of its queue, and each of them is one step.
+//! [`World`]: a whole cluster, its clients and its faults, on one thread. The simulation advances
+//! only through the events in its queue, each of which is one step.
 //!
-//! What a node does in a step is in `drive`, the faults that hit it in `inject`, and how everything
-//! has to end well in `recovery`.
+//! `drive` runs one step of a node, `inject` injects faults, and `recovery` checks liveness at the
+//! end of a run. A node is identified by its index in [`World::nodes`], usually called `at`.
 
 use raft_core::{Action, Input, Message, Time};
 
 use crate::asked::Occasion;
-use crate::clients::{Clients, Question};
+use crate::clients::{ClientRequest, Clients};
 use crate::coverage::{Coverage, Mark};
 use crate::driver_mutations::DriverMutation;
 use crate::faults::Fault;
 use crate::linearizability;
 use crate::nemesis::Nemesis;
 use crate::network::{self, Network};
-use crate::node::{self, Node, seat};
+use crate::node::{self, Node, index_of};
 use crate::operator::Operator;
 use crate::oracle::Oracle;
 use crate::queue::{Event, Queue};
@@ -24,10 +24,10 @@ use crate::snapshots::SnapshotSender;
 use crate::trace::Trace;
 use crate::violation::{Checked, Violation};
 
-/// More input than this does not wait for a stopped process: messages beyond it are lost.
+/// The maximum number of inputs that wait for a paused process. Further messages are lost.
 const MAX_INBOX: usize = 64;
 
-/// More events than this are never under way: messages beyond it are lost.
+/// The number of scheduled events above which new messages are lost.
 const MAX_QUEUE: usize = 20_000;
 
 #[derive(Debug)]
@@ -45,11 +45,11 @@ pub(crate) struct World {
     pub(crate) oracle: Oracle,
     /// A fault that waits for the next election.
     pub(crate) at_election: Option<Fault>,
-    /// Once the faults have ended.
+    /// Set once the faults have stopped.
     pub(crate) recovery: Option<Recovery>,
     pub(crate) coverage: Coverage,
     pub(crate) trace: Trace,
-    /// The actions of one step: kept for its memory.
+    /// A buffer for the actions of one step, reused to avoid allocations.
     pub(crate) actions: Vec<Action>,
 }
 
@@ -75,8 +75,7 @@ impl World {
         }
     }
 
-    /// Lets the whole run happen: the part with faults, the recovery, and the judgement of what
-    /// the clients have seen.
+    /// Runs the cluster with faults, lets it recover, and checks the history of the clients.
     pub(crate) fn run(&mut self) -> Checked {
         for at in 0..self.nodes.len() {
             self.restart(at)?;
@@ -85,13 +84,15 @@ impl World {
             self.think(client);
         }
         for fault in self.scenario.faults.iter().filter(|fault| fault.strikes()) {
-            self.expect(fault);
+            self.schedule_fault(fault);
         }
+
         while self.steps < self.scenario.steps {
             self.step()?;
         }
+
         self.recover()?;
-        self.judge()
+        self.check_history()
     }
 
     pub(crate) fn step(&mut self) -> Checked {
@@ -100,14 +101,15 @@ impl World {
             return Err(Violation { rule: "a cluster is never still for ever", detail });
         };
         self.now = at;
-        self.happen(event)
+        self.handle(event)
     }
 
-    fn happen(&mut self, event: Event) -> Checked {
-        // A timer that was set again, or for an earlier time, is not an event.
+    fn handle(&mut self, event: Event) -> Checked {
+        // `timer` counts its own step, because a timer that fires early is not a step.
         if let Event::Wake(at) = event {
             return self.timer(at);
         }
+
         self.steps += 1;
         match event {
             Event::Wake(at) => self.timer(at),
@@ -147,18 +149,21 @@ impl World {
     }
 
     pub(crate) fn send(&mut self, message: Message) {
-        let link = (seat(message.from), seat(message.to));
+        let link = (index_of(message.from), index_of(message.to));
         if self.queue.len() > MAX_QUEUE {
             return;
         }
-        if let Some(old) = self.nodes[link.0].replays.answering(&message.body)
+
+        // A stale response may overtake the real response to this request.
+        if let Some(old) = self.nodes[link.0].replays.response_to(&message.body)
             && self.recovery.is_none()
             && self.network.replays_now()
         {
             self.coverage.reach(Mark::MessageRepeated);
-            let record_for_replay = Event::Arrival { message: old.clone(), sent: self.now };
-            self.queue.push(self.now, record_for_replay);
+            let replay = Event::Arrival { message: old.clone(), sent: self.now };
+            self.queue.push(self.now, replay);
         }
+
         let [first, second] = self.network.transmit(link, &message, self.now, &mut self.coverage);
         let sent = self.now;
         if let Some(at) = second {
@@ -170,7 +175,8 @@ impl World {
     }
 
     fn arrive(&mut self, message: Message, sent: Time) -> Checked {
-        let (from, to) = (seat(message.from), seat(message.to));
+        let from = index_of(message.from);
+        let to = index_of(message.to);
         if !self.network.delivers((from, to), sent) || self.nodes[to].raft.is_none() {
             if let Some(more) = self.network.hold_back(&mut self.coverage) {
                 self.queue.push(self.now + more, Event::Arrival { message, sent });
@@ -181,17 +187,19 @@ impl World {
             self.coverage.reach(Mark::InboxFull);
             return Ok(());
         }
+
         if let Some(rng) = self.network.repeats() {
             self.nodes[to].replays.hear(&message, rng);
         }
         self.input(to, Input::Message(message))
     }
 
-    /// What a node heard before it started comes once more, within an election.
-    pub(crate) fn replay_old_answers(&mut self, at: usize) {
+    /// Redelivers responses that a node received before its restart, within an election timeout.
+    pub(crate) fn replay_old_responses(&mut self, at: usize) {
         if self.recovery.is_some() {
             return;
         }
+
         for message in self.nodes[at].replays.iter() {
             self.coverage.reach(Mark::MessageRepeated);
             let due = self.now + self.network.replays_after(self.scenario.timing.election_max);
@@ -199,7 +207,7 @@ impl World {
         }
     }
 
-    /// Gives input to a node: at once, or when its process goes on; not at all if it is down.
+    /// Delivers input to a node. A paused node queues the input, and a node that is down loses it.
     pub(crate) fn input(&mut self, at: usize, input: Input) -> Checked {
         let node = &mut self.nodes[at];
         if node.raft.is_none() {
@@ -222,12 +230,13 @@ impl World {
         running.filter(leads).max_by_key(|at| self.nodes[*at].seen.led)
     }
 
-    /// Something is asked of the node at this place, now.
+    /// Returns the circumstances of a request that is sent to this node now.
     pub(crate) fn occasion(&self, at: usize) -> Occasion {
         let Node { id, start, .. } = self.nodes[at];
         Occasion { node: id, start, at: self.steps, floor: self.oracle.commit() }
     }
 
+    /// Schedules the next request of a client, after a random think time.
     pub(crate) fn think(&mut self, client: usize) {
         if self.recovery.is_none() && !self.clients.is_done() {
             let at = self.now + self.clients.think();
@@ -235,7 +244,7 @@ impl World {
         }
     }
 
-    /// A client that has nothing left to wait for, if it is one, goes on.
+    /// Lets a client whose operations have all completed continue, if there is such a client.
     pub(crate) fn release(&mut self, client: Option<usize>) {
         if let Some(client) = client {
             self.think(client);
@@ -246,32 +255,35 @@ impl World {
         if self.recovery.is_some() || self.clients.is_done() {
             return Ok(());
         }
+
         let leader = self.leader();
         let at = self.clients.choose(&self.nodes, leader);
         let at = self.clients.misled(&self.nodes).unwrap_or(at);
         let node = &self.nodes[at];
         if node.raft.is_none() {
-            // Nobody is there: the connection is refused, and nothing was asked.
+            // The connection is refused, so no operation enters the history.
             self.think(client);
             return Ok(());
         }
+
         let occasion = self.occasion(at);
-        let Question { input, operations } = self.clients.ask(client, occasion);
+        let ClientRequest { input, operations } = self.clients.ask(client, occasion);
         for operation in operations.clone() {
             let gives_up = self.now + self.scenario.workload.timeout;
             self.queue.push(gives_up, Event::ClientTimeout(operation));
         }
+
         if self.scenario.has(DriverMutation::StaleRead) && matches!(input, Input::Read(..)) {
-            self.clients.answer_at_once(operations.start, &self.nodes[at].machine, self.steps);
+            self.clients.serve_stale_read(operations.start, &self.nodes[at].machine, self.steps);
             self.think(client);
             return Ok(());
         }
         self.input(at, input)
     }
 
-    /// Where reads rely on clocks, somebody reaches this leader alone from now on, and reads there
-    /// for longer than a lease of its can last.
-    pub(crate) fn strand_somebody(&mut self, at: usize) {
+    /// If lease reads are enabled, starts a *stranded* client: one that can reach only this leader,
+    /// and keeps reading there for longer than a lease can last.
+    pub(crate) fn start_stranded_client(&mut self, at: usize) {
         if self.scenario.lease_drift.is_some() {
             let until = self.now + 2 * self.scenario.timing.election_max;
             self.queue.push(self.now, Event::Stranded { node: at, until });
@@ -282,16 +294,18 @@ impl World {
         if self.recovery.is_some() || self.now > until || self.nodes[at].raft.is_none() {
             return Ok(());
         }
+
         let again = self.now + self.clients.think_stranded(self.scenario.timing.election_min);
         self.queue.push(again, Event::Stranded { node: at, until });
+
         self.coverage.reach(Mark::StrandedRead);
         let occasion = self.occasion(at);
         let input = self.clients.read_stranded(occasion);
         self.input(at, input)
     }
 
-    /// What the clients have seen must be explained by a single copy.
-    fn judge(&mut self) -> Checked {
+    /// Checks that the history of the clients is linearizable.
+    fn check_history(&mut self) -> Checked {
         let history = self.clients.history(&mut self.coverage);
         self.coverage.reach(Mark::HistoryChecked);
         linearizability::check(&history).map_err(|refusal| Violation {

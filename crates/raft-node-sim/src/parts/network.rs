@@ -16,14 +16,14 @@ const LINKS: usize = MAX_NODES * MAX_NODES;
 /// How many in a thousand undeliverable messages arrive later, if messages may be late.
 const HELD_BACK_PER_MILLE: u64 = 300;
 
-/// How many in a thousand questions first get the answer to an earlier one.
+/// How many in a thousand requests first get the response to an earlier request.
 const REPLAY_PER_MILLE: u64 = 300;
 
 /// The size of a message without its entries, including the headers of TCP and IP.
 const MESSAGE_OVERHEAD_BYTES: usize = 100;
 
-/// Where the link from one node to another lies.
-const fn place(from: usize, to: usize) -> usize {
+/// Returns the index of a directed link in the per-link arrays, and its bit in [`Links`].
+const fn link_index(from: usize, to: usize) -> usize {
     from * MAX_NODES + to
 }
 
@@ -37,7 +37,7 @@ impl Links {
         let mut links = 0;
         for a in (0..MAX_NODES).filter(|a| from(*a)) {
             for b in (0..MAX_NODES).filter(|b| *b != a && to(*b)) {
-                links |= 1 << place(a, b);
+                links |= 1 << link_index(a, b);
             }
         }
         Self(links)
@@ -46,15 +46,17 @@ impl Links {
     /// Picks random links: those from a node, those to it, both, or those between two halves of the
     /// cluster.
     pub fn around(at: usize, rng: &mut Rng) -> Self {
-        let is_it = |node: usize| node == at;
-        let from = Self::between(is_it, |_| true);
-        let to = Self::between(|_| true, is_it);
+        let is_target = |node: usize| node == at;
+        let from = Self::between(is_target, |_| true);
+        let to = Self::between(|_| true, is_target);
+
         match rng.below(4) {
             0 => from,
             1 => to,
             2 => {
                 let half = |node: usize| node % 2 == at % 2;
-                Self::between(half, |to| !half(to)).union(Self::between(|it| !half(it), half))
+                let other_half = |node: usize| !half(node);
+                Self::between(half, other_half).union(Self::between(other_half, half))
             }
             _ => from.union(to),
         }
@@ -66,13 +68,13 @@ impl Links {
         Self(self.0 | other.0)
     }
 
-    fn places(self) -> impl Iterator<Item = usize> {
-        (0..LINKS).filter(move |place| self.0 >> place & 1 == 1)
+    fn indexes(self) -> impl Iterator<Item = usize> {
+        (0..LINKS).filter(move |link| self.0 >> link & 1 == 1)
     }
 
-    /// Returns the number of links among the first `nodes` nodes.
+    /// Returns the links among the first `nodes` nodes, as pairs of sender and receiver.
     pub fn within(self, nodes: usize) -> impl Iterator<Item = (usize, usize)> {
-        let ends = self.places().map(|place| (place / MAX_NODES, place % MAX_NODES));
+        let ends = self.indexes().map(|link| (link / MAX_NODES, link % MAX_NODES));
         ends.filter(move |(from, to)| *from < nodes && *to < nodes)
     }
 }
@@ -126,7 +128,7 @@ pub trait Observer {
     fn see(&mut self, fate: Fate);
 }
 
-/// For simulations that do not count it.
+/// Ignores what happens to messages.
 impl Observer for () {
     fn see(&mut self, _: Fate) {}
 }
@@ -135,8 +137,9 @@ impl Observer for () {
 #[derive(Debug)]
 pub struct Network {
     rng: Rng,
-    /// For what comes once more after a start.
+    /// Decides which old messages are replayed, and when.
     replay_rng: Rng,
+
     loss_per_mille: u64,
     duplication_per_mille: u64,
     late_per_mille: u64,
@@ -144,7 +147,8 @@ pub struct Network {
     delay_min: Duration,
     delay_max: Duration,
     is_ordered: bool,
-    /// How many cuts each link is under: they overlap.
+
+    /// The number of overlapping cuts on each link.
     cuts: [u8; LINKS],
     /// What was sent on the link before this moment never arrives.
     broken_at: [Time; LINKS],
@@ -207,7 +211,7 @@ impl Network {
         let bytes = (MESSAGE_OVERHEAD_BYTES + entry_bytes) as u64;
         let duration = Duration::from_secs(bytes) / bytes_per_second;
 
-        let link = place(from, to);
+        let link = link_index(from, to);
         self.busy_until[link] = self.busy_until[link].max(now) + duration;
         self.send((from, to), self.busy_until[link], observer)
     }
@@ -219,7 +223,7 @@ impl Network {
         now: Time,
         observer: &mut impl Observer,
     ) -> [Option<Time>; 2] {
-        let link = place(from, to);
+        let link = link_index(from, to);
         if self.cuts[link] > 0 {
             return [None, None];
         }
@@ -235,6 +239,7 @@ impl Network {
         [Some(first), Some(self.arrival(link, now, observer))]
     }
 
+    /// Draws the arrival time of a message that is sent now.
     fn arrival(&mut self, link: usize, now: Time, observer: &mut impl Observer) -> Time {
         let usual = self.rng.between(self.delay_min, self.delay_max);
         let mut at = now + usual + self.lags[link];
@@ -242,6 +247,7 @@ impl Network {
             observer.see(Fate::Late);
             at = at + self.lateness / 4 + self.rng.between(Duration::ZERO, self.lateness);
         }
+
         let latest = &mut self.latest[link];
         if at < *latest {
             if self.is_ordered {
@@ -255,7 +261,7 @@ impl Network {
 
     /// Returns whether a message sent at that time is still delivered.
     pub fn delivers(&self, (from, to): (usize, usize), sent: Time) -> bool {
-        let link = place(from, to);
+        let link = link_index(from, to);
         self.cuts[link] == 0 && sent >= self.broken_at[link]
     }
 
@@ -286,24 +292,28 @@ impl Network {
 
     /// Drops the messages in flight on this link.
     pub fn lose_under_way(&mut self, (from, to): (usize, usize), now: Time) {
-        self.broken_at[place(from, to)] = now;
+        self.broken_at[link_index(from, to)] = now;
     }
 
     /// Cuts these links. Cuts nest: each must be healed separately.
     pub fn cut(&mut self, links: Links) {
-        links.places().for_each(|place| self.cuts[place] = self.cuts[place].saturating_add(1));
+        for link in links.indexes() {
+            self.cuts[link] = self.cuts[link].saturating_add(1);
+        }
     }
 
     /// Heals one cut of each of these links.
     pub fn heal(&mut self, links: Links) {
-        links.places().for_each(|place| self.cuts[place] = self.cuts[place].saturating_sub(1));
+        for link in links.indexes() {
+            self.cuts[link] = self.cuts[link].saturating_sub(1);
+        }
     }
 
     /// Adds latency to this node's links, replacing any earlier lag.
     pub fn lag(&mut self, Lag { node, inward, outward, to_one }: Lag) {
         for other in 0..MAX_NODES {
-            self.lags[place(other, node)] = inward;
-            self.lags[place(node, other)] = if other == to_one.0 { to_one.1 } else { outward };
+            self.lags[link_index(other, node)] = inward;
+            self.lags[link_index(node, other)] = if other == to_one.0 { to_one.1 } else { outward };
         }
     }
 
@@ -348,12 +358,14 @@ mod tests {
         let mut network = network();
         let second = Duration::from_secs(1);
         network.lag(Lag { node: 0, inward: second, outward: 2 * second, to_one: (2, 3 * second) });
+
         let mut seconds = |from, to| {
             let [arrival, _] = network.send((from, to), Time::ZERO, &mut ());
             arrival.map(|at| at.since(Time::ZERO).as_secs())
         };
         let links = [(1, 0), (2, 0), (0, 1), (0, 2), (1, 2)];
         assert_eq!(links.map(|(from, to)| seconds(from, to)), [1, 1, 2, 3, 0].map(Some));
+
         network.catch_up(0);
         let again = network.send((0, 3), Time::ZERO, &mut ());
         assert!(again[0].is_some_and(|at| at < Time::from_millis(1000)), "{again:?}");
@@ -366,12 +378,15 @@ mod tests {
         let from_first = Links::between(|from| from == 0, |_| true);
         assert_eq!(one_way.within(3).collect::<Vec<_>>(), [(0, 1)]);
         assert_eq!(from_first.within(3).collect::<Vec<_>>(), [(0, 1), (0, 2)]);
+
         network.cut(one_way);
         network.cut(from_first);
         network.heal(one_way);
         assert!(!network.delivers((0, 1), Time::ZERO) && network.delivers((1, 0), Time::ZERO));
+
         network.heal(from_first);
         assert!(network.delivers((0, 1), Time::ZERO));
+
         network.lose_under_way((0, 1), Time::from_millis(5));
         assert!(!network.delivers((0, 1), Time::from_millis(4)));
         assert!(network.delivers((0, 1), Time::from_millis(5)));

@@ -21,18 +21,13 @@ impl Trace {
 
     /// Adds a line.
     pub fn note(&mut self, now: Time, line: impl FnOnce() -> String) {
-        if let Some(lines) = &mut self.lines {
-            if lines.len() == MAX_LINES {
-                lines.pop_front();
-            }
-            let micros = now.as_nanos() / 1000;
-            lines.push_back(format!(
-                "{:>4}.{:06} {}",
-                micros / 1_000_000,
-                micros % 1_000_000,
-                line()
-            ));
+        let Some(lines) = &mut self.lines else { return };
+        if lines.len() == MAX_LINES {
+            lines.pop_front();
         }
+
+        let micros = now.as_nanos() / 1000;
+        lines.push_back(format!("{:>4}.{:06} {}", micros / 1_000_000, micros % 1_000_000, line()));
     }
 
     /// Returns the lines.

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_reserved_vote_does_not_count_while_three_voters_may_be_in_force() {
-        let (two, three) = (voters(&[1, 2]), voters(&[1, 2, 3]));
+        let two = voters(&[1, 2]);
+        let three = voters(&[1, 2, 3]);
         let joint = ClusterConfig { outgoing: Some(three.voters.clone()), ..two.clone() };
         assert!(!elects(std::slice::from_ref(&three), &[1], &[2]));
         assert!(!elects(&[joint], &[1], &[2]));

@@ -10,18 +10,18 @@ use crate::violation::{Checked, check};
 /// Every entry, by term: one leader made all entries of a term, one after the other.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    terms: BTreeMap<Term, Reign>,
+    terms: BTreeMap<Term, TermEntries>,
     /// The position of every committed entry, from index 1 on.
     committed: Vec<Position>,
-    /// In which term each of them was committed; it never goes down.
+    /// The term in which each entry was committed, in ascending order.
     committed_in: Vec<Term>,
     configs: BTreeMap<Position, Arc<ClusterConfig>>,
 }
 
 /// The entries of one term.
 #[derive(Debug)]
-struct Reign {
-    /// The position before the first of them.
+struct TermEntries {
+    /// The position before the term's first entry.
     prev: Position,
     payloads: Vec<Payload>,
 }
@@ -46,7 +46,8 @@ impl Ledger {
     /// Whether the entry at this position was committed in `term` or before.
     pub(super) fn is_committed_by(&self, term: Term, at: Position) -> bool {
         let upto = self.committed_in.partition_point(|committed_in| *committed_in <= term);
-        super::place(at.index).is_some_and(|place| self.committed[..upto].get(place) == Some(&at))
+        super::offset(at.index)
+            .is_some_and(|offset| self.committed[..upto].get(offset) == Some(&at))
     }
 
     /// The last entry that a leader of this term must hold: what was committed in terms before.
@@ -67,21 +68,23 @@ impl Ledger {
 
     /// Whether nobody has written the entry at this position before.
     pub(super) fn is_new(&self, at: Position) -> bool {
-        self.terms.get(&at.term).is_none_or(|reign| reign.last() < at.index)
+        self.terms.get(&at.term).is_none_or(|known| known.last() < at.index)
     }
 
-    /// Takes note of entries that some node writes after `prev`; they follow each other.
+    /// Records consecutive entries that a node writes after `prev`, and checks Log Matching.
     pub(super) fn written(&mut self, prev: Position, entries: &[Entry]) -> Checked {
         let rule = "logs that hold the same position are the same up to it";
         let mut before = prev;
         for entry in entries {
-            let reign = self.terms.entry(entry.at.term).or_insert_with(|| Reign::after(before));
-            let prev = reign.before(entry.at);
+            let known =
+                self.terms.entry(entry.at.term).or_insert_with(|| TermEntries::after(before));
+            let prev = known.before(entry.at);
             check(prev == before, rule, || {
                 format!("{} follows {before} here, and {prev} elsewhere", entry.at)
             })?;
-            let is_same = reign.holds(entry);
+            let is_same = known.holds(entry);
             check(is_same, rule, || format!("there are two entries at {}", entry.at))?;
+
             before = entry.at;
             if let Payload::Config(config) = &entry.payload {
                 self.configs.entry(entry.at).or_insert_with(|| Arc::clone(config));
@@ -91,12 +94,12 @@ impl Ledger {
     }
 }
 
-impl Reign {
+impl TermEntries {
     fn after(prev: Position) -> Self {
         Self { prev, payloads: Vec::new() }
     }
 
-    /// The index of the last of them.
+    /// The index of the term's last entry.
     fn last(&self) -> Index {
         self.prev.index.plus(self.payloads.len() as u64)
     }
@@ -110,14 +113,14 @@ impl Reign {
         }
     }
 
-    /// Whether this is the entry at its place, known or new.
+    /// Records the entry if it is new. Returns whether it equals the entry recorded at its index.
     fn holds(&mut self, entry: &Entry) -> bool {
-        let place = usize::try_from(entry.at.index.since(self.prev.index.next()));
-        let place = place.unwrap_or(usize::MAX);
-        if place == self.payloads.len() {
+        let offset = usize::try_from(entry.at.index.since(self.prev.index.next()));
+        let offset = offset.unwrap_or(usize::MAX);
+        if offset == self.payloads.len() {
             self.payloads.push(entry.payload.clone());
         }
-        self.payloads.get(place) == Some(&entry.payload)
+        self.payloads.get(offset) == Some(&entry.payload)
     }
 }
 
@@ -136,6 +139,7 @@ mod tests {
         let mut ledger = Ledger::default();
         assert_eq!(ledger.written(Position::ORIGIN, &run), Ok(()));
         assert_eq!(ledger.written(run[0].at, &run[1..3]), Ok(()));
+
         let fork = [entry(2, 2, b"x")];
         assert_eq!(ledger.written(run[0].at, &fork), Ok(()), "another term may fork off");
     }
@@ -145,6 +149,7 @@ mod tests {
         let mut ledger = Ledger::default();
         let run = [entry(1, 1, b"a"), entry(3, 2, b"b"), entry(3, 3, b"c")];
         assert_eq!(ledger.written(Position::ORIGIN, &run), Ok(()));
+
         assert!(ledger.written(run[0].at, &[entry(3, 2, b"other")]).is_err());
         let other_past = Position::new(Term::new(2), Index::new(1));
         assert!(ledger.written(other_past, &run[1..2]).is_err());

@@ -4,7 +4,7 @@
 //! 1. It is one step: one voter more or less, or into a joint configuration with the old voters
 //!    outgoing, or out of that with the same voters. So the majorities before and after overlap.
 //! 2. The configuration before it is committed.
-//! 3. Who is given a vote has everything that was committed before.
+//! 3. A node that becomes a voter has every entry that was committed before.
 //! 4. An entry of its own term is committed; or it leaves a joint configuration, where all leaders
 //!    would make the same one.
 
@@ -13,11 +13,10 @@ use std::sync::Arc;
 use raft_core::{ClusterConfig, Index, NodeId, Position};
 
 use super::Oracle;
-use crate::node::{Node, seat};
+use crate::node::{Node, index_of};
 use crate::violation::{Checked, check};
 
-/// The entry at `at`, which is the first to say that the cluster is `new`, in a log where the entry
-/// at `old_at` says that it is `old`.
+/// A membership change: the entry at `at` replaces `old`, which is stored at `old_at`, with `new`.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) at: Position,
@@ -27,8 +26,8 @@ pub(super) struct Change {
 }
 
 impl Oracle {
-    /// A leader has made this change. (It may find the one before it committed, and go on to this
-    /// one, in a single step.)
+    /// Checks rules 1, 2 and 4. This runs after the leader's step, because a single step may commit
+    /// the previous change and append this one.
     pub(super) fn check_change(&self, change: &Change) -> Checked {
         let Change { at, old_at, old, new } = change;
         check(
@@ -41,18 +40,19 @@ impl Oracle {
             "a change waits until the one before is committed",
             || format!("{at} changes what {old_at} says, and {} is committed", self.commit()),
         )?;
+
         let has_committed = old.outgoing.is_some() || self.ledger.has_committed_in(at.term);
         check(has_committed, "a change waits for a commit in its own term", || {
             format!("{at} is made, and nothing of that term is committed")
         })
     }
 
-    /// Nobody is given a vote before it has caught up.
+    /// Checks rule 3: a node has caught up before it becomes a voter.
     pub(super) fn check_promoted(&self, nodes: &[Node], leader: &Node, change: &Change) -> Checked {
         let Some(committed) = self.committed(leader.seen.commit) else { return Ok(()) };
         let mut promoted = change.new.voters.iter().filter(|id| !change.old.is_voter(**id));
         let has_caught_up = |id: &NodeId| {
-            let node = &nodes[seat(*id)];
+            let node = &nodes[index_of(*id)];
             node.has_durably(committed) || node.is_recovering()
         };
         check(promoted.all(has_caught_up), "who is given a vote has caught up", || {
@@ -66,8 +66,8 @@ impl Oracle {
     }
 
     /// Every configuration that may be in force on some node, now or later: the committed one, and
-    /// those that are not committed but might be. Of an entry whose term is over among those
-    /// committed, nothing comes any more.
+    /// those that may still be committed. An uncommitted entry whose term is older than that of the
+    /// last committed entry never will be.
     pub(crate) fn possible_clusters(&self) -> Vec<&ClusterConfig> {
         let latest = self.ledger.committed().last().copied().unwrap_or_default();
         let open = self.ledger.configs().filter(|(at, _)| *at > latest);
@@ -75,11 +75,13 @@ impl Oracle {
     }
 }
 
-/// Whether a majority of the voters, or of both sets of them, is among these.
+/// Returns whether `is_in` selects a majority of the voters, and of the outgoing voters if any.
 pub(crate) fn is_quorum(cluster: &ClusterConfig, is_in: impl Fn(NodeId) -> bool) -> bool {
-    let voters = std::iter::once(&cluster.voters).chain(&cluster.outgoing);
-    let mut counts = voters.map(|all| (all.iter().filter(|id| is_in(**id)).count(), all.len()));
-    counts.all(|(count, all)| 2 * count > all)
+    let mut voter_sets = std::iter::once(&cluster.voters).chain(&cluster.outgoing);
+    voter_sets.all(|voters| {
+        let selected = voters.iter().filter(|id| is_in(**id)).count();
+        2 * selected > voters.len()
+    })
 }
 
 fn is_one_step(old: &ClusterConfig, new: &ClusterConfig) -> bool {

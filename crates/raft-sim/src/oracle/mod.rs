@@ -1,4 +1,4 @@
-//! [`Oracle`]: the one who sees the whole cluster, and knows what must never happen in it.
+//! [`Oracle`]: observes all nodes, and checks the invariants that span the cluster.
 //!
 //! 1. Election Safety: one leader a term; and one vote a node and term, over all its starts.
 //! 2. Log Matching: wherever two logs hold the same position, they are the same up to it
@@ -30,14 +30,14 @@ use raft_core::{
 };
 
 use crate::machine::Machine;
-use crate::node::{Node, seat};
+use crate::node::{Node, index_of};
 use crate::violation::{Checked, check};
 use election::{Vote, is_elected};
 use ledger::Ledger;
 use membership::Change;
 pub(crate) use membership::is_quorum;
 
-/// Knows everything, and forgets nothing.
+/// The global history of the cluster, which no crash erases.
 #[derive(Debug)]
 pub(crate) struct Oracle {
     leaders: BTreeMap<Term, NodeId>,
@@ -46,14 +46,13 @@ pub(crate) struct Oracle {
     ledger: Ledger,
     /// The last committed configuration, and where it is.
     cluster: (Index, Arc<ClusterConfig>),
-    /// The changes of members that are made in the step which is looked at.
+    /// The membership changes of the current step, which `observe` has yet to check.
     changes: Vec<Change>,
     /// The digest of the state after every committed entry that some node has applied.
     digests: Vec<u64>,
 }
 
 impl Oracle {
-    /// Sees a cluster that nobody has started yet.
     pub(crate) fn new(bootstrap_members: ClusterConfig) -> Self {
         Self {
             leaders: BTreeMap::new(),
@@ -89,10 +88,10 @@ impl Oracle {
     }
 
     pub(crate) fn committed(&self, index: Index) -> Option<Position> {
-        self.ledger.committed().get(place(index)?).copied()
+        self.ledger.committed().get(offset(index)?).copied()
     }
 
-    /// Takes note of what a node is about to write.
+    /// Records and checks the entries that a node is about to write.
     pub(crate) fn written(&mut self, node: &Node, write: &Write) -> Checked {
         if let Some(start) = write.reset {
             let is_committed = self.committed(start.index) == Some(start);
@@ -100,6 +99,7 @@ impl Oracle {
                 format!("{} begins anew behind {start}", node.id)
             })?;
         }
+
         let Some(first) = write.entries.first() else { return Ok(()) };
         let in_log = node.storage.newest.position(first.at.index.prev());
         let prev = write.reset.or(in_log).unwrap_or_default();
@@ -107,35 +107,43 @@ impl Oracle {
         for entry in write.entries.iter() {
             let Payload::Config(config) = &entry.payload else { continue };
             if self.ledger.is_new(entry.at) {
-                let (old_at, old, new) = (cluster.0, Arc::clone(cluster.1), Arc::clone(config));
+                let old_at = cluster.0;
+                let old = Arc::clone(cluster.1);
+                let new = Arc::clone(config);
                 self.changes.push(Change { at: entry.at, old_at, old, new });
             }
             cluster = (entry.at.index, config);
         }
+
         self.ledger.written(prev, &write.entries)
     }
 
-    /// Looks at the node at `at` after its step.
+    /// Checks the node at `at` after its step.
     pub(crate) fn observe(&mut self, nodes: &[Node], at: usize, raft: &Raft) -> Checked {
         let node = &nodes[at];
         check_disk(node, raft)?;
-        let (cluster, latest, term) = (raft.cluster(), node.cluster(), raft.term());
-        // Mostly it is the very same.
-        let is_it = std::ptr::eq(&raw const **latest, cluster) || **latest == *cluster;
-        check(is_it, "the latest configuration in the log is in force", || {
+
+        let cluster = raft.cluster();
+        let latest = node.cluster();
+        let term = raft.term();
+        // Both are usually the same allocation, which saves the comparison.
+        let is_latest = std::ptr::eq(&raw const **latest, cluster) || **latest == *cluster;
+        check(is_latest, "the latest configuration in the log is in force", || {
             format!("{} goes by {cluster:?}, and its log says {latest:?}", node.id)
         })?;
+
         if raft.role() == RoleKind::Leader && node.seen.led != term {
             self.observe_leader(node, term)?;
         }
         for index in node.seen.commit.next().get()..=raft.commit().get() {
-            self.observe_committed(nodes, node, (Index::new(index), term))?;
+            self.observe_committed(nodes, node, Index::new(index), term)?;
         }
-        let changes = std::mem::take(&mut self.changes);
-        changes.iter().try_for_each(|change| {
+
+        for change in &std::mem::take(&mut self.changes) {
             self.check_change(change)?;
-            self.check_promoted(nodes, node, change)
-        })
+            self.check_promoted(nodes, node, change)?;
+        }
+        Ok(())
     }
 
     fn observe_leader(&mut self, node: &Node, term: Term) -> Checked {
@@ -143,6 +151,7 @@ impl Oracle {
         check(first == node.id, "one leader a term", || {
             format!("{first} and {} lead term {term}", node.id)
         })?;
+
         let cluster = &node.seen.cluster;
         let own = node.storage.durable.hard_state;
         let vote_of = |id| {
@@ -157,7 +166,8 @@ impl Oracle {
         check(is_elected(cluster, in_force, vote_of), "a leader was elected by a quorum", || {
             format!("{} leads term {term} without one of {cluster:?}", node.id)
         })?;
-        // Log Matching does the rest.
+
+        // By Log Matching, a log with the last committed entry also has all earlier ones.
         let last = self.ledger.last_before(term);
         let log = &node.storage.newest;
         let holds_it = log.holds(last) || last.index < log.start().index;
@@ -170,7 +180,8 @@ impl Oracle {
         &mut self,
         nodes: &[Node],
         node: &Node,
-        (index, term): (Index, Term),
+        index: Index,
+        term: Term,
     ) -> Checked {
         let rule = "no two nodes take different entries for committed";
         if index < node.storage.newest.start().index {
@@ -178,6 +189,7 @@ impl Oracle {
                 format!("{} takes {index} for committed, by a snapshot", node.id)
             });
         }
+
         let Some(at) = node.storage.newest.position(index) else {
             return check(false, rule, || format!("{} has nothing at {index}", node.id));
         };
@@ -186,12 +198,14 @@ impl Oracle {
                 format!("{} takes {at} for committed, another one {committed}", node.id)
             });
         }
-        // Who finds out first is the leader, by what was in force when its step began.
+
+        // The first node to see a commit is the leader, which has counted acknowledgements in the
+        // configuration that was in force when its step began.
         let cluster = &node.seen.cluster;
         // The acknowledgement of a node whose log was damaged since may still be under way. It
         // counts, because such a node does not vote until it has back what it lost.
         let is_held = |id| {
-            let node = &nodes[seat(id)];
+            let node = &nodes[index_of(id)];
             node.has_durably(at) || node.storage.has_lost(at)
         };
         check(is_quorum(cluster, is_held), "what is committed is durable on a quorum", || {
@@ -199,6 +213,7 @@ impl Oracle {
             let holders: Vec<_> = members.filter(|id| is_held(*id)).map(NodeId::get).collect();
             format!("{} takes {at} for committed, on nodes {holders:?} of {cluster:?}", node.id)
         })?;
+
         self.ledger.commit(at, term);
         if let Some(config) = self.ledger.config(at) {
             self.cluster = (index, Arc::clone(config));
@@ -206,8 +221,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node says that it has back what it lost, and will vote. A later leader may have committed
-    /// what this node held without its help; it has yet to hear of that.
+    /// Checks a node that claims to have recovered its lost entries, and will vote again. Commits
+    /// of later terms do not count: they did not rely on this node, which has yet to hear of them.
     pub(crate) fn recovered(&self, node: &Node) -> Checked {
         let term = node.storage.newest.hard_state.term;
         let counts = |at: &&Position| self.ledger.is_committed_by(term, **at);
@@ -217,9 +232,10 @@ impl Oracle {
         })
     }
 
-    /// Looks at an entry that a node applies, and at its state after that.
+    /// Checks an entry that a node applies, and the resulting state.
     pub(crate) fn applied(&mut self, node: &Node, entry: &Entry, machine: &Machine) -> Checked {
-        let (id, at) = (node.id, entry.at);
+        let id = node.id;
+        let at = entry.at;
         let committed = self.committed(at.index);
         check(committed == Some(at), "what is applied is committed", || {
             format!("{id} applies {at}, and {committed:?} is committed there")
@@ -227,35 +243,40 @@ impl Oracle {
         check(node.has_durably(at), "what is applied is durable here", || {
             format!("{id} applies {at}, which it could lose")
         })?;
-        self.has_state(node, machine)
+        self.check_state(node, machine)
     }
 
-    pub(crate) fn has_state(&mut self, node: &Node, machine: &Machine) -> Checked {
-        let (id, at) = (node.id, machine.applied);
-        let Some(place) = place(at.index) else { return Ok(()) };
-        if place == self.digests.len() {
+    /// Compares a node's state with that of the first node that reached the same index.
+    pub(crate) fn check_state(&mut self, node: &Node, machine: &Machine) -> Checked {
+        let id = node.id;
+        let at = machine.applied;
+        let Some(offset) = offset(at.index) else { return Ok(()) };
+        if offset == self.digests.len() {
             self.digests.push(machine.digest);
         }
-        let expected = self.digests.get(place).copied();
+
+        let expected = self.digests.get(offset).copied();
         check(expected == Some(machine.digest), "equal indexes give equal states", || {
             format!("{id} has another state than others after {at}")
         })
     }
 }
 
-/// Where what belongs to this index lies in a list that begins with index 1.
-fn place(index: Index) -> Option<usize> {
-    index.get().checked_sub(1).and_then(|place| usize::try_from(place).ok())
+/// Returns the offset of a log index in a list that begins with index 1.
+fn offset(index: Index) -> Option<usize> {
+    index.get().checked_sub(1).and_then(|offset| usize::try_from(offset).ok())
 }
 
-/// What a node says of itself must be what its disk was told.
+/// Checks that the core's term, vote and log agree with the writes that it has issued.
 fn check_disk(node: &Node, raft: &Raft) -> Checked {
     let rule = "a node is what its disk was told";
-    let (newest, durable) = (&node.storage.newest, &node.storage.durable);
+    let newest = &node.storage.newest;
+    let durable = &node.storage.durable;
     let told = (newest.hard_state.term, newest.hard_state.vote, newest.last());
     check((raft.term(), raft.vote(), raft.last()) == told, rule, || {
         format!("{} is {:?}, and its disk was told {told:?}", node.id, raft.status())
     })?;
+
     let at = newest.position(raft.durable());
     check(at.is_some_and(|at| node.has_durably(at)), rule, || {
         format!("{} takes {} for durable, and {} is", node.id, raft.durable(), durable.last())

@@ -3,18 +3,20 @@
 use raft_core::{Body, Index, Message, NodeId};
 
 use super::{Oracle, Vote};
-use crate::node::{Node, seat};
+use crate::node::{Node, index_of};
 use crate::show;
 use crate::violation::{Checked, check};
 
 impl Oracle {
-    /// Looks at a message that the node at `at` sends.
+    /// Checks a message that the node at `at` sends.
     pub(crate) fn sent(&mut self, nodes: &[Node], at: usize, message: &Message) -> Checked {
         let node = &nodes[at];
         let shown = || show::message(message);
         let is_addressed = message.from == node.id && message.to != node.id;
         check(is_addressed, "a message names its sender, and another node", shown)?;
-        let (newest, durable) = (&node.storage.newest, &node.storage.durable);
+
+        let newest = &node.storage.newest;
+        let durable = &node.storage.durable;
         // The step that asks a learner may also win the pre-vote, and enter the term that it names.
         let is_overtaken = matches!(message.body, Body::PreVote { .. })
             && (message.term, newest.hard_state.vote) == (newest.hard_state.term, Some(node.id))
@@ -22,13 +24,15 @@ impl Oracle {
         if is_overtaken {
             return Ok(());
         }
+
         let spoken = match message.body {
-            // These two speak of a term that nobody has entered.
+            // Pre-votes name a future term, which the sender has not entered.
             Body::PreVote { .. } | Body::PreVoteReply { granted: true } => newest.hard_state.term,
             _ => message.term,
         };
         check(spoken == newest.hard_state.term, "nothing is said in a term that is over", shown)?;
         check(spoken == durable.hard_state.term, "no term is told before it is durable", shown)?;
+
         match &message.body {
             Body::Vote { last } | Body::TransferVote { last } => {
                 let is_durable = newest.holds(*last) && node.has_durably(*last);
@@ -52,10 +56,10 @@ impl Oracle {
             Body::Appended { matched } => self.acknowledged(nodes, node, message, *matched),
             Body::Snapshot(_) => check(false, "the driver sends the snapshots", shown),
             Body::Heartbeat { commit, .. } => {
-                let receiver = &nodes[seat(message.to)];
+                let receiver = &nodes[index_of(message.to)];
                 let log = &receiver.storage.durable;
                 let held = log.last().index.max(receiver.saved.applied.index);
-                // One that lost its log has promised to take back what it said of it.
+                // A receiver with a damaged log may lack entries that it has acknowledged.
                 let is_excused = receiver.is_recovering() || log.hard_state.recovering;
                 let is_held = is_excused || held >= *commit;
                 check(is_held, "a heartbeat commits what its receiver holds", shown)
@@ -64,11 +68,12 @@ impl Oracle {
         }
     }
 
-    /// A vote is told: it must be durable, and the only one of that node in that term, ever.
+    /// Checks that a vote is durable, and is the node's only vote in that term.
     fn vote(&mut self, node: &Node, candidate: NodeId, vote: Vote, message: &Message) -> Checked {
         let shown = || show::message(message);
         let is_durable = node.storage.durable.hard_state.vote == Some(candidate);
         check(is_durable, "no vote is told before it is durable", shown)?;
+
         let (first, told) = self.votes.entry((node.id, message.term)).or_insert((candidate, vote));
         // A vote that was granted before the log was damaged stays granted.
         *told = vote.max(*told);
@@ -77,7 +82,7 @@ impl Oracle {
         })
     }
 
-    /// Acknowledged means durable, and equal to the leader's log.
+    /// Checks that acknowledged entries are durable, and match the leader's log.
     fn acknowledged(
         &self,
         nodes: &[Node],
@@ -90,11 +95,13 @@ impl Oracle {
         if matched < newest.start().index {
             return check(matched <= self.commit(), "what is acknowledged is durable", shown);
         }
+
         let promised = newest.position(matched).filter(|at| node.has_durably(*at));
         let Some(promised) = promised else {
             return check(false, "what is acknowledged is durable", shown);
         };
-        let leader = &nodes[seat(message.to)];
+
+        let leader = &nodes[index_of(message.to)];
         let leads = leader.seen.leads && leader.seen.led == message.term;
         let log = &leader.storage.newest;
         let is_equal = log.holds(promised) || matched < log.start().index;

@@ -22,16 +22,18 @@ impl World {
         if self.plan.has_long_silence {
             self.stay_silent()?;
         }
+
         self.ask_leader(20_000, Sessions::repetition)?;
         let left = self.sessions.repetition();
         check(left.is_none(), "every client learns its outcomes", || format!("{left:?}"))?;
         self.ask_leader(10, Sessions::late_duplicate)?;
+
         self.wait_for("every watcher catches up", 10 * MINUTE, |world| {
             world.watchers.are_caught_up(&world.ledger)
         })
     }
 
-    /// Waits for what a leader does without a request.
+    /// Waits for the maintenance that a leader does without a request.
     fn check_upkeep(&mut self) -> Checked {
         self.wait_for("the feature level rises after an upgrade", MINUTE, |world| {
             world.ledger.copy().cluster().feature_level == DEFAULT_LEVEL
@@ -40,6 +42,7 @@ impl World {
             let auth = world.ledger.copy().auth();
             !auth.is_enabled() || auth.token_key().is_some()
         })?;
+
         let revision = self.ledger.copy().revision().get();
         let [revisions, time, quota] = [Setting::KeepRevisions, Setting::KeepTime, Setting::Quota]
             .map(|setting| self.ledger.setting(setting));
@@ -50,6 +53,7 @@ impl World {
         self.wait_for("leases thaw when there is space", MINUTE, |world| {
             !world.ledger.copy().clock().is_frozen
         })?;
+
         let memory_limit = self.plan.policy.memory_bytes.unwrap_or(u64::MAX);
         self.wait_for("the alarm is raised above a limit, and only there", MINUTE, |world| {
             let leader = world.leader().and_then(|at| world.nodes[at].process.as_ref());
@@ -68,12 +72,14 @@ impl World {
     fn stay_silent(&mut self) -> Checked {
         self.pass(3 * MINUTE)?;
         self.ask_leader(3, Sessions::repetition)?;
+
         // The store's clock stands still while nothing waits for it, so the ID of a retried write
         // may have all of its validity left. Idle ticks are less than a minute apart.
         let limit = Duration::from_millis(MAX_VALID_MILLIS + KEPT_MILLIS) + MINUTE;
         self.wait_for("no lease or outcome is kept for ever", limit, |world| {
             !world.ledger.copy().clock().is_awaited
         })?;
+
         // The last lease may have ended a moment ago, and left a revision to compact.
         self.pass(MINUTE)?;
         let entries = self.ledger.len();
@@ -112,7 +118,7 @@ impl World {
         let deadline = self.now + limit;
         while !is_reached(self) {
             check(self.now < deadline, rule, || format!("not within {limit:?}"))?;
-            self.happen()?;
+            self.handle_next_event()?;
         }
         Ok(())
     }

@@ -14,9 +14,9 @@ use raft_storage::thread::LogRequest;
 
 use super::driver_mutations::DriverMutation;
 use super::host::lock;
-use super::node::{Refusal, Unread};
+use super::node::{NodeFailure, Unread};
 use super::schedule::{Step, Timer};
-use super::threads::LOOK_FOR_ROOM_AFTER;
+use super::threads::SPACE_CHECK_INTERVAL;
 use super::world::World;
 use crate::violation::{Checked, check};
 
@@ -27,24 +27,27 @@ const STORED_STEP: u64 = 1024;
 const STORED_PAUSE: Duration = Duration::from_millis(500);
 
 impl World {
-    pub(super) fn ask_applier(&mut self, at: usize, mut work: ApplyWork) -> Checked {
-        if let (ApplyWork::Entries { entries, waiters }, true) =
-            (&mut work, self.plan.has(DriverMutation::AnsweredUnapplied))
+    /// Queues work for a node's apply thread, and wakes the thread.
+    pub(super) fn queue_apply_work(&mut self, at: usize, mut work: ApplyWork) -> Checked {
+        if self.plan.has(DriverMutation::AnsweredUnapplied)
+            && let ApplyWork::Entries { entries, waiters } = &mut work
         {
             self.ledger.note(at, entries, self.now, &mut self.tally)?;
             for (_, request_id) in std::mem::take(waiters) {
                 let result = Ok((Header::default(), RpcReply::Put(PutReply { prev: None })));
-                self.answered(at, Reply { request_id, result })?;
+                self.handle_response(at, Reply { request_id, result })?;
             }
         }
+
         let overtakes = self.plan.has(DriverMutation::ReadOvertakes);
         let Some(process) = self.process(at) else { return Ok(()) };
         let is_read = |query: &Query| matches!(query, Query::Range(_));
         if overtakes && matches!(&work, ApplyWork::Query(work) if is_read(&work.query)) {
-            process.works.push_front(work);
+            process.apply_queue.push_front(work);
         } else {
-            process.works.push_back(work);
+            process.apply_queue.push_back(work);
         }
+
         self.set_alarm(at, Timer::Apply, Duration::ZERO, Duration::from_micros(800));
         Ok(())
     }
@@ -83,44 +86,49 @@ impl World {
                 }
             }
         }
+
         self.collect(at, Vec::new())
     }
 
-    /// The apply thread works off its queue.
+    /// Drains the queue of a node's apply thread, and reports the progress to the event loop.
     fn apply_step(&mut self, at: usize) -> Checked {
-        let mut events = match self.work_off(at) {
+        let mut events = match self.drain_apply_queue(at) {
             Ok(events) => events,
-            Err(refusal) => return self.give_up(at, refusal),
+            Err(failure) => return self.give_up(at, failure),
         };
         self.stop_if_repaired(at, &mut events);
+
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
-        let (stored, applied) = (process.applier.stored(), process.applier.applied());
+        let stored = process.applier.stored();
+        let applied = process.applier.applied();
         events.extend(process.reports.newly_stored(stored, STORED_STEP).map(Event::Stored));
         if self.plan.has(DriverMutation::CutUnsaved) {
             events.push(Event::Stored(applied));
         }
+
         self.schedule_check(at);
         self.collect(at, events)
     }
 
     /// Executes all work in the queue, and flushes. Returns the events for the loop, in order.
-    pub(super) fn work_off(&mut self, at: usize) -> Result<Vec<Event>, Refusal> {
+    pub(super) fn drain_apply_queue(&mut self, at: usize) -> Result<Vec<Event>, NodeFailure> {
         let mut events = Vec::new();
         while let Some(process) = self.nodes[at].process.as_mut() {
-            let work = process.works.pop_front();
+            let work = process.apply_queue.pop_front();
             // A real queue may also run dry at any moment.
             if work.is_none() || process.applier.must_flush() || self.rng.chance(100) {
                 let store = process.applier.store();
-                self.ledger.check_digest(at, store.digest()).map_err(Refusal::Broken)?;
+                self.ledger.check_digest(at, store.digest()).map_err(NodeFailure::Broken)?;
                 let changed = process.reports.changed_version(version(store));
                 events.extend(process.events.try_iter().chain(changed.map(Event::ClusterChanged)));
                 process.applier.flush()?;
             }
+
             let Some(work) = work else { break };
             match work {
                 ApplyWork::Entries { entries, waiters } => {
                     let noted = self.ledger.note(at, &entries, self.now, &mut self.tally);
-                    noted.map_err(Refusal::Broken)?;
+                    noted.map_err(NodeFailure::Broken)?;
                     if process.applier.store().is_deleting() {
                         self.tally.reach("entries applied during a sweep");
                     }
@@ -136,7 +144,7 @@ impl World {
                     }
                     process.applier.query(query)?;
                 }
-                ApplyWork::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
+                ApplyWork::ReadLog(read) => self.queue_log_request(at, LogRequest::Read(read)),
                 ApplyWork::SendSnapshot(request) => events.extend(self.send_snapshot(at, &request)),
                 ApplyWork::CancelSnapshots => self.cancel_snapshots(at),
                 ApplyWork::InstallSnapshot(snapshot) => events.push(self.install(at, &snapshot)?),
@@ -157,6 +165,7 @@ impl World {
     /// notices to the loop, and work to the other threads.
     pub(super) fn collect(&mut self, at: usize, mut events: Vec<Event>) -> Checked {
         self.deliver_replies(at)?;
+
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
         // The empty store of a node in repair is only a placeholder.
         events.extend(process.events.try_iter().filter(|_| !process.is_repairing));
@@ -171,6 +180,8 @@ impl World {
         if self.plan.has(DriverMutation::StateRoomUnheard) {
             events.retain(|event| !matches!(event, Event::StateRoom(false)));
         }
+
+        // Wake the threads that have work now.
         let has_reads = !lock(&process.queues.reads).is_empty();
         let must_save = process.applier.stored() < process.applier.applied() || process.state_waits;
         let password = process.applier.host_mut().passwords.due_in();
@@ -184,6 +195,7 @@ impl World {
             self.set_alarm(at, Timer::Password, pause, Duration::from_millis(20));
         }
         self.wake_hub(at);
+
         if events.is_empty() { Ok(()) } else { self.turn(at, events) }
     }
 
@@ -192,27 +204,31 @@ impl World {
         let replies = std::mem::take(&mut *lock(&process.queues.replies));
         for (reply, _in_transit) in replies {
             self.leave_unread(at, &reply)?;
-            self.answered(at, reply)?;
+            self.handle_response(at, reply)?;
         }
         Ok(())
     }
 
     /// Keeps the memory of a large response until its client reads it.
     fn leave_unread(&mut self, at: usize, reply: &Reply) -> Checked {
-        let (bytes, request) = (reply_bytes(&reply.result), reply.request_id.request);
+        let bytes = reply_bytes(&reply.result);
+        let request = reply.request_id.request;
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
         if bytes <= self.plan.sizes.thresholds.reads.small_bytes {
             return Ok(());
         }
+
         let is_read = matches!(reply.result, Ok((_, RpcReply::Range(_))));
         let memory = &process.queues.memory;
         process.unread.insert(request, Unread { charge: memory.charge(bytes), is_read });
+
         let sizes = || process.unread.values().filter(|it| it.is_read).map(|it| it.charge.bytes());
-        let (others, limit) =
-            (sizes().sum::<usize>() - sizes().max().unwrap_or(0), memory.limit_bytes());
+        let others = sizes().sum::<usize>() - sizes().max().unwrap_or(0);
+        let limit = memory.limit_bytes();
         check(others < limit, "reads exceed their memory by at most one response", || {
             format!("node {} holds {others} bytes and one more response, of {limit}", at + 1)
         })?;
+
         let mean = Duration::from_millis(self.rng.pick(&[2, 2, 2, 20, 200]));
         let takes = self.rng.around(mean);
         self.schedule(at, takes, Step::Fetch(request));
@@ -237,10 +253,11 @@ impl World {
         if let Err(error) = process.applier.store().check() {
             return self.store_failed(at, &error);
         }
+
         let stored = process.applier.stored();
         let events = process.reports.newly_stored(stored, 1).map(Event::Stored);
         if stored < process.applier.applied() || process.state_waits {
-            let pause = if process.state_waits { LOOK_FOR_ROOM_AFTER } else { self.sync_time(at) };
+            let pause = if process.state_waits { SPACE_CHECK_INTERVAL } else { self.sync_time(at) };
             self.set_alarm(at, Timer::Save, pause, Duration::from_millis(300));
         }
         self.collect(at, events.into_iter().collect())

@@ -1,4 +1,4 @@
-//! What clients ask, and the bytes that they send for it.
+//! The requests of the clients, and their encoding.
 
 use kv_node::admission::{Admitted, Operation, admit};
 use kv_node::replica::Call;
@@ -16,7 +16,7 @@ use super::node::{client_address, raft_address};
 use super::read::{Read, Selection};
 use super::users::{NAMES, Password, UserChange};
 
-/// The most keys there can be: each is one byte.
+/// The maximum number of keys. Each key is one byte.
 const KEYS: u8 = 6;
 
 /// The leases of the clients have the ids from 1 to this one.
@@ -143,6 +143,7 @@ impl What {
         if let Self::SkipTime { millis } = self {
             return Call::Write(encoded(|out| ClusterCommand::Tick { millis }.encode(out)).into());
         }
+
         let body = self.body(number).unwrap_or_default();
         let operation = Operation::Rpc(0, RpcRequest::new(0, 0, decode(&body)));
         match admit(Caller::Local, operation, &Limits::default(), &Auth::default(), &|| 0) {
@@ -180,8 +181,8 @@ impl What {
                 [(setting, Some(value))].into_iter().collect(),
             )),
             Self::Login { user, password } => {
-                let (user, password) =
-                    (NAMES[usize::from(user)].into(), password.to_string().into());
+                let user = NAMES[usize::from(user)].into();
+                let password = password.to_string().into();
                 body(&Rpc::Auth(Box::new(AuthCall::Login(Credentials::Password {
                     user,
                     password,
@@ -189,7 +190,8 @@ impl What {
             }
             Self::Read(read) => body(&Rpc::Range(read.range())),
             Self::GuardedRead { key, seen } => {
-                let (key, all) = ([key], Selection::All.range(None));
+                let key = [key];
+                let all = Selection::All.range(None);
                 let read = Transaction::new([not_put_after(&key, seen)], [all.into()]);
                 write(&Write::Transaction(read), None)
             }
@@ -207,6 +209,7 @@ impl Change {
         let command = |command: Command<'_>| write(&Write::Command(command), identity);
         let transaction = |it: Transaction<'_>| write(&Write::Transaction(it), identity);
         let end_after = |last: u8| [&[last], name].concat();
+
         match self {
             Self::Put { key, value_bytes, lease } => {
                 let value = [name, &vec![key; value_bytes]].concat();
@@ -228,11 +231,13 @@ impl Change {
                 transaction(Transaction::new([guard], [delete.into()]))
             }
             Self::Nested { key, seen } => {
-                let (key, next) = (&[key], &[key + 1]);
+                let next = &[key + 1];
+                let key = &[key];
                 let toggle =
                     Transaction::new([Compare::missing(next)], [Put::new(next, name).into()])
                         .or_else([Delete::key(next).into()]);
-                let (read, put) = (Selection::All.range(Some(seen)), Put::new(key, name));
+                let read = Selection::All.range(Some(seen));
+                let put = Put::new(key, name);
                 transaction(Transaction::new([], [read.into(), put.into(), toggle.into()]))
             }
             Self::Grant(id) => {

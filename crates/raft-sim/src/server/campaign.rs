@@ -100,11 +100,11 @@ pub const PATHS: [&str; 82] = [
 pub struct Campaign {
     pub from: u64,
     pub seeds: u64,
-    /// No run begins after so long.
+    /// The time after which no new run begins.
     pub time: Duration,
-    /// On so many threads; at least one.
+    /// The number of threads. Zero counts as one.
     pub jobs: usize,
-    /// A mistake that is made in all of them.
+    /// A bug that is injected into every run.
     pub mistake: Option<Mistake>,
 }
 
@@ -132,14 +132,17 @@ impl Campaign {
         let begin = Instant::now();
         let seeds = self.from..self.from.saturating_add(self.seeds);
         let summary = Mutex::new(Summary::default());
+
         for_each_seed(seeds, self.time, self.jobs, |seed| {
             let plan = Plan { mistake: self.mistake, ..Plan::draw(seed) };
             let report = run(&plan, false);
+
             let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
             summary.runs += 1;
             summary.steps += report.steps;
             summary.requests += report.requests as u64;
             summary.tally.add(&report.tally);
+
             let is_right = report.result.is_ok();
             if let Err(violation) = report.result
                 && summary.failure.as_ref().is_none_or(|(lowest, _)| seed < *lowest)
@@ -148,6 +151,7 @@ impl Campaign {
             }
             is_right
         });
+
         let summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
         Summary { elapsed: begin.elapsed(), ..summary }
     }

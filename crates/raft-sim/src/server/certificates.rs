@@ -38,6 +38,7 @@ impl Certificate {
         let name = NAMES[usize::from(user)];
         let id = auth.user(name)?.0.user_id()?;
         let authority = auth.keyring().signer_of_users()?.number()?;
+
         let mut user = CertifiedUser::new(name, Some(id));
         user.certificate = Some(CertificateId { authority, series: auth.series_of(id), serial });
         Some(Self {
@@ -51,7 +52,8 @@ impl Certificate {
 impl KeyringChange {
     /// Returns the step that founds the authority, or brings its rotation forward.
     pub(super) fn next_step(keyring: &Keyring) -> Self {
-        let (epoch, last) = (keyring.epoch, keyring.authorities.last().and_then(Authority::number));
+        let epoch = keyring.epoch;
+        let last = keyring.authorities.last().and_then(Authority::number);
         match keyring.stage {
             Stage::Unused => Self::Found,
             Stage::Settled => Self::Rotate,
@@ -70,6 +72,7 @@ impl KeyringChange {
             let (nodes, clients, revoked) = Default::default();
             Box::new(Authority { id: format!("{number:08x}"), nodes, clients, revoked })
         };
+
         AuthCommand::Keyring(match self {
             Self::Revoke { serial } => KeyringCommand::Revoke { serial },
             Self::RevokeUser(user) => {

@@ -1,5 +1,4 @@
-//! The clients: what they ask of which node, and what becomes of each request. `verdicts` judges
-//! the responses.
+//! The clients, and the life cycle of each request. `verdicts` checks the responses.
 
 use std::time::Duration;
 
@@ -17,11 +16,11 @@ use super::read::{Read, Selection};
 use super::schedule::ScheduledEvent;
 use super::users::{Sender, UserChange};
 use super::world::World;
-use crate::node::seat;
+use crate::node::index_of;
 use crate::rng::Rng;
 use crate::violation::{Checked, Violation, check};
 
-/// How much longer than it said a client waits before it goes on.
+/// How long a client keeps waiting after the timeout of its request.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// All clients, and all that they ever asked.
@@ -46,9 +45,9 @@ pub(super) struct Asked {
     /// The revision of its node then, and the cluster's feature level.
     pub(super) base: Revision,
     pub(super) level: u32,
-    /// Whose next request waits for it, if anybody's does.
+    /// The client that waits for the response, if any.
     client: Option<usize>,
-    /// The process that has it.
+    /// The index and the incarnation of the node that handles the request.
     pub(super) at: usize,
     pub(super) start: u64,
     relayed: Option<Relayed>,
@@ -68,14 +67,14 @@ pub(super) enum Fate {
     Failed,
     /// It never took and will never take effect.
     Refused,
-    /// Nobody knows: its server said so, or is gone.
+    /// The server has reported an unknown outcome, or has crashed.
     Unknown,
 }
 
 impl Clients {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (leaders, lists) =
-            (vec![None; plan.workload.clients], vec![None; plan.workload.clients]);
+        let leaders = vec![None; plan.workload.clients];
+        let lists = vec![None; plan.workload.clients];
         Self { rng: Rng::new(plan.seed, "clients"), asked: Vec::new(), leaders, lists }
     }
 
@@ -107,24 +106,27 @@ impl Clients {
 impl World {
     pub(super) fn think(&mut self, client: usize) {
         let think = self.clients.rng.around(self.plan.workload.think);
-        self.later(think, ScheduledEvent::Ask(client));
+        self.schedule_after(think, ScheduledEvent::Ask(client));
     }
 
     pub(super) fn ask(&mut self, client: usize) -> Checked {
         if self.recovery.as_ref().is_some_and(|recovery| !recovery.is_loaded()) {
             return Ok(());
         }
+
         let (at, user, what, pinned_since) = self.next_request(client);
         let Some((caller, sender)) = self.identify(at, user)? else {
             self.clients.leaders[client] = None;
             self.think(client);
             return Ok(());
         };
+
         let timeout = self.plan.workload.timeout;
         let number = self.open(at, (user, sender), what, timeout);
         self.clients.asked[number].client = Some(client);
         self.clients.asked[number].pinned_since = pinned_since;
-        self.later(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
+        self.schedule_after(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
+
         // Only the node that has served a page keeps the rest of its list.
         let is_forwarded = !matches!(what, What::Read(Read { selection: Selection::Page(_), .. }))
             && self.clients.rng.chance(self.plan.workload.forwarded_per_mille);
@@ -137,10 +139,13 @@ impl World {
             let Asked { at, start, user, invoked, .. } = self.clients.asked[last];
             return (at, user, What::Read(page), self.nodes[at].runs(start).then_some(invoked));
         }
-        let (workload, rng) = (&self.plan.workload, &mut self.clients.rng);
+
+        let workload = &self.plan.workload;
+        let rng = &mut self.clients.rng;
         let anybody = rng.place(self.nodes.len());
         let is_faithful = rng.chance(900 - workload.forwarded_per_mille);
         let at = self.clients.leaders[client].filter(|_| is_faithful).unwrap_or(anybody);
+
         let what = workload.request(rng, self.ledger.copy().revision());
         let is_identified = rng.chance(workload.identified_per_mille);
         let user = self.users.any();
@@ -162,6 +167,7 @@ impl World {
         if self.nodes[at].serving().is_none() {
             return Ok(None);
         }
+
         let user = what.owner().unwrap_or(0);
         let (caller, sender) = match what {
             What::Users(UserChange::Keyring(change)) if change.is_for_nodes() => {
@@ -220,7 +226,9 @@ impl World {
 
     fn send_as(&mut self, at: usize, caller: Caller, number: usize, is_forwarded: bool) -> Checked {
         let mut what = self.clients.asked[number].what;
-        if let (true, What::Read(read)) = (self.plan.has(DriverMutation::StaleRead), &mut what) {
+        if self.plan.has(DriverMutation::StaleRead)
+            && let What::Read(read) = &mut what
+        {
             read.consistency = Consistency::Stale;
         }
         self.send_request(at, caller, number, what, is_forwarded)
@@ -235,10 +243,16 @@ impl World {
         }
     }
 
-    pub(super) fn answered(&mut self, at: usize, Reply { request_id, result }: Reply) -> Checked {
+    /// Checks a node's response, and passes it to the client.
+    pub(super) fn handle_response(
+        &mut self,
+        at: usize,
+        Reply { request_id, result }: Reply,
+    ) -> Checked {
         if request_id.connection != CONNECTION {
             return Ok(());
         }
+
         let number = usize::try_from(request_id.request).unwrap_or(usize::MAX);
         self.note(|| format!("#{number} node {} answers {}", at + 1, brief(&result)));
         let asked = self.clients.asked.get(number).cloned();
@@ -250,26 +264,32 @@ impl World {
         check(asked.fate == Fate::Open, "a request is answered once", || {
             format!("#{number} is answered with {result:?}, and was {:?}", asked.fate)
         })?;
+
+        // After a redirect, the request is forwarded, or the client tries that leader next.
         let mut hint = None;
         if let Err(RpcError::NotLeader { leader, client_address }) = &result {
             self.check_redirect(*leader, client_address.as_ref())?;
-            let to = seat(NodeId::new(*leader));
+            let to = index_of(NodeId::new(*leader));
             let is_reachable =
                 self.nodes[to].serving().is_some() && self.network.delivers((at, to), self.now);
             if let Some(relayed) = asked.relayed.as_ref().filter(|_| is_reachable) {
                 self.tally.reach("requests forwarded");
                 let moved = &mut self.clients.asked[number];
-                (moved.at, moved.start, moved.relayed) = (to, self.nodes[to].starts, None);
+                moved.at = to;
+                moved.start = self.nodes[to].starts;
+                moved.relayed = None;
                 return self.forward((at, to), number, relayed);
             }
             hint = Some(to);
         }
+
         let revision = result.as_ref().map_or(Revision::ZERO, |(header, _)| header.revision);
         let answer = Applied { revision, result: result.map(|(_, reply)| reply) };
-        let fate = self.judge(&asked, &answer)?;
+        let fate = self.check_response(&asked, &answer)?;
         self.ledger.close(number, fate == Fate::Refused)?;
         self.learn(&asked, answer);
         self.clients.asked[number].fate = fate;
+
         if let Some(client) = self.clients.asked[number].client.take() {
             // If the store has answered, the node works.
             let works = matches!(fate, Fate::Answered | Fate::Failed);
@@ -316,7 +336,7 @@ impl World {
         })
     }
 
-    /// The process of a node is gone: nobody will answer what it was asked.
+    /// Marks the outcomes of the pending requests of a process that has exited as unknown.
     pub(super) fn forget_requests(&mut self, at: usize, start: u64) -> Checked {
         let mut free = Vec::new();
         for asked in &mut self.clients.asked {
@@ -326,6 +346,7 @@ impl World {
                 free.extend(asked.client.take());
             }
         }
+
         for client in free {
             self.clients.leaders[client] = None;
             self.think(client);

@@ -12,7 +12,7 @@ use kv_node::snapshots::Received;
 use kv_store::{DRAFT_FILE, MANIFEST_FILE, StoreError, is_state_file};
 
 use super::faults::FaultEnd;
-use super::node::{End, Node, Refusal, adopt_members};
+use super::node::{End, Node, NodeFailure, adopt_members};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -36,13 +36,15 @@ impl Node {
 impl World {
     /// Flips a bit in a file of this node, if another node has an intact copy.
     pub(super) fn flip_bit(&mut self, at: usize, lasts: Duration) {
-        let (members, records) = (self.ledger.members(&self.plan), self.ledger.member_records());
-        // A removal that is still on its way leaves two.
+        let members = self.ledger.members(&self.plan);
+        let records = self.ledger.member_records();
+        // With three voters, two remain even if a removal is in flight.
         let has_others =
             members.voters.iter().filter(|id| !records.is_removed(id.get())).count() > 2;
         if !has_others || !self.nodes[at].is_used || self.damaged().is_some() {
             return;
         }
+
         let disk = self.nodes[at].disk.clone();
         let mut files = disk.files("");
         // A draft is verified before it is used, and is no part of the state until then.
@@ -58,15 +60,17 @@ impl World {
         if files.is_empty() || has_draft {
             return;
         }
+
         let (name, file) = &files[self.rng.place(files.len())];
         let bit = self.rng.place(8 * disk.look(*file, <[u8]>::len));
         disk.tamper(*file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+
         self.note(|| format!("bit {bit} of {name} flips at node {}", at + 1));
         self.tally.reach("bits flipped");
         self.nodes[at].is_damaged = !is_in_log;
         self.nodes[at].log_damage = is_in_log.then_some(LogDamage::Unseen);
         self.nodes[at].was_damaged = true;
-        self.later(lasts, ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
+        self.schedule_after(lasts, ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
     }
 
     /// The member whose state or log may be damaged.
@@ -80,7 +84,8 @@ impl World {
         if !self.nodes[at].has_damage() {
             return Ok(());
         }
-        self.later(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
+        self.schedule_after(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
+
         let Some(process) = self.nodes[at].serving() else { return Ok(()) };
         match self.nodes[at].log_damage {
             // A log has no scrub. Nothing reads this part of it before the next start.
@@ -92,13 +97,16 @@ impl World {
             Some(_) => return Ok(()),
             None => {}
         }
+
         match process.applier.store().scrub() {
             Ok(false) => {
                 self.tally.reach("damage that no client could read");
                 self.nodes[at].is_damaged = false;
                 // A write may have covered the bit. A read from the device makes that durable.
                 let disk = &self.nodes[at].disk;
-                disk.files(MANIFEST_FILE).iter().for_each(|(_, file)| disk.tamper(*file, |_| ()));
+                for (_, file) in disk.files(MANIFEST_FILE) {
+                    disk.tamper(file, |_| ());
+                }
             }
             // The writer has a segment to replace.
             Ok(true) => self.wake_writer(at),
@@ -113,6 +121,7 @@ impl World {
             let rule = "a sound state file goes on";
             return Err(Violation { rule, detail: error.to_string() });
         }
+
         self.note(|| format!("node {} restarts: {error}", at + 1));
         self.tally.reach("damage found while serving");
         self.restart(at)
@@ -127,16 +136,22 @@ impl World {
 
     fn restart(&mut self, at: usize) -> Checked {
         self.end(at, End::Kill)?;
-        self.later(RESTART_TIME, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        self.schedule_after(RESTART_TIME, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
         Ok(())
     }
 
     /// Replaces the damaged state of a node, which then stops, and starts as usual.
-    pub(super) fn install_copy(&mut self, at: usize, received: Received) -> Result<(), Refusal> {
-        let (disk, position) = (self.nodes[at].disk.clone(), received.position());
+    pub(super) fn install_copy(
+        &mut self,
+        at: usize,
+        received: Received,
+    ) -> Result<(), NodeFailure> {
+        let disk = self.nodes[at].disk.clone();
+        let position = received.position();
         if let Some(members) = received.put_in_place()? {
             adopt_members(&disk, &self.plan, &members)?;
         }
+
         self.nodes[at].is_damaged = false;
         self.tally.reach("states fetched from a member");
         let Some(process) = self.process(at) else { return Ok(()) };
@@ -151,7 +166,10 @@ impl World {
     pub(super) fn stop_if_repaired(&mut self, at: usize, events: &mut Vec<Event>) {
         if self.process(at).is_some_and(|process| process.is_repairing && process.is_stopping) {
             events.push(Event::Stop);
-            self.later(Duration::from_secs(2), ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+            self.schedule_after(
+                Duration::from_secs(2),
+                ScheduledEvent::FaultEnd(FaultEnd::Start(at)),
+            );
         }
     }
 }

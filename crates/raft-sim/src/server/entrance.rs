@@ -50,7 +50,8 @@ impl World {
         what: What,
         is_forwarded: bool,
     ) -> Checked {
-        let (id, timeout) = (number as u64, self.clients.timeout(number));
+        let id = number as u64;
+        let timeout = self.clients.timeout(number);
         let Some(body) = what.body(id) else {
             let waiter = RequestId { connection: CONNECTION, request: id, ..RequestId::default() };
             let request = Request { waiter, timeout, call: what.call(id) };
@@ -59,10 +60,13 @@ impl World {
         if !is_forwarded {
             return self.submit(at, caller, number, decode(&body));
         }
+
+        // Check on the way that a client cannot forge the sender of a forwarded request.
         let node = Origin::new(Principal::Node, caller.source(), 0).to_bytes();
         let forged = Rpc::Forward(Forward::on_behalf_of(&node, &body));
         let is_denied = self.admit(at, caller, request(number, timeout, forged)).is_err();
         check(is_denied, "only a member can name another sender", || format!("#{number}"))?;
+
         self.submit(at, caller, number, Rpc::Forward(Forward::new(&body)))
     }
 
@@ -74,7 +78,8 @@ impl World {
         number: usize,
         Relayed { origin, body }: &Relayed,
     ) -> Checked {
-        let (member, mut sender) = (Caller::Member(self.nodes[from].id.get()), Vec::new());
+        let member = Caller::Member(self.nodes[from].id.get());
+        let mut sender = Vec::new();
         origin.encode(&mut sender);
         self.submit(to, member, number, Rpc::Forward(Forward::on_behalf_of(&sender, body)))
     }
@@ -91,9 +96,10 @@ impl World {
             }
             Ok(other) => unreachable!("#{number} is admitted as {other:?}"),
             Err(error) => {
-                let (connection, request) = (CONNECTION, number as u64);
+                let connection = CONNECTION;
+                let request = number as u64;
                 let request_id = RequestId { connection, request, ..RequestId::default() };
-                self.answered(at, Reply::failed(request_id, error))
+                self.handle_response(at, Reply::failed(request_id, error))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! [`ServerFault`]: what befalls a cluster, and how it ends.
+//! [`ServerFault`]: the faults of servers, how they are injected, and how they heal.
 
 use std::time::Duration;
 
@@ -46,9 +46,9 @@ pub(super) enum FaultEnd {
     Links(Links),
     /// The process of this node is started again.
     Start(usize),
-    /// Somebody makes room on the disk of this node.
+    /// Disk space is freed on this node.
     Room(usize),
-    /// The disk of this node is as quick as others.
+    /// The disk of this node returns to its normal speed.
     Quick(usize),
     /// The process of this node goes on.
     Resume(usize),
@@ -56,23 +56,24 @@ pub(super) enum FaultEnd {
     Scrub(usize),
 }
 
-/// How much room a disk is left that is called full, in bytes.
-const ROOMS_BYTES: [usize; 6] = [0, 0, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
+/// The choices for the free space that a full disk has left.
+const FULL_DISK_FREE_BYTES: [usize; 6] = [0, 0, 4 << 10, 16 << 10, 64 << 10, 256 << 10];
 
-/// Enough to go on for ever, if what is not needed any more goes, in bytes.
+/// Enough free space for a node that reclaims its garbage to run indefinitely.
 pub(super) const ENOUGH_BYTES: usize = 8 << 20;
 
-/// How long trouble lasts, in milliseconds.
+/// The choices for the duration of a fault.
 const LASTS_MILLIS: [u64; 5] = [50, 300, 1000, 4000, 12_000];
 
 impl World {
-    /// Some trouble begins, and the next is waited for.
+    /// Injects a random fault, and schedules the next one.
     pub(super) fn strike(&mut self) -> Checked {
         if self.recovery.is_some() || self.plan.fault_kinds.is_empty() {
             return Ok(());
         }
         let gap = self.rng.around(self.plan.gap);
-        self.later(gap, ScheduledEvent::Strike);
+        self.schedule_after(gap, ScheduledEvent::Strike);
+
         let fault = self.rng.pick(&self.plan.fault_kinds);
         let at = self.victim();
         let lasts = Duration::from_millis(self.rng.pick(&LASTS_MILLIS));
@@ -87,6 +88,7 @@ impl World {
             ServerFault::Pauses => "processes paused",
             ServerFault::Flips => "flips tried",
         });
+
         match fault {
             ServerFault::Cuts => self.cut(at, lasts),
             ServerFault::Crashes => self.strike_down(at, End::Power, lasts)?,
@@ -105,14 +107,14 @@ impl World {
         Ok(())
     }
 
-    /// The leader more often than not.
+    /// Draws the node that a fault hits: the leader, more often than not.
     fn victim(&mut self) -> usize {
         let anybody = self.rng.place(self.nodes.len());
         if self.rng.coin() { self.leader().unwrap_or(anybody) } else { anybody }
     }
 
     fn schedule_end(&mut self, after: Duration, end: FaultEnd) {
-        self.later(after, ScheduledEvent::FaultEnd(end));
+        self.schedule_after(after, ScheduledEvent::FaultEnd(end));
     }
 
     fn cut(&mut self, at: usize, lasts: Duration) {
@@ -140,6 +142,7 @@ impl World {
     fn resume(&mut self, at: usize) -> Checked {
         let pause = self.process(at).and_then(|process| process.pause.take());
         let Some(Pause { mut events, steps }) = pause else { return Ok(()) };
+
         // The worst order: an old leader sees the requests before the news of its successor.
         if self.rng.coin() {
             events.sort_by_key(|event| !matches!(event, Event::Requests(_)));
@@ -148,16 +151,17 @@ impl World {
         steps.into_iter().try_for_each(|step| self.step(at, step))
     }
 
-    /// Hardly any room is left for this node, a majority, or all of them.
+    /// Fills the disk of this node, of a majority, or of all nodes.
     fn fill(&mut self, at: usize, lasts: Duration) {
         let count = match self.rng.below(4) {
             0 => self.nodes.len(),
             1 => self.nodes.len() / 2 + 1,
             _ => 1,
         };
+
         for nth in 0..count {
             let node = (at + nth) % self.nodes.len();
-            let room = self.rng.pick(&ROOMS_BYTES);
+            let room = self.rng.pick(&FULL_DISK_FREE_BYTES);
             self.note(|| format!("node {} has room for {room} bytes", node + 1));
             self.nodes[node].set_room(Some(room));
             let lasts = self.rng.around(lasts);
@@ -176,7 +180,7 @@ impl World {
             FaultEnd::Room(at) => {
                 let is_left = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));
                 if !is_left {
-                    let room = self.some_room();
+                    let room = self.draw_free_space();
                     self.nodes[at].set_room(room);
                 }
             }
@@ -184,8 +188,8 @@ impl World {
         Ok(())
     }
 
-    /// As much room as somebody makes who makes some: seldom more than there was ever need of.
-    pub(super) fn some_room(&mut self) -> Option<usize> {
+    /// Draws the free space after a cleanup: usually [`ENOUGH_BYTES`], and sometimes unlimited.
+    pub(super) fn draw_free_space(&mut self) -> Option<usize> {
         if self.rng.chance(300) { None } else { Some(ENOUGH_BYTES) }
     }
 }

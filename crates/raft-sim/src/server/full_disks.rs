@@ -8,7 +8,7 @@
 use raft_core::{Entries, Index, NodeId, Payload, Position, Raft};
 
 use super::world::World;
-use crate::node::seat;
+use crate::node::index_of;
 use crate::oracle::is_quorum;
 
 impl World {
@@ -31,9 +31,10 @@ impl World {
     /// The size of the leader's commands of earlier terms that are not in this follower's log. What
     /// the leader believes about that log would excuse a follower that ignores all appends.
     fn lacking_bytes(&self, leader: &Raft, id: NodeId) -> usize {
-        let Some(process) = &self.nodes[seat(id)].process else { return 0 };
+        let Some(process) = &self.nodes[index_of(id)].process else { return 0 };
         let follower = process.replica.raft();
         let committed = follower.status().commit;
+
         let holds = |raft: &Raft, at: &Position| raft.term_at(at.index) == Some(at.term);
         let earlier = self.command_bytes.range(..Position::new(leader.term(), Index::ZERO));
         let lacking = earlier
@@ -43,7 +44,7 @@ impl World {
 
     /// Whether this follower has to accept so many more bytes of commands of earlier terms.
     fn accepts(&self, id: NodeId, bytes: usize) -> bool {
-        let process = self.nodes[seat(id)].process.as_ref();
+        let process = self.nodes[index_of(id)].process.as_ref();
         let left =
             process.and_then(|it| it.room.earlier_bytes_left(self.plan.sizes.full_disk_budget));
         left.is_none_or(|left| bytes <= left)
@@ -75,10 +76,13 @@ mod tests {
         plan.sizes.quota_bytes = u64::MAX;
         plan.sizes.segment_bytes = 16 << 10;
         plan.sizes.limits.max_uncommitted_bytes = 512 << 10;
-        let (mut world, second) = (World::new(&plan, false), Duration::from_secs(1));
+
+        let mut world = World::new(&plan, false);
+        let second = Duration::from_secs(1);
         (0..3).try_for_each(|at| world.start(at))?;
         world.pass(second)?;
         let leader = world.leader().expect("nothing prevents an election");
+
         let all = Links::between(|_| true, |_| true);
         world.network.cut(all);
         let put = Change::Put { key: 0, value_bytes: 3000, lease: LeaseChange::Detach };
@@ -86,17 +90,19 @@ mod tests {
             world.ask_of(leader, What::Write(put), second)?;
         }
         while world.leader().is_some() {
-            world.happen()?;
+            world.handle_next_event()?;
         }
+
         // The others cannot reach each other, so neither of them is elected.
         world.network.heal(all);
         world.network.cut(Links::between(|from| from != leader, |to| to != leader));
         while world.leader().is_none() {
-            world.happen()?;
+            world.handle_next_event()?;
         }
+
         world.begin_recovery()?;
         assert!(!world.is_leader_beyond_budgets(), "the followers still have space");
-        while !world.happen()? {}
+        while !world.handle_next_event()? {}
         Ok(world.tally)
     }
 

@@ -1,4 +1,4 @@
-//! What `kv-node` gets passed in: a clock that the world sets, and queues that it empties.
+//! The environment of `kv-node`: a clock that the simulation sets, and queues that it drains.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +41,7 @@ pub(super) struct Queues {
 
 impl Queues {
     pub(super) fn run(&self, job: ReadJob) {
-        // The store has failed too, and its next check says so.
+        // Errors can be ignored here: the store fails too, and reports that at its next check.
         job.run(&*self.clock, self, &|_| {});
     }
 }

@@ -1,4 +1,4 @@
-//! Whole clusters of servers on one thread from one seed: what a client of the real server is told.
+//! Deterministic simulation of whole servers, which checks every response that a client receives.
 //!
 //! Each node is the real `kv-node`, entered through [`admit`](kv_node::admission::admit), with the
 //! real log ([`LogWork`](raft_storage::LogWork)) and the real store on one simulated disk, which
@@ -13,22 +13,21 @@
 //!
 //! # What can happen
 //!
-//! Messages are lost, repeated, overtaken and late; links are cut; power fails, processes are
-//! killed or paused, servers are asked to stop; disks are slow, and disks have hardly any room, or
-//! none: of one node, of a majority, of all. Bits flip in the state of one node at a time
-//! (`damage`). Logs are cut so soon that nodes need snapshots. An
-//! operator adds, replaces and removes members, and upgrades the nodes of an older release. An
-//! administrator changes rights and passwords.
+//! Messages are lost, duplicated, reordered and delayed; links are cut; power fails; processes are
+//! killed, paused or shut down. Disks are slow, nearly full or full: on one node, on a majority, or
+//! on all. Bits flip in the state of one node at a time (`damage`). Logs are compacted so early
+//! that nodes need snapshots. An operator adds, replaces and removes members, and upgrades nodes of
+//! an older release. An administrator changes permissions and passwords.
 //!
 //! # What is checked
 //!
-//! 1. Every request is answered, once, with an outcome of a kind that was promised, and that is
-//!    true: what was refused never takes effect, and what was done did just that (`verdicts`).
+//! 1. Every request gets one response, of a documented kind, and the response is true: a rejected
+//!    request never takes effect, and a successful one has exactly its effect (`verdicts`).
 //! 2. All nodes apply one log, and have equal digests at equal indexes, also after a restart and
 //!    after a snapshot (`ledger`).
 //! 3. Every read, a stale one too, shows one state that there was. All other requests are
 //!    linearizable together: transactions, leases and compactions too.
-//! 4. Whatever is left on a disk, a node starts with it where there is room.
+//! 4. A node starts with whatever a crash has left on its disk, given enough disk space.
 //! 5. Full disks do not stop what can be done without them, and once all trouble is over,
 //!    everything is as good as new within a bounded time (`recovery`, `full_disks`).
 //! 6. No lease ends early, and a write with an identity is applied at most once, however late its
@@ -49,10 +48,9 @@
 //! `verdicts`, `ledger` and `recovery` judge; `faults` is what goes wrong, and [`Mistake`] what
 //! could be done wrong. [`campaign`] runs many seeds.
 //!
-//! What it does not do: sockets, backups, the files of the audit log, and the threads themselves.
-//! The writer of a store has a thread,
-//! because a database cannot be left in the middle of a commit; it moves only when it is told to.
-//! Damaged logs and clocks that go wrong are the business of the simulation without servers.
+//! Not simulated: sockets, backups, the files of the audit log, and the threads themselves. The
+//! writer of a store has a real thread, because a commit cannot be suspended otherwise, but it
+//! advances only on request. The simulation of the core covers log damage and wrong clocks.
 
 mod aftermath;
 mod applying;
@@ -100,7 +98,7 @@ pub struct Report {
     pub steps: u64,
     pub requests: usize,
     pub tally: Tally,
-    /// What happened, line by line, if that was wanted.
+    /// Empty unless tracing was requested.
     pub trace: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! A node: its disk, and the process on it while there is one. How that starts and ends.
+//! [`Node`]: a simulated disk, and the server process that starts and exits on it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,9 +43,9 @@ use crate::violation::Violation;
 pub(super) enum End {
     /// The power fails: what was not synced may be lost.
     Power,
-    /// It is killed, or gives up.
+    /// The process is killed, or exits with an error.
     Kill,
-    /// It was asked to, and has finished everything.
+    /// The process shuts down gracefully.
     Stop,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) disk: SimDisk,
     pub(super) process: Option<Process>,
-    /// It is a member, or about to join: its process is started again after every end.
+    /// Whether the node is a member or about to join. Such a node is restarted after every exit.
     pub(super) is_used: bool,
     pub(super) starts: u64,
     /// The feature level of its release.
@@ -63,7 +63,7 @@ pub(super) struct Node {
     is_catching_up: Arc<AtomicBool>,
     /// How long a sync takes while the disk is slow.
     pub(super) slow_sync: Option<Duration>,
-    /// Whether there is any bound to what its disk takes.
+    /// Whether the disk space is limited.
     pub(super) is_bounded: bool,
     /// Whether its disk has ever been small enough to be full.
     pub(super) was_small: bool,
@@ -76,14 +76,17 @@ pub(super) struct Node {
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they belong to its parts, one or two to each")]
 pub(super) struct Process {
+    /// The incarnation, which distinguishes this process from earlier ones of its node.
     pub(super) start: u64,
     pub(super) replica: Replica,
     pub(super) wakes_at: Option<Time>,
+
     pub(super) log: LogWork<Log<SimDisk>>,
     pub(super) requests: LogQueue,
     pub(super) is_logging: bool,
-    pub(super) looks_for_room: bool,
-    /// It keeps the state file open, so it is dropped before the store.
+    pub(super) is_space_check_pending: bool,
+
+    /// The watch hub keeps the state file open, so it must be dropped before the store.
     pub(super) hub: WatchRunner,
     pub(super) history: HistoryReader,
     pub(super) pause: Option<Pause>,
@@ -93,25 +96,25 @@ pub(super) struct Process {
     /// What the other threads have sent to the loop.
     pub(super) events: handoff::Receiver<Event>,
     pub(super) reports: Reports,
-    pub(super) works: VecDeque<ApplyWork>,
+    pub(super) apply_queue: VecDeque<ApplyWork>,
     pub(super) timers: BTreeMap<Timer, Time>,
     /// The large responses that clients have not read, by request.
     pub(super) unread: BTreeMap<u64, Unread>,
     pub(super) steps: Steps,
     /// When it last installed a snapshot, as a count of steps.
     pub(super) installed_at: u64,
-    /// What the store last said of its room.
+    /// Whether the store has last reported that it waits for disk space.
     pub(super) state_waits: bool,
     pub(super) snapshot_receiver: SnapshotReceiver,
+
     pub(super) leads: bool,
     /// When it last ceased to lead, as a count of steps.
     pub(super) deposed_at: u64,
     pub(super) is_stopping: bool,
     /// It has no state, and serves no client. Its applier has an empty store on another disk.
     pub(super) is_repairing: bool,
-    /// What the replica was told of room, and what it takes without.
-    pub(super) room: Known,
-    /// What the replica last said of its disk.
+    pub(super) room: SpaceView,
+    /// Whether the replica has last reported a full disk.
     pub(super) is_full: bool,
 }
 
@@ -128,27 +131,26 @@ pub(super) struct Pause {
     pub(super) steps: Vec<Step>,
 }
 
-/// What a replica knows of the room on its disk, and how much of commands it has taken since there
-/// was none.
+/// Mirrors a replica's view of its disk space, to check the budget for commands on a full disk.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct SpaceView {
     is_log_scarce: bool,
     state_waits: bool,
     stored: raft_core::Index,
-    /// The commands that it has taken, and not stored yet.
-    pub(super) taken: Vec<Taken>,
+    /// The commands that count against the budget.
+    pub(super) taken: Vec<AcceptedCommand>,
 }
 
 /// A command that a node has accepted on a full disk.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct AcceptedCommand {
     pub(super) index: raft_core::Index,
     pub(super) bytes: usize,
     /// Whether its term was over by then.
     pub(super) is_earlier: bool,
 }
 
-impl Known {
+impl SpaceView {
     pub(super) fn hear(&mut self, event: &Event) {
         match event {
             Event::LogRoom(room) => self.is_log_scarce = *room == Room::Scarce,
@@ -162,7 +164,7 @@ impl Known {
         }
     }
 
-    /// Whether it takes only so many commands.
+    /// Whether the disk is short of space, so that the budget applies.
     pub(super) fn is_short(&self) -> bool {
         self.is_log_scarce || self.state_waits
     }
@@ -181,17 +183,18 @@ impl Known {
 const BEGIN_TIMELINE: ClusterCommand =
     ClusterCommand::BeginTimeline { id: 0, revision: Revision::FRESH };
 
+/// Why a node cannot start or continue.
 #[derive(Debug)]
-pub(super) enum Refusal {
-    /// The system refuses something, as it does where there is no room.
+pub(super) enum NodeFailure {
+    /// An I/O operation has failed, for example on a full disk.
     System(String),
     /// Its state is damaged.
     Damaged(StoreError),
-    /// What is on its disk is wrong.
+    /// An invariant is violated, which fails the run.
     Broken(Violation),
 }
 
-impl From<StoreError> for Refusal {
+impl From<StoreError> for NodeFailure {
     fn from(error: StoreError) -> Self {
         match error {
             damage if damage.is_damage() => Self::Damaged(damage),
@@ -201,11 +204,11 @@ impl From<StoreError> for Refusal {
     }
 }
 
-pub(super) fn broken(detail: String) -> Refusal {
-    Refusal::Broken(Violation { rule: "a node starts with what it has left", detail })
+pub(super) fn broken(detail: String) -> NodeFailure {
+    NodeFailure::Broken(Violation { rule: "a node starts with what it has left", detail })
 }
 
-impl From<std::io::Error> for Refusal {
+impl From<std::io::Error> for NodeFailure {
     fn from(error: std::io::Error) -> Self {
         Self::System(error.to_string())
     }
@@ -222,6 +225,7 @@ impl Node {
             plan.has(DriverMutation::StateUnsynced),
             plan.has(DriverMutation::NamesUnsynced),
         );
+
         Self {
             id,
             disk,
@@ -250,25 +254,27 @@ impl Node {
     }
 
     /// Opens the log, and repairs it if a bit has flipped.
-    fn open_log(&mut self, plan: &Plan) -> Result<(Log<SimDisk>, Recovered), Refusal> {
+    fn open_log(&mut self, plan: &Plan) -> Result<(Log<SimDisk>, Recovered), NodeFailure> {
         let options = raft_storage::Options {
             segment_bytes: plan.sizes.segment_bytes,
             reserve_bytes: plan.sizes.reserve_bytes,
             background: false,
             ..raft_storage::Options::new(self.id, plan.seed, "simulated")
         };
-        let refusal = |error| match error {
-            OpenError::Io(error) => Refusal::System(error.to_string()),
+        let failure = |error| match error {
+            OpenError::Io(error) => NodeFailure::System(error.to_string()),
             other => broken(other.to_string()),
         };
+
         if self.log_damage == Some(LogDamage::Unseen) {
             raft_storage::repair(&self.disk, &options).map_err(|error| match error {
-                RepairError::Open(error) => refusal(error),
+                RepairError::Open(error) => failure(error),
                 other @ RepairError::HardStateLost { .. } => broken(other.to_string()),
             })?;
             self.log_damage = Some(LogDamage::Checked);
         }
-        let (log, recovered) = Log::open(self.disk.clone(), &options).map_err(refusal)?;
+
+        let (log, recovered) = Log::open(self.disk.clone(), &options).map_err(failure)?;
         match &recovered.damage {
             Some(damage) => Err(broken(damage.to_string())),
             None => Ok((log, recovered)),
@@ -280,11 +286,13 @@ impl Node {
         &mut self,
         plan: &Plan,
         recovered: &Recovered,
-    ) -> Result<((Store, Steps), Option<Store>), Refusal> {
+    ) -> Result<((Store, Steps), Option<Store>), NodeFailure> {
         let log_start = recovered.start.index.get();
         match open_store(&self.disk, plan, log_start) {
-            Err(Refusal::Damaged(damage)) if !self.is_damaged => Err(broken(damage.to_string())),
-            Err(Refusal::Damaged(_)) => {
+            Err(NodeFailure::Damaged(damage)) if !self.is_damaged => {
+                Err(broken(damage.to_string()))
+            }
+            Err(NodeFailure::Damaged(_)) => {
                 self.is_catching_up.store(true, Ordering::Relaxed);
                 if kv_node::repair::leave_to_log(self.disk.clone(), recovered)?.is_some() {
                     return Ok((open_store(&self.disk, plan, log_start)?, None));
@@ -296,7 +304,7 @@ impl Node {
         }
     }
 
-    /// There is room for so many more bytes, or as many as anybody wants.
+    /// Sets the free disk space, or removes the limit.
     pub(super) fn set_room(&mut self, more_bytes: Option<usize>) {
         self.disk.set_room(more_bytes);
         self.is_bounded = more_bytes.is_some();
@@ -304,20 +312,25 @@ impl Node {
     }
 
     /// Starts a process with what the disk holds.
-    pub(super) fn start(&mut self, plan: &Plan, clock: &Arc<SimClock>) -> Result<(), Refusal> {
+    pub(super) fn start(&mut self, plan: &Plan, clock: &Arc<SimClock>) -> Result<(), NodeFailure> {
         let now = clock.now();
+
+        // Recover the log and the state.
         self.disk.restart();
         remove_partial(self.disk.clone())?;
         let (log, recovered) = self.open_log(plan)?;
         let ((store, steps), remains) = self.open_state(plan, &recovered)?;
-        let (members, founders) = (members(plan, self.id), bootstrap_members(plan, self.id));
+
+        // Restore the replica. A node that has lost its state runs in repair mode.
+        let members = members(plan, self.id);
+        let initial_members = bootstrap_members(plan, self.id);
         let addresses = MemberAddresses::new(&members, self.id.get(), client_address(self.id));
         let config = config(plan, self.id, self.starts);
         let mut replica = if let Some(remains) = &remains {
-            repair::replica(&config, &recovered, remains, &founders, addresses, now)
+            repair::replica(&config, &recovered, remains, &initial_members, addresses, now)
                 .map_err(broken)?
         } else {
-            let mut boot = boot(&founders, &recovered, &store).map_err(broken)?;
+            let mut boot = boot(&initial_members, &recovered, &store).map_err(broken)?;
             if plan.has(DriverMutation::AppliedTwice) {
                 boot.applied = boot.start;
             }
@@ -333,6 +346,7 @@ impl Node {
         };
         replica.set_full_disk_budget(plan.sizes.full_disk_budget);
         replica.apply_limits_mut().write_window_bytes = plan.sizes.write_window_bytes;
+
         self.starts += 1;
         let identity = Header { node_id: self.id.get(), ..Header::default() };
         let was_catching_up = self.is_catching_up.load(Ordering::Relaxed);
@@ -341,12 +355,19 @@ impl Node {
             completeness = Completeness::at_start(was_catching_up, &store, &mut replica);
             self.is_catching_up.store(completeness == Completeness::CatchingUp, Ordering::Relaxed);
         }
+
+        // Create the parts that a real server runs on other threads.
         let (to_loop, events) = handoff::unbounded();
-        let (memory, settings) =
-            (ResponseMemory::default(), SettingsInForce::new(&plan.sizes.flags()));
+        let memory = ResponseMemory::default();
+        let settings = SettingsInForce::new(&plan.sizes.flags());
         let shared = Shared::new(clock.clone(), settings, memory.clone());
-        let (replies, reads) = (Mutex::default(), Mutex::default());
-        let queues = Arc::new(Queues { clock: Arc::clone(clock), memory, replies, reads });
+        let queues = Arc::new(Queues {
+            clock: Arc::clone(clock),
+            memory,
+            replies: Mutex::default(),
+            reads: Mutex::default(),
+        });
+
         let options = WatchOptions {
             activity: shared.activity.clone(),
             identity,
@@ -357,11 +378,12 @@ impl Node {
         };
         let (hub, history) = WatchRunner::new(&store, options, now).expect("it has a file");
         hub.exhaust_shared_memory();
+
         let reports = Reports::new(version(&store));
         let applier = Applier::new(Parts {
             store,
             identity,
-            bootstrap_members: founders,
+            bootstrap_members: initial_members,
             completeness,
             logged: replica.raft().status().last.index,
             policy: plan.policy,
@@ -378,6 +400,7 @@ impl Node {
                 is_catching_up: Arc::clone(&self.is_catching_up),
             },
         });
+
         self.process = Some(Process {
             start: self.starts,
             replica,
@@ -385,7 +408,7 @@ impl Node {
             log: LogWork::new(log),
             requests: LogQueue::default(),
             is_logging: false,
-            looks_for_room: false,
+            is_space_check_pending: false,
             hub,
             history,
             pause: None,
@@ -394,7 +417,7 @@ impl Node {
             queues,
             events,
             reports,
-            works: VecDeque::new(),
+            apply_queue: VecDeque::new(),
             timers: BTreeMap::new(),
             unread: BTreeMap::new(),
             steps,
@@ -405,7 +428,7 @@ impl Node {
             deposed_at: 0,
             is_stopping: false,
             is_repairing: remains.is_some(),
-            room: Known::default(),
+            room: SpaceView::default(),
             is_full: false,
         });
         Ok(())
@@ -415,7 +438,7 @@ impl Node {
     pub(super) fn end(&mut self, end: End, rng: &mut Rng) {
         let Some(mut process) = self.process.take() else { return };
         if end != End::Stop {
-            // Some of what was under way still happens.
+            // A random number of the disk operations in progress still happen.
             self.disk.stop_after(rng.pick(&[0, 0, 1, 2, 3, 4, 6, 20]));
             let is_saved_first = rng.coin();
             if is_saved_first {
@@ -425,9 +448,10 @@ impl Node {
                 let next = || process.requests.pop();
                 let _ = process.log.serve(first, next, &mut |_| {});
             }
-            // Whatever is left of them.
+            // Dropping the process must not write anything more.
             self.disk.stop_after(0);
         }
+
         drop(process);
         if end == End::Power {
             self.disk.lose_power(rng);
@@ -435,7 +459,8 @@ impl Node {
     }
 }
 
-/// How every store is opened. Nobody waits for what is not written: how much that is, is checked.
+/// Returns the options of every store. The simulation checks the unwritten bytes instead of
+/// letting the store block on them.
 fn store_options(plan: &Plan) -> Options {
     let retention = Retention { revisions: plan.sizes.revisions, ..Retention::default() };
     Options {
@@ -449,19 +474,24 @@ fn store_options(plan: &Plan) -> Options {
     }
 }
 
-/// Opens the state, or makes an empty one: whole, or not at all.
+/// Opens the state, or atomically creates an empty one.
 pub(super) fn open_store(
     disk: &SimDisk,
     plan: &Plan,
     log_start: u64,
-) -> Result<(Store, Steps), Refusal> {
-    let (options, steps) = (Options { log_start, ..store_options(plan) }, Steps::default());
+) -> Result<(Store, Steps), NodeFailure> {
+    let options = Options { log_start, ..store_options(plan) };
+    let steps = Steps::default();
     Ok((Store::open_in_steps(disk.clone(), &options, &steps)?, steps))
 }
 
 /// Puts the members into a state that has none: its sender knew them from its start. The real
 /// server waits for the disk here, so this does not go in steps, and there is room.
-pub(super) fn adopt_members(disk: &SimDisk, plan: &Plan, members: &[u8]) -> Result<(), Refusal> {
+pub(super) fn adopt_members(
+    disk: &SimDisk,
+    plan: &Plan,
+    members: &[u8],
+) -> Result<(), NodeFailure> {
     disk.set_room(None);
     // This writer runs by itself, so it must have no garbage to collect at its own pace.
     let options = Options { segment_bytes: u64::MAX / 4, ..store_options(plan) };
@@ -480,8 +510,8 @@ fn members(plan: &Plan, own: NodeId) -> Members {
 
 /// The members with which the cluster began, as far as this node knows them from its start.
 pub(super) fn bootstrap_members(plan: &Plan, own: NodeId) -> ClusterConfig {
-    let is_founder = own.get() <= plan.nodes as u64;
-    if is_founder { members(plan, own).to_config() } else { ClusterConfig::default() }
+    let is_initial_member = own.get() <= plan.nodes as u64;
+    if is_initial_member { members(plan, own).to_config() } else { ClusterConfig::default() }
 }
 
 /// Where a node listens for the others.

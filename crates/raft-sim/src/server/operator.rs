@@ -1,8 +1,8 @@
 //! The operator, who changes settings and members: new nodes join, take over the votes of others,
 //! and leave.
 //!
-//! He asks the leader for one change after the other, and does not wait for any of them to be
-//! finished: that is up to the leaders. What was recorded decides which nodes run.
+//! The operator requests one change after the other, and leaves their completion to the leaders.
+//! The member records in the ledger decide which nodes run.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::world::World;
 use crate::server::schedule::ScheduledEvent;
 use crate::violation::Checked;
 
-/// How long he waits for an answer.
+/// The timeout of the operator's requests.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl World {
@@ -24,11 +24,12 @@ impl World {
             return Ok(());
         }
         let pause = self.operator.around(2 * self.plan.gap);
-        self.later(pause, ScheduledEvent::Operate);
+        self.schedule_after(pause, ScheduledEvent::Operate);
+
         self.follow_records()?;
         let Some((leader, what)) = self.next_change() else { return Ok(()) };
         if let What::AddMember { id, .. } = what {
-            // It runs before anybody knows it, as with `kv-server --join`.
+            // The node starts before it is a member, as with `kv-server --join`.
             let at = place(id);
             self.nodes[at].is_used = true;
             self.start(at)?;
@@ -39,7 +40,8 @@ impl World {
     /// Asks the leader to change a limit, and comes back after a while.
     pub(super) fn configure(&mut self) -> Checked {
         let pause = self.operator.around(Duration::from_secs(2));
-        self.later(pause, ScheduledEvent::Configure);
+        self.schedule_after(pause, ScheduledEvent::Configure);
+
         let Some(leader) = self.leader().filter(|_| self.recovery.is_none()) else { return Ok(()) };
         let (setting, values) = self.operator.pick(&[
             (Setting::KeepRevisions, [5, 10_000]),
@@ -55,16 +57,18 @@ impl World {
         let members = self.process(leader)?.replica.raft().cluster().clone();
         let voters: Vec<u64> = members.voters.iter().map(|id| id.get()).collect();
         let records = self.ledger.member_records();
-        // Also one that was asked for before, if nothing came of it.
+        // A node whose addition has failed has no record, and is tried again.
         let mut spares = (self.plan.nodes..self.nodes.len()).map(|at| at as u64 + 1);
         let new = spares.find(|id| !records.0.contains_key(id));
-        let (leaves, other) = (self.operator.chance(400), self.operator.pick(&voters));
+
+        let leaves = self.operator.chance(400);
+        let other = self.operator.pick(&voters);
         let what = match new {
             Some(id) if !leaves || voters.len() < 3 => {
                 let replaces = self.operator.coin().then_some(other);
                 What::AddMember { id, replaces }
             }
-            // He must not remove the last intact copy.
+            // A removal could take away the last intact copy.
             _ if self.damaged().is_some() => return None,
             _ => What::RemoveMember { id: other },
         };
@@ -79,6 +83,7 @@ impl World {
             let record = self.ledger.member_records().0.get(&id.get());
             let is_wanted = record.is_some_and(|record| record.wanted != Wanted::Removed);
             let is_new = record.is_none() && at >= self.plan.nodes;
+
             if self.nodes[at].is_used && !is_member && !is_wanted {
                 // A node that is not a member yet may still be added, until the faults end.
                 if !is_new || self.recovery.is_some() {

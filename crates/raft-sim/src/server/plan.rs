@@ -26,15 +26,14 @@ pub struct Plan {
     /// How long things go wrong.
     pub span: Duration,
     pub fault_kinds: Vec<ServerFault>,
-    /// What befalls single messages.
+    /// The faults of individual messages.
     pub faults: Faults,
     pub network: NetworkTraits,
-    /// The mean time between two troubles.
+    /// The mean time between two faults.
     pub gap: Duration,
     pub workload: Workload,
     pub sizes: Sizes,
-    /// So many nodes stay full when all other trouble is over, until the rest has shown what it
-    /// can do without them.
+    /// The number of nodes whose disks stay full during the first stage of the recovery.
     pub left_full: usize,
     /// Whether the clients are silent in the end, until the store has forgotten them.
     pub has_long_silence: bool,
@@ -47,7 +46,7 @@ pub struct Plan {
     pub levels: Vec<u32>,
     /// The mean time of a slice of background work. Long ones let sweeps and reads meet faults.
     pub slice_time: Duration,
-    /// A mistake that is made on purpose: none, but to see that it is found.
+    /// An injected bug, to test that the simulation finds it.
     pub mistake: Option<Mistake>,
 }
 
@@ -55,11 +54,11 @@ pub struct Plan {
 pub struct Workload {
     pub clients: usize,
     pub keys: u8,
-    /// The mean time between an answer and the next question.
+    /// The mean time between a response and the next request.
     pub think: Duration,
-    /// How long they wait for an answer.
+    /// How long a client waits for a response.
     pub timeout: Duration,
-    /// So many of a thousand questions are reads.
+    /// The share of reads, in thousandths.
     pub read_per_mille: u64,
     /// The share of writes with an identity, in thousandths.
     pub identified_per_mille: u64,
@@ -71,22 +70,22 @@ pub struct Workload {
     pub value_bytes: u64,
 }
 
-/// How large things may be: so small that every bound is met, and in the proportions of a real
-/// server, of which a reserve of the log is the measure.
+/// The size limits: small enough that each one is reached, and scaled to the log's reserve in the
+/// proportions of a real server.
 #[derive(Clone, Debug)]
 pub struct Sizes {
-    /// Of the core.
+    /// The limits of the Raft core.
     pub limits: Limits,
     /// How much of the log is kept.
     pub keep: LogRetention,
-    /// What is taken of commands without room.
+    /// How many bytes of commands a node accepts on a full disk.
     pub full_disk_budget: FullDiskBudget,
-    /// Of one segment of the log, in bytes.
+    /// The size of a log segment.
     pub segment_bytes: u64,
-    /// Of its reserve, in bytes.
+    /// The size of the log's reserve.
     pub reserve_bytes: u64,
     pub revisions: u64,
-    /// How long they are kept; zero for ever.
+    /// How long revisions are kept. Zero means for ever.
     pub keep_time: Duration,
     /// With a limit, the quota and the disks shorten the history too.
     pub history_bytes: u64,
@@ -106,6 +105,7 @@ impl Plan {
         let mut rng = Rng::new(seed, "plan");
         let nodes = rng.pick(&[1, 3, 3, 3, 3, 5]);
         let millis = Duration::from_millis;
+
         let fault_kinds = ServerFault::ALL.into_iter().filter(|_| rng.chance(600)).collect();
         let kinds = [Fault::Loss, Fault::Duplication, Fault::Reordering, Fault::Delays];
         let faults = kinds.into_iter().filter(|_| rng.coin()).collect();
@@ -116,11 +116,13 @@ impl Plan {
             duplication_per_mille: rng.pick(&[5, 50]),
             late_per_mille: rng.pick(&[2, 20]),
         };
+
         let spares = rng.pick(&[0, 0, 1, 2]);
-        // Those of the releases.
+        // These are the feature levels of earlier releases.
         let older = rng.chance(250).then(|| rng.pick(&[0, 3, 5]));
         let levels = (0..nodes).map(|_| older.filter(|_| rng.chance(700)).unwrap_or(FEATURE_LEVEL));
         let levels: Vec<_> = levels.collect();
+
         let mut plan = Self {
             seed,
             nodes,
@@ -146,6 +148,7 @@ impl Plan {
             },
             mistake: None,
         };
+
         // At level 0, each replica compacts by number at its own pace, so none is like the ledger.
         if plan.levels.contains(&0) {
             plan.sizes.revisions = 10_000;
@@ -184,6 +187,7 @@ impl Sizes {
             max_cached_bytes: rng.pick(&[0, 4 << 10, RESERVE / 2]),
             ..Limits::default()
         };
+
         Self {
             limits,
             keep: LogRetention { entries: rng.pick(&[0, 10, 100]), bytes: rng.pick(&[0, 1 << 20]) },

@@ -58,6 +58,7 @@ impl Selection {
             Self::Sorted => pairs.sort_by_key(|pair| Reverse(&pair.value)),
             Self::Page(from) => pairs.retain(|pair| pair.key[0] >= from),
         }
+
         let count = pairs.len();
         let rest = pairs.split_off(match self {
             Self::Page(_) => count.min(PAGE_KEYS as usize),

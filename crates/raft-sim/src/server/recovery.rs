@@ -1,13 +1,12 @@
-//! [`Recovery`]: all trouble ends, and within a bounded time the cluster has to be as good as new.
+//! [`Recovery`]: the faults stop, and the cluster must be fully healthy within a bounded time.
 //!
-//! It ends in two parts. At first some disks stay full, where a seed wants it:
+//! The faults stop in two stages, because some seeds leave disks full at first:
 //!
-//! 1. Clients go on for some seconds, so that what can be stuck is. Then, if most nodes have room,
-//!    a write is accepted; if not, a linearizable read is answered. `full_disks` has the one
-//!    exception.
-//! 2. When all have room again: a write is accepted, every node answers a linearizable read, every
-//!    request has its answer, and all nodes have the same log, all of it applied, and know that
-//!    their disks are in order. Every change of the members that was begun is finished.
+//! 1. Clients continue for some seconds, to provoke any deadlock. Then a write must succeed if most
+//!    nodes have disk space, and a linearizable read otherwise. `full_disks` has the one exception.
+//! 2. Once all nodes have space: a write succeeds, every node serves a linearizable read, and every
+//!    request has its response. All nodes have applied the same log, and report healthy disks.
+//!    Every membership change that was begun is finished.
 
 use std::time::Duration;
 
@@ -23,71 +22,72 @@ use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
 
-/// How long each part may take. A leader without room asks others to lead at most a minute after it
-/// asked last; nothing else has pauses like that.
+/// The time limit of each phase. The longest delay to cover is the minute that a leader with a
+/// full disk may wait between two attempts to transfer its leadership.
 const LIMIT: Duration = Duration::from_secs(90);
 
 /// How long clients go on where disks stay full.
 const LOAD: Duration = Duration::from_secs(4);
 
-const LOOK_AFTER: Duration = Duration::from_millis(50);
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct Recovery {
     since: Time,
-    part: Part,
-    /// The question that is open, and how many were asked before.
-    question: Option<usize>,
+    phase: Phase,
+    /// The number of the pending probe request.
+    pending: Option<usize>,
     tries: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
-    /// Clients go on while these nodes have no room.
+enum Phase {
+    /// Clients continue while the disks of these nodes are full.
     Loaded(Vec<usize>),
-    /// These nodes have no room, and the others show what they can do.
+    /// A probe must succeed although the disks of these nodes are full.
     LeftFull(Vec<usize>),
     /// A write by whoever leads.
     Write,
     /// A read of each node, from this one on.
     Read(usize),
-    /// That everything is equal and quiet.
+    /// All nodes must converge and become idle.
     Quiet,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Wish {
-    /// To write, of whoever leads.
+enum ProbeRequest {
+    /// A write to the leader.
     Write,
-    /// To read, of this node or of anybody.
+    /// A read from this node, or from any node.
     Read(Option<usize>),
 }
 
 impl Recovery {
     /// Whether this node is to have no room yet.
     pub(super) fn leaves_full(&self, at: usize) -> bool {
-        matches!(&self.part, Part::Loaded(full) | Part::LeftFull(full) if full.contains(&at))
+        matches!(&self.phase, Phase::Loaded(full) | Phase::LeftFull(full) if full.contains(&at))
     }
 
     /// Whether clients go on.
     pub(super) fn is_loaded(&self) -> bool {
-        matches!(self.part, Part::Loaded(_))
+        matches!(self.phase, Phase::Loaded(_))
     }
 }
 
 impl World {
-    /// All trouble ends but for full disks.
+    /// Stops all faults, except for the disks that stay full.
     pub(super) fn begin_recovery(&mut self) -> Checked {
         let first = self.rng.place(self.nodes.len());
         let count = self.plan.left_full;
         let full = (0..count).map(|nth| (first + nth) % self.nodes.len()).collect::<Vec<_>>();
         self.note(|| format!("all trouble is over, but nodes {full:?} (from 0) have no room"));
+
         self.network.calm_down();
         self.network.lose_nothing();
         for at in 0..self.nodes.len() {
             self.upgrade(at)?;
             self.nodes[at].slow_sync = None;
-            let room = if full.contains(&at) { Some(0) } else { self.some_room() };
+            let room = if full.contains(&at) { Some(0) } else { self.draw_free_space() };
             self.nodes[at].set_room(room);
             // One that is down may need room to start.
             if self.nodes[at].process.is_none() {
@@ -95,105 +95,118 @@ impl World {
                 self.start(at)?;
             }
         }
-        let part = if full.is_empty() { Part::Write } else { Part::Loaded(full) };
-        self.recovery = Some(Recovery { since: self.now, part, question: None, tries: 0 });
-        self.later(LOOK_AFTER, ScheduledEvent::Probe);
+
+        let phase = if full.is_empty() { Phase::Write } else { Phase::Loaded(full) };
+        self.recovery = Some(Recovery { since: self.now, phase, pending: None, tries: 0 });
+        self.schedule_after(PROBE_INTERVAL, ScheduledEvent::Probe);
         Ok(())
     }
 
-    /// Looks how far it is; `true` when nothing is left to be waited for.
+    /// Advances the recovery. Returns true once its last phase is complete.
     pub(super) fn probe(&mut self) -> Result<bool, Violation> {
         self.follow_records()?;
         let Some(mut recovery) = self.recovery.take() else { return Ok(false) };
+
         let since = recovery.since;
-        let part = recovery.part.clone();
+        let phase = recovery.phase.clone();
         let is_overdue = self.now.since(since) >= LIMIT;
         let is_excused =
-            is_overdue && matches!(part, Part::LeftFull(_)) && self.is_leader_beyond_budgets();
-        check(!is_overdue || is_excused, rule(&part), || self.describe(&part))?;
-        let is_reached = match &part {
+            is_overdue && matches!(phase, Phase::LeftFull(_)) && self.is_leader_beyond_budgets();
+        check(!is_overdue || is_excused, rule(&phase), || self.describe(&phase))?;
+
+        let is_reached = match &phase {
             _ if is_excused => {
-                recovery.question = None;
+                recovery.pending = None;
                 true
             }
-            Part::Loaded(_) => self.now.since(since) >= LOAD,
+            Phase::Loaded(_) => self.now.since(since) >= LOAD,
             // A damaged node needs space for its repair, and cannot serve until then.
-            Part::LeftFull(_) if self.damaged().is_some() && recovery.question.is_none() => true,
-            Part::LeftFull(full) => {
+            Phase::LeftFull(_) if self.damaged().is_some() && recovery.pending.is_none() => true,
+            Phase::LeftFull(full) => {
                 let has_majority = 2 * full.len() < self.nodes.len();
-                self.asks(&mut recovery, if has_majority { Wish::Write } else { Wish::Read(None) })?
+                self.send_probe(
+                    &mut recovery,
+                    if has_majority { ProbeRequest::Write } else { ProbeRequest::Read(None) },
+                )?
             }
-            Part::Write => self.asks(&mut recovery, Wish::Write)?,
-            Part::Read(at) if !self.nodes[*at].is_used => true,
-            Part::Read(at) => self.asks(&mut recovery, Wish::Read(Some(*at)))?,
-            Part::Quiet => self.is_quiet(),
+            Phase::Write => self.send_probe(&mut recovery, ProbeRequest::Write)?,
+            Phase::Read(at) if !self.nodes[*at].is_used => true,
+            Phase::Read(at) => self.send_probe(&mut recovery, ProbeRequest::Read(Some(*at)))?,
+            Phase::Quiet => self.is_quiet(),
         };
+
         if is_reached {
-            recovery.part = match part {
-                Part::Loaded(full) => {
+            recovery.phase = match phase {
+                Phase::Loaded(full) => {
                     recovery.since = self.now;
-                    Part::LeftFull(full)
+                    Phase::LeftFull(full)
                 }
-                Part::LeftFull(full) => {
+                Phase::LeftFull(full) => {
                     self.tally.reach(if is_excused {
                         "leaders whose log no majority had space for"
                     } else {
                         "what can be done with full disks was done"
                     });
                     for at in full {
-                        let room = self.some_room();
+                        let room = self.draw_free_space();
                         self.nodes[at].set_room(room);
                     }
                     recovery.since = self.now;
-                    Part::Write
+                    Phase::Write
                 }
-                Part::Write => Part::Read(0),
-                Part::Read(at) if at + 1 < self.nodes.len() => Part::Read(at + 1),
-                Part::Read(_) => Part::Quiet,
-                Part::Quiet => {
+                Phase::Write => Phase::Read(0),
+                Phase::Read(at) if at + 1 < self.nodes.len() => Phase::Read(at + 1),
+                Phase::Read(_) => Phase::Quiet,
+                Phase::Quiet => {
                     self.recovery = Some(recovery);
                     return Ok(true);
                 }
             };
-            self.note(|| format!("reached; now {:?}", recovery.part));
+            self.note(|| format!("reached; now {:?}", recovery.phase));
         }
+
         self.recovery = Some(recovery);
-        self.later(LOOK_AFTER, ScheduledEvent::Probe);
+        self.schedule_after(PROBE_INTERVAL, ScheduledEvent::Probe);
         Ok(false)
     }
 
-    /// Asks for a write, or for a read of this node or any; `true` once one was answered.
-    fn asks(&mut self, recovery: &mut Recovery, wish: Wish) -> Result<bool, Violation> {
-        if let Some(number) = recovery.question {
+    /// Sends or retries a probe request. Returns true once the request has succeeded.
+    fn send_probe(
+        &mut self,
+        recovery: &mut Recovery,
+        request: ProbeRequest,
+    ) -> Result<bool, Violation> {
+        if let Some(number) = recovery.pending {
             match self.clients.fate(number) {
                 Fate::Open => return Ok(false),
                 // Only an alarm makes the store reject these, and it has done so through the log.
                 Fate::Answered | Fate::Failed => {
-                    recovery.question = None;
+                    recovery.pending = None;
                     return Ok(true);
                 }
                 _ => {}
             }
         }
+
         recovery.tries += 1;
         let somebody = recovery.tries % self.nodes.len();
-        let (at, what) = match wish {
-            Wish::Write => {
+        let (at, what) = match request {
+            ProbeRequest::Write => {
                 let put = Change::Put { key: 0, value_bytes: 100, lease: LeaseChange::Detach };
                 (self.leader().unwrap_or(somebody), What::Write(put))
             }
-            Wish::Read(at) => {
+            ProbeRequest::Read(at) => {
                 let consistency = Consistency::Linearizable;
                 let what =
                     What::Read(Read { selection: Selection::All, revision: None, consistency });
                 (at.unwrap_or(somebody), what)
             }
         };
-        recovery.question = self.ask_of(at, what, Duration::from_secs(2))?;
+        recovery.pending = self.ask_of(at, what, Duration::from_secs(2))?;
         Ok(false)
     }
 
-    /// Whether all nodes have and do the same, and nobody waits for anything.
+    /// Returns whether all nodes have converged, and no request or change is pending.
     fn is_quiet(&self) -> bool {
         let len = self.ledger.len();
         let is_done = |node: &Node| {
@@ -208,6 +221,7 @@ impl World {
                     && !process.is_full
             })
         };
+
         let mut used = self.nodes.iter().filter(|node| node.is_used);
         used.all(is_done)
             && self.damaged().is_none()
@@ -215,8 +229,8 @@ impl World {
             && self.ledger.has_wanted_members(&self.plan)
     }
 
-    /// What every node is at, for whoever wonders why it does not go on.
-    fn describe(&self, part: &Part) -> String {
+    /// Describes the state of every node, for the report of a stuck recovery.
+    fn describe(&self, phase: &Phase) -> String {
         let of_node = |node: &Node| {
             let Some(process) = &node.process else { return format!("{} is down", node.id) };
             let status = process.replica.raft().status();
@@ -236,18 +250,19 @@ impl World {
                 process.is_full,
             )
         };
+
         let nodes: Vec<String> = self.nodes.iter().map(of_node).collect();
-        format!("{part:?}, {} open requests; {}", self.clients.open(), nodes.join("; "))
+        format!("{phase:?}, {} open requests; {}", self.clients.open(), nodes.join("; "))
     }
 }
 
-fn rule(part: &Part) -> &'static str {
-    match part {
-        Part::Loaded(_) | Part::LeftFull(_) => {
+fn rule(phase: &Phase) -> &'static str {
+    match phase {
+        Phase::Loaded(_) | Phase::LeftFull(_) => {
             "full disks do not stop what can be done without them"
         }
-        Part::Write => "writes are accepted once all trouble is over",
-        Part::Read(_) => "every node answers reads once all trouble is over",
-        Part::Quiet => "all nodes come to the same once all trouble is over",
+        Phase::Write => "writes are accepted once all trouble is over",
+        Phase::Read(_) => "every node answers reads once all trouble is over",
+        Phase::Quiet => "all nodes come to the same once all trouble is over",
     }
 }

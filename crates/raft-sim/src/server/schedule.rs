@@ -11,7 +11,7 @@ pub(super) enum ScheduledEvent {
         message: Message,
         sent: Time,
     },
-    /// The process of a node does its next step, if it is still this start of it.
+    /// A node takes its next step, unless the incarnation `start` has exited.
     Step {
         at: usize,
         start: u64,
@@ -30,7 +30,7 @@ pub(super) enum ScheduledEvent {
     Upgrade,
     Strike,
     FaultEnd(FaultEnd),
-    /// It is looked whether the cluster has recovered.
+    /// The simulator checks whether the cluster has recovered.
     Probe,
 }
 
@@ -41,8 +41,8 @@ pub(super) enum Step {
     Wake(Time),
     /// The log is done with what was handed to it.
     Log,
-    /// The log looks whether a full disk has room.
-    LookForRoom,
+    /// The log checks whether a full disk has free space again.
+    CheckSpace,
     /// Another thread wakes up, unless its timer was set again.
     Timer(Timer, Time),
     /// A client reads the large response to this request.
@@ -59,7 +59,7 @@ pub(super) enum Timer {
     Read,
     Password,
     Hub,
-    /// The state is written behind, or looks for room.
+    /// The store's writer makes the state durable, or checks for free space.
     Save,
 }
 

@@ -15,7 +15,7 @@ use super::asked::{Change, Identified, What};
 use super::plan::Plan;
 use crate::rng::Rng;
 
-/// The most writes of a session that have no answer.
+/// The maximum number of pending writes in a session.
 const MAX_UNANSWERED: usize = 4;
 
 #[derive(Debug)]
@@ -67,12 +67,14 @@ impl Sessions {
         if let Some(late) = late {
             return late;
         }
+
         let client = self.current[client];
         let session = self.all.entry(client).or_default();
         if session.unanswered.len() > self.rng.place(MAX_UNANSWERED) {
             return session.repeat(&mut self.rng);
         }
         let Some(time) = session.time else { return What::Time };
+
         self.last_name += 1;
         let (name, change) = session.not_applied.pop().unwrap_or((self.last_name, change));
         session.last_number += 1;
@@ -81,6 +83,7 @@ impl Sessions {
         let until_millis = time + self.rng.pick(&[2000, MAX_VALID_MILLIS, MAX_VALID_MILLIS]);
         let identity = WriteId::new(client, number, lowest_unanswered, until_millis);
         let write = Identified { identity, name, change };
+
         // Native clients can fail over, and the gateway cannot.
         let retry = Retry::new(&Rpc::WriteOnce(identity, &[]), self.rng.coin());
         session.unanswered.insert(number, Pending { write, retry, is_in_flight: true });
@@ -122,6 +125,7 @@ impl Sessions {
             }
             return;
         }
+
         let session = self.all.entry(identity.client).or_default();
         let Some(pending) = session.unanswered.get_mut(&identity.number) else { return };
         pending.is_in_flight = false;
@@ -152,6 +156,7 @@ impl Session {
         if std::mem::replace(is_in_flight, true) {
             retry.after(Attempt::NoResponse);
         }
+
         let mut write = *write;
         write.identity.lowest_unanswered = write.identity.number;
         // A program may also request the outcome by itself.

@@ -99,7 +99,7 @@ impl SlowCluster for SlowRun<'_> {
     }
 
     fn advance(&mut self) -> Result<bool, Violation> {
-        self.world.happen()?;
+        self.world.handle_next_event()?;
 
         match self.request.map(|number| self.world.clients.fate(number)) {
             None if self.world.now >= self.next_request_at => self.send_request()?,

@@ -1,5 +1,5 @@
-//! Snapshots on their way: what the real server has a sending thread, a connection and a receiving
-//! thread for. What they carry, and how it is put together and checked, is the real thing.
+//! Snapshot transfers. The threads and the connection are simulated, and the code that encodes,
+//! restores and verifies a snapshot is real.
 
 use std::time::{Duration, Instant};
 
@@ -11,18 +11,18 @@ use raft_node::SnapshotBackoff;
 
 use super::driver_mutations::DriverMutation;
 use super::faults::FaultEnd;
-use super::node::{End, Refusal, adopt_members, bootstrap_members, open_store};
+use super::node::{End, NodeFailure, adopt_members, bootstrap_members, open_store};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::disk::SimDisk;
-use crate::node::seat;
+use crate::node::index_of;
 use crate::violation::{Checked, Violation};
 
 #[derive(Debug)]
 pub(super) struct Transfer {
     from: usize,
     to: usize,
-    /// The processes at both ends: it ends with either.
+    /// The incarnations of the sender and the receiver. The transfer fails if either exits.
     starts: (u64, u64),
     message: Message,
     offered: Snapshot,
@@ -46,41 +46,42 @@ enum Stage {
         term: Term,
         restore: Box<Restore>,
     },
-    /// It is whole, and waits for the order to install it.
+    /// The snapshot is complete, and waits to be installed.
     Arrived {
         transfer: u64,
         received: Received,
     },
 }
 
-/// Why a desk does not take what arrives.
+/// Why a receiver rejects a piece of a snapshot.
 #[derive(Debug)]
-enum Refused {
-    /// Another snapshot is there, or there was no room of late.
+enum PieceError {
+    /// Another snapshot has priority, or the receiver backs off after running out of disk space.
     Unwanted,
     Failed(SnapshotError),
 }
 
-/// What a process that sent a snapshot is to hear of it.
+/// The outcome of a transfer, for its sender.
 #[derive(Debug)]
 pub(super) struct Receipt {
     sender: usize,
-    /// Which start of its process it was.
+    /// The incarnation of the sender.
     start: u64,
     to: NodeId,
-    /// Where it ends, if it arrived.
+    /// The position of the snapshot, if the transfer has succeeded.
     arrived: Option<Position>,
 }
 
 impl World {
-    /// The apply thread is to send the state to another node.
+    /// Starts a transfer. Returns the event for the sender's loop if that fails immediately.
     pub(super) fn send_snapshot(&mut self, at: usize, request: &SendSnapshot) -> Option<Event> {
         let process = self.nodes[at].process.as_ref()?;
-        let to = seat(request.to);
+        let to = index_of(request.to);
         let offered = process.applier.snapshot(request);
         let (Ok((offered, content)), Some(receiver)) = (offered, &self.nodes[to].process) else {
             return Some(Event::SnapshotSent { to: request.to, arrived: None });
         };
+
         let message = request.message(offered.clone());
         let starts = (process.start, receiver.start);
         self.sent += 1;
@@ -89,6 +90,7 @@ impl World {
         self.note(|| {
             format!("node {} sends node {} a snapshot of {}", at + 1, to + 1, transfer.offered.at)
         });
+
         self.transfers.insert(self.sent, transfer);
         self.tally.reach("snapshots sent");
         self.next_piece(self.sent);
@@ -97,16 +99,16 @@ impl World {
 
     fn next_piece(&mut self, transfer: u64) {
         let gap = self.rng.around(Duration::from_millis(20));
-        self.later(gap, ScheduledEvent::Piece(transfer));
+        self.schedule_after(gap, ScheduledEvent::Piece(transfer));
     }
 
-    /// A leader leads no more: what has not arrived whole is given up, and it hears of that.
+    /// Cancels the incomplete transfers of a node that has lost its leadership.
     pub(super) fn cancel_snapshots(&mut self, at: usize) {
         let processes = || self.nodes.iter().filter_map(|node| node.process.as_ref());
-        let is_whole =
+        let is_complete =
             |number| processes().any(|process| process.snapshot_receiver.arrived() == Some(number));
         let from_here = self.transfers.iter().filter(|(_, transfer)| transfer.from == at);
-        let partial = from_here.map(|(number, _)| *number).filter(|number| !is_whole(*number));
+        let partial = from_here.map(|(number, _)| *number).filter(|number| !is_complete(*number));
         self.abandon(partial.collect());
     }
 
@@ -117,6 +119,7 @@ impl World {
             self.end_transfer(number, &transfer, None);
             return Ok(());
         }
+
         let piece = match transfer.content.next_piece() {
             Ok(piece) => piece,
             // The store has failed too, and its node will notice. But it may be a replaced one.
@@ -130,68 +133,73 @@ impl World {
                 return Err(Violation { rule, detail: error.to_string() });
             }
         };
-        match self.take_in(number, &mut transfer, piece.as_deref()) {
-            Ok(()) if piece.is_none() => self.arrive_whole(number, transfer),
+
+        match self.receive_piece(number, &mut transfer, piece.as_deref()) {
+            Ok(()) if piece.is_none() => self.complete_transfer(number, transfer),
             Ok(()) => {
                 self.transfers.insert(number, transfer);
                 self.next_piece(number);
                 Ok(())
             }
-            Err(Refused::Unwanted) => {
+            Err(PieceError::Unwanted) => {
                 self.end_transfer(number, &transfer, None);
                 Ok(())
             }
-            Err(Refused::Failed(error)) => self.refuse_snapshot(number, &transfer, &error),
+            Err(PieceError::Failed(error)) => self.reject_snapshot(number, &transfer, &error),
         }
     }
 
-    /// The desk of the receiver takes in a piece, or hears that there are no more. Before the first
-    /// one it makes room.
-    fn take_in(
+    /// Passes a piece to the receiver. `None` marks the end. The first call begins the restore.
+    fn receive_piece(
         &mut self,
         number: u64,
         transfer: &mut Transfer,
         piece: Option<&[u8]>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), PieceError> {
         let now = self.instant();
         let receiver = &mut self.nodes[transfer.to];
-        let Some(process) = &mut receiver.process else { return Err(Refused::Unwanted) };
-        if !std::mem::replace(&mut transfer.has_begun, true) {
+        let Some(process) = &mut receiver.process else { return Err(PieceError::Unwanted) };
+        if !transfer.has_begun {
+            transfer.has_begun = true;
             process.snapshot_receiver.begin(number, transfer.message.term, now, || {
                 Restore::begin_on(receiver.disk.clone())
             })?;
         }
-        let restore = process.snapshot_receiver.restore(number).ok_or(Refused::Unwanted)?;
-        piece.map_or(Ok(()), |piece| restore.take(piece)).map_err(Refused::Failed)
+
+        let restore = process.snapshot_receiver.restore(number).ok_or(PieceError::Unwanted)?;
+        piece.map_or(Ok(()), |piece| restore.take(piece)).map_err(PieceError::Failed)
     }
 
-    /// What the clock of the machine is taken to show now.
+    /// Returns the simulated time as an `Instant`.
     fn instant(&self) -> Instant {
         self.base + self.now.since(Time::ZERO)
     }
 
-    fn arrive_whole(&mut self, number: u64, transfer: Transfer) -> Checked {
+    fn complete_transfer(&mut self, number: u64, transfer: Transfer) -> Checked {
         let bootstrap_members = bootstrap_members(&self.plan, self.nodes[transfer.to].id);
         let Some(process) = self.nodes[transfer.to].process.as_mut() else { return Ok(()) };
         let Stage::Receiving { restore, .. } = std::mem::take(&mut process.snapshot_receiver.stage)
         else {
             return Ok(());
         };
+
         let restored = match restore.finish() {
             Ok(restored) => restored,
-            Err(error) => return self.refuse_snapshot(number, &transfer, &error),
+            Err(error) => return self.reject_snapshot(number, &transfer, &error),
         };
         let received = Received::verify(restored, &transfer.offered, &bootstrap_members)
             .map_err(|detail| Violation { rule: "what arrives is what was offered", detail })?;
+
         process.snapshot_receiver.backoff.clear();
         process.snapshot_receiver.stage = Stage::Arrived { transfer: number, received };
-        let (at, message) = (transfer.to, transfer.message.clone());
+        let at = transfer.to;
+        let message = transfer.message.clone();
         self.transfers.insert(number, transfer);
         self.turn(at, vec![Event::SnapshotArrived(message)])
     }
 
-    /// A snapshot could not be taken in.
-    fn refuse_snapshot(
+    /// Handles an error of the receiver. Only a lack of disk space is legitimate.
+    fn reject_snapshot(
         &mut self,
         number: u64,
         transfer: &Transfer,
@@ -204,6 +212,7 @@ impl World {
             process.snapshot_receiver.stage = Stage::Idle;
         }
         remove_draft(&self.nodes[at].disk);
+
         let SnapshotError::NoRoom { .. } = error else {
             let rule = "only room keeps a snapshot out";
             return Err(Violation { rule, detail: error.to_string() });
@@ -216,9 +225,10 @@ impl World {
         self.turn(at, vec![Event::SnapshotHasNoRoom])
     }
 
-    /// The order to install came: the apply thread puts the draft in the place of the state.
-    pub(super) fn install(&mut self, at: usize, snapshot: &Snapshot) -> Result<Event, Refusal> {
-        let (plan, disk) = (&self.plan, self.nodes[at].disk.clone());
+    /// Replaces the state of a node with the snapshot that has arrived.
+    pub(super) fn install(&mut self, at: usize, snapshot: &Snapshot) -> Result<Event, NodeFailure> {
+        let plan = &self.plan;
+        let disk = self.nodes[at].disk.clone();
         let Some(process) = self.nodes[at].process.as_mut() else {
             return Ok(Event::SnapshotInstalled(None));
         };
@@ -231,6 +241,7 @@ impl World {
                 return Ok(Event::SnapshotInstalled(None));
             }
         };
+
         if process.is_repairing {
             self.install_copy(at, received)?;
         } else if !plan.has(DriverMutation::InstallForgotten) {
@@ -242,7 +253,7 @@ impl World {
                 members.map_or(Ok(()), |members| adopt_members(&disk, plan, members))?;
                 let store;
                 (store, process.steps) = open_store(&disk, plan, 0)?;
-                Ok::<_, Refusal>(store)
+                Ok::<_, NodeFailure>(store)
             })?;
             if is_unsynced {
                 disk.omit_syncs(false, false);
@@ -250,6 +261,7 @@ impl World {
             process.reports.replaced(process.applier.stored());
             process.installed_at = self.steps;
         }
+
         self.tally.reach("snapshots installed");
         if let Some(transfer) = self.transfers.remove(&number) {
             self.end_transfer(number, &transfer, Some(snapshot.at));
@@ -257,7 +269,7 @@ impl World {
         Ok(Event::SnapshotInstalled(Some(snapshot.at.index)))
     }
 
-    /// What has arrived will not be installed.
+    /// Discards a complete snapshot that will not be installed.
     pub(super) fn discard_snapshot(&mut self, at: usize) {
         let process = self.nodes[at].process.as_ref();
         let Some(number) = process.and_then(|process| process.snapshot_receiver.arrived()) else {
@@ -273,7 +285,7 @@ impl World {
         self.abandon(broken.map(|(number, _)| *number).collect());
     }
 
-    /// These do not arrive.
+    /// Fails these transfers.
     fn abandon(&mut self, numbers: Vec<u64>) {
         for number in numbers {
             if let Some(transfer) = self.transfers.remove(&number) {
@@ -282,7 +294,7 @@ impl World {
         }
     }
 
-    /// The sender hears what became of it, soon.
+    /// Frees the receiver, and queues a receipt for the sender.
     fn end_transfer(&mut self, number: u64, transfer: &Transfer, arrived: Option<Position>) {
         self.clear_snapshot_receiver(number);
         let Transfer { from: sender, starts: (start, _), ref message, .. } = *transfer;
@@ -290,7 +302,7 @@ impl World {
     }
 
     /// Tells senders what became of their snapshots.
-    pub(super) fn hand_out_receipts(&mut self) -> Checked {
+    pub(super) fn deliver_receipts(&mut self) -> Checked {
         while let Some(Receipt { sender, start, to, arrived }) = self.receipts.pop() {
             if self.nodes[sender].runs(start) {
                 self.turn(sender, vec![Event::SnapshotSent { to, arrived }])?;
@@ -323,21 +335,22 @@ impl World {
     }
 
     /// A node cannot go on with its state: its process ends, and is started again later.
-    pub(super) fn give_up(&mut self, at: usize, refusal: Refusal) -> Checked {
-        let why = match refusal {
-            Refusal::System(why) => why,
-            Refusal::Damaged(error) => return self.store_failed(at, &error),
-            Refusal::Broken(violation) => return Err(violation),
+    pub(super) fn give_up(&mut self, at: usize, failure: NodeFailure) -> Checked {
+        let why = match failure {
+            NodeFailure::System(why) => why,
+            NodeFailure::Damaged(error) => return self.store_failed(at, &error),
+            NodeFailure::Broken(violation) => return Err(violation),
         };
+
         self.note(|| format!("node {} gives up: {why}", at + 1));
         self.end(at, End::Kill)?;
-        self.later(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        self.schedule_after(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
         Ok(())
     }
 }
 
 impl SnapshotReceiver {
-    /// The snapshot that is whole, and waits to be installed.
+    /// Returns the number of the transfer that is complete, and waits to be installed.
     fn arrived(&self) -> Option<u64> {
         match self.stage {
             Stage::Arrived { transfer, .. } => Some(transfer),
@@ -345,29 +358,30 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Makes room for a snapshot, unless another is more important, or there was none of late.
+    /// Begins to receive a snapshot, unless it is [unwanted](PieceError::Unwanted).
     fn begin(
         &mut self,
         transfer: u64,
         term: Term,
         now: Instant,
         begin: impl FnOnce() -> Result<Restore, SnapshotError>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), PieceError> {
         let is_taken = match &self.stage {
             Stage::Arrived { .. } => true,
             Stage::Receiving { term: other, .. } => *other > term,
             Stage::Idle => false,
         };
         if is_taken || self.backoff.refusal(now).is_some() {
-            return Err(Refused::Unwanted);
+            return Err(PieceError::Unwanted);
         }
+
         self.stage = Stage::Idle;
-        let restore = Box::new(begin().map_err(Refused::Failed)?);
+        let restore = Box::new(begin().map_err(PieceError::Failed)?);
         self.stage = Stage::Receiving { transfer, term, restore };
         Ok(())
     }
 
-    /// What has arrived of this snapshot, as long as it is the one that arrives.
+    /// Returns the restore in progress, if it belongs to this transfer.
     fn restore(&mut self, number: u64) -> Option<&mut Restore> {
         match &mut self.stage {
             Stage::Receiving { transfer, restore, .. } if *transfer == number => Some(restore),

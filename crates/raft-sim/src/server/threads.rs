@@ -4,22 +4,29 @@ use std::time::Duration;
 
 use kv_node::replica::{Effect, Event};
 use kv_node::reply::Reply;
-use raft_core::{DropReason, Entries, Event as Told, Payload, RoleKind};
+use raft_core::{DropReason, Entries, Event as CoreEvent, Payload, RoleKind};
 use raft_node::replica::{DiskNotice, FullDiskBudget};
 use raft_storage::Room;
 use raft_storage::thread::{LogEvent, LogRequest};
 
 use super::driver_mutations::DriverMutation;
-use super::node::{End, Process, Taken};
+use super::node::{AcceptedCommand, End, Process};
 use super::schedule::{ScheduledEvent, Step, Timer};
 use super::world::World;
 use crate::violation::{Checked, check};
 
-/// How often a full disk is looked at again.
-pub(super) const LOOK_FOR_ROOM_AFTER: Duration = Duration::from_millis(200);
+/// How often a full disk is checked for free space.
+pub(super) const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Why the log thread wakes up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LogTask {
+    ServeRequests,
+    CheckSpace,
+}
 
 impl World {
-    /// One turn of the loop of a node: it takes these events, and what it says is done.
+    /// Runs one iteration of a node's event loop, and executes its effects.
     pub(super) fn turn(&mut self, at: usize, events: Vec<Event>) -> Checked {
         let now = self.now;
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
@@ -27,6 +34,7 @@ impl World {
             pause.events.extend(events);
             return Ok(());
         }
+
         let mut effects = Vec::new();
         for event in events {
             process.room.hear(&event);
@@ -36,10 +44,11 @@ impl World {
             process.replica.handle(now, Event::Wake, &mut effects);
         }
         process.replica.end_iteration(now, &mut effects);
+
         let mut stops = false;
         for effect in effects {
             stops |= matches!(effect, Effect::Stop);
-            self.carry_out(at, effect)?;
+            self.execute(at, effect)?;
         }
         if stops {
             return self.finish(at);
@@ -50,7 +59,7 @@ impl World {
 
     fn set_timer(&mut self, at: usize) {
         let Some(process) = &mut self.nodes[at].process else { return };
-        // Whatever is overdue is done a moment later: time passes.
+        // Time passes before the next iteration, even if something is overdue.
         let due = process.replica.deadline().max(self.now + Duration::from_micros(10));
         if process.wakes_at != Some(due) {
             process.wakes_at = Some(due);
@@ -59,27 +68,27 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, at: usize, effect: Effect) -> Checked {
+    fn execute(&mut self, at: usize, effect: Effect) -> Checked {
         match effect {
             Effect::Send(message) => self.send(&message),
             Effect::Persist(write) => {
                 self.check_full_disk_budget(at, &write.entries)?;
                 self.note_commands(&write.entries);
-                self.ask_log(at, LogRequest::Write(write));
+                self.queue_log_request(at, LogRequest::Write(write));
             }
-            Effect::ReadLog(read) => self.ask_log(at, LogRequest::Read(read)),
+            Effect::ReadLog(read) => self.queue_log_request(at, LogRequest::Read(read)),
             Effect::Compact(upto) => {
                 self.tally.reach("logs cut");
-                self.ask_log(at, LogRequest::Compact(upto));
+                self.queue_log_request(at, LogRequest::Compact(upto));
             }
-            Effect::FreeLogRoom => self.ask_log(at, LogRequest::FreeRoom),
-            Effect::Apply(work) => self.ask_applier(at, work)?,
+            Effect::FreeLogRoom => self.queue_log_request(at, LogRequest::FreeRoom),
+            Effect::Apply(work) => self.queue_apply_work(at, work)?,
             Effect::Fail(request_id, error) => {
                 let is_untold = matches!(error, kv_proto::RpcError::LeadershipLost)
                     && self.plan.has(DriverMutation::FailureUntold);
                 let is_stopping = self.process(at).is_some_and(|it| it.is_stopping);
                 if !(is_untold || is_stopping && self.plan.has(DriverMutation::StoppedUntold)) {
-                    self.answered(at, Reply::failed(request_id, error))?;
+                    self.handle_response(at, Reply::failed(request_id, error))?;
                 }
             }
             Effect::DiscardSnapshot => self.discard_snapshot(at),
@@ -91,6 +100,7 @@ impl World {
                     process.deposed_at = steps;
                 }
                 process.leads = leads;
+
                 self.note(|| format!("node {} is {:?} in {}", at + 1, change.role, change.term));
                 if leads {
                     self.tally.reach("elections won");
@@ -100,7 +110,7 @@ impl World {
                     self.ledger.elect(at, change.term.get())?;
                 }
             }
-            Effect::Trace(Told::MessageDropped { from, reason }) => {
+            Effect::Trace(CoreEvent::MessageDropped { from, reason }) => {
                 let is_contradiction = reason == DropReason::ConflictsWithCommitted;
                 check(!is_contradiction, "no leader contradicts what is committed", || {
                     format!("node {} was told so by {from}", at + 1)
@@ -111,12 +121,12 @@ impl World {
             | Effect::Trace(_)
             | Effect::SlowWrite(_)
             | Effect::Stop => {}
-            Effect::Disk(notice) => self.hear_of_disk(at, notice),
+            Effect::Disk(notice) => self.observe_disk(at, notice),
         }
         Ok(())
     }
 
-    fn hear_of_disk(&mut self, at: usize, notice: DiskNotice) {
+    fn observe_disk(&mut self, at: usize, notice: DiskNotice) {
         self.note(|| format!("node {} {notice}", at + 1));
         let is_full = self.process(at).is_some_and(|process| process.is_full);
         self.tally.reach(match notice {
@@ -127,6 +137,7 @@ impl World {
             DiskNotice::Stalled(_) => "leaders whose disk stalled",
             DiskNotice::Slow(_) => "slow disks noticed",
         });
+
         let Some(process) = self.process(at) else { return };
         match notice {
             DiskNotice::Full => process.is_full = true,
@@ -138,21 +149,23 @@ impl World {
         }
     }
 
-    /// What a node without room takes of commands is bounded: it is held in memory.
+    /// Checks that the commands which a node accepts on a full disk stay within their budget.
     fn check_full_disk_budget(&mut self, at: usize, entries: &Entries) -> Checked {
         let full_disk_budget = self.plan.sizes.full_disk_budget;
         let Some(process) = self.process(at).filter(|process| process.room.is_short()) else {
             return Ok(());
         };
+
         let commands = entries.iter().filter(|it| matches!(it.payload, Payload::Command(_)));
         let term = process.replica.raft().term();
         let taken = &mut process.room.taken;
         taken.retain(|it| entries.first().is_none_or(|first| it.index < first.at.index));
-        taken.extend(commands.map(|entry| Taken {
+        taken.extend(commands.map(|entry| AcceptedCommand {
             index: entry.at.index,
             bytes: entry.size_bytes(),
             is_earlier: entry.at.term < term,
         }));
+
         let taken: usize = taken.iter().map(|it| it.bytes).sum();
         // The last part is for the commands that free space.
         let FullDiskBudget { held_bytes, earlier_bytes } = full_disk_budget;
@@ -174,6 +187,7 @@ impl World {
             pause.steps.push(step);
             return Ok(());
         }
+
         match step {
             Step::Wake(due) => {
                 let is_due = self.process(at).is_some_and(|it| it.wakes_at == Some(due));
@@ -182,8 +196,8 @@ impl World {
                 }
                 Ok(())
             }
-            Step::Log => self.log_step(at, false),
-            Step::LookForRoom => self.log_step(at, true),
+            Step::Log => self.log_step(at, LogTask::ServeRequests),
+            Step::CheckSpace => self.log_step(at, LogTask::CheckSpace),
             Step::Timer(timer, due) => {
                 let Some(process) = self.process(at) else { return Ok(()) };
                 if process.timers.get(&timer) != Some(&due) {
@@ -193,7 +207,9 @@ impl World {
                 self.timer_step(at, timer)
             }
             Step::Fetch(request) => {
-                self.process(at).and_then(|process| process.unread.remove(&request));
+                if let Some(process) = self.process(at) {
+                    process.unread.remove(&request);
+                }
                 Ok(())
             }
         }
@@ -224,10 +240,11 @@ impl World {
         }
     }
 
-    pub(super) fn ask_log(&mut self, at: usize, request: LogRequest) {
+    pub(super) fn queue_log_request(&mut self, at: usize, request: LogRequest) {
         let Some(process) = self.process(at) else { return };
         process.requests.push(request);
-        if !std::mem::replace(&mut process.is_logging, true) {
+        if !process.is_logging {
+            process.is_logging = true;
             let takes = self.sync_time(at);
             self.schedule(at, takes, Step::Log);
         }
@@ -244,42 +261,49 @@ impl World {
         if self.nodes[at].slow_sync.is_some() { slow } else { usual }
     }
 
-    /// The log carries out what it was asked, or looks for room.
-    fn log_step(&mut self, at: usize, looks: bool) -> Checked {
+    /// Runs one step of a node's log thread, and reports the results to the event loop.
+    fn log_step(&mut self, at: usize, task: LogTask) -> Checked {
         let Some(process) = self.process(at) else { return Ok(()) };
-        let mut told = Vec::new();
-        let mut tell = |event| told.push(event);
-        let done = if looks {
-            process.looks_for_room = false;
-            process.log.look_for_room(&mut tell)
+        let mut log_events = Vec::new();
+        let mut report = |event| log_events.push(event);
+        let done = if task == LogTask::CheckSpace {
+            process.is_space_check_pending = false;
+            process.log.look_for_room(&mut report)
         } else if let Some(first) = process.requests.pop() {
-            process.log.serve(first, || process.requests.pop(), &mut tell)
+            process.log.serve(first, || process.requests.pop(), &mut report)
         } else {
             Ok(())
         };
-        process.log.report_room(&mut tell);
+        process.log.report_room(&mut report);
         if let Err(error) = done {
             return self.log_failed(at, &error);
         }
-        let goes_on = !process.requests.is_empty();
-        if !looks {
-            process.is_logging = goes_on;
+
+        // Schedule the next steps: at most one of each task is pending.
+        let has_requests = !process.requests.is_empty();
+        if task == LogTask::ServeRequests {
+            process.is_logging = has_requests;
         }
         let is_short = process.log.reported_room() != Room::Ample;
-        let must_look = is_short && !std::mem::replace(&mut process.looks_for_room, is_short);
-        if goes_on && !looks {
+        let needs_space_check = is_short && !process.is_space_check_pending;
+        process.is_space_check_pending |= is_short;
+        if has_requests && task == LogTask::ServeRequests {
             let takes = self.sync_time(at);
             self.schedule(at, takes, Step::Log);
         }
-        if must_look {
-            self.schedule(at, LOOK_FOR_ROOM_AFTER, Step::LookForRoom);
+        if needs_space_check {
+            self.schedule(at, SPACE_CHECK_INTERVAL, Step::CheckSpace);
         }
-        let events = told.into_iter().filter_map(|event| self.heard(at, event)).collect();
+
+        let events = log_events
+            .into_iter()
+            .filter_map(|event| self.translate_log_event(at, event))
+            .collect();
         self.turn(at, events)
     }
 
-    /// What the loop hears of what the log tells.
-    fn heard(&mut self, at: usize, event: LogEvent) -> Option<Event> {
+    /// Translates an event of the log into one for the event loop.
+    fn translate_log_event(&mut self, at: usize, event: LogEvent) -> Option<Event> {
         match event {
             LogEvent::Persisted(id) => Some(Event::Persisted(id)),
             LogEvent::Read(read) => {
@@ -300,7 +324,7 @@ impl World {
         }
     }
 
-    /// A server that was asked to stop has nothing left to do but what is under way already.
+    /// Completes a graceful shutdown: drains the queues, and responds to all pending requests.
     fn finish(&mut self, at: usize) -> Checked {
         let Some(process) = self.process(at) else { return Ok(()) };
         while let Some(first) = process.requests.pop() {
@@ -309,14 +333,16 @@ impl World {
                 return self.log_failed(at, &error);
             }
         }
-        if let Err(refusal) = self.work_off(at) {
-            return self.give_up(at, refusal);
+        if let Err(failure) = self.drain_apply_queue(at) {
+            return self.give_up(at, failure);
         }
+
         let Some(process) = self.process(at) else { return Ok(()) };
         process.applier.finish_sweeps();
         process.applier.reject_pending();
         self.deliver_replies(at)?;
         self.check_all_answered(at)?;
+
         self.note(|| format!("node {} has stopped", at + 1));
         self.end(at, End::Stop)
     }

@@ -1,4 +1,4 @@
-//! A rolling upgrade: some founders begin with a release of a lower feature level, and are
+//! A rolling upgrade: some initial members begin with a release of a lower feature level, and are
 //! restarted with the current one, one after the other.
 //!
 //! The cluster's level must never be above that of a member, and must have risen in the end.
@@ -19,7 +19,7 @@ impl World {
             return Ok(());
         };
         let pause = self.operator.around(self.plan.span / 6);
-        self.later(pause, ScheduledEvent::Upgrade);
+        self.schedule_after(pause, ScheduledEvent::Upgrade);
         self.upgrade(at)?;
         self.start(at)
     }
@@ -36,20 +36,22 @@ impl World {
 
     /// Checks a rise of the level, if there was one since the last call.
     pub(super) fn check_level(&mut self) -> Checked {
-        let Some((level, is_founding)) = self.ledger.take_rise() else { return Ok(()) };
-        if !is_founding {
+        let Some((level, is_bootstrap)) = self.ledger.take_rise() else { return Ok(()) };
+        if !is_bootstrap {
             self.tally.reach("feature levels raised");
         }
+
         let members = self.ledger.members(&self.plan);
         let mut older = self.nodes.iter().filter(|it| members.is_member(it.id) && it.level < level);
         let Some(older) = older.next().map(|node| node.id) else { return Ok(()) };
         // A new cluster does not wait for a founder that it has not met, which must upgrade then.
-        check(is_founding, "the feature level is one that every member supports", || {
+        check(is_bootstrap, "the feature level is one that every member supports", || {
             format!("it rises to {level} beside {older}")
         })?;
+
         (0..self.nodes.len()).try_for_each(|at| self.upgrade(at))?;
         for at in 0..self.nodes.len() {
-            self.later(
+            self.schedule_after(
                 Duration::ZERO,
                 ScheduledEvent::FaultEnd(super::faults::FaultEnd::Start(at)),
             );

@@ -85,8 +85,13 @@ struct Token {
 
 impl Users {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (last_password, tokens, certificates, last_serial) = Default::default();
-        Self { rng: Rng::new(plan.seed, "users"), last_password, tokens, certificates, last_serial }
+        Self {
+            rng: Rng::new(plan.seed, "users"),
+            last_password: 0,
+            tokens: Default::default(),
+            certificates: Default::default(),
+            last_serial: 0,
+        }
     }
 
     pub(super) fn any(&mut self) -> u8 {
@@ -127,15 +132,19 @@ impl World {
         if self.recovery.is_some() {
             return Ok(());
         }
+
         let Users { rng, last_password, certificates, last_serial, .. } = &mut self.users;
         *last_password += 1;
-        let (rights, user) = (self.ledger.rights().current(), rng.pick(&[1, 2]));
-        let (auth, certificate) = (self.ledger.copy().auth(), &mut certificates[usize::from(user)]);
+        let rights = self.ledger.rights().current();
+        let user = rng.pick(&[1, 2]);
+        let auth = self.ledger.copy().auth();
+        let certificate = &mut certificates[usize::from(user)];
         if certificate.is_none() && *last_serial < MAX_SERIAL {
             *certificate =
                 Certificate::issue(auth, user, *last_serial + 1, rights.revocations(user));
             *last_serial += u64::from(certificate.is_some());
         }
+
         let missing = rights.missing(*last_password);
         let pause = rng.around(Duration::from_millis(if missing.is_some() { 40 } else { 200 }));
         let change = missing.unwrap_or_else(|| match rng.below(30) {
@@ -156,14 +165,16 @@ impl World {
                 UserChange::Permit { user, is_wide: rng.coin(), right }
             }
         });
-        self.later(pause, ScheduledEvent::Administer);
+
+        self.schedule_after(pause, ScheduledEvent::Administer);
         let Some(leader) = self.leader() else { return Ok(()) };
         self.ask_of(leader, What::Users(change), Duration::from_secs(2)).map(drop)
     }
 
     /// Returns the login that a user without a token usually begins with. Some use an old password.
     pub(super) fn due_login(&mut self, user: u8) -> Option<What> {
-        let (rights, rng) = (self.ledger.rights(), &mut self.users.rng);
+        let rights = self.ledger.rights();
+        let rng = &mut self.users.rng;
         let is_due = rights.current().is_enabled && self.users.tokens[usize::from(user)].is_none();
         let passwords = rights.passwords(user).filter(|_| is_due);
         let password = passwords.take(if rng.chance(200) { 2 } else { 1 }).last()?;
@@ -183,18 +194,22 @@ impl World {
             let principal = process.shared.auth.get().certified(&it.user);
             return Ok(principal.map(|found| (client(user, found), Some((user, it.credential)))));
         }
+
         let Some(token) = &mut tokens[usize::from(user)] else {
             return Ok(Some((client(user, Principal::Anonymous), None)));
         };
-        let (sender, ((node, start), principal)) = (Some((user, token.credential)), token.session);
+        let sender = Some((user, token.credential));
+        let ((node, start), principal) = token.session;
         if node == at && self.nodes[at].runs(start) && rng.coin() {
             return Ok(Some((client(user, principal), sender)));
         }
+
         let Some(principal) = process.shared.identify(token.secret.expose().as_bytes()) else {
             return Ok(None);
         };
         // Tokens count whole milliseconds.
-        let (ttl, rounding) = (self.plan.sizes.token_ttl, Duration::from_millis(1));
+        let ttl = self.plan.sizes.token_ttl;
+        let rounding = Duration::from_millis(1);
         if principal == Principal::Invalid {
             let is_void = self.now.since(token.asked.0) + rounding >= ttl
                 || self
@@ -206,6 +221,7 @@ impl World {
             self.tally.reach("tokens rejected");
             return Ok(Some((client(user, principal), None)));
         }
+
         let idle = self.now.since(token.used_at);
         check(idle <= ttl + rounding, "an unused token expires", || {
             format!("node {} accepts one after {idle:?}", at + 1)
@@ -238,7 +254,8 @@ impl UserChange {
                 AuthCommand::SetPassword { name: name(user), hash: hash(password) }
             }
             Self::Permit { user, is_wide, right } => {
-                let (role, key) = (name(user), vec![0]);
+                let role = name(user);
+                let key = vec![0];
                 let range_end = vec![if is_wide { 0 } else { NARROW_END }];
                 match right {
                     Some(right) => {

@@ -1,4 +1,6 @@
-//! What every response is held to: it is of a kind that was promised, and it is true.
+//! Checks that every response is of a documented kind, and is true.
+//!
+//! The *single copy* is the reference store in `ledger`, which applies each entry once.
 
 use std::time::Duration;
 
@@ -20,16 +22,22 @@ const LINEARIZABLE: &str = "the history of the clients is linearizable";
 
 impl World {
     /// Checks a response, and returns what has become of its request.
-    pub(super) fn judge(&mut self, asked: &Asked, answer: &Applied) -> Result<Fate, Violation> {
+    pub(super) fn check_response(
+        &mut self,
+        asked: &Asked,
+        answer: &Applied,
+    ) -> Result<Fate, Violation> {
         let Err(error) = &answer.result else {
             self.check_permitted(asked, answer)?;
             return self.check_reply(asked, answer).map(|()| Fate::Answered);
         };
+
         self.check_denial(asked, error)?;
         self.check_pin(asked, error)?;
         if let RpcError::Alarm(_) = error {
             self.tally.reach("writes rejected by an alarm");
         }
+
         if self.ledger.allows(asked.number, answer) {
             return Ok(Fate::Failed);
         }
@@ -46,7 +54,7 @@ impl World {
         )
     }
 
-    /// What was asked for was done, and this came of it.
+    /// Checks the content of a successful response.
     fn check_reply(&mut self, asked: &Asked, answer: &Applied) -> Checked {
         let Asked { number, what, .. } = *asked;
         let detail = || format!("#{number} {what:?} is answered with {answer:?}");
@@ -98,6 +106,7 @@ impl World {
             _ if what.changes_members() => self.tally.reach("changes of members accepted"),
             _ => {}
         }
+
         let (reached, rule) = if what.is_write() {
             ("writes acknowledged", "a write is answered with what it did")
         } else {
@@ -107,18 +116,21 @@ impl World {
         check(self.ledger.allows(number, answer), rule, detail)
     }
 
-    /// The sender of a read that has succeeded had the right. The ledger checks those of writes.
+    /// Checks that a successful read was permitted. The ledger checks the permissions of writes.
     fn check_permitted(&self, asked: &Asked, answer: &Applied) -> Checked {
         let Some(needs) = Needs::of(asked.what).filter(|_| !asked.what.is_write()) else {
             return Ok(());
         };
-        let (rights, revision) = (self.ledger.rights(), answer.revision);
+
+        let rights = self.ledger.rights();
+        let revision = answer.revision;
         let in_state = rights.during(revision, revision).any(|it| it.permit(asked.sender, needs));
         let in_time = asked.what.is_local()
             || rights.since(asked.rights).any(|it| it.permit(asked.sender, needs));
         check(in_state && in_time, "nobody reads without the right", || format!("{asked:?}"))
     }
 
+    /// Checks that some state of the permissions which the node may have seen justifies a denial.
     fn check_denial(&mut self, asked: &Asked, error: &RpcError) -> Checked {
         let rights = self.ledger.rights();
         let is_true = match (asked.what, Needs::of(asked.what), error) {
@@ -151,6 +163,7 @@ impl World {
         let (What::Read(_), Some(process)) = (asked.what, &self.nodes[asked.at].process) else {
             return Ok(());
         };
+
         let waited = self.now.since(asked.since);
         let pinned_since = match error {
             // The rest of a list stays for half a minute.
@@ -158,6 +171,7 @@ impl World {
             RpcError::Busy if waited < asked.timeout / 2 => Some(asked.invoked),
             _ => None,
         };
+
         // A node that is short of space or memory gives its pins up.
         let may_be_lost = pinned_since.is_none_or(|since| process.installed_at >= since)
             || self.nodes[asked.at].was_small
@@ -172,6 +186,7 @@ impl World {
         let deposed = self.process(asked.at).map_or(0, |it| it.deposed_at) >= asked.invoked;
         let stops = self.process(asked.at).is_some_and(|it| it.is_stopping);
         let is_late = self.now.since(asked.since) >= asked.timeout;
+
         let fate = match error {
             RpcError::NotLeader { .. } | RpcError::NoLeader | RpcError::Busy => Some(Fate::Refused),
             RpcError::LevelMissing(_) if asked.level < FEATURE_LEVEL => {
@@ -223,6 +238,7 @@ impl World {
             }
             _ => None,
         };
+
         let rule = "a failure is of a kind that was promised";
         let detail = format!("#{number} {what:?} fails with {error:?}");
         fate.ok_or(Violation { rule, detail })

@@ -80,62 +80,72 @@ impl Watchers {
 }
 
 impl World {
-    /// A watcher fetches its answers, and decides what to do next.
-    pub(super) fn watch(&mut self, place: usize) -> Checked {
+    /// Lets a watcher fetch its responses, and decide what to do next.
+    pub(super) fn watch(&mut self, slot: usize) -> Checked {
         let rng = &mut self.watchers.rng;
         // In the end watchers only wait, so that nothing wakes a hub that has forgotten them.
         let choice = self.recovery.is_none().then(|| rng.below(20));
         let stalls = choice.is_none() || rng.chance(50);
         let pause = rng.around(Duration::from_millis(if stalls { 1000 } else { 50 }));
-        self.later(pause, ScheduledEvent::Watch(place));
+        self.schedule_after(pause, ScheduledEvent::Watch(slot));
+
         self.watchers.deliver();
-        self.fetch(place)?;
-        let watcher = self.watchers.all[place].as_ref();
+        self.fetch(slot)?;
+
+        let watcher = self.watchers.all[slot].as_ref();
         let is_connected = watcher.is_some_and(|it| self.nodes[it.at].runs(it.start));
         match (watcher.map(|it| it.watch.clone()), choice) {
             (None, _) | (_, Some(0)) => {
                 let watch = self.draw_watch();
-                self.begin_watch(place, watch)?;
+                self.begin_watch(slot, watch)?;
             }
             (Some(watch), _) if !is_connected || choice == Some(1) => {
                 self.tally.reach("watches resumed");
-                self.begin_watch(place, watch)?;
+                self.begin_watch(slot, watch)?;
             }
-            (_, Some(2..6)) => self.call_hub(place, Rpc::WatchProgress),
+            (_, Some(2..6)) => self.call_hub(slot, Rpc::WatchProgress),
             _ => {}
         }
-        // Answers were dropped, so windows may have room.
-        (0..self.nodes.len()).for_each(|at| self.wake_hub(at));
+
+        // The fetched responses have freed their windows, so the hubs may have more to send.
+        for at in 0..self.nodes.len() {
+            self.wake_hub(at);
+        }
         Ok(())
     }
 
-    fn fetch(&mut self, place: usize) -> Checked {
+    fn fetch(&mut self, slot: usize) -> Checked {
         // Without space or memory, a compaction also drops the events of its own revision.
         let was_full =
             self.nodes.iter().any(|it| it.was_small) || self.plan.policy.memory_bytes.is_some();
         let compacted = self.ledger.copy().compacted_revision();
         let oldest = if was_full { compacted.next() } else { compacted };
-        while let Some(watcher) = &mut self.watchers.all[place]
+
+        while let Some(watcher) = &mut self.watchers.all[slot]
             && let Some(Answer { id, header, reply, .. }) = watcher.unfetched.pop_front()
         {
-            let (revision, reply) = (header.revision, WatchReply::from(reply));
+            let revision = header.revision;
+            let reply = WatchReply::from(reply);
             self.trace.note(self.now, || format!("watch {id} at {revision}: {}", brief(&reply)));
+
             // A node that has found damage sends its watchers elsewhere.
             let shutdown = WatchReply::Ended(WatchEnd::Failed(RpcError::ShuttingDown.into()));
             if reply != shutdown || !self.nodes[watcher.at].was_damaged {
                 watcher.take(revision, &reply, oldest, &self.ledger, &mut self.tally)?;
             }
             if matches!(reply, WatchReply::Ended(_)) {
-                self.watchers.all[place] = None;
+                self.watchers.all[slot] = None;
             }
         }
         Ok(())
     }
 
     fn draw_watch(&mut self) -> Watch {
-        let (rng, copy) = (&mut self.watchers.rng, self.ledger.copy());
+        let rng = &mut self.watchers.rng;
+        let copy = self.ledger.copy();
         let key = self.plan.workload.key(rng);
         let mut watch = Watch::new([key], rng.pick(&[&[][..], &[key + 2], &[0], &[0]]));
+
         let near = revision_near(rng, copy.revision());
         watch.options.from = rng.pick(&[None, Some(near), Some(copy.compacted_revision())]);
         watch.options.prev = rng.coin();
@@ -146,17 +156,21 @@ impl World {
     }
 
     /// Replaces the watch of a watcher by this one, on any node.
-    fn begin_watch(&mut self, place: usize, watch: Watch) -> Checked {
-        self.call_hub(place, Rpc::EndWatch);
-        self.watchers.all[place] = None;
+    fn begin_watch(&mut self, slot: usize, watch: Watch) -> Checked {
+        self.call_hub(slot, Rpc::EndWatch);
+        self.watchers.all[slot] = None;
+
         self.watchers.last_id += 1;
-        let (id, at) = (self.watchers.last_id, self.watchers.rng.place(self.nodes.len()));
+        let id = self.watchers.last_id;
+        let at = self.watchers.rng.place(self.nodes.len());
         let user = self.users.any();
         let Some((caller, sender)) = self.identify(at, user)? else { return Ok(()) };
         self.note(|| format!("watch {id} asks node {} for {watch:?} as {sender:?}", at + 1));
-        let (start, call) = (self.nodes[at].starts, Rpc::Watch(watch.clone()));
-        let ((received, reported, unfetched), base) = (Default::default(), self.revision_of(at));
-        self.watchers.all[place] = Some(Watcher {
+
+        let start = self.nodes[at].starts;
+        let call = Rpc::Watch(watch.clone());
+        let base = self.revision_of(at);
+        self.watchers.all[slot] = Some(Watcher {
             id,
             at,
             start,
@@ -164,25 +178,26 @@ impl World {
             sender,
             base,
             watch,
-            received,
-            reported,
-            unfetched,
+            received: 0,
+            reported: None,
+            unfetched: VecDeque::new(),
         });
-        self.call_hub(place, call);
+        self.call_hub(slot, call);
         Ok(())
     }
 
-    fn call_hub(&mut self, place: usize, call: Rpc<'_>) {
-        let Some(Watcher { id, at, caller, .. }) = self.watchers.all[place] else { return };
+    fn call_hub(&mut self, slot: usize, call: Rpc<'_>) {
+        let Some(Watcher { id, at, caller, .. }) = self.watchers.all[slot] else { return };
         let Some(process) = &self.nodes[at].process else { return };
         let Ok(Admitted::Watch(call)) = self.admit(at, caller, RpcRequest::new(id, 0, call)) else {
             // It is denied, and the watcher tries something else.
-            self.watchers.all[place] = None;
+            self.watchers.all[slot] = None;
             return;
         };
+
         let outlet = self.watchers.outlet.clone();
         let outlet = Box::new(move |answer| _ = outlet.send(answer));
-        process.hub.watches().call(ClientId::Connection(place as u64 / 2), id, call, outlet);
+        process.hub.watches().call(ClientId::Connection(slot as u64 / 2), id, call, outlet);
     }
 }
 
@@ -205,7 +220,7 @@ impl Watcher {
             .skip(self.received)
     }
 
-    /// Checks an answer with this revision in its header. The events from `oldest` on are kept.
+    /// Checks a response with this revision in its header. The store has events from `oldest` on.
     fn take(
         &mut self,
         revision: Revision,
@@ -214,9 +229,11 @@ impl Watcher {
         ledger: &Ledger,
         tally: &mut Tally,
     ) -> Checked {
-        let (id, from) = (self.id, *self.watch.options.from.get_or_insert(revision.next()));
+        let id = self.id;
+        let from = *self.watch.options.from.get_or_insert(revision.next());
         let detail = || format!("watch {id} needs {from}, and gets {} at {revision}", brief(reply));
         let is_first = self.reported.is_none();
+
         if let WatchReply::Ended(WatchEnd::Failed(error)) = reply {
             let may_fail = match RpcError::from(error.clone()) {
                 // The node has not caught up with its cluster in time.
@@ -234,6 +251,7 @@ impl Watcher {
             }
             return check(may_fail, "a watch fails only for a reason", detail);
         }
+
         check(is_first == (*reply == WatchReply::Created), "a watch is confirmed first", detail)?;
         match reply {
             WatchReply::Created => {
@@ -251,16 +269,22 @@ impl Watcher {
                 tally.reach("answers with events");
                 self.check_events(events, ledger)?;
                 self.received += events.len();
-                let is_whole = events.iter().all(|event| event.kv.mod_revision <= revision);
-                check(is_whole || *continues, "a part of a revision says that it is one", detail)?;
+                let is_complete = events.iter().all(|event| event.kv.mod_revision <= revision);
+                check(
+                    is_complete || *continues,
+                    "a part of a revision says that it is one",
+                    detail,
+                )?;
             }
             _ => tally.reach("answers with progress"),
         }
+
         let next = self.missing(ledger).next();
         let next = next.map_or(ledger.copy().revision().next(), |event| event.kv.mod_revision);
         check(revision < next, "progress is never ahead of its events", detail)?;
         check(self.reported <= Some(revision), "a watch never goes back in time", detail)?;
         self.reported = Some(revision);
+
         // Only the events of an incomplete revision stay counted.
         let received = std::mem::take(&mut self.received);
         let is_beyond = |event: &&Event| event.kv.mod_revision > revision;
@@ -275,6 +299,7 @@ impl Watcher {
             let may = later.any(|it| it.permit(self.sender, self.needs()));
             check(may, "nobody watches without the right", || format!("watch {}", self.id))?;
         }
+
         let mut missing = self.missing(ledger).cloned();
         events.iter().try_for_each(|event| {
             let mut due = missing.next();

@@ -10,10 +10,12 @@ use crate::rng::Rng;
 impl Workload {
     /// Draws a request to a cluster whose revision is `current`.
     pub(super) fn request(&self, rng: &mut Rng, current: Revision) -> What {
-        let (key, seen) = (self.key(rng), revision_near(rng, current));
+        let key = self.key(rng);
+        let seen = revision_near(rng, current);
         if rng.chance(self.read_per_mille) {
             return read(rng, key, seen);
         }
+
         let lease = LeaseId::new(1 + rng.below(LEASES));
         What::Write(match rng.below(100) {
             // Beyond the `until` of every write so far, or beyond the ten minutes after that.
@@ -54,13 +56,16 @@ fn read(rng: &mut Rng, key: u8, seen: Revision) -> What {
         1 => Consistency::Lease,
         _ => Consistency::Linearizable,
     };
+
     match rng.below(20) {
         0 => What::Status,
         1 => What::Digests,
         2 => What::Leases,
         3..5 => What::GuardedRead { key, seen },
         _ => {
-            let (all, page, one) = (Selection::All, Selection::Page(0), Selection::Key(key));
+            let all = Selection::All;
+            let page = Selection::Page(0);
+            let one = Selection::Key(key);
             let selection = rng.pick(&[all, all, Selection::Sorted, page, page, one, one, one]);
             What::Read(Read { selection, revision: rng.chance(300).then_some(seen), consistency })
         }

@@ -13,7 +13,7 @@ use super::clients::Clients;
 use super::faults::{self, FaultEnd};
 use super::host::{SimClock, lock};
 use super::ledger::Ledger;
-use super::node::{End, Node, Refusal, broken, client_address};
+use super::node::{End, Node, NodeFailure, broken, client_address};
 use super::plan::Plan;
 use super::recovery::Recovery;
 use super::schedule::{Schedule, ScheduledEvent};
@@ -22,13 +22,13 @@ use super::snapshots::{Receipt, Transfer};
 use super::users::Users;
 use super::watchers::{WATCHERS, Watchers};
 use crate::network::{self, Network};
-use crate::node::seat;
+use crate::node::index_of;
 use crate::rng::Rng;
 use crate::show;
 use crate::trace::Trace;
 use crate::violation::{Checked, Violation};
 
-/// More steps than this are none of a run that makes any progress.
+/// A run with more steps than this is considered stuck.
 const MAX_STEPS: u64 = 3_000_000;
 
 #[derive(Debug)]
@@ -51,18 +51,19 @@ pub(super) struct World {
     pub(super) rng: Rng,
     /// Draws the changes of the members.
     pub(super) operator: Rng,
-    /// Snapshots on their way, by their numbers, and how many there were.
+    /// The snapshot transfers in progress, by number.
     pub(super) transfers: BTreeMap<u64, Transfer>,
+    /// The number of the latest snapshot transfer.
     pub(super) sent: u64,
     pub(super) receipts: Vec<Receipt>,
-    /// Once the trouble is over.
+    /// Set once the faults have stopped.
     pub(super) recovery: Option<Recovery>,
     /// The slow hardware on which the run ends.
     pub(super) conditions: Option<Conditions>,
     pub(super) tally: Tally,
     pub(super) trace: Trace,
-    /// What the clock of the machine is taken to have shown at the beginning. What is asked of it
-    /// is how much later it is, and that is simulated.
+    /// The `Instant` that stands for the start of the run. Only differences from it matter, so the
+    /// run stays deterministic.
     pub(super) base: Instant,
 }
 
@@ -96,7 +97,7 @@ impl World {
         }
     }
 
-    /// Lets the whole run happen: the part with faults, the recovery, and the aftermath.
+    /// Runs the cluster with faults, lets it recover, and makes the final checks.
     pub(super) fn run(&mut self) -> Checked {
         for at in 0..self.nodes.len() {
             self.start(at)?;
@@ -105,9 +106,10 @@ impl World {
             self.think(client);
         }
         (0..WATCHERS).try_for_each(|watcher| self.watch(watcher))?;
-        self.later(self.plan.gap, ScheduledEvent::Strike);
+
+        self.schedule_after(self.plan.gap, ScheduledEvent::Strike);
         if self.plan.spares > 0 {
-            self.later(self.plan.gap, ScheduledEvent::Operate);
+            self.schedule_after(self.plan.gap, ScheduledEvent::Operate);
         }
         if self.plan.changes_settings {
             self.configure()?;
@@ -115,36 +117,44 @@ impl World {
         if self.plan.has_users {
             self.administer()?;
         }
-        self.later(self.plan.span / 6, ScheduledEvent::Upgrade);
+        self.schedule_after(self.plan.span / 6, ScheduledEvent::Upgrade);
+
         self.pass(self.plan.span)?;
         self.begin_recovery()?;
-        while !self.happen()? {}
+        while !self.handle_next_event()? {}
         self.aftermath()?;
         self.run_on_slow_hardware()?;
-        (0..self.nodes.len()).for_each(|at| self.count_reads(at));
-        Ok(())
-    }
 
-    pub(super) fn pass(&mut self, span: Duration) -> Checked {
-        let ends = self.now + span;
-        while self.now < ends {
-            self.happen()?;
+        for at in 0..self.nodes.len() {
+            self.count_reads(at);
         }
         Ok(())
     }
 
-    /// Lets the next thing happen; `true` when the cluster has recovered.
-    pub(super) fn happen(&mut self) -> Result<bool, Violation> {
+    /// Handles events until this much simulated time has passed.
+    pub(super) fn pass(&mut self, span: Duration) -> Checked {
+        let ends = self.now + span;
+        while self.now < ends {
+            self.handle_next_event()?;
+        }
+        Ok(())
+    }
+
+    /// Handles the next event. Returns true if that is a probe which finds the cluster recovered.
+    pub(super) fn handle_next_event(&mut self) -> Result<bool, Violation> {
         let Some((at, event)) = self.schedule.pop() else {
             let detail = format!("after {} steps", self.steps);
             return Err(Violation { rule: "a cluster is never still for ever", detail });
         };
-        (self.now, self.steps) = (at, self.steps + 1);
+
+        self.now = at;
+        self.steps += 1;
         *lock(&self.clock.0) = at;
         if self.steps > MAX_STEPS {
             let detail = format!("at {at:?}");
             return Err(Violation { rule: "a run comes to its end", detail });
         }
+
         match event {
             ScheduledEvent::Arrival { message, sent } => self.arrive(message, sent)?,
             ScheduledEvent::Step { at, start, step } => {
@@ -164,12 +174,13 @@ impl World {
             ScheduledEvent::FaultEnd(end) => self.heal(&end)?,
             ScheduledEvent::Probe => return self.probe(),
         }
-        self.hand_out_receipts()?;
+
+        self.deliver_receipts()?;
         self.check_level()?;
         Ok(false)
     }
 
-    pub(super) fn later(&mut self, after: Duration, event: ScheduledEvent) {
+    pub(super) fn schedule_after(&mut self, after: Duration, event: ScheduledEvent) {
         self.schedule.push(self.now + after, event);
     }
 
@@ -178,7 +189,7 @@ impl World {
     }
 
     pub(super) fn send(&mut self, message: &Message) {
-        let link = (seat(message.from), seat(message.to));
+        let link = (index_of(message.from), index_of(message.to));
         let sent = self.now;
         let arrivals = self.network.transmit(link, message, self.now, &mut ());
         for at in arrivals.into_iter().flatten() {
@@ -187,7 +198,8 @@ impl World {
     }
 
     fn arrive(&mut self, message: Message, sent: Time) -> Checked {
-        let (from, to) = (seat(message.from), seat(message.to));
+        let from = index_of(message.from);
+        let to = index_of(message.to);
         if !self.network.delivers((from, to), sent) {
             return Ok(());
         }
@@ -204,52 +216,54 @@ impl World {
         (0..self.nodes.len()).filter(|at| leads(at).is_some()).max_by_key(leads)
     }
 
-    /// Starts the process of a node that is used, if it is down. Where there is no room for that,
-    /// it is tried again later.
+    /// Starts a node that is in use and down. A start that fails on a full disk is retried later.
     pub(super) fn start(&mut self, at: usize) -> Checked {
         if self.nodes[at].process.is_some() || !self.nodes[at].is_used {
             return Ok(());
         }
+
         match self.nodes[at].start(&self.plan, &self.clock) {
             Ok(()) => {}
-            Err(Refusal::System(why)) if self.nodes[at].is_bounded => {
+            Err(NodeFailure::System(why)) if self.nodes[at].is_bounded => {
                 self.tally.reach("starts without room");
                 self.note(|| format!("node {} does not start: {why}", at + 1));
                 if self.recovery.is_some() {
                     self.nodes[at].set_room(None);
                 }
-                self.later(
+                self.schedule_after(
                     Duration::from_millis(500),
                     ScheduledEvent::FaultEnd(FaultEnd::Start(at)),
                 );
                 return Ok(());
             }
-            Err(Refusal::System(detail)) => {
+            Err(NodeFailure::System(detail)) => {
                 let rule = "a node starts where there is room";
                 return Err(Violation { rule, detail });
             }
-            Err(Refusal::Damaged(error)) => return self.give_up(at, broken(error.to_string())),
-            Err(Refusal::Broken(violation)) => return Err(violation),
+            Err(NodeFailure::Damaged(error)) => return self.give_up(at, broken(error.to_string())),
+            Err(NodeFailure::Broken(violation)) => return Err(violation),
         }
+
         self.note(|| format!("node {} starts", at + 1));
         let Some(process) = &self.nodes[at].process else { return Ok(()) };
         if process.replica.raft().status().recovering {
             self.tally.reach("starts with a repaired log");
         }
         self.ledger.check_digest(at, process.applier.store().digest())?;
+
         self.schedule_check(at);
-        // It has at least the notice of its settings, so the loop gets its first turn.
+        // The notice of the settings is always queued, so the event loop gets its first turn.
         self.collect(at, Vec::new())?;
         self.connect(at)
     }
 
-    /// The processes that run, and the new one of this node, find each other.
+    /// Connects a node that has just started with all running nodes, in both directions.
     fn connect(&mut self, at: usize) -> Checked {
         let running = |node: &usize| *node != at && self.nodes[*node].process.is_some();
         let others: Vec<usize> = (0..self.nodes.len()).filter(running).collect();
         for other in others {
             for (node, peer) in [(at, other), (other, at)] {
-                let (peer, feature_level) = (self.nodes[peer].id, self.nodes[peer].level);
+                let Node { id: peer, level: feature_level, .. } = self.nodes[peer];
                 let client_address = Some(client_address(peer));
                 let introduced = Event::Introduced { peer, feature_level };
                 self.turn(node, vec![introduced, Event::Connected { peer, client_address }])?;
@@ -262,11 +276,14 @@ impl World {
         let Some(start) = self.nodes[at].process.as_ref().map(|process| process.start) else {
             return Ok(());
         };
+
         self.note(|| format!("the process of node {} ends: {end:?}", at + 1));
         self.count_reads(at);
         self.break_transfers(at);
         self.nodes[at].end(end, &mut self.rng);
         self.forget_requests(at, start)?;
+
+        // Only some of the nodes notice the exit immediately.
         let gone = self.nodes[at].id;
         for other in 0..self.nodes.len() {
             if other != at && self.rng.coin() {
@@ -301,11 +318,14 @@ impl World {
         }
     }
 
-    /// A server is asked to stop, and is started again some time after it has.
+    /// Shuts a server down gracefully, and schedules its restart.
     pub(super) fn ask_to_stop(&mut self, at: usize, lasts: Duration) -> Checked {
         let Some(process) = self.process(at).filter(|it| it.pause.is_none()) else { return Ok(()) };
         process.is_stopping = true;
-        self.later(Duration::from_secs(3) + lasts, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        self.schedule_after(
+            Duration::from_secs(3) + lasts,
+            ScheduledEvent::FaultEnd(FaultEnd::Start(at)),
+        );
         self.turn(at, vec![Event::Stop])
     }
 }

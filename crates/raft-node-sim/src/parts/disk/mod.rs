@@ -21,42 +21,43 @@ use super::rng::Rng;
 /// The unit that a power loss keeps or loses atomically.
 pub const SECTOR_BYTES: usize = 512;
 
-/// What a file is given at once, on a disk that may be full.
+/// The unit of allocation on a disk that tracks its block usage.
 const BLOCK_BYTES: usize = 4096;
 
 /// A range of sectors in a file, which is identified by its number.
 pub type Extent = (usize, Range<usize>);
 
+/// The directory: maps each name to the number of its file.
 type Names = BTreeMap<String, usize>;
 
 /// A simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     /// Syncs of files wait while this is locked.
     sync_gate: Arc<Mutex<()>>,
 }
 
 #[derive(Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-struct State {
+struct DiskState {
     files: Vec<File>,
     names: Names,
     /// The changes of names since the last sync of the directory. Each inner list is atomic.
-    past_names: Vec<Vec<NameChange>>,
+    unsynced_names: Vec<Vec<NameChange>>,
     is_locked: bool,
-    /// Tells the logs that are made on this disk from each other.
+    /// The last unique number that was issued. It distinguishes the logs created on this disk.
     next_number: u64,
-    /// The bytes written since the last question, except zeros.
+    /// The sectors written with non-zero data since the last [`SimDisk::take_written`].
     written: Vec<Extent>,
-    /// How many changes happen before the process ends; none, if it goes on.
+    /// The number of changes until the process crashes, if a crash is planned.
     changes_left: Option<u64>,
-    /// Mistakes to be noticed: files, or directories, that are not synced whatever is said.
+    /// Injected bugs: syncs of files, or of directories, report success but do nothing.
     omits_files: bool,
     omits_directories: bool,
-    /// How many blocks there are, if they are counted.
+    /// The capacity in blocks, if the disk tracks its block usage.
     blocks: Option<usize>,
-    reports_room: bool,
+    reports_free_space: bool,
     script: Option<Script>,
 }
 
@@ -67,7 +68,7 @@ struct NameChange {
     new: Option<usize>,
 }
 
-/// Gives a name to a file, or to none. Returns the file that had it.
+/// Points a name at a file, or removes the name. Returns the file that had the name before.
 fn set_name(names: &mut Names, name: &str, file: Option<usize>) -> Option<usize> {
     match file {
         Some(file) => names.insert(name.into(), file),
@@ -79,12 +80,12 @@ fn set_name(names: &mut Names, name: &str, file: Option<usize>) -> Option<usize>
 struct File {
     bytes: Vec<u8>,
     synced_len: usize,
-    /// What the sectors written since the last sync held before, of those that lay in the file.
-    /// All others held nothing, and are not listed.
+    /// The durable contents of the sectors that were overwritten since the last sync. Sectors
+    /// beyond `synced_len` had no contents, and are not listed.
     past: BTreeMap<usize, [u8; SECTOR_BYTES]>,
-    /// The blocks that it was given, where they are counted.
+    /// The allocated blocks, if the disk tracks its block usage.
     blocks: BTreeSet<usize>,
-    /// Has a clone for each handle.
+    /// Each open handle holds a clone, so the reference count shows whether the file is open.
     handles: Arc<()>,
     /// Only on a scripted disk, while something is unsynced.
     journal: Option<Journal>,
@@ -96,8 +97,10 @@ impl File {
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);
         }
-        let held = self.synced_len.div_ceil(SECTOR_BYTES);
-        for sector in start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES).min(held) {
+
+        // Remember the durable contents of each sector before its first overwrite.
+        let synced_sectors = self.synced_len.div_ceil(SECTOR_BYTES);
+        for sector in start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES).min(synced_sectors) {
             let held = &self.bytes[sector * SECTOR_BYTES..];
             let held = &held[..held.len().min(SECTOR_BYTES)];
             self.past.entry(sector).or_insert_with(|| {
@@ -106,10 +109,11 @@ impl File {
                 past
             });
         }
+
         self.bytes[start..end].copy_from_slice(bytes);
     }
 
-    /// Makes it longer, by what takes no block, or shorter, which no loss of power takes back.
+    /// Extends the file without allocating blocks, or truncates the file durably.
     fn set_len(&mut self, len: usize) {
         self.bytes.resize(len, 0);
         self.synced_len = self.synced_len.min(len);
@@ -125,6 +129,7 @@ impl File {
 
     /// Some of what was not synced is lost, and the rest is durable from now on.
     fn lose_power(&mut self, rng: &mut Rng) {
+        // An overwritten sector may revert to its durable contents.
         for (sector, past) in std::mem::take(&mut self.past) {
             let start = sector * SECTOR_BYTES;
             let end = self.bytes.len().min(start + SECTOR_BYTES);
@@ -132,6 +137,8 @@ impl File {
                 self.bytes[start..end].copy_from_slice(&past[..end - start]);
             }
         }
+
+        // An appended sector may be lost. The file ends with the last sector that survives.
         let mut len = self.synced_len;
         for sector in len.div_ceil(SECTOR_BYTES)..self.bytes.len().div_ceil(SECTOR_BYTES) {
             let start = sector * SECTOR_BYTES;
@@ -147,82 +154,101 @@ impl File {
     }
 }
 
-impl State {
-    /// Counts a change. `Ok(false)` is the last one of a process: it happens, but is not reported.
-    fn change(&mut self, describe: impl FnOnce(&Names) -> String) -> io::Result<bool> {
+/// What the process learns about a change that takes effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    Success,
+    /// The call fails all the same, as when the process crashes before the call returns.
+    Failure,
+}
+
+impl Report {
+    fn into_result(self) -> io::Result<()> {
+        match self {
+            Self::Success => Ok(()),
+            Self::Failure => Err(process_crashed()),
+        }
+    }
+}
+
+impl DiskState {
+    /// Counts a change. After an error, the change must not take effect.
+    fn change(&mut self, describe: impl FnOnce(&Names) -> String) -> io::Result<Report> {
         if let Some(script) = &mut self.script {
             return script.change(describe(&self.names));
         }
+
         match &mut self.changes_left {
-            None => Ok(true),
-            Some(0) => Err(gone()),
+            None => Ok(Report::Success),
+            Some(0) => Err(process_crashed()),
             Some(left) => {
                 *left -= 1;
-                Ok(*left > 0)
+                Ok(if *left > 0 { Report::Success } else { Report::Failure })
             }
         }
     }
 
-    fn change_file(&mut self, verb: &str, file: usize) -> io::Result<bool> {
+    fn change_file(&mut self, verb: &str, file: usize) -> io::Result<Report> {
         self.change(|names| {
             let name = names.iter().find(|(_, named)| **named == file);
             format!("{verb} {}", name.map_or("?", |(name, _)| name))
         })
     }
 
-    /// Gives each of these names to a file, or to none.
+    /// Atomically points each of these names at a file, or removes the name.
     fn change_names(&mut self, verb: &str, changes: &[(&str, Option<usize>)]) -> io::Result<()> {
         let describe = |_: &Names| changes.iter().fold(verb.to_owned(), |all, it| all + " " + it.0);
-        let is_told = self.change(describe)?;
+        let report = self.change(describe)?;
+
         let changes = changes.iter().map(|&(name, new)| NameChange {
             name: name.into(),
             old: set_name(&mut self.names, name, new),
             new,
         });
-        self.past_names.push(changes.collect());
-        told(is_told)
+        self.unsynced_names.push(changes.collect());
+        report.into_result()
     }
 
-    /// Takes back the last changes of names that were not synced.
+    /// Reverts the unsynced directory changes, except for the first `kept`.
     fn restore_names(&mut self, kept: usize) {
-        for lost in self.past_names.drain(kept..).rev().flatten() {
+        for lost in self.unsynced_names.drain(kept..).rev().flatten() {
             set_name(&mut self.names, &lost.name, lost.old);
         }
-        self.past_names.clear();
+        self.unsynced_names.clear();
     }
 
-    /// Where blocks are counted, files are large, and come and go: those that nothing can bring
-    /// back take no memory.
-    fn forget_nameless(&mut self) {
-        if self.blocks.is_some() && self.past_names.is_empty() {
-            let named: BTreeSet<usize> = self.names.values().copied().collect();
-            let files = self.files.iter_mut().enumerate();
-            let closed = files.filter(|(_, file)| Arc::strong_count(&file.handles) == 1);
-            for (_, file) in closed.filter(|(file, _)| !named.contains(file)) {
+    /// Frees the memory of files that are closed and durably removed. Only disks that track their
+    /// block usage need this, because their files are large and short-lived.
+    fn free_removed_files(&mut self) {
+        if self.blocks.is_none() || !self.unsynced_names.is_empty() {
+            return;
+        }
+
+        let named: BTreeSet<usize> = self.names.values().copied().collect();
+        for (number, file) in self.files.iter_mut().enumerate() {
+            let is_closed = Arc::strong_count(&file.handles) == 1;
+            if is_closed && !named.contains(&number) {
                 *file = File::default();
             }
         }
     }
 
-    /// How many blocks the files take that have a name.
+    /// Returns the number of blocks that the files in the directory occupy.
     fn used_blocks(&self) -> usize {
         self.names.values().map(|file| self.files[*file].blocks.len()).sum()
     }
 
-    /// Gives a file the blocks that these bytes take, if there are as many; or says whether there
-    /// are.
-    fn give(&mut self, file: usize, bytes: Range<usize>, is_for_good: bool) -> io::Result<()> {
-        let Some(all) = self.blocks else { return Ok(()) };
+    /// Returns the blocks that a file lacks for this byte range, or an error if they do not fit.
+    fn check_blocks(&self, file: usize, bytes: Range<usize>) -> io::Result<Vec<usize>> {
+        let Some(all) = self.blocks else { return Ok(Vec::new()) };
+
         let wanted = bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES);
         let held = &self.files[file].blocks;
         let new: Vec<usize> = wanted.filter(|block| !held.contains(block)).collect();
         if !new.is_empty() && self.used_blocks() + new.len() > all {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if is_for_good {
-            self.files[file].blocks.extend(new);
-        }
-        Ok(())
+        Ok(new)
     }
 
     fn find(&self, name: &str) -> io::Result<usize> {
@@ -230,21 +256,17 @@ impl State {
     }
 }
 
-fn gone() -> io::Error {
+fn process_crashed() -> io::Error {
     io::Error::other("the process has ended")
-}
-
-fn told(is_told: bool) -> io::Result<()> {
-    if is_told { Ok(()) } else { Err(gone()) }
 }
 
 impl SimDisk {
     /// Creates an empty disk. `number` distinguishes its logs from those of other disks.
     pub fn new(number: u64) -> Self {
-        Self::of(State { next_number: number, ..State::default() })
+        Self::of(DiskState { next_number: number, ..DiskState::default() })
     }
 
-    fn of(state: State) -> Self {
+    fn of(state: DiskState) -> Self {
         Self { state: Arc::new(Mutex::new(state)), sync_gate: Arc::default() }
     }
 
@@ -258,7 +280,7 @@ impl SimDisk {
     /// Like [`counting`](Self::counting), but the disk also reports its free space.
     pub fn reporting(number: u64) -> Self {
         let disk = Self::counting(number);
-        disk.state().reports_room = true;
+        disk.state().reports_free_space = true;
         disk
     }
 
@@ -269,14 +291,15 @@ impl SimDisk {
         state.blocks = Some(more.unwrap_or(usize::MAX));
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Injects a bug: syncs of files or directories report success but do nothing.
     pub fn omit_syncs(&self, files: bool, directories: bool) {
         let mut state = self.state();
-        (state.omits_files, state.omits_directories) = (files, directories);
+        state.omits_files = files;
+        state.omits_directories = directories;
     }
 
     /// Crashes the process at its `changes`th change from now. That change is made but not synced.
@@ -298,7 +321,7 @@ impl SimDisk {
         for file in &mut state.files {
             file.lose_power(rng);
         }
-        let kept = rng.place(state.past_names.len() + 1);
+        let kept = rng.place(state.unsynced_names.len() + 1);
         state.restore_names(kept);
     }
 
@@ -352,7 +375,7 @@ impl SimDisk {
     pub fn lose(&self, name: &str) {
         let state = &mut *self.state();
         state.names.remove(name);
-        for change in &mut state.past_names {
+        for change in &mut state.unsynced_names {
             change.retain(|change| change.name != name);
         }
     }
@@ -395,6 +418,7 @@ impl Disk for SimDisk {
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let mut state = self.state();
         state.check_space_for_new_file()?;
+
         let file = state.files.len();
         state.files.push(File::default());
         state.change_names("create", &[(name, Some(file))])?;
@@ -415,12 +439,12 @@ impl Disk for SimDisk {
 
     fn sync_directory(&self) -> io::Result<()> {
         let mut state = self.state();
-        let is_told = state.change(|_| "sync directory".into())?;
+        let report = state.change(|_| "sync directory".into())?;
         if !state.omits_directories {
-            state.past_names.clear();
+            state.unsynced_names.clear();
         }
-        state.forget_nameless();
-        told(is_told)
+        state.free_removed_files();
+        report.into_result()
     }
 
     fn lock(&self, _: &str) -> io::Result<SimLock> {
@@ -439,7 +463,7 @@ impl Disk for SimDisk {
 
     fn free_bytes(&self) -> Option<u64> {
         let state = self.state();
-        let Some(all) = state.blocks.filter(|_| state.reports_room) else {
+        let Some(all) = state.blocks.filter(|_| state.reports_free_space) else {
             return state.reported_free_bytes();
         };
         Some(all.saturating_sub(state.used_blocks()).saturating_mul(BLOCK_BYTES) as u64)
@@ -463,9 +487,9 @@ impl SimFile {
     /// If the process has crashed.
     pub fn set_len(&self, len_bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        let is_told = state.change_file("resize", self.file)?;
+        let report = state.change_file("resize", self.file)?;
         state.set_len(self.file, offset(len_bytes)?);
-        told(is_told)
+        report.into_result()
     }
 }
 
@@ -484,6 +508,7 @@ impl DiskFile for SimFile {
         if let Some(script) = &mut state.script {
             script.read(bytes.len())?;
         }
+
         let held = state.files[self.file].bytes.get(start..start.saturating_add(bytes.len()));
         bytes.copy_from_slice(held.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -495,14 +520,17 @@ impl DiskFile for SimFile {
         if state.script.is_some() {
             return state.write_scripted(self.file, bytes, start);
         }
-        state.give(self.file, start..start + bytes.len(), true)?;
-        let is_told = state.change_file("write", self.file)?;
+
+        let new_blocks = state.check_blocks(self.file, start..start + bytes.len())?;
+        state.files[self.file].blocks.extend(new_blocks);
+
+        let report = state.change_file("write", self.file)?;
         state.files[self.file].write(bytes, start);
         if bytes.iter().any(|byte| *byte != 0) {
             let sectors = start / SECTOR_BYTES..(start + bytes.len()).div_ceil(SECTOR_BYTES);
             state.written.push((self.file, sectors));
         }
-        told(is_told)
+        report.into_result()
     }
 
     fn set_size(&self, size_bytes: u64) -> io::Result<()> {
@@ -511,21 +539,21 @@ impl DiskFile for SimFile {
 
     fn allocate(&self, size_bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.give(self.file, 0..offset(size_bytes)?, false)?;
+        state.check_blocks(self.file, 0..offset(size_bytes)?)?;
         state.preallocate(self.file, offset(size_bytes)?)
     }
 
     fn sync(&self) -> io::Result<()> {
+        // Wait while a test holds back the syncs.
         drop(self.disk.hold_syncs());
+
         let mut state = self.disk.state();
-        if state.change_file("sync", self.file)? {
-            if !state.omits_files {
-                state.files[self.file].sync();
-            }
-            return Ok(());
+        // Unlike a write, an interrupted sync has no effect.
+        state.change_file("sync", self.file)?.into_result()?;
+        if !state.omits_files {
+            state.files[self.file].sync();
         }
-        // Nobody waited for this one: it has done nothing yet.
-        Err(gone())
+        Ok(())
     }
 }
 
@@ -557,6 +585,7 @@ mod tests {
             disk.lose_power(&mut Rng::new(seed, "test"));
             seen.insert(read(&file));
         }
+
         let all = [[1, 1, 1], [1, 1, 2], [1, 2, 1], [1, 2, 2]];
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), all);
     }
@@ -570,10 +599,12 @@ mod tests {
             file.sync().expect("synced");
             disk.rename("a", "b").expect("renamed");
             disk.create("c").expect("made");
+
             disk.lose_power(&mut Rng::new(seed, "test"));
             assert_eq!(read(&file), [3, 3, 3]);
             names.insert(disk.list().expect("listed").join(" "));
         }
+
         assert_eq!(names.into_iter().collect::<Vec<_>>(), ["a", "b", "b c"]);
     }
 
@@ -581,9 +612,11 @@ mod tests {
     fn the_last_change_of_a_process_is_made_and_not_told() {
         let (disk, file) = disk_with_a_file();
         disk.stop_after(1);
+
         assert!(file.write_at(&[4; SECTOR_BYTES], 0).is_err(), "nobody is told");
         assert!(file.write_at(&[5; SECTOR_BYTES], 0).is_err(), "nothing happens any more");
         assert_eq!(read(&file), [4, 1, 1]);
+
         disk.restart();
         assert!(file.sync().is_ok());
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
 
-use super::{File, SECTOR_BYTES, SimDisk, State, set_name, told};
+use super::{DiskState, File, Report, SECTOR_BYTES, SimDisk, set_name};
 
 /// What a write does when the disk is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,12 +34,14 @@ pub(super) struct Script {
     reads: usize,
     read_bytes: usize,
     written_bytes: usize,
+
     power_fails_at: Option<usize>,
-    /// With whether that change takes effect.
+    /// The number of a change that fails, and whether the change takes effect all the same.
     change_fails_at: Option<(usize, bool)>,
     read_fails_at: Option<usize>,
-    /// The start and the end of the operation's line in the history.
+    /// The prefix and suffix that select the next operation to fail, by its line in the history.
     next_to_fail: Option<(&'static str, &'static str)>,
+
     when_full: WhenFull,
     capacity_bytes: Option<usize>,
     reports_capacity: bool,
@@ -76,7 +78,7 @@ impl Edit {
 }
 
 impl File {
-    /// Must be called before the edit is made.
+    /// Adds an edit to the journal. Must be called before the edit is made.
     fn record(&mut self, edit: Edit) {
         let begin = || Journal { durable: self.bytes.clone(), edits: Vec::new() };
         self.journal.get_or_insert_with(begin).edits.push(edit);
@@ -102,23 +104,25 @@ fn failed() -> io::Error {
 }
 
 impl Script {
-    /// Counts a change. `Ok(false)` means that it takes effect and then fails.
-    pub(super) fn change(&mut self, operation: String) -> io::Result<bool> {
+    /// Counts a change. After an error, the change must not take effect.
+    pub(super) fn change(&mut self, operation: String) -> io::Result<Report> {
         let nth = self.changes;
         self.changes += 1;
+
         let matches = |(start, end): &mut (&str, &str)| {
             operation.starts_with(*start) && operation.ends_with(*end)
         };
         let is_next_to_fail = self.next_to_fail.take_if(matches).is_some();
         let is_sync = operation.starts_with("sync");
         self.history.push(operation);
+
         let takes_effect = match (self.power_fails_at, self.change_fails_at) {
             _ if is_next_to_fail => false,
             (Some(at), _) if nth >= at => nth == at,
             (_, Some((at, takes_effect))) if nth == at => takes_effect,
-            _ => return Ok(true),
+            _ => return Ok(Report::Success),
         };
-        if takes_effect && !is_sync { Ok(false) } else { Err(failed()) }
+        if takes_effect && !is_sync { Ok(Report::Failure) } else { Err(failed()) }
     }
 
     pub(super) fn read(&mut self, bytes: usize) -> io::Result<()> {
@@ -129,7 +133,7 @@ impl Script {
     }
 }
 
-impl State {
+impl DiskState {
     fn script(&mut self) -> &mut Script {
         self.script.as_mut().expect("the disk was created by `SimDisk::scripted`")
     }
@@ -169,17 +173,26 @@ impl State {
     }
 
     pub(super) fn write_scripted(&mut self, file: usize, all: &[u8], at: usize) -> io::Result<()> {
-        let is_told = self.change_file("write", file)?;
+        let report = self.change_file("write", file)?;
         let Script { when_full, capacity_bytes, .. } = *self.script();
-        let free = capacity_bytes.filter(|_| when_full == WhenFull::CopiesOnWrite);
-        let free = free.map(|capacity| capacity.saturating_sub(self.used_bytes()));
-        let bytes = &all[..free.map_or(all.len(), |it| all.len().min(it - it % SECTOR_BYTES))];
+
+        // A copy-on-write disk writes only as many whole sectors as are free.
+        let bytes = match capacity_bytes {
+            Some(capacity) if when_full == WhenFull::CopiesOnWrite => {
+                let free = capacity.saturating_sub(self.used_bytes());
+                &all[..all.len().min(free - free % SECTOR_BYTES)]
+            }
+            _ => all,
+        };
+
         let end = at + bytes.len();
         let growth = self.growth(file, end);
         let space = self.check_space(growth);
         if space.is_err() && when_full != WhenFull::WritesAnyway {
             return space;
         }
+
+        // Each sector is an edit of its own, because a power loss can tear the write.
         for sector in at / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             let start = at.max(sector * SECTOR_BYTES);
             let part = &bytes[start - at..end.min((sector + 1) * SECTOR_BYTES) - at];
@@ -188,10 +201,11 @@ impl State {
         }
         self.files[file].write(bytes, at);
         self.script().written_bytes += bytes.len();
+
         if bytes.len() < all.len() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        told(is_told)?;
+        report.into_result()?;
         if growth > 0 { space } else { Ok(()) }
     }
 
@@ -206,13 +220,15 @@ impl State {
         if !self.script.as_ref().is_some_and(|script| script.preallocates) {
             return Ok(());
         }
-        let is_told = self.change_file("reserve", file)?;
+
+        let report = self.change_file("reserve", file)?;
         self.check_space(self.growth(file, len))?;
+
         let old_len = self.files[file].bytes.len();
         let sectors = old_len / SECTOR_BYTES..len / SECTOR_BYTES;
         self.script().preallocated.extend(sectors.map(|sector| (file, sector)));
         self.set_len(file, len.max(old_len));
-        told(is_told)
+        report.into_result()
     }
 }
 
@@ -232,7 +248,7 @@ impl SimDisk {
     /// Returns an independent, unlocked copy: what a killed process leaves.
     #[must_use]
     pub fn copy(&self) -> Self {
-        Self::of(State { is_locked: false, ..self.state().clone() })
+        Self::of(DiskState { is_locked: false, ..self.state().clone() })
     }
 
     pub fn changes(&self) -> usize {
@@ -333,7 +349,7 @@ impl SimDisk {
     }
 
     pub fn unsynced_names(&self) -> usize {
-        self.state().past_names.len()
+        self.state().unsynced_names.len()
     }
 
     /// Returns the disk after a power loss that keeps the first `names` unsynced changes of names,
@@ -342,13 +358,15 @@ impl SimDisk {
     pub fn crash(&self, mut keeps: impl FnMut(usize) -> bool, names: usize) -> Self {
         let unsynced = self.unsynced().into_iter().enumerate();
         let kept: BTreeSet<_> = unsynced.filter(|(nth, _)| keeps(*nth)).map(|(_, it)| it).collect();
-        let mut state = State { is_locked: false, ..self.state().clone() };
+
+        let mut state = DiskState { is_locked: false, ..self.state().clone() };
         let files = state.files.iter_mut().enumerate();
         for (number, file) in files.filter(|(_, file)| file.journal.is_some()) {
             let is_kept = |sector| kept.contains(&(number, sector));
             *file = file.surviving(|edit| edit.sector().is_some_and(is_kept));
         }
-        state.restore_names(names.min(state.past_names.len()));
+        state.restore_names(names.min(state.unsynced_names.len()));
+
         let script = state.script();
         script.power_fails_at = None;
         script.change_fails_at = None;
@@ -361,13 +379,16 @@ impl SimDisk {
     /// each unsynced change of names, each new length, and each sector of each write.
     pub fn after_power_loss(&self, mut keeps: impl FnMut() -> bool) -> BTreeMap<String, Vec<u8>> {
         let state = self.state();
+
+        // Revert to the durable directory, then redo the changes that survive.
         let mut names = state.names.clone();
-        for change in state.past_names.iter().rev().flatten() {
+        for change in state.unsynced_names.iter().rev().flatten() {
             set_name(&mut names, &change.name, change.old);
         }
-        for change in state.past_names.iter().filter(|_| keeps()).flatten() {
+        for change in state.unsynced_names.iter().filter(|_| keeps()).flatten() {
             set_name(&mut names, &change.name, change.new);
         }
+
         let files = names.into_iter();
         files.map(|(name, file)| (name, state.files[file].surviving(|_| keeps()).bytes)).collect()
     }

@@ -28,6 +28,7 @@ impl History {
             };
             self.events.push(Event::new(kind, pair, old.cloned()));
         }
+
         self.states.insert(revision, pairs);
         self.created_at.insert(revision, now);
     }
@@ -48,6 +49,7 @@ impl History {
 }
 
 fn deletion(key: &Bytes, mod_revision: Revision) -> KeyValue {
-    let (key, value) = (key.clone(), Bytes::default());
+    let key = key.clone();
+    let value = Bytes::default();
     KeyValue { key, value, create_revision: Revision::ZERO, mod_revision, version: 0, lease: None }
 }

@@ -49,12 +49,15 @@ impl Leases {
         if let Some(What::SkipTime { millis }) = what {
             self.skipped += Duration::from_millis(millis);
         }
-        let (now, clock) = (self.real_time(now), Duration::from_millis(store.clock().now));
+
+        let now = self.real_time(now);
+        let clock = Duration::from_millis(store.clock().now);
         let rule = "the clock of the store neither falls nor runs ahead";
         check((self.clock..=now).contains(&clock), rule, || {
             format!("it goes from {:?} to {clock:?} at {now:?}", self.clock)
         })?;
         self.clock = clock;
+
         for id in (1..=LEASES).map(LeaseId::new) {
             let lease = store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 0);
             if let LeaseReply::Remaining { granted_millis, .. } = lease {

@@ -1,7 +1,7 @@
-//! [`Ledger`]: what the cluster has done, as a single copy would have done it, and what every node
-//! and every answer is held to.
+//! [`Ledger`]: the reference against which every node and every response is checked. It holds the
+//! committed log, and the *single copy*: a store that applies each entry exactly once.
 //!
-//! `requests` checks that answers are linearizable. The single copy is a real store, so `leases`,
+//! `requests` checks that responses are linearizable. The single copy is a real store, so `leases`,
 //! `outcomes` and `rights` check its rules in turn, and `history` remembers what it has compacted.
 
 mod history;
@@ -37,7 +37,6 @@ use super::read::Selection;
 use super::users::{Credential, Sender};
 use crate::violation::{Checked, Violation, check};
 
-/// The log as it was applied, and what came of it.
 #[derive(Debug)]
 pub(super) struct Ledger {
     /// Applies every entry when the first node does.
@@ -80,7 +79,7 @@ impl Ledger {
         }
     }
 
-    /// A node is about to apply these entries.
+    /// Checks the entries that a node is about to apply, and adds the new ones to the ledger.
     pub(super) fn note(
         &mut self,
         node: usize,
@@ -107,6 +106,7 @@ impl Ledger {
         check(entry.at.index.get() == due, "entries are applied one after the other", || {
             format!("node {} applies {}, and {due} comes next", node + 1, entry.at)
         })?;
+
         let at = Position { term: entry.at.term.get(), index: due };
         if at.term != self.copy.position().term {
             self.settings.drain(..self.settings.len() - 1);
@@ -118,19 +118,25 @@ impl Ledger {
         } else {
             self.copy.skip(at).map_err(broken)?;
         }
+
         self.entries.push(entry.clone());
         self.digests.push(self.copy.digest().1);
         Ok(())
     }
 
+    /// Applies a command to the single copy, and checks its effects.
     fn apply(&mut self, at: Position, command: &Command, now: Time, tally: &mut Tally) -> Checked {
-        let (before, leases_before) = (self.copy.revision(), self.leases.count());
-        let (level, had_alarm) =
-            (self.copy.cluster().feature_level, !self.copy.alarms().is_empty());
+        let before = self.copy.revision();
+        let leases_before = self.leases.count();
+        let level = self.copy.cluster().feature_level;
+        let had_alarm = !self.copy.alarms().is_empty();
         let needed = LogCommand::feature_level(command);
+
         let answer = self.copy.apply(at, command).map_err(broken)?;
-        let (revision, origin) = (self.copy.revision(), self.requests.origin(command));
+        let revision = self.copy.revision();
+        let origin = self.requests.origin(command);
         self.follow_level(level, needed, origin)?;
+
         // A tick may create several revisions. Those that a new timeline skips are compacted.
         for created in before.next().max(self.copy.compacted_revision()).get()..=revision.get() {
             let created = Revision::new(created);
@@ -141,17 +147,21 @@ impl Ledger {
                 Leases::check_expiry(self.history.events_from(created))?;
             }
         }
+
         self.check_alarm(had_alarm, before, tally)?;
         self.requests.observe(command, &answer, &self.copy)?;
         let is_denied = answer.result.as_ref().is_err_and(RpcError::is_denial);
         self.leases.observe(&self.copy, origin.filter(|_| !is_denied), now, tally)?;
         self.leases.check_keys(self.history.at(revision))?;
+
+        // A command without an origin is the leader's own, and the rules for clients do not apply.
         let Some(Origin { what, .. }) = origin else {
             if revision != before {
                 tally.reach("keys expired");
             }
             return self.check_own_compaction(command, now, tally);
         };
+
         let has_changed = revision != before || self.leases.count() != leases_before;
         if has_changed || answer.result.is_ok() && what.owner().is_none() {
             self.check_sender(command, what)?;
@@ -165,13 +175,13 @@ impl Ledger {
             tally.reach("settings changed");
             self.settings.push(self.copy.settings().or(&self.flags));
         }
+
         if is_denied {
-            // It is not the outcome of a write with an identity.
+            // A denial does not count as the outcome of a write with an identity.
             tally.reach("writes denied when they were applied");
-            if let (Some(Proof::Certificate(_)), Err(true)) = (
-                Principal::split(command).0.proof(),
-                answer.result.as_ref().map_err(RpcError::needs_login),
-            ) {
+            let has_certificate =
+                matches!(Principal::split(command).0.proof(), Some(Proof::Certificate(_)));
+            if has_certificate && answer.result.as_ref().is_err_and(RpcError::needs_login) {
                 tally.reach("writes with a revoked certificate in the log");
             }
             return check(!has_changed, "a denied write changes nothing", || format!("{what:?}"));
@@ -195,6 +205,7 @@ impl Ledger {
         if had_alarm == self.copy.alarms().is_empty() {
             tally.reach(if had_alarm { "alarms cleared" } else { "alarms raised" });
         }
+
         let mut events = self.history.events_from(before.next()).iter();
         let put = events.find(|event| had_alarm && event.kind == kv_proto::EventKind::Put);
         check(put.is_none(), "nothing is put while the alarm is raised", || format!("{put:?}"))
@@ -208,13 +219,15 @@ impl Ledger {
         else {
             return Ok(());
         };
+
         let limits = |setting| self.settings.iter().filter_map(move |it| it.get(setting));
-        let (behind, age) =
-            (self.copy.revision().get() - oldest.get(), self.history.age(oldest, now));
+        let behind = self.copy.revision().get() - oldest.get();
+        let age = self.history.age(oldest, now);
         let are_too_many = limits(Setting::KeepRevisions).any(|kept| behind >= kept);
         let is_old =
             limits(Setting::KeepTime).any(|kept| kept > 0 && age >= Duration::from_millis(kept));
         let may_lack_space = self.has_memory_limit || self.setting(Setting::KeepSize) < u64::MAX;
+
         if !(are_too_many || is_old) && may_lack_space {
             tally.reach("compactions for space");
             return Ok(());
@@ -230,7 +243,8 @@ impl Ledger {
         // A leader may propose the same compaction or removal by itself.
         let may_be_own = Principal::split(command).0 == Principal::Node && !what.is_only_asked();
         let Some(needs) = Needs::of(what).filter(|_| !may_be_own) else { return Ok(()) };
-        let (rights, senders) = (self.rights.current(), self.requests.senders(command));
+        let rights = self.rights.current();
+        let senders = self.requests.senders(command);
         let is_permitted = senders.iter().any(|sender| rights.permit(*sender, needs));
         check(is_permitted, "nobody writes without the right", || {
             format!("{what:?} of {senders:?} takes effect with {rights:?}")
@@ -323,9 +337,9 @@ impl Ledger {
         }
     }
 
-    /// A request gets no further answer. If it is refused, it must never take effect.
-    pub(super) fn close(&mut self, number: usize, is_refused: bool) -> Checked {
-        self.requests.close(number, is_refused)
+    /// Closes a request. A rejected request must never take effect.
+    pub(super) fn close(&mut self, number: usize, is_rejected: bool) -> Checked {
+        self.requests.close(number, is_rejected)
     }
 
     pub(super) fn elect(&mut self, node: usize, term: u64) -> Checked {

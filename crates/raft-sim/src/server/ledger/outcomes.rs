@@ -43,11 +43,13 @@ impl Outcomes {
         let WriteId { client, number, lowest_unanswered, until_millis, .. } = identity;
         let confirmed = self.confirmed.entry(client).or_default();
         *confirmed = lowest_unanswered.max(*confirmed);
+
         let first = self.first.get(&(client, number)).cloned();
         let detail = || format!("{what:?} at {clock} ms gets {answer:?}, and first got {first:?}");
         let not_applied = Ok(RpcReply::Outcome(WriteOutcome::NotApplied));
         let was_applied = first.as_ref().is_some_and(|first| first.result != not_applied);
         let is_late = clock > until_millis;
+
         match (&answer.result, &first) {
             (Ok(RpcReply::Outcome(WriteOutcome::Forgotten)), _) => {
                 let is_confirmed = number < *confirmed;

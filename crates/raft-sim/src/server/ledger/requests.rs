@@ -1,7 +1,7 @@
 //! Checks that requests of every kind are linearizable.
 //!
 //! The log is the order of the writes, so no order has to be searched for. While a request is open,
-//! this collects the answers that the single copy gives to it: to a read after every entry, to a
+//! this module collects the single copy's responses to it: for a read after every entry, and for a
 //! write at every entry with its command. The client must get one of these. The request has then
 //! taken effect at one moment between its start and its end, in one order for all keys and leases.
 
@@ -19,7 +19,7 @@ use crate::violation::{Checked, check};
 /// The open requests, and all commands that were ever sent.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// Each with the answers that it may get, by number.
+    /// The open requests by number, each with its permitted responses.
     open: BTreeMap<usize, (Origin, Call, Vec<Applied>)>,
     /// By their bytes, without the envelope that names the sender.
     commands: BTreeMap<Vec<u8>, Sent>,
@@ -101,17 +101,19 @@ impl Requests {
         self.open.get(&number).is_some_and(|(.., answers)| answers.iter().any(is_same))
     }
 
-    pub(super) fn close(&mut self, number: usize, is_refused: bool) -> Checked {
+    pub(super) fn close(&mut self, number: usize, is_rejected: bool) -> Checked {
         match self.open.remove(&number) {
-            Some((_, Call::Write(command), _)) if is_refused => self.use_up(&command),
+            Some((_, Call::Write(command), _)) if is_rejected => self.use_up(&command),
             _ => Ok(()),
         }
     }
 
+    /// Accounts for one sent copy of a command, which was applied or rejected.
     fn use_up(&mut self, command: &[u8]) -> Checked {
         // The copies of a command that leaders issue as well cannot be counted.
         let sent = self.commands.get_mut(bare(command)).filter(|it| it.origin.what.is_only_asked());
         let Some(Sent { origin, copies, .. }) = sent else { return Ok(()) };
+
         let rule = "a request enters the log at most once, and never if it was refused";
         check(*copies > 0, rule, || format!("{origin:?}"))?;
         *copies -= 1;
@@ -119,6 +121,7 @@ impl Requests {
     }
 }
 
+/// Strips the envelope that names the sender.
 fn bare(command: &[u8]) -> &[u8] {
     Principal::split(command).1
 }

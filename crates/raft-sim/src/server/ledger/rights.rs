@@ -82,7 +82,8 @@ impl RightsHistory {
             UserChange::GrantRole(user) => users[usize::from(user)].has_role = true,
             UserChange::Permit { user, is_wide, right } => {
                 let user = &mut users[usize::from(user)];
-                *if is_wide { &mut user.wide } else { &mut user.narrow } = right;
+                let permission = if is_wide { &mut user.wide } else { &mut user.narrow };
+                *permission = right;
             }
             UserChange::Enable(is_enabled) => rights.is_enabled = is_enabled,
             UserChange::Keyring(KeyringChange::Revoke { serial }) => rights.revoked |= 1 << serial,
@@ -91,6 +92,7 @@ impl RightsHistory {
             }
             UserChange::Keyring(_) => {}
         }
+
         // The steps of a rotation have tests of their own. Here only their effect matters.
         let number =
             |authority: Option<&Authority>| authority.and_then(Authority::number).unwrap_or(0);
@@ -101,6 +103,7 @@ impl RightsHistory {
         if has_dropped || change == UserChange::Enable(false) {
             rights.tokens_from = auth.changes() + 1;
         }
+
         self.0.push((revision, rights));
         has_dropped
     }
@@ -143,16 +146,19 @@ impl RightsHistory {
 }
 
 impl Rights {
+    /// Returns whether the sender has a valid credential and the needed rights. User 0 is root.
     pub(in crate::server) fn permit(&self, sender: Sender, needs: Needs) -> bool {
         if !(self.is_enabled || matches!(needs, Needs::AlwaysRoot) && self.authorities.0 > 0) {
             return true;
         }
+
         let Some((number, credential)) = sender else { return false };
         let user = self.users[usize::from(number)];
         let has = |wanted, last: u8| {
             let grants = |right| right == Some(wanted) || right == Some(Right::ReadWrite);
             grants(user.wide) || last < NARROW_END && grants(user.narrow)
         };
+
         let is_valid = match credential {
             Credential::Password(password) => user.password == Some(password),
             Credential::Token(password, changes) => {
@@ -164,6 +170,7 @@ impl Rights {
                     && self.revoked >> serial & 1 == 0
             }
         };
+
         is_valid
             && match needs {
                 _ if number == 0 => true,
