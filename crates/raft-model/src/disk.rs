@@ -1,4 +1,4 @@
-//! A disk that keeps what it was told to keep, from the moment it says so and no sooner.
+//! [`Disk`]: the storage of one node, on which a write is durable only once it has completed.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -10,13 +10,13 @@ use raft_core::{
 
 use crate::mutation::DriverMutation;
 
-/// The disk of one node. The writes under way have the numbers 1, 2, and so on, as in the normal
+/// The disk of one node. The writes in flight have the numbers 1, 2, and so on, as in the normal
 /// form of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
     /// What would survive a loss of power.
     pub(crate) durable: Stored,
-    /// The same with every write under way: what the node believes it has.
+    /// The same with every write in flight: what the node believes it has.
     pub(crate) newest: Stored,
     pending: VecDeque<Write>,
     /// What was durable before the log was damaged. Others may rely on it, and still can as long as
@@ -30,7 +30,7 @@ pub(crate) struct Disk {
 
 impl Hash for Disk {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // `newest` follows from the two, and so do the numbers of the writes.
+        // `newest` and the numbers of the writes follow from `durable` and `pending`.
         (&self.durable, &self.lost, self.is_outdated, self.start).hash(state);
         for write in &self.pending {
             (&write.hard_state, &write.commit, &write.entries).hash(state);
@@ -38,7 +38,7 @@ impl Hash for Disk {
     }
 }
 
-/// What a log and the few words beside it hold.
+/// A log with its hard state and commit index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Stored {
     pub(crate) hard_state: HardState,
@@ -68,6 +68,7 @@ impl Stored {
     fn apply(&mut self, write: &Write, mutation: Option<DriverMutation>) {
         self.hard_state = write.hard_state;
         self.commit = write.commit;
+
         let Some(first) = write.entries.first() else { return };
         let keep = usize::try_from(first.at.index.get() - 1).unwrap_or(usize::MAX);
         let after = self.log.get(keep + write.entries.len()..).unwrap_or_default().to_vec();
@@ -92,7 +93,7 @@ impl Disk {
         }
     }
 
-    /// Takes in a write, which is under way from now on.
+    /// Takes in a write, which is in flight from now on.
     pub(crate) fn accept(&mut self, write: Write) {
         self.newest.apply(&write, None);
         self.pending.push_back(write);
@@ -107,7 +108,7 @@ impl Disk {
         !self.pending.is_empty()
     }
 
-    /// Makes the oldest write under way durable, if there is one.
+    /// Makes the oldest write in flight durable, if there is one.
     pub(crate) fn sync_one(&mut self, mutation: Option<DriverMutation>) {
         let Some(write) = self.pending.pop_front() else { return };
         self.durable.apply(&write, mutation);
@@ -116,7 +117,7 @@ impl Disk {
         }
     }
 
-    /// A loss of power: what is under way is gone.
+    /// A loss of power: what is in flight is gone.
     pub(crate) fn crash(&mut self, mutation: Option<DriverMutation>) {
         self.pending.clear();
         match mutation {
@@ -159,7 +160,7 @@ impl Disk {
         self.newest.hard_state.boots = 0;
     }
 
-    /// What a node that was founded with `cluster` starts with.
+    /// Returns what a node boots from that was bootstrapped with `cluster`.
     pub(crate) fn boot(&self, cluster: ClusterConfig) -> Boot {
         let Stored { hard_state, commit, log } = &self.durable;
         let mut term_starts: Vec<Position> = Vec::new();
@@ -168,6 +169,7 @@ impl Disk {
                 term_starts.push(entry.at);
             }
         }
+
         let configs = log.iter().filter_map(|entry| match &entry.payload {
             Payload::Config(config) => Some((entry.at.index, Arc::clone(config))),
             Payload::Noop | Payload::Command(_) => None,

@@ -1,4 +1,4 @@
-//! One transition of the cluster: an input for one node, and what follows from it at once.
+//! One transition of the cluster: an input for one node, and its immediate consequences.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,27 +12,37 @@ use crate::disk::Disk;
 use crate::history;
 use crate::model::{ClusterModel, FIRST_READ_TICKET};
 use crate::mutation::DriverMutation;
-use crate::network::is_spent;
+use crate::network::is_obsolete;
 use crate::node::{LATE, Node};
 use crate::rules::{Judge, Rule};
 use crate::state::State;
 
-/// The oldest write under way, in the normal form of a node.
+/// The oldest write in flight, in the normal form of a node.
 const OLDEST_WRITE: PersistId = PersistId::new(1);
 
-/// How often a node that recovers asks the same leader, or another, between two starts. It would
-/// ask again and again, each time under another name, and there would be no end to the states.
-const MAX_QUESTIONS: u64 = 2;
+/// The maximum number of recovery requests between two starts of a node. Each retry has a new id,
+/// so the state space would be infinite without a limit.
+const MAX_RECOVERY_REQUESTS: u64 = 2;
 
-/// Which part of a question's name counts the questions since the start.
-const QUESTION_MASK: u64 = (1 << 44) - 1;
+/// The bits of a request id that count the requests since the node's start.
+const REQUEST_COUNT_MASK: u64 = (1 << 44) - 1;
 
+/// Whether a message can be delivered again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    Final,
+    /// A copy stays in flight.
+    Duplicated,
+}
+
+/// A transition in progress. Its methods return the next state, or `None` if the model excludes
+/// the transition.
 pub(crate) struct Drive<'a> {
     model: &'a ClusterModel,
     state: State,
     judge: Judge<'a>,
     inputs: VecDeque<(NodeId, Time, Input)>,
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 impl<'a> Drive<'a> {
@@ -43,11 +53,11 @@ impl<'a> Drive<'a> {
             state: state.clone(),
             judge: Judge::new(&model.watched),
             inputs: VecDeque::new(),
-            is_refused: false,
+            is_rejected: false,
         }
     }
 
-    /// The state after `input`; none if the node refused what it was asked for.
+    /// Returns the state after `input`, or `None` if the node rejects the request.
     pub(crate) fn input(mut self, id: NodeId, at: Time, input: Input) -> Option<State> {
         self.inputs.push_back((id, at, input));
         self.finish()
@@ -59,19 +69,20 @@ impl<'a> Drive<'a> {
         self.input(id, Time::ZERO, Input::Read(ticket, ReadMode::Confirmed))
     }
 
-    /// The message arrives; a copy of it may stay under way.
-    pub(crate) fn deliver(mut self, message: &Message, is_repeated: bool) -> Option<State> {
-        if !is_repeated {
+    pub(crate) fn deliver(mut self, message: &Message, delivery: Delivery) -> Option<State> {
+        if delivery == Delivery::Final {
             self.state.network.remove(message);
         }
+
         if self.does(DriverMutation::AcknowledgesOnReceipt)
             && let Body::Append { entries, .. } = &message.body
             && let Some(last) = entries.last_position()
         {
             let body = Body::Appended { matched: last.index };
-            let (from, to, term) = (message.to, message.from, message.term);
-            self.state.network.insert(Message { from, to, term, body });
+            let reply = Message { from: message.to, to: message.from, term: message.term, body };
+            self.state.network.insert(reply);
         }
+
         if self.state.node(message.to).disk.is_outdated && !self.reaches_outdated(message) {
             return None;
         }
@@ -91,6 +102,7 @@ impl<'a> Drive<'a> {
             Body::RecoverReply { id: 0, last } => last.index,
             _ => return false,
         };
+
         let is_shown = message.term >= node.status.term && acknowledged > node.status.last.index;
         node.disk.is_outdated = false;
         self.state.put(message.to, node);
@@ -102,8 +114,9 @@ impl<'a> Drive<'a> {
         let mut disk = self.state.node(id).disk.clone();
         disk.crash(None);
         disk.roll_back(keep);
+
         // The core relies on the network not to deliver the responses to an earlier run.
-        self.state.network.forget_spent(|message| {
+        self.state.network.discard(|message| {
             let is_response = matches!(
                 message.body,
                 Body::HeartbeatReply { .. }
@@ -135,10 +148,11 @@ impl<'a> Drive<'a> {
         self.finish()
     }
 
-    /// The power fails, and the node starts again; if there is damage, with so many entries.
+    /// Restarts a node after a power loss. With `keep`, the log is damaged after that many entries.
     pub(crate) fn crash(mut self, id: NodeId, keep: Option<usize>) -> Option<State> {
         let node = self.state.node(id);
-        let (promised, mut disk) = (node.disk.durable.clone(), node.disk.clone());
+        let promised = node.disk.durable.clone();
+        let mut disk = node.disk.clone();
         disk.crash(self.model.mutation);
         match keep {
             Some(keep) => disk.damage(keep),
@@ -146,6 +160,7 @@ impl<'a> Drive<'a> {
             None if !self.model.scenario.uses_request_ids() => disk.forget_starts(),
             None => {}
         }
+
         match self.start_node(id, disk) {
             Some(node) => {
                 history::observe_start(&mut self.judge, &node, &promised);
@@ -176,18 +191,20 @@ impl<'a> Drive<'a> {
         self.model.mutation == Some(mutation)
     }
 
+    /// Handles all queued inputs, and drops the messages that cannot matter any more.
     fn finish(mut self) -> Option<State> {
         while let Some((id, at, input)) = self.inputs.pop_front() {
             self.step(id, at, input);
         }
-        let Self { mut state, judge, is_refused, .. } = self;
+
+        let Self { mut state, judge, is_rejected, .. } = self;
         state.broken = judge.broken();
         let mut network = std::mem::take(&mut state.network);
-        network.forget_spent(|message| {
-            is_spent(message, state.node(message.from), state.node(message.to))
+        network.discard(|message| {
+            is_obsolete(message, state.node(message.from), state.node(message.to))
         });
         state.network = network;
-        (!is_refused).then_some(state)
+        (!is_rejected).then_some(state)
     }
 
     /// Lets the node `id` take one step, and does what it asks for.
@@ -196,11 +213,13 @@ impl<'a> Drive<'a> {
         let mut node = Node::clone(&before);
         let mut actions = Vec::new();
         node.raft.step(at, input, &mut actions);
-        let keeps_own = invariants::check(&before.raft, &node.raft).is_ok();
-        self.judge.require(keeps_own, Rule::OwnInvariants);
+
+        let invariants_hold = invariants::check(&before.raft, &node.raft).is_ok();
+        self.judge.require(invariants_hold, Rule::OwnInvariants);
         let may_be_strangers = !self.model.scenario.changes.is_empty();
-        let is_sense = may_be_strangers || node.raft.status().dropped_messages == 0;
-        self.judge.require(is_sense, Rule::NothingIsDropped);
+        let drops_nothing = may_be_strangers || node.raft.status().dropped_messages == 0;
+        self.judge.require(drops_nothing, Rule::NothingIsDropped);
+
         for action in &actions {
             match action {
                 Action::Persist(write) => node.disk.accept(write.clone()),
@@ -211,7 +230,7 @@ impl<'a> Drive<'a> {
                 }
                 // A leader change rejects pending reads, and is a valid transition.
                 Action::Resolved(ticket, Outcome::Rejected(_)) => {
-                    self.is_refused |= ticket.get() < FIRST_READ_TICKET;
+                    self.is_rejected |= ticket.get() < FIRST_READ_TICKET;
                 }
                 Action::InstallSnapshot(_) | Action::Compact(_) => {
                     unreachable!("no snapshot arrives, and no running node compacts its log")
@@ -225,10 +244,12 @@ impl<'a> Drive<'a> {
                 | Action::Trace(_) => {}
             }
         }
-        self.sync_at_once(id, &mut node, &actions);
+
+        self.sync_immediately(id, &mut node, &actions);
         node.settle();
         self.state.put(id, node);
         history::observe(&mut self.state, &mut self.judge, &before, id, &actions);
+
         for action in actions {
             if let Action::Send(message) = action {
                 self.send(message);
@@ -236,8 +257,8 @@ impl<'a> Drive<'a> {
         }
     }
 
-    /// If disks do not take their time, what was just given to them is durable now.
-    fn sync_at_once(&mut self, id: NodeId, node: &mut Node, actions: &[Action]) {
+    /// Completes a step's write immediately, unless the scenario has slow disks.
+    fn sync_immediately(&mut self, id: NodeId, node: &mut Node, actions: &[Action]) {
         let is_writing = actions.iter().any(|action| matches!(action, Action::Persist(_)));
         let is_lying = self.does(DriverMutation::AnswersBeforeTheSync);
         if is_writing && (is_lying || !self.model.scenario.has_slow_disks) {
@@ -252,8 +273,9 @@ impl<'a> Drive<'a> {
         if let Body::Recover { id, .. } = message.body {
             // Reads take their ids from the same counter.
             let reads = self.model.scenario.budget.reads - self.state.left.reads;
-            self.is_refused |= id & QUESTION_MASK > MAX_QUESTIONS + u64::from(reads);
+            self.is_rejected |= id & REQUEST_COUNT_MASK > MAX_RECOVERY_REQUESTS + u64::from(reads);
         }
+
         let is_pre_vote = match message.body {
             Body::PreVote { .. } | Body::PreVoteReply { .. } => true,
             // The answer of a node that recovers.
@@ -262,22 +284,23 @@ impl<'a> Drive<'a> {
             }
             _ => false,
         };
-        // A question for the term changes nothing either. Its response takes its time.
-        let is_question =
+        // A query for the term does not change its receiver, so only its response is delayed.
+        let is_term_query =
             message.term == Term::ZERO && matches!(message.body, Body::Heartbeat { .. });
-        if is_question && self.model.scenario.dead == Some(message.to) {
+
+        if is_term_query && self.model.scenario.dead == Some(message.to) {
             return;
         }
-        if is_question || is_pre_vote && !self.model.scenario.has_slow_pre_votes {
+        if is_term_query || is_pre_vote && !self.model.scenario.has_slow_pre_votes {
             self.arrive(message);
         } else {
             self.state.network.insert(message);
         }
     }
 
-    /// The message reaches its node. One that asks for a vote does so when that node has not heard
-    /// of a leader for long; if it had, the message might as well be lost. And the answer to a
-    /// heartbeat arrives so late that the leader takes what it sent before for lost.
+    /// Queues a message as input, at the time at which it has an effect. A vote request arrives
+    /// long after the last contact with a leader, since it might as well be lost otherwise. A
+    /// heartbeat response arrives so late that the leader considers its earlier appends lost.
     fn arrive(&mut self, message: Message) {
         let at = match message.body {
             // Only a leader takes anything for lost. Any other node would repeat its questions.

@@ -1,4 +1,4 @@
-//! Going through the states of a scenario, and telling what was found.
+//! Explores the state space of a scenario, and reports the result.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -12,12 +12,11 @@ use crate::state::State;
 /// Where to stop, if the end is not reached before.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// After about so many states, those that are met again included.
+    /// The approximate maximum number of states, including revisited ones.
     pub states: Option<usize>,
-    /// After so much time.
     pub time: Option<Duration>,
     pub threads: usize,
-    /// Whether short ways come first. That finds a shallow mistake early, but takes more memory.
+    /// Breadth-first search finds shallow bugs early, but takes more memory.
     pub is_breadth_first: bool,
 }
 
@@ -29,29 +28,31 @@ impl Default for Limits {
 
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// How many states were met, each as often as an action led to it.
+    /// The number of visited states, including revisited ones.
     pub states: usize,
     pub unique_states: usize,
-    /// How many actions the longest way had that was gone.
+    /// The number of actions on the longest explored path.
     pub depth: usize,
     pub elapsed: Duration,
     /// Whether every state within the bounds was looked at.
     pub is_complete: bool,
     /// What must happen sometimes, and never did.
     pub missing: Vec<&'static str>,
-    /// A broken rule, and how it came to that.
+    /// A violated rule, and the transcript that leads to the violation.
     pub counterexample: Option<(Rule, String)>,
 }
 
 pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
     let start = Instant::now();
-    // The checker's own time limit is for those that wait for work, and a single thread never does.
+    // The checker's own timeout needs a thread that waits for work, which a single one never does.
     model.deadline = limits.time.map(|time| start + time);
+
     let mut builder =
         model.checker().threads(limits.threads).finish_when(HasDiscoveries::AnyFailures);
     if let Some(states) = limits.states {
         builder = builder.target_state_count(states);
     }
+
     if limits.is_breadth_first {
         report(&builder.spawn_bfs().join(), limits, start)
     } else {
@@ -62,17 +63,20 @@ pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
 fn report(checker: &impl Checker<ClusterModel>, limits: Limits, start: Instant) -> Report {
     let elapsed = start.elapsed();
     let mut discoveries = checker.discoveries();
+
     let is_missing = |property: &stateright::Property<ClusterModel>| {
         property.expectation == Expectation::Sometimes && !discoveries.contains_key(property.name)
     };
     let properties = checker.model().properties();
     let missing = properties.iter().filter(|property| is_missing(property));
     let missing = missing.map(|property| property.name).collect();
+
     let broken = Rule::ALL.into_iter().find(|rule| discoveries.contains_key(rule.name()));
     let counterexample = broken.and_then(|rule| {
         let path = discoveries.remove(rule.name())?;
         Some((rule, transcript(path.into_vec())))
     });
+
     let is_stopped = limits.states.is_some_and(|states| checker.state_count() >= states)
         || limits.time.is_some_and(|time| elapsed >= time);
     Report {

@@ -1,4 +1,4 @@
-//! Numbers by which states are told apart: equal things have equal ones, in every run.
+//! Deterministic 64-bit hashes that identify states.
 //!
 //! With n states, two different ones are taken for the same with a probability of about n^2 / 2^65:
 //! one in thirty thousand for a hundred million. The generator of the standard library would do as
@@ -48,7 +48,8 @@ impl Hasher for Mixer {
 fn fold(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     #[expect(clippy::cast_possible_truncation, reason = "the lower half is wanted")]
-    let (low, high) = (product as u64, (product >> 64) as u64);
+    let low = product as u64;
+    let high = (product >> 64) as u64;
     low ^ high
 }
 

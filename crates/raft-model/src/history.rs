@@ -1,5 +1,4 @@
-//! What has happened, and whether what happens now contradicts it: the view of one who sees the
-//! whole cluster.
+//! The global history of an execution, and the checks of each step against that history.
 
 use std::sync::Arc;
 
@@ -21,8 +20,8 @@ pub(crate) struct History {
     leaders: Vec<Option<NodeId>>,
     /// Every entry that any node ever took for committed, and the term in which the first did.
     committed: Arc<Vec<(Entry, Term)>>,
-    /// The numbers of the commands that were said to be dead, as bits.
-    refused: u64,
+    /// A bit set of the proposals that were reported as rejected or overwritten.
+    rejected: u64,
     pub(crate) has_served_read: bool,
 }
 
@@ -42,8 +41,7 @@ impl History {
     }
 }
 
-/// Looks at the node `id`, which has taken a step from `before` and did `actions`, and notes what
-/// happened.
+/// Checks and records a step of the node `id`, which began in `before` and produced `actions`.
 pub(crate) fn observe(
     state: &mut State,
     judge: &mut Judge<'_>,
@@ -62,6 +60,7 @@ pub(crate) fn observe(
         judge.require(logs.all(|log| is_matching(&node.disk.newest, log)), Rule::LogsMatch);
     }
     observe_commit(state, judge, before.raft.cluster(), &node);
+
     for action in actions {
         match action {
             Action::Send(message) => {
@@ -71,7 +70,7 @@ pub(crate) fn observe(
                 judge.require(is_stored(state, disk, message), Rule::AcknowledgedIsStored);
             }
             Action::Apply(entries) => {
-                let known = |entry: &Entry| state.history.committed().nth(place(entry.at.index));
+                let known = |entry: &Entry| state.history.committed().nth(offset(entry.at.index));
                 let agree = entries.iter().all(|entry| known(entry) == Some(entry));
                 judge.require(agree, Rule::OneHistory);
             }
@@ -85,21 +84,24 @@ pub(crate) fn observe(
 
 /// Looks at a node that has just started again, with what was on its disk before the crash.
 pub(crate) fn observe_start(judge: &mut Judge<'_>, node: &Node, before: &Stored) {
-    let (now, promised) = (&node.status, before.hard_state);
+    let now = &node.status;
+    let promised = before.hard_state;
     let is_same = (now.term, now.vote) == (promised.term, promised.vote);
     judge.require(is_same, Rule::VotesOutliveCrashes);
 }
 
 fn observe_leader(history: &mut History, judge: &mut Judge<'_>, node: &Node) {
-    let (id, term) = (node.status.id, node.status.term);
+    let id = node.status.id;
+    let term = node.status.term;
     let at = usize::try_from(term.get()).unwrap_or(usize::MAX);
     if history.leaders.len() <= at {
         history.leaders.resize(at + 1, None);
     }
     let leader = history.leaders[at].replace(id);
     judge.require(leader.is_none_or(|leader| leader == id), Rule::OneLeaderATerm);
+
     if leader.is_none() {
-        // What was committed in this term, or later, it need not have.
+        // A new leader needs only the entries that were committed in earlier terms.
         let mut earlier = history.committed.iter().filter(|(_, committed_in)| *committed_in < term);
         let has_all = earlier.all(|(entry, _)| node.disk.newest.holds(entry.at));
         judge.require(has_all, Rule::LeadersAreComplete);
@@ -110,10 +112,11 @@ fn observe_leader(history: &mut History, judge: &mut Judge<'_>, node: &Node) {
 fn observe_change(state: &State, judge: &mut Judge<'_>, before: &Node, new: &ClusterConfig) {
     let old = &before.raft.cluster().voters;
     for id in new.voters.difference(old) {
-        let mut committed = state.history.committed().take(place(before.status.commit.next()));
+        let mut committed = state.history.committed().take(offset(before.status.commit.next()));
         let has_all = committed.all(|entry| state.node(*id).disk.vouches_for(entry.at));
         judge.require(has_all, Rule::NewVotersHaveCaughtUp);
     }
+
     let is_single = new.voters.symmetric_difference(old).count() <= 1;
     judge.require(is_single || new.outgoing.as_ref() == Some(old), Rule::ReplacementsAreJoint);
 }
@@ -127,8 +130,9 @@ fn is_matching(one: &Stored, other: &Stored) -> bool {
 
 /// `cluster` is the configuration in which the decision was made: the one before the step.
 fn observe_commit(state: &mut State, judge: &mut Judge<'_>, cluster: &ClusterConfig, node: &Node) {
-    let (commit, term) = (node.status.commit, node.status.term);
-    for index in 0..place(commit.next()) {
+    let commit = node.status.commit;
+    let term = node.status.term;
+    for index in 0..offset(commit.next()) {
         let Some(entry) = node.disk.newest.log().get(index) else {
             return judge.require(false, Rule::OneHistory);
         };
@@ -136,11 +140,14 @@ fn observe_commit(state: &mut State, judge: &mut Judge<'_>, cluster: &ClusterCon
             judge.require(entry == known, Rule::OneHistory);
             continue;
         }
+
+        // This node is the first to consider the entry committed.
         let has = |id: NodeId| state.node(id).disk.vouches_for(entry.at);
         judge.require(is_quorum(cluster, has), Rule::CommittedIsDurable);
-        let is_refused =
-            number(&entry.payload).is_some_and(|at| state.history.refused >> at & 1 == 1);
-        judge.require(!is_refused, Rule::OutcomesAreTrue);
+        let is_rejected =
+            number(&entry.payload).is_some_and(|at| state.history.rejected >> at & 1 == 1);
+        judge.require(!is_rejected, Rule::OutcomesAreTrue);
+
         let mut later = state.nodes.iter().filter(|other| leads_after(&other.status, term));
         let all_have_it = later.all(|leader| leader.disk.newest.holds(entry.at));
         judge.require(all_have_it, Rule::LeadersAreComplete);
@@ -209,7 +216,7 @@ fn observe_outcome(history: &mut History, judge: &mut Judge<'_>, ticket: Ticket,
             history.committed().any(|entry| entry.at == at && is_proposal(entry))
         }
         Outcome::Rejected(_) | Outcome::Overwritten => {
-            history.refused |= 1 << number;
+            history.rejected |= 1 << number;
             !history.committed().any(is_proposal)
         }
         Outcome::Transferred | Outcome::ReadAt(_) | Outcome::Unknown => false,
@@ -217,7 +224,7 @@ fn observe_outcome(history: &mut History, judge: &mut Judge<'_>, ticket: Ticket,
     judge.require(is_true, Rule::OutcomesAreTrue);
 }
 
-/// The number of the proposal whose ticket this is; none if it is one of a change.
+/// Returns the number of the proposal with this ticket, or `None` for a change or a read.
 fn ticket_number(ticket: Ticket) -> Option<u8> {
     u8::try_from(ticket.get()).ok()
 }
@@ -230,7 +237,7 @@ fn number(payload: &Payload) -> Option<u8> {
     }
 }
 
-/// Where the entry of this index lies in a log from 1 on.
-fn place(index: Index) -> usize {
+/// Returns the offset of a log index in a log that begins with index 1.
+fn offset(index: Index) -> usize {
     usize::try_from(index.get().saturating_sub(1)).unwrap_or(usize::MAX)
 }

@@ -1,10 +1,9 @@
-//! Every state that a small Raft cluster can reach, each of them looked at.
+//! An exhaustive model checker for small Raft clusters.
 //!
-//! A test looks at the courses of events that somebody thought of, a simulation at those that
-//! chance brings. Here, within bounds that are told, it is all of them: every order in which
-//! messages arrive, every one that is lost, every moment at which the power fails. What runs is the
-//! real `raft-core`, not a model of it. [stateright](https://docs.rs/stateright) goes through the
-//! states; this crate says what they are.
+//! A test covers the executions that its author thought of, and a simulation covers random ones.
+//! This crate covers all executions within given bounds: every order of messages, every lost
+//! message, and every moment of a power loss. It runs the real `raft-core`, not a model of it.
+//! This crate defines the states, and [stateright](https://docs.rs/stateright) explores them.
 //!
 //! ```text
 //! cargo xtask model                                   the scenarios
@@ -14,7 +13,7 @@
 //!
 //! # What can happen
 //!
-//! * Any message under way arrives. None has to: a lost message is one that never arrives. If the
+//! * Any message in flight arrives. None has to: a lost message is one that never arrives. If the
 //!   scenario says so, some arrive twice.
 //! * Any node that does not lead campaigns.
 //! * Any node loses power, and what was not yet on its disk. It starts again with the rest.
@@ -26,14 +25,13 @@
 //! * A leader is asked to append a command or to change the members, sends heartbeats, or finds
 //!   that it has not heard of a quorum for long.
 //!
-//! What comes from outside has a budget, and terms have a bound: so there is an end to it.
+//! External events have a budget and terms have a bound, so the state space is finite.
 //!
-//! # What is looked at
+//! # What is checked
 //!
-//! After each step of a node: its own invariants, and the rules of [`Rule`], over all nodes and
-//! over what happened before. And so that nobody looks at nothing: that leaders change, commands
-//! are committed, crashes happen and members change *somewhere* in what was looked at.
-//! [`DriverMutation`] shows that what is wrong is found.
+//! After each step of a node: its own invariants, and every [`Rule`], over all nodes and their
+//! history. To rule out a vacuous pass, leader changes, commits, crashes and membership changes
+//! must each occur in *some* state. [`DriverMutation`] shows that the checks find bugs.
 //!
 //! # What makes it finite, and what that costs
 //!
@@ -45,7 +43,7 @@
 //! * **Pre-votes arrive at once**, unless the scenario says otherwise: they change nothing at those
 //!   who answer. What is left out are answers that are out of date when they arrive. The
 //!   questions of a node that was rolled back arrive at once too, but their responses do not.
-//! * **A copy is no news**: a second message that says what one under way says is dropped, and so
+//! * **A copy is no news**: a second message that says what one in flight says is dropped, and so
 //!   is one of a term that both its ends have left for good. The receiver meets such messages, as
 //!   long as the sender may learn something from its answer.
 //! * **Nodes are alike** (symmetry): where they differ by their numbers alone, they come into play
@@ -64,9 +62,8 @@
 //!
 //! # What it does not do
 //!
-//! Nothing here says that something good happens in the end: that is the simulator's. There are no
-//! retries of reads, hand-overs on request or snapshots, and entries never leave the memory of
-//! a node that has not crashed.
+//! Liveness is left to the simulator. There are no retries of reads, requested leadership transfers
+//! or snapshots, and entries never leave the memory of a node that has not crashed.
 //!
 //! This crate is internal: its API may change in any release.
 

@@ -101,6 +101,7 @@ fn main() -> ExitCode {
         eprintln!("raft-model: there is no scenario {name}: without one, they are listed");
         return ExitCode::from(2);
     };
+
     let scenario = arguments.bounds.apply(scenario);
     let mutation = arguments.mutation.as_deref().and_then(DriverMutation::named);
     let model = ClusterModel::with(scenario, mutation, Rule::ALL.to_vec());
@@ -110,7 +111,7 @@ fn main() -> ExitCode {
         threads: arguments.threads,
         ..Limits::default()
     };
-    tell(&explore(model, limits))
+    print_report(&explore(model, limits))
 }
 
 fn list() -> ExitCode {
@@ -120,7 +121,7 @@ fn list() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn tell(report: &Report) -> ExitCode {
+fn print_report(report: &Report) -> ExitCode {
     let Report { states, unique_states, depth, elapsed, .. } = report;
     let end = if report.is_complete { "all there are" } else { "not all there are" };
     println!("{unique_states} states, {end}, met {states} times");
@@ -128,6 +129,7 @@ fn tell(report: &Report) -> ExitCode {
     for what in &report.missing {
         println!("never: {what}");
     }
+
     match &report.counterexample {
         Some((rule, transcript)) => {
             println!("this does not hold: {}\n{transcript}", rule.name());

@@ -6,7 +6,7 @@ use std::time::Instant;
 use raft_core::{Input, Message, NodeId, Payload, RoleKind, Ticket, Time};
 use stateright::{Model, Property};
 
-use crate::drive::Drive;
+use crate::drive::{Delivery, Drive};
 use crate::mutation::DriverMutation;
 use crate::node::{LATE, SOON};
 use crate::rules::Rule;
@@ -35,16 +35,16 @@ pub struct ClusterModel {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The node has heard of no leader for long.
+    /// The node's election timeout expires.
     Campaign(NodeId),
     Deliver(Arc<Message>),
-    /// The message arrives, and a copy of it is still under way.
+    /// The message arrives, and a duplicate stays in flight.
     Repeat(Arc<Message>),
     /// The disk of the node completes its oldest write.
     Persist(NodeId),
     /// The node loses what is not durable, and starts again.
     Crash(NodeId),
-    /// The same, and of its log only so many entries are whole.
+    /// Like `Crash`, but only this many entries of the log are intact.
     Damage(NodeId, usize),
     /// The node starts again on an older copy of its disk, which has so many entries.
     RollBack(NodeId, usize),
@@ -61,13 +61,13 @@ pub enum Action {
 }
 
 impl ClusterModel {
-    /// The scenario as it should be, with an eye on all rules.
+    /// Creates a model without injected bugs, which checks all rules.
     pub fn new(scenario: Scenario) -> Self {
         Self::with(scenario, None, Rule::ALL.to_vec())
     }
 
-    /// The scenario with a mistake that every driver makes, and an eye on these rules alone: so
-    /// that what is found may be what a mistake leads to, and not just the mistake.
+    /// Creates a model with a bug in every driver, which checks only the `watched` rules. Leaving
+    /// out the rule that the bug violates directly reveals the bug's consequences.
     pub fn with(
         scenario: Scenario,
         mutation: Option<DriverMutation>,
@@ -92,16 +92,17 @@ impl ClusterModel {
         Self { core_mutation: Some(name), ..self }.with_origin()
     }
 
-    /// The same, knowing what its nodes are at the start.
+    /// Records the initial fingerprints of the nodes.
     fn with_origin(mut self) -> Self {
         let nodes = first_state(&self).into_iter().flat_map(|state| state.nodes);
         self.origin = nodes.map(|node| node.fingerprint).collect();
         self
     }
 
-    /// What may happen to this node but for the messages.
+    /// Adds the actions that are enabled for this node, other than message deliveries.
     fn own_actions(&self, state: &State, id: NodeId, actions: &mut Vec<Action>) {
-        let (node, left) = (state.node(id), &state.left);
+        let node = state.node(id);
+        let left = &state.left;
         if node.disk.is_busy() {
             actions.push(Action::Persist(id));
         }
@@ -138,13 +139,13 @@ impl ClusterModel {
         }
     }
 
-    /// Where the action leads; nowhere if the node refuses.
+    /// Returns the state after an action, or `None` if the node rejects the action.
     fn after(&self, before: &State, action: &Action) -> Option<State> {
         let drive = Drive::new(self, before);
         match action {
             Action::Campaign(id) => drive.input(*id, Time::ZERO, Input::Campaign),
-            Action::Deliver(message) => drive.deliver(message, false),
-            Action::Repeat(message) => drive.deliver(message, true),
+            Action::Deliver(message) => drive.deliver(message, Delivery::Final),
+            Action::Repeat(message) => drive.deliver(message, Delivery::Duplicated),
             Action::Persist(id) => drive.persist(*id),
             Action::Crash(id) => drive.crash(*id, None),
             Action::Damage(id, keep) => drive.crash(*id, Some(*keep)),
@@ -154,7 +155,8 @@ impl ClusterModel {
             Action::Read(id) => drive.read(*id),
             Action::Propose(id) => {
                 let number = self.scenario.budget.proposals - before.left.proposals;
-                let (ticket, command) = (Ticket::new(number.into()), [number].into());
+                let ticket = Ticket::new(number.into());
+                let command = [number].into();
                 drive.input(*id, Time::ZERO, Input::ProposeOne(ticket, command))
             }
             Action::Change(id) => {
@@ -166,16 +168,15 @@ impl ClusterModel {
         }
     }
 
-    /// Whether the nodes that are told apart by their numbers alone come to differ from what they
-    /// were at the start in the order of those. Any other course of events is one of these, with
-    /// the numbers exchanged.
+    /// Symmetry reduction: returns whether interchangeable nodes leave their initial state in the
+    /// order of their ids. Every other execution equals such a one with the ids permuted.
     fn is_in_order(&self, state: &State) -> bool {
         let is_touched = |at: usize| state.nodes[at].fingerprint != self.origin[at];
         self.scenario.alike.clone().is_sorted_by_key(|at| !is_touched(at))
     }
 }
 
-/// Takes what the action costs from what may still come from outside.
+/// Deducts an action from the budget of external events.
 fn spend(state: &mut State, action: &Action) {
     let Budget { proposals, reads, crashes, damages, rollbacks, repeats, heartbeats, step_downs } =
         &mut state.left;
@@ -209,10 +210,12 @@ impl Model for ClusterModel {
         if state.broken.is_some() {
             return;
         }
+
         let runs = |id: &NodeId| self.scenario.dead != Some(*id);
         for id in self.scenario.ids().filter(runs) {
             self.own_actions(state, id, actions);
         }
+
         let messages = || state.network.iter().filter(|it| runs(&it.to)).map(Arc::clone);
         actions.extend(messages().map(Action::Deliver));
         if state.left.repeats > 0 {
@@ -228,12 +231,15 @@ impl Model for ClusterModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = rules();
+
+        // The `sometimes` properties show that the scenario reaches what it is meant to test.
         let led_again = |_: &Self, state: &State| state.history.led_terms() > 1;
         properties.push(Property::sometimes("a leader is followed by another", led_again));
         if self.scenario.start == Start::Forked {
             properties.push(Property::sometimes("two histories are committed", has_forked));
             return properties;
         }
+
         properties.push(Property::sometimes("all commands are committed", is_all_committed));
         if self.scenario.budget.crashes > 0 {
             properties.push(Property::sometimes(
@@ -246,7 +252,7 @@ impl Model for ClusterModel {
             properties.push(Property::sometimes("a read is served", is_served));
         }
         if self.scenario.loses_entries() {
-            properties.push(Property::sometimes("all damaged logs are whole again", is_whole));
+            properties.push(Property::sometimes("all damaged logs are whole again", has_recovered));
         }
         if !self.scenario.changes.is_empty() {
             properties.push(Property::sometimes("the members have changed", has_changed));
@@ -268,6 +274,7 @@ fn rules() -> Vec<Property<ClusterModel>> {
             state.broken != Some(Rule::ALL[RULE])
         })
     }
+
     const { assert!(Rule::ALL.len() == 15, "each rule is listed below") };
     vec![
         always::<0>(),
@@ -294,7 +301,7 @@ fn is_all_committed(model: &ClusterModel, state: &State) -> bool {
     commands.count() == usize::from(model.scenario.budget.proposals)
 }
 
-fn is_whole(_: &ClusterModel, state: &State) -> bool {
+fn has_recovered(_: &ClusterModel, state: &State) -> bool {
     let mut disks = state.nodes.iter().map(|node| &node.disk);
     state.left.damages + state.left.rollbacks == 0
         && disks.all(|disk| !disk.durable.hard_state.recovering && !disk.is_outdated)

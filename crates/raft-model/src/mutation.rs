@@ -1,4 +1,4 @@
-//! Mistakes that a driver can make, to see that the checker finds what comes of them.
+//! Bugs that can be injected into the driver, to test that the checker finds them.
 
 /// One mistake, made whenever there is an opportunity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
-//! The messages under way, in no order.
+//! The messages in flight, in no order.
 //!
 //! A message that is never delivered is a lost one, so nothing needs to lose any: of two clusters
-//! that differ in one message under way, the one that has it can do all that the other can. It is
-//! a set: while a message is under way, a second one that says the same adds nothing that
+//! that differ in one message in flight, the one that has it can do all that the other can. It is
+//! a set: while a message is in flight, a second one that says the same adds nothing that
 //! [`Action::Repeat`](crate::Action) does not.
 
 use std::hash::{Hash, Hasher};
@@ -44,19 +44,21 @@ impl Network {
         self.messages.iter().map(|(_, message)| message)
     }
 
-    pub(crate) fn forget_spent(&mut self, is_spent: impl Fn(&Message) -> bool) {
-        self.messages.retain(|(_, message)| !is_spent(message));
+    pub(crate) fn discard(&mut self, is_obsolete: impl Fn(&Message) -> bool) {
+        self.messages.retain(|(_, message)| !is_obsolete(message));
     }
 }
 
-/// Whether it makes no difference any more if this message arrives. A node's term on disk is the
-/// earliest it will ever be in again, so what is of an earlier one is out of date for good.
-pub(crate) fn is_spent(message: &Message, from: &Node, to: &Node) -> bool {
-    let lasting_term = |node: &Node| node.disk.durable.hard_state.term;
-    let (term, is_over) = (message.term, lasting_term(to) > message.term);
-    if lasting_term(to) < term {
+/// Returns whether delivering this message cannot have an effect any more. A node never returns to
+/// a term before its durable one, so messages of such terms are obsolete for good.
+pub(crate) fn is_obsolete(message: &Message, from: &Node, to: &Node) -> bool {
+    let durable_term = |node: &Node| node.disk.durable.hard_state.term;
+    let term = message.term;
+    let is_over = durable_term(to) > message.term;
+    if durable_term(to) < term {
         return false;
     }
+
     let is_current = |role| to.status.role == role && to.status.term == term;
     match &message.body {
         // The response to a question for the term.
@@ -78,7 +80,7 @@ pub(crate) fn is_spent(message: &Message, from: &Node, to: &Node) -> bool {
         | Body::ReadIndexReply { .. } => is_over,
         // The answer would tell the sender of a later term than its own.
         Body::Vote { .. } | Body::Append { .. } | Body::Heartbeat { .. } => {
-            is_over && lasting_term(from) > term
+            is_over && durable_term(from) > term
         }
         _ => false,
     }

@@ -9,16 +9,16 @@ use crate::disk::Disk;
 use crate::fingerprint::fingerprint;
 use crate::scenario::Scenario;
 
-/// A heartbeat is due, and nobody has been silent for long.
+/// A time at which a heartbeat is due, but no election timeout has expired.
 pub(crate) const SOON: Time = Time::from_millis(50);
 
-/// Everything heard of before was long ago.
+/// A time at which all timeouts have expired.
 pub(crate) const LATE: Time = Time::from_millis(10_000);
 
-/// A node in its normal form, with what is asked of it again and again.
+/// A node in its normal form, with its fingerprint and status cached.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
-    /// Of everything below it. It comes first, so that different nodes are soon told apart.
+    /// Covers the other fields. It comes first, so that comparisons of different nodes end early.
     pub(crate) fingerprint: u64,
     pub(crate) raft: Raft,
     pub(crate) disk: Disk,
@@ -36,7 +36,7 @@ impl Node {
         Some(node)
     }
 
-    /// To be called whenever it has changed.
+    /// Normalises the node and refreshes the cached fields. Must be called after every change.
     pub(crate) fn settle(&mut self) {
         self.raft.normalise();
         self.status = self.raft.status();

@@ -1,4 +1,4 @@
-//! What must hold, and who says whether it does.
+//! The safety properties, and the [`Judge`] that records their first violation.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rule {
@@ -19,12 +19,12 @@ pub enum Rule {
     PromisedIsDurable,
     /// Neither its term nor its vote in that term is changed by a crash.
     VotesOutliveCrashes,
-    /// "Committed" means so, and what is said to be dead stays dead.
+    /// A proposal reported as committed is committed, and one reported as failed never will be.
     OutcomesAreTrue,
-    /// No node finds nonsense in what the others say, as long as the members stay the same. (One
-    /// that was removed is a stranger.)
+    /// No node drops a message as invalid. Not checked if the members change, because messages
+    /// from a removed node are dropped.
     NothingIsDropped,
-    /// What a node has written it can start with.
+    /// A node can restart from whatever it has written.
     NodesStartAgain,
     /// A node gets a vote only when everything that is committed is on its disk.
     NewVotersHaveCaughtUp,

@@ -1,18 +1,17 @@
-//! Small clusters, each with bounds within which everything that can happen does.
+//! Small clusters, each with the bounds within which all of its executions are explored.
 
 use std::ops::Range;
 
 use raft_core::{ClusterConfig, ConfigChange, NodeId};
 
-/// How many times what comes from outside may happen.
+/// How many times each kind of external event may happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Budget {
     /// Commands proposed, at whoever leads.
     pub proposals: u8,
     /// Linearizable reads, at nodes that know a leader.
     pub reads: u8,
-    /// Losses of power. The node starts again at once; how long it was away is a matter of which
-    /// messages it missed.
+    /// Power losses. The node restarts immediately, and undelivered messages model its downtime.
     pub crashes: u8,
     /// Losses of power after which the end of the log, from anywhere on, is damaged. The node
     /// starts as one that recovers.
@@ -49,7 +48,7 @@ pub struct Scenario {
     pub about: &'static str,
     /// Nodes `n1` to this one are there.
     pub nodes: u64,
-    /// Nodes `n1` to this one found the cluster; the others wait to join it.
+    /// Nodes `n1` to this one are the initial members. The others wait to join.
     pub founders: u64,
     pub start: Start,
     /// A node that does nothing after the start, and receives nothing.
@@ -72,8 +71,8 @@ pub struct Scenario {
     pub has_slow_pre_votes: bool,
     /// Whether an append carries one entry at most. If not, it carries all that there are.
     pub has_small_appends: bool,
-    /// The places of nodes, counted from 0, that are told apart by their numbers alone, so that it
-    /// does not matter which of them is the first to do something.
+    /// The indexes, from 0, of the nodes that differ only in their ids. Symmetry reduction explores
+    /// only one order in which these nodes first act.
     pub alike: Range<usize>,
 }
 
@@ -104,6 +103,7 @@ impl Scenario {
             has_slow_pre_votes: true,
             ..elections.clone()
         };
+
         let recovery = Self {
             name: "recovery",
             about: "the end of one log is damaged, and that node recovers",
@@ -133,6 +133,7 @@ impl Scenario {
             budget: Budget { crashes: 0, ..replication.budget },
             ..replication.clone()
         };
+
         let all =
             [elections, replication.clone(), disks, pre_votes, recovery, pair, rollback, ahead];
         all.into_iter()
@@ -175,6 +176,7 @@ impl Scenario {
         let of_two = Self { founders: 2, alike: 0..0, ..basis.clone() };
         let swap =
             ConfigChange::Replace { voters: [leader, third].into(), learners: [other].into() };
+
         [
             Self {
                 name: "remove",
@@ -292,7 +294,7 @@ impl Scenario {
         (1..=self.nodes).map(NodeId::new)
     }
 
-    /// The configuration this node was founded with; none if it joins later.
+    /// Returns the configuration that this node is bootstrapped with, or `None` if it joins later.
     pub(crate) fn founding_of(&self, id: NodeId) -> Option<ClusterConfig> {
         let founders = (1..=self.founders).map(NodeId::new);
         (id.get() <= self.founders).then(|| ClusterConfig::of_voters(founders))

@@ -64,7 +64,8 @@ fn show_entries(entries: &Entries) -> String {
                 let ids = |ids: &std::collections::BTreeSet<raft_core::NodeId>| -> Vec<u64> {
                     ids.iter().map(|id| id.get()).collect()
                 };
-                let (voters, outgoing) = (ids(&config.voters), config.outgoing.as_ref().map(ids));
+                let voters = ids(&config.voters);
+                let outgoing = config.outgoing.as_ref().map(ids);
                 format!("voters {voters:?}, outgoing {outgoing:?}")
             }
         };

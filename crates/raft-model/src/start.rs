@@ -1,9 +1,9 @@
-//! How a cluster begins.
+//! Builds the initial state of a scenario.
 
 use raft_core::{ConfigChange, Input, NodeId, Ticket, Time};
 
 use crate::disk::Disk;
-use crate::drive::Drive;
+use crate::drive::{Delivery, Drive};
 use crate::history::History;
 use crate::model::{ClusterModel, FIRST_CHANGE_TICKET};
 use crate::network::Network;
@@ -21,7 +21,8 @@ pub(crate) fn first_state(model: &ClusterModel) -> Option<State> {
         changes_begun: 0,
         broken: None,
     };
-    let state = calm(model, Drive::new(model, &empty).start()?)?;
+    let state = quiesce(model, Drive::new(model, &empty).start()?)?;
+
     match model.scenario.start {
         Start::Empty => Some(state),
         Start::Led => led(model, &state),
@@ -34,9 +35,9 @@ pub(crate) fn first_state(model: &ClusterModel) -> Option<State> {
 fn led(model: &ClusterModel, state: &State) -> Option<State> {
     let leader = NodeId::new(1);
     let elected = Drive::new(model, state).input(leader, Time::ZERO, Input::Campaign)?;
-    let elected = calm(model, elected)?;
+    let elected = quiesce(model, elected)?;
     let told = Drive::new(model, &elected).input(leader, SOON, Input::Wake)?;
-    calm(model, told)
+    quiesce(model, told)
 }
 
 /// The nodes that are not members become learners, and the reader completes its first read.
@@ -47,10 +48,10 @@ fn read(model: &ClusterModel, mut state: State) -> Option<State> {
     for id in scenario.ids().filter(|id| id.get() > scenario.founders) {
         let ticket = Ticket::new(FIRST_CHANGE_TICKET);
         let input = Input::ChangeConfig(ticket, ConfigChange::AddLearner(id));
-        state = calm(model, Drive::new(model, &state).input(leader, Time::ZERO, input)?)?;
+        state = quiesce(model, Drive::new(model, &state).input(leader, Time::ZERO, input)?)?;
     }
 
-    let mut state = calm(model, Drive::new(model, &state).read(scenario.reader?)?)?;
+    let mut state = quiesce(model, Drive::new(model, &state).read(scenario.reader?)?)?;
     state.history.has_served_read = false;
     Some(state)
 }
@@ -62,26 +63,30 @@ fn forked(model: &ClusterModel, mut state: State) -> Option<State> {
     // No later proposal has one of these numbers.
     for number in [61, 62] {
         let input = Input::ProposeOne(Ticket::new(number.into()), [number].into());
-        state = calm(model, Drive::new(model, &state).input(ahead, Time::ZERO, input)?)?;
+        state = quiesce(model, Drive::new(model, &state).input(ahead, Time::ZERO, input)?)?;
     }
+
     let mut compacted = state.node(ahead).disk.clone();
     compacted.compact();
     for id in model.scenario.ids() {
-        state = calm(model, Drive::new(model, &state).restart(id, Disk::empty())?)?;
+        state = quiesce(model, Drive::new(model, &state).restart(id, Disk::empty())?)?;
     }
+
     // `n1` returns only now, or its response to the pre-vote would show that term 1 is used.
     let state = Drive::new(model, &state).input(NodeId::new(2), Time::ZERO, Input::Campaign)?;
     Drive::new(model, &state).restart(ahead, compacted)
 }
 
-/// Everything under way arrives, everything written becomes durable.
-fn calm(model: &ClusterModel, mut state: State) -> Option<State> {
+/// Completes all writes and delivers all messages, until the cluster is idle.
+fn quiesce(model: &ClusterModel, mut state: State) -> Option<State> {
     loop {
         let busy = model.scenario.ids().find(|id| state.node(*id).disk.is_busy());
         let message = state.network.iter().next().cloned();
         state = match (busy, message) {
             (Some(id), _) => Drive::new(model, &state).persist(id)?,
-            (None, Some(message)) => Drive::new(model, &state).deliver(&message, false)?,
+            (None, Some(message)) => {
+                Drive::new(model, &state).deliver(&message, Delivery::Final)?
+            }
             (None, None) => return Some(state),
         };
     }

@@ -19,9 +19,9 @@ pub struct State {
     pub(crate) network: Network,
     /// What has happened and must not be contradicted.
     pub(crate) history: History,
-    /// What may still come from outside.
+    /// The remaining budget of external events.
     pub(crate) left: Budget,
-    /// How many changes of the members were taken in.
+    /// The number of membership changes that leaders have accepted.
     pub(crate) changes_begun: usize,
     pub(crate) broken: Option<Rule>,
 }
@@ -39,11 +39,11 @@ impl Hash for State {
 impl State {
     /// The node of this name, which must be one of the scenario's.
     pub(crate) fn node(&self, id: NodeId) -> &Arc<Node> {
-        &self.nodes[place(id)]
+        &self.nodes[offset(id)]
     }
 
     pub(crate) fn put(&mut self, id: NodeId, node: Node) {
-        self.nodes[place(id)] = Arc::new(node);
+        self.nodes[offset(id)] = Arc::new(node);
     }
 
     /// The rule that was broken on the way here.
@@ -52,7 +52,7 @@ impl State {
     }
 }
 
-/// The nodes, and how many messages are under way.
+/// The nodes, and how many messages are in flight.
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for node in &self.nodes {
@@ -62,7 +62,7 @@ impl fmt::Display for State {
     }
 }
 
-/// Where the node lies; the first is `n1`.
-fn place(id: NodeId) -> usize {
+/// Returns the offset of a node in `nodes`.
+fn offset(id: NodeId) -> usize {
     usize::try_from(id.get()).unwrap_or(usize::MAX) - 1
 }
