@@ -118,7 +118,7 @@ fn a_rejected_removal_does_not_wait_for_a_commit_of_the_state() {
 
     cluster.applied(1, log_end - 1);
     cluster.remove(1, 3, 3);
-    assert_eq!(cluster.error(1, 3), RpcError::Busy);
+    assert!(cluster.error(1, 3).to_string().contains("removal of node 2 is still pending"));
 
     cluster.applied(1, log_end);
     cluster.remove(1, 4, 3);
