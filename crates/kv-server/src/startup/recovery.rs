@@ -11,7 +11,7 @@ use kv_store::damaged::{self, Rebuilt};
 use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError, released};
 use log::{info, warn};
-use raft_core::{Config, NodeId, Raft, Time};
+use raft_core::{Boot, Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
 use raft_node::{Clock, ReservedThread, seed};
@@ -91,8 +91,13 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
         }
     }
 
-    let boot =
+    let mut boot =
         boot(&settings.bootstrap_members(), &recovered, &store).map_err(StartError::Members)?;
+    if is_whole_log_committed(&boot, config.id) {
+        // Otherwise, stale reads and new watches would miss the last writes until the election.
+        boot.commit = boot.last.index;
+    }
+
     let raft = Raft::restore(config.clone(), boot, Time::ZERO)?;
     let client_address = settings.client_address.to_string();
     let addresses = MemberAddresses::new(members, settings.node_id, client_address);
@@ -123,6 +128,15 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
 
     let own_address = own_address(settings, &disk)?;
     Ok(Recovery { cluster_id, log, store, thread, replica, clock: Clock::start(), own_address })
+}
+
+/// Returns true if `own` was the only voter for all entries that its state lacks. Those entries are
+/// on a quorum, and no other node can be elected to replace them.
+fn is_whole_log_committed(boot: &Boot, own: NodeId) -> bool {
+    let is_only_voter = boot.cluster.voters.iter().eq([&own]) && boot.cluster.outgoing.is_none();
+    let has_later_members = boot.configs.iter().any(|(index, _)| *index > boot.applied.index);
+
+    is_only_voter && !has_later_members && !boot.hard_state.recovering
 }
 
 /// Fails if no node may serve from `dir`.

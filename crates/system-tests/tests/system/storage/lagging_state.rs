@@ -1,6 +1,9 @@
 //! Nodes that are killed while only their logs have the latest writes.
 
+use std::time::Duration;
+
 use kv_store::damaged;
+use kv_testkit::faults::with_slow_syncs;
 use kv_testkit::workload::{assert_all_there, key, put_all};
 use kv_testkit::{Cluster, run, wait_for, wait_until};
 use raft_storage::FileDisk;
@@ -43,6 +46,20 @@ fn a_killed_node_replays_and_commits_its_log_without_a_quorum() {
 
     let (applied, _) = wait_for("the applied index", || cluster.applied(1));
     wait_until("a commit of the replayed entries", || stored(&cluster, 1) == applied);
+}
+
+#[test]
+fn a_killed_single_node_shows_every_write_before_its_election() {
+    let mut cluster = Cluster::start(1);
+    let writes = kill_with_lagging_state(&mut cluster);
+
+    // The slow disk delays the election.
+    let trace = cluster.directory().join("trace");
+    let command = with_slow_syncs(&cluster.command(1), Duration::from_millis(200), &trace);
+    cluster.spawn_as(1, command);
+
+    let (_, first) = wait_for("the first stale read", || cluster.stale_read(1, &key(writes - 1)));
+    assert_eq!(first.kvs.len(), 1);
 }
 
 #[test]
