@@ -1,4 +1,4 @@
-//! What nodes say to each other.
+//! The messages that nodes exchange.
 
 use crate::api::ReadMode;
 use crate::entry::Entries;
@@ -105,7 +105,8 @@ pub enum Body {
     },
     /// A follower asks at which index a linearizable read may be served (thesis §6.4).
     ReadIndex {
-        /// A unique id that the follower chose for this request.
+        /// A unique id that the follower chose for this request. If bit 43 is set, the request
+        /// counts as the follower's confirmation of the leader.
         id: u64,
         /// Whether the leader may rely on its lease.
         mode: ReadMode,
@@ -137,7 +138,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// Whether only the leader of a term says this.
+    /// Whether this message establishes its sender as the leader of its term.
     pub(crate) fn is_of_leader(&self) -> bool {
         matches!(self, Self::Append { .. } | Self::Heartbeat { .. } | Self::Snapshot(_))
     }

@@ -1,26 +1,30 @@
-//! How a node carries out the steps that [`reads`](crate::reads) describes.
+//! The handlers for linearizable reads (thesis §6.4).
+//!
+//! A leader notes its commit index, confirms its leadership with a heartbeat round, and resolves
+//! the read once that index is applied. A follower requests the index from its leader.
+//! [`reads`](crate::reads) has the queues, and explains why these steps are safe.
 
 use alloc::vec::Vec;
 
 use crate::api::{Action, DropReason, Outcome, ReadMode, Rejection};
 use crate::message::Body;
 use crate::node::Raft;
-use crate::reads::Reader;
+use crate::reads::{Reader, VOUCHED};
 use crate::role::Role;
 use crate::types::{Index, NodeId, Ticket};
 
 impl Raft {
     pub(crate) fn on_read(&mut self, ticket: Ticket, mode: ReadMode, out: &mut Vec<Action>) {
-        let has_room = self.pending_reads() < self.config.limits.max_pending_reads;
+        let has_capacity = self.pending_reads() < self.config.limits.max_pending_reads;
         let why = match self.role.leader(self.config.id) {
             None => Rejection::NotLeader { leader: None },
-            Some(_) if !has_room => Rejection::Busy,
+            Some(_) if !has_capacity => Rejection::Busy,
             Some(_) => return self.admit_read(ticket, mode, out),
         };
         out.push(Action::Resolved(ticket, Outcome::Rejected(why)));
     }
 
-    /// How many reads wait here, for whatever it is.
+    /// Returns the number of reads that wait at this node, at any stage.
     pub(crate) fn pending_reads(&self) -> usize {
         let asking = match &self.role {
             Role::Leader(leader) => leader.reads.len(),
@@ -43,23 +47,45 @@ impl Raft {
         }
     }
 
+    /// Gives `reader` its read index now if leadership is already proven, or else queues the read.
     fn read_as_leader(&mut self, reader: Reader, mode: ReadMode, out: &mut Vec<Action>) {
         let has_committed = self.log.term_at(self.commit) == Some(self.term());
-        let is_proven = mode == ReadMode::Lease && self.has_lease();
+        let is_leased = mode == ReadMode::Lease && self.has_lease();
+        let is_proven = is_leased || self.is_proven_by_request(reader);
         if has_committed && is_proven {
-            return self.answer_reader(reader, self.commit, out);
+            return self.grant_read_index(reader, self.commit, out);
         }
+
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         if !has_committed {
             return leader.reads.push_early(reader);
         }
+
+        // Only a round that starts after the read has arrived proves anything about it.
         leader.reads.push(reader, self.commit, leader.round + 1);
         self.start_round_unless_one_is_open(out);
     }
 
-    /// The first commit of the term lets in the reads that came before it.
+    /// Whether the reader vouches for this term, and forms a quorum with this leader.
+    fn is_proven_by_request(&self, reader: Reader) -> bool {
+        let Reader::Remote(follower, id) = reader else { return false };
+        let is_vouched = id & VOUCHED != 0;
+
+        // A leader that restarts keeps its term, but may come back with a lower commit index.
+        if !matches!(self.role, Role::Leader(_)) {
+            return false;
+        }
+
+        // A joint configuration is covered too: a leader leaves it in the step that commits it.
+        let is_changing = self.log.config_index() > self.commit;
+
+        let is_in_term = |voter| voter == follower || voter == self.config.id;
+        is_vouched && !is_changing && self.log.voters().reached(is_in_term)
+    }
+
+    /// Queues the reads that waited for the first commit of this term for the next round.
     pub(crate) fn admit_early_reads(&mut self, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -67,6 +93,7 @@ impl Raft {
         if !leader.reads.has_early() {
             return;
         }
+
         for reader in leader.reads.take_early() {
             leader.reads.push(reader, self.commit, leader.round + 1);
         }
@@ -82,18 +109,19 @@ impl Raft {
         }
     }
 
-    /// Asks everyone whether this node still leads. A leader without followers has its answer at
-    /// once.
+    /// Starts a heartbeat round, to confirm that this node still leads. The only voter of a cluster
+    /// is confirmed immediately.
     pub(crate) fn start_round(&mut self, out: &mut Vec<Action>) {
         self.broadcast_heartbeat(out);
         self.prove_reads(out);
     }
 
-    /// Answers the reads whose round a quorum has answered by now.
+    /// Releases the reads whose round a quorum has confirmed, and starts a round for the others.
     pub(crate) fn prove_reads(&mut self, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
+
         let proven = self.log.voters().reached(|id| match leader.peer(id) {
             Some(peer) => peer.round,
             None if id == self.config.id => leader.round,
@@ -101,25 +129,28 @@ impl Raft {
         });
         leader.proven_round = leader.proven_round.max(proven);
         let needs_round = proven >= leader.round && leader.reads.needs_round_after(leader.round);
+
         while let Role::Leader(leader) = &mut self.role
             && let Some((reader, index)) = leader.reads.pop_proven(proven)
         {
-            self.answer_reader(reader, index, out);
+            self.grant_read_index(reader, index, out);
         }
+
         if needs_round {
             self.start_round(out);
         }
     }
 
-    /// This reader may be shown the state as of `index`.
-    fn answer_reader(&mut self, reader: Reader, index: Index, out: &mut Vec<Action>) {
+    /// Gives a proven read its read index.
+    fn grant_read_index(&mut self, reader: Reader, index: Index, out: &mut Vec<Action>) {
         match reader {
             Reader::Local(ticket) => self.answer_when_applied(index, ticket),
             Reader::Remote(peer, id) => self.send(peer, Body::ReadIndexReply { id, index }, out),
         }
     }
 
-    /// A follower wants to read. When too many wait, it is not answered, and asks again.
+    /// Handles a follower's request for a read index. If too many reads are pending, the request is
+    /// ignored, and the follower retries.
     pub(crate) fn on_read_index(
         &mut self,
         from: NodeId,
@@ -131,6 +162,7 @@ impl Raft {
         if !is_member {
             return self.drop_message(from, DropReason::UnknownSender, out);
         }
+
         if self.pending_reads() < self.config.limits.max_pending_reads {
             self.read_as_leader(Reader::Remote(from, id), mode, out);
         }
@@ -143,6 +175,9 @@ impl Raft {
         index: Index,
         out: &mut Vec<Action>,
     ) {
+        let was_vouched = id & VOUCHED != 0;
+        let id = id & !VOUCHED;
+
         if let Role::Follower(follower) = &self.role
             && follower.leader == Some(from)
             && follower.reads.is_below_floor(id, index)
@@ -152,11 +187,27 @@ impl Raft {
             self.drop_message(from, DropReason::ConflictsWithCommitted, out);
             return self.become_follower(self.term(), None, out);
         }
+
         while let Some(ticket) = self.pop_answered_read(from, id) {
+            if was_vouched {
+                self.commit_read_index(index, out);
+            }
             self.answer_when_applied(index, ticket);
         }
+
         // The reads that came after the request are next.
         self.ask_for_read_again(out);
+    }
+
+    /// Commits up to a read index that came without a heartbeat. The read would otherwise wait for
+    /// the leader's next message.
+    fn commit_read_index(&mut self, index: Index, out: &mut Vec<Action>) {
+        // An entry of this term came from this leader, so the logs agree up to that entry (§5.3).
+        let is_leaders_entry = self.log.term_at(index) == Some(self.term());
+
+        if is_leaders_entry && self.installing.is_none() {
+            self.advance_commit(index, out);
+        }
     }
 
     fn pop_answered_read(&mut self, from: NodeId, id: u64) -> Option<Ticket> {
@@ -168,26 +219,30 @@ impl Raft {
         }
     }
 
-    /// The last step of every read: the end of the step answers those that are due.
+    /// Queues a proven read. It resolves at the end of the step in which `index` is applied.
     fn answer_when_applied(&mut self, index: Index, ticket: Ticket) {
         let at = self.ready_reads.partition_point(|(other, _)| *other <= index);
         self.ready_reads.insert(at, (index, ticket));
     }
 
-    /// Asks the leader on behalf of every read that waits, under a name never used before.
+    /// Requests one read index for all waiting reads, with a fresh request id.
     fn ask_leader(&mut self, out: &mut Vec<Action>) {
         let id = self.next_request_id();
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
         let mode = follower.reads.ask(id, self.commit, self.now);
+
+        let vouches = follower.reads.is_leader_confirmed() && !self.hard_state.recovering;
+        let id = if vouches { id | VOUCHED } else { id };
         self.send(leader, Body::ReadIndex { id, mode }, out);
     }
 
-    /// The request or its answer may be lost; later reads also wait for the next request.
+    /// Sends another request if the last one has timed out, or if newer reads wait for theirs.
     pub(crate) fn ask_for_read_again(&mut self, out: &mut Vec<Action>) {
         let Role::Follower(follower) = &self.role else {
             return;
         };
+
         let is_late = follower
             .reads
             .asked_at()

@@ -62,7 +62,8 @@ fn details(body: &Body) -> String {
 
 /// The name of a question: the number of the start, and that of the question within.
 fn name(id: u64) -> String {
-    format!("{}.{}", id >> 44, id & ((1 << 44) - 1))
+    let mark = if id & (1 << 43) == 0 { "" } else { " vouched" };
+    format!("{}.{}{mark}", id >> 44, id & ((1 << 43) - 1))
 }
 
 fn snapshot(snapshot: &Snapshot) -> String {
@@ -135,7 +136,8 @@ pub(crate) fn change(change: &ConfigChange) -> String {
         ConfigChange::Demote(id) => format!("demote {id}"),
         ConfigChange::Remove(id) => format!("remove {id}"),
         ConfigChange::Replace { voters, learners } => {
-            let (voters, learners) = (voters.clone(), learners.clone());
+            let voters = voters.clone();
+            let learners = learners.clone();
             let target = ClusterConfig { voters, outgoing: None, learners };
             format!("replace by {}", members(&target))
         }
@@ -144,7 +146,9 @@ pub(crate) fn change(change: &ConfigChange) -> String {
 
 fn persist(write: &Write) -> String {
     let vote = write.hard_state.vote.map_or("none".to_owned(), |vote| vote.to_string());
-    let (id, term, commit) = (write.id.get(), write.hard_state.term, write.commit);
+    let id = write.id.get();
+    let term = write.hard_state.term;
+    let commit = write.commit;
     let reset = write.reset.map_or(String::new(), |at| format!("log after {at} "));
     let recovering = if write.hard_state.recovering { "recovering " } else { "" };
     format!(

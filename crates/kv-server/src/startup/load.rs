@@ -1,0 +1,343 @@
+//! [`load`]: opens the log and the store of a data directory, and builds the replica from both.
+//!
+//! Damage is repaired on the way, as far as the node can do that alone. A state that only another
+//! member can replace is reported as [`StartError::StateLost`].
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kv_node::members::Members;
+use kv_node::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
+use kv_node::snapshots::boot;
+use kv_store::damaged::{self, Rebuilt};
+use kv_store::snapshot::remove_partial;
+use kv_store::{Retention, Store, StoreError, released};
+use log::{info, warn};
+use raft_core::{Boot, Config, NodeId, Raft, Time};
+use raft_net_tcp::PEERS_FILE;
+use raft_node::life_cycle::Markers;
+use raft_node::{Clock, ReservedThread, seed};
+use raft_storage::{FileDisk, Log, LogIdentity, Recovered};
+
+use super::damaged_log;
+use super::start_error::StartError;
+use super::takeover::layout;
+use crate::cluster::given_urls::GivenUrls;
+use crate::cluster::own_address::OwnAddress;
+use crate::config::{Settings, is_anywhere};
+use crate::data_dir::{self, Unfinished};
+use crate::incomplete;
+use crate::offline::etcd::Conversion;
+use crate::timeline::begin_timeline;
+
+/// The time between two log lines about the progress of a conversion.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A node in memory that does not run yet.
+pub(crate) struct LoadedNode {
+    pub(crate) cluster_id: u64,
+    /// Where this node is, for the cluster's records.
+    pub(crate) own_address: OwnAddress,
+    pub(crate) clock: Clock,
+    pub(crate) replica: Replica,
+    /// The thread that has loaded the store.
+    pub(crate) thread: ReservedThread,
+    pub(crate) store: Store,
+    /// Dropped last, because the log holds the lock of the directory.
+    pub(crate) log: Log<FileDisk>,
+}
+
+pub(crate) struct OpenedLog {
+    pub(crate) cluster_id: u64,
+    pub(crate) log: Log<FileDisk>,
+    pub(crate) recovered: Recovered,
+}
+
+pub(crate) fn raft_config(settings: &Settings) -> Config {
+    let mut config = Config::new(NodeId::new(settings.node_id));
+    settings.timing.apply_to(&mut config);
+    config.seed = seed(config.id);
+    config.limits = super::peers::core_limits();
+    config
+}
+
+pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
+    let limited = |retention: Retention| {
+        let revisions = settings.keep_revisions.unwrap_or(retention.revisions);
+        Retention { revisions, ..retention }
+    };
+    kv_store::Options {
+        retention: limited(Retention::default()),
+        retention_by_log: limited(Retention::BY_LOG),
+        retired_for: Duration::from_secs(5),
+        ..kv_store::Options::default()
+    }
+}
+
+/// Opens the log and the store, and creates the replica. The entries after the end of the stored
+/// state will be applied again.
+pub(crate) fn load(settings: &Settings) -> Result<LoadedNode, StartError> {
+    reject_unusable(&settings.data_dir)?;
+
+    let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
+    let disk = FileDisk::existing(&settings.data_dir)?;
+    let config = raft_config(settings);
+    let thread = ReservedThread::start()?;
+    let store = open_store(settings, &disk, &recovered, &thread)?;
+
+    if settings.etcd.etcd_layout {
+        layout::mark(&settings.data_dir);
+        // Only a majority with the state can have committed an entry of a later term. A single
+        // voter is such a majority, and may serve before anything else could retire the files.
+        if store.position().term > Conversion::TERM || settings.members.iter().count() == 1 {
+            layout::retire(&settings.data_dir);
+        }
+    }
+
+    let replica = restore_replica(settings, &config, &recovered, &store)?;
+    let own_address = own_address(settings, &disk)?;
+    Ok(LoadedNode { cluster_id, own_address, clock: Clock::start(), replica, thread, store, log })
+}
+
+fn restore_replica(
+    settings: &Settings,
+    config: &Config,
+    recovered: &Recovered,
+    store: &Store,
+) -> Result<Replica, StartError> {
+    let mut boot =
+        boot(&settings.bootstrap_members(), recovered, store).map_err(StartError::Members)?;
+    if is_whole_log_committed(&boot, config.id) {
+        // Otherwise, stale reads and new watches would miss the last writes until the election.
+        boot.commit = boot.last.index;
+    }
+
+    let raft = Raft::restore(config.clone(), boot, Time::ZERO)?;
+
+    let own = NodeId::new(settings.node_id);
+    let client_address = settings.client_address.to_string();
+    let addresses = MemberAddresses::new(&settings.members, settings.node_id, client_address);
+    let begin = begin_timeline(settings, store);
+    let commands = ClusterCommands::new(own, store.cluster(), begin);
+    let records = Arc::clone(store.member_records());
+
+    let mut application = KvApplication::new(own, addresses)
+        .with_state(records, store.cluster().feature_level)
+        .with_timing(config, seed(own))
+        .commanding(commands);
+    if settings.has_etcd_layout() {
+        application = application.with_etcd_minimum_ttl(config);
+    }
+    if settings.is_throwaway {
+        application = application.with_stopped_clock();
+    }
+
+    let election_timeout_max = settings.timing.election_timeout_max;
+    let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention);
+    // The slow presets exist to watch elections, so they keep the initial election timeout.
+    if !settings.timing.is_paced {
+        replica = replica.electing_at_start(settings.timing.heartbeat_interval);
+    }
+    if settings.never_leads {
+        replica = replica.never_leading();
+    }
+
+    Ok(replica)
+}
+
+/// Returns true if `own` was the only voter for all entries that its state lacks. Those entries are
+/// on a quorum, and no other node can be elected to replace them.
+fn is_whole_log_committed(boot: &Boot, own: NodeId) -> bool {
+    let is_only_voter = boot.cluster.voters.iter().eq([&own]) && boot.cluster.outgoing.is_none();
+    let has_later_members = boot.configs.iter().any(|(index, _)| *index > boot.applied.index);
+
+    is_only_voter && !has_later_members && !boot.hard_state.recovering
+}
+
+/// Fails if no node may serve from `dir`.
+pub(super) fn reject_unusable(dir: &Path) -> Result<(), StartError> {
+    let is_superseded = Markers::new(dir).is_superseded();
+    let unfinished = data_dir::unfinished(dir);
+    let dir = dir.display().to_string();
+
+    match unfinished {
+        Some(Unfinished::Recovery) => Err(StartError::UnfinishedRecovery { dir }),
+        Some(Unfinished::Restore) => Err(StartError::UnfinishedRestore { dir }),
+        None | Some(Unfinished::Conversion) if !is_superseded => Ok(()),
+        // Only an embedded node gets here, because it does not run the start sequence.
+        None | Some(Unfinished::Conversion | Unfinished::Rejoin | Unfinished::SetAside) => {
+            Err(format!("{dir} belongs to a member of a cluster: start it with kv-server").into())
+        }
+    }
+}
+
+/// Returns the addresses of this node, and whether the others know them without a record.
+fn own_address(settings: &Settings, disk: &FileDisk) -> Result<OwnAddress, StartError> {
+    let id = settings.node_id;
+    let raft = settings.own_address();
+
+    // A node that rejoins has lost the record of its original address.
+    let identity = raft_storage::identity(disk)?;
+    let initial_members = identity.and_then(|it| it.description.parse::<Members>().ok());
+    let is_original =
+        !settings.rejoins && initial_members.is_none_or(|it| it.address(id) == Some(&raft));
+
+    // With etcd's flags, the cluster's record counts as long as the peer URLs in the flags stay the
+    // same. A wildcard is exempt, because it stands for an address that may change at any start.
+    let profile = settings.announcement.profile.as_ref();
+    let profile = profile.filter(|_| settings.etcd.etcd_layout && !is_anywhere(&raft));
+    let given = profile.map(|it| GivenUrls { urls: it.peer_urls.join(","), address: raft.clone() });
+    let follows_record = match (&given, GivenUrls::read(&settings.data_dir)) {
+        (Some(given), Some(last)) => given.urls == last.urls,
+        (Some(given), None) if is_original => {
+            given.write(&settings.data_dir);
+            true
+        }
+        _ => false,
+    };
+
+    let client = settings.client_address.clone();
+    Ok(OwnAddress { id, raft, client, is_original, given, follows_record })
+}
+
+/// Returns the options for the log, with the identity of its node and cluster.
+pub(crate) fn log_options(
+    settings: &Settings,
+    disk: &FileDisk,
+) -> Result<raft_storage::Options, StartError> {
+    let own = NodeId::new(settings.node_id);
+    let members = &settings.members;
+    let cluster_id = cluster_id(members, disk)?;
+    Ok(raft_storage::Options {
+        segment_bytes: settings.log_segment_bytes,
+        reserve_bytes: settings.log_reserve_bytes,
+        ..raft_storage::Options::new(own, cluster_id, members.to_string())
+    })
+}
+
+/// Returns the id of the cluster. It follows from the bootstrap members, and the logs store it, so
+/// it stays when members move to other addresses. A restored or recovered cluster has another id,
+/// which only the logs know.
+fn cluster_id(members: &Members, disk: &FileDisk) -> Result<u64, StartError> {
+    let Some(LogIdentity { cluster_id, description, .. }) = raft_storage::identity(disk)? else {
+        return Ok(members.cluster_id());
+    };
+    match description.parse::<Members>() {
+        Ok(bootstrap_members) if bootstrap_members.has_ids_of(members) => {
+            if bootstrap_members.to_string() != members.to_string() {
+                info!("member addresses differ from the initial configuration ({description})");
+            }
+            Ok(cluster_id)
+        }
+        // This id does not match the log, so opening the log returns an error with the details.
+        _ => Ok(members.cluster_id()),
+    }
+}
+
+/// Opens the store, and removes an incomplete snapshot that a crash has left. The log must continue
+/// where the state ends: if it begins later, entries between them are missing.
+fn open_store(
+    settings: &Settings,
+    disk: &FileDisk,
+    recovered: &Recovered,
+    thread: &ReservedThread,
+) -> Result<Store, StartError> {
+    let dir = &settings.data_dir;
+    remove_partial(disk.clone())?;
+    if released::is_in(dir) {
+        convert(settings)?;
+    }
+
+    let log_start = recovered.start.index.get();
+    let options = kv_store::Options { log_start, ..store_options(settings) };
+    let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
+
+    // Mark the node as incomplete before a new state is created: after a crash, nothing else would
+    // show that there was an older one.
+    let was_marked = incomplete::is_marked(dir);
+    if !settings.state_file().exists() {
+        incomplete::mark(dir);
+    }
+
+    let store = match open(dir.clone()) {
+        Err(damage) if damage.is_damage() => {
+            incomplete::mark(dir);
+            match kv_node::repair::leave_to_log(disk.clone(), recovered)? {
+                None => {
+                    // Nothing was replaced, and the right file may still be put back.
+                    if !was_marked {
+                        incomplete::unmark(dir);
+                    }
+                    return Err(StartError::StateLost { damage, log_start });
+                }
+                Some(Rebuilt::After(index)) => {
+                    warn!("{damage}. Rebuilding the state from the log, after index {index}");
+                }
+                Some(Rebuilt::Everything { are_files_kept }) => {
+                    warn!("{damage}. Rebuilding the whole state from the log");
+                    if are_files_kept {
+                        let kept = dir.join(damaged::KEPT_PREFIX);
+                        warn!("the damaged files are kept for inspection: {}*", kept.display());
+                    }
+                }
+            }
+            open(dir.clone())
+        }
+        opened => opened,
+    }?;
+
+    released::fence(&settings.data_dir)?;
+    Ok(store)
+}
+
+/// Converts the state of version 0.1.1 or earlier, and logs the progress.
+fn convert(settings: &Settings) -> Result<(), StoreError> {
+    let dir = &settings.data_dir;
+    let begun = Instant::now();
+    info!("converting {} to this release's format", settings.state_file().display());
+
+    let mut logged_at = begun;
+    released::convert(dir, |percent| {
+        if logged_at.elapsed() >= PROGRESS_INTERVAL {
+            logged_at = Instant::now();
+            info!("converting the state: {percent} % done");
+        }
+    })?;
+
+    info!(
+        "converted the state in {:.1} s. To go back to the earlier release, stop this node and run \
+         'kv-server downgrade {}'",
+        begun.elapsed().as_secs_f64(),
+        dir.display()
+    );
+    Ok(())
+}
+
+/// Returns whether the cluster has had other members, as far as that is known without the state.
+pub(crate) fn has_peers(settings: &Settings) -> bool {
+    // The first member of a cluster that has grown is still alone in its flags.
+    settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists()
+}
+
+/// Opens the log, and says what was done if it was damaged.
+pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
+    let disk = FileDisk::create(&settings.data_dir)?;
+    let options = log_options(settings, &disk)?;
+
+    let (mut log, mut recovered) = Log::open(disk.clone(), &options)?;
+    if recovered.damage.is_some() {
+        damaged_log::repair(settings, &disk, &options, log, &recovered)?;
+        (log, recovered) = Log::open(disk.clone(), &options)?;
+    }
+
+    if let Some(torn) = &recovered.torn {
+        info!(
+            "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
+            torn.file, torn.offset_bytes
+        );
+    }
+
+    disk.wait_for_descriptors();
+    Ok(OpenedLog { cluster_id: options.cluster_id, log, recovered })
+}

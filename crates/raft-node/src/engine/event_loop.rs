@@ -1,0 +1,405 @@
+//! The event loop: takes events, lets the replica handle them, and executes its effects. An
+//! iteration never waits for a disk or a socket.
+//!
+//! Three queues lead into the loop. Events from this process's own threads have an unbounded queue,
+//! because they answer requests of the loop: those threads never wait for the loop, so neither side
+//! can wait for the other. Events from clients and peers have bounded queues: when the loop falls
+//! behind, their threads wait, and TCP makes the senders wait.
+//!
+//! A paced loop makes the cluster slow enough to watch: messages of peers wait for the next
+//! iteration.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Receiver;
+use handoff::{Parker, Sender};
+use log::{Level, debug, info, log, warn};
+use pacing::LogThrottle;
+use raft_core::{Event as TraceEvent, NodeId, Time, Write};
+
+use super::clock::Clock;
+use super::log_messages;
+use super::observer::Observer;
+use super::runtime::Runtime;
+use crate::problem::{Problem, ProblemHandler};
+use crate::replica::{Application, ApplyWork, Effect, Event, Pace, Replica};
+
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::event_loop";
+
+/// The capacity of the queues from clients and peers. A batch of requests counts as one event.
+const MAX_WAITING: usize = 1024;
+
+/// The maximum number of events of each queue that one iteration handles.
+const EVENTS_PER_ITERATION: usize = 256;
+
+/// The shortest time between two warnings about messages of a faulty peer.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
+
+/// How often the loop runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoopTiming {
+    /// The maximum time to wait for an event.
+    pub idle_wait: Duration,
+    /// Handle peer messages only at that interval, to slow the protocol down for demos.
+    pub is_paced: bool,
+}
+
+impl Default for LoopTiming {
+    fn default() -> Self {
+        Self { idle_wait: Duration::from_millis(10), is_paced: false }
+    }
+}
+
+/// The event senders, one for each kind of caller.
+#[derive(Debug)]
+pub struct EventSenders<A: Application> {
+    /// For the threads of this process; never blocks.
+    pub inside: Sender<Event<A>>,
+    /// For client requests; blocks while the loop is behind (backpressure).
+    pub clients: Sender<Event<A>>,
+    /// For peer messages; blocks while the loop is behind (backpressure).
+    pub peers: Sender<Event<A>>,
+}
+
+/// What the network has noticed about a peer. [`Event`] is exhaustive and has no variants for this.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PeerHint {
+    /// See [`Replica::suspect`].
+    Dead(NodeId),
+    /// See [`Replica::note_arriving`].
+    Arriving(NodeId),
+}
+
+/// The receiving ends of the queues, owned by the event loop thread.
+#[derive(Debug)]
+pub struct Inbox<A: Application> {
+    parker: Parker,
+    inside: Receiver<Event<A>>,
+    clients: Receiver<Event<A>>,
+    peers: Receiver<Event<A>>,
+    hints: (Sender<PeerHint>, Receiver<PeerHint>),
+    idle_wait: Duration,
+    /// In a paced loop: the time between two iterations that handle messages of peers.
+    pace: Option<Duration>,
+    /// In a paced loop: when messages of peers are handled next.
+    next_peers: Instant,
+    observer: Option<Box<dyn Observer<A>>>,
+}
+
+/// Creates the queues of the loop.
+pub fn queues<A: Application>(timing: LoopTiming) -> (EventSenders<A>, Inbox<A>) {
+    queues_with(timing, Some(MAX_WAITING))
+}
+
+/// Like [`queues`], but clients never wait. The caller must limit the number of their requests.
+pub(crate) fn unbounded_queues<A: Application>() -> (EventSenders<A>, Inbox<A>) {
+    queues_with(LoopTiming::default(), None)
+}
+
+fn queues_with<A: Application>(
+    timing: LoopTiming,
+    client_capacity: Option<usize>,
+) -> (EventSenders<A>, Inbox<A>) {
+    let parker = Parker::new();
+    let (inside_in, inside) = parker.unbounded();
+    let (clients_in, clients) = match client_capacity {
+        Some(capacity) => parker.bounded(capacity),
+        None => parker.unbounded(),
+    };
+    let (peers_in, peers) = parker.bounded(MAX_WAITING);
+
+    let inbox = Inbox {
+        hints: parker.unbounded(),
+        parker,
+        inside,
+        clients,
+        peers,
+        idle_wait: timing.idle_wait,
+        pace: timing.is_paced.then_some(timing.idle_wait),
+        next_peers: Instant::now(),
+        observer: None,
+    };
+    (EventSenders { inside: inside_in, clients: clients_in, peers: peers_in }, inbox)
+}
+
+impl<A: Application> Inbox<A> {
+    /// Shows `observer` every iteration of the loop that will take events from this inbox.
+    pub fn observe(&mut self, observer: impl Observer<A> + 'static) {
+        self.observer = Some(Box::new(observer));
+    }
+
+    pub(crate) fn hints(&self) -> Sender<PeerHint> {
+        self.hints.0.clone()
+    }
+
+    /// Moves waiting events to `events`.
+    fn take(&mut self, events: &mut Vec<Event<A>>) {
+        events.extend(self.inside.try_iter().take(EVENTS_PER_ITERATION));
+        events.extend(self.clients.try_iter().take(EVENTS_PER_ITERATION));
+
+        if self.pace.is_none() || Instant::now() >= self.next_peers {
+            let others = events.len();
+            events.extend(self.peers.try_iter().take(EVENTS_PER_ITERATION));
+            if let Some(pace) = self.pace
+                && events.len() > others
+            {
+                self.next_peers = Instant::now() + pace;
+            }
+        }
+
+        // An observer may drop messages.
+        if let Some(observer) = &mut self.observer {
+            events.retain(|event| !matches!(event, Event::Message(it) if !observer.receive(it)));
+        }
+    }
+
+    /// Sleeps until an event arrives, or until `deadline`.
+    fn wait(&self, deadline: Instant) {
+        if !(self.inside.is_empty() && self.clients.is_empty() && self.hints.1.is_empty()) {
+            return;
+        }
+
+        let mut until = deadline.min(Instant::now() + self.idle_wait);
+        if !self.peers.is_empty() {
+            until = until.min(self.next_peers);
+        }
+        self.parker.wait_until(until);
+    }
+
+    /// Passes client requests that arrive after the loop has exited to `refuse`. Returns once every
+    /// [`EventSenders::clients`] has been dropped.
+    pub fn refuse_all(self, refuse: impl Fn(Vec<crate::replica::Request<A>>)) {
+        for event in self.clients {
+            if let Event::Requests(requests) = event {
+                refuse(requests);
+            }
+        }
+    }
+}
+
+/// The event loop of a node.
+#[derive(Debug)]
+pub struct EventLoop<A: Application, R> {
+    own: NodeId,
+    replica: Replica<A>,
+    inbox: Inbox<A>,
+    clock: Clock,
+    runtime: R,
+    problems: ProblemHandler,
+    warnings: LogThrottle,
+    /// During the recovery from a rollback: the awaited members, as last logged.
+    awaited: Option<BTreeSet<NodeId>>,
+    /// Empty between two iterations.
+    effects: Vec<Effect<A>>,
+}
+
+impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
+    /// Creates the event loop for `replica`.
+    pub fn new(
+        replica: Replica<A>,
+        inbox: Inbox<A>,
+        clock: Clock,
+        runtime: R,
+        problems: ProblemHandler,
+    ) -> Self {
+        Self {
+            own: replica.raft().status().id,
+            replica,
+            inbox,
+            clock,
+            runtime,
+            problems,
+            warnings: LogThrottle::new(WARNING_PAUSE),
+            awaited: None,
+            effects: Vec::new(),
+        }
+    }
+
+    /// Runs until the replica stops, or a fatal problem halts it. Returns the inbox, where client
+    /// requests may still arrive ([`Inbox::refuse_all`]), and the runtime, whose pending work the
+    /// caller must finish.
+    pub fn run(mut self) -> (Inbox<A>, R) {
+        let mut events = Vec::new();
+        let mut members = None;
+        loop {
+            self.inbox.take(&mut events);
+            let now = self.clock.now();
+            self.feed_replica(now, &mut events);
+
+            if self.has_halted() {
+                let effects = std::mem::take(&mut self.effects);
+                self.runtime.fail(self.replica.abandon(now, effects));
+                return (self.inbox, self.runtime);
+            }
+
+            if let Some(observer) = &mut self.inbox.observer {
+                observer.end_iteration(now, self.replica.raft(), &self.effects);
+            }
+            let latest = self.replica.raft().cluster();
+            if members.as_deref() != Some(latest) {
+                self.runtime.follow_members(members.insert(Arc::new(latest.clone())));
+            }
+            self.log_rollback();
+
+            if self.execute_effects().is_break() {
+                return (self.inbox, self.runtime);
+            }
+            if self.replica.snapshot_receivers().next().is_some() {
+                self.pace_snapshots();
+            }
+
+            self.inbox.wait(self.clock.instant(self.replica.deadline()));
+        }
+    }
+
+    /// Passes the input of one iteration to the replica, which appends to `self.effects`.
+    fn feed_replica(&mut self, now: Time, events: &mut Vec<Event<A>>) {
+        for event in events.drain(..) {
+            self.replica.handle(now, event, &mut self.effects);
+        }
+
+        // Hints follow the messages: a dead leader's last messages would cancel the suspicion.
+        for hint in self.inbox.hints.1.try_iter() {
+            match hint {
+                PeerHint::Dead(peer) => self.replica.suspect(now, peer),
+                PeerHint::Arriving(peer) => {
+                    self.replica.note_arriving(now, peer, &mut self.effects);
+                }
+            }
+        }
+
+        if let Some(applied_bytes) = self.runtime.applied_bytes() {
+            self.replica.note_applied(now, applied_bytes, &mut self.effects);
+        }
+        if now >= self.replica.deadline() {
+            self.replica.handle(now, Event::Wake, &mut self.effects);
+        }
+        self.replica.end_iteration(now, &mut self.effects);
+    }
+
+    /// Returns true if a fatal problem forbids the effects of this iteration.
+    fn has_halted(&self) -> bool {
+        if let Some(leader) = self.replica.contradicted_by() {
+            // Committed data is lost on some node, and every further response could be wrong.
+            self.problems.halt_as_superseded(&Problem::Contradiction { leader }, "");
+        }
+        self.problems.fatal().is_some()
+    }
+
+    /// Logs that the data directory was rolled back, and each change in what the node waits for.
+    fn log_rollback(&mut self) {
+        let raft = self.replica.raft();
+        let awaited = raft.is_rolled_back().then(|| raft.awaited_members());
+        if let Some(members) = awaited.as_ref().filter(|_| awaited != self.awaited) {
+            if self.awaited.is_none() {
+                warn!(target: LOG_TARGET, "{} {}", self.own, log_messages::ROLLED_BACK);
+            }
+            warn!(target: LOG_TARGET, "{} {}", self.own, log_messages::awaited(members));
+        }
+        self.awaited = awaited;
+    }
+
+    /// Reports the progress of the snapshots to the replica, and adapts them to the log's growth.
+    #[cold]
+    fn pace_snapshots(&mut self) {
+        let Some(sender) = self.runtime.snapshot_sender() else { return };
+        for to in self.replica.snapshot_receivers().collect::<Vec<_>>() {
+            let Some(sent) = sender.progress(to) else { continue };
+            match self.replica.pace_snapshot(to, sent.bytes) {
+                Some(Pace::Exempt(bytes)) => sender.exempt_from_rate(to, bytes),
+                Some(Pace::Abandon(log_bytes)) => {
+                    warn!(
+                        target: LOG_TARGET,
+                        "{} aborts the snapshot for {to}: the log grew by {log_bytes} bytes while \
+                         {} were sent; check the network and the disks, reduce the write load, or \
+                         retain more of the log",
+                        self.own, sent.bytes
+                    );
+                    sender.cancel(to);
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Executes the effects of an iteration. Breaks if the replica has stopped.
+    fn execute_effects(&mut self) -> ControlFlow<()> {
+        let mut apply_work = Vec::new();
+        let mut failures = Vec::new();
+        let mut flow = ControlFlow::Continue(());
+
+        for effect in self.effects.drain(..) {
+            show_progress(self.own, &effect);
+            match effect {
+                Effect::Send(message) => self.runtime.send(message),
+                Effect::Persist(write) => self.runtime.persist(write),
+                Effect::ReadLog(read) => self.runtime.read_log(read),
+                Effect::Compact(upto) => self.runtime.compact(upto),
+                Effect::FreeLogRoom => self.runtime.free_log_room(),
+                Effect::Apply(work) => apply_work.push(work),
+                Effect::DiscardSnapshot => self.runtime.discard_snapshot(),
+                Effect::FollowCluster(cluster) => {
+                    info!(target: LOG_TARGET, "{}", log_messages::cluster(&cluster));
+                    self.runtime.follow_cluster(cluster);
+                }
+                Effect::FollowPeers(peers) => self.runtime.follow_peers(peers),
+                Effect::Fail(waiter, error) => failures.push((waiter, error)),
+                Effect::RoleChanged(change) => {
+                    // One line for each leader change: an election has many steps, and may fail.
+                    let level = if change.leader.is_some() { Level::Info } else { Level::Debug };
+                    log!(
+                        target: LOG_TARGET,
+                        level, "{} {}", self.own, log_messages::role(&change, self.own)
+                    );
+                }
+                Effect::Trace(event) => trace(self.own, &event, &mut self.warnings),
+                Effect::Disk(notice) => warn!(target: LOG_TARGET, "{} {notice}", self.own),
+                Effect::SlowWrite(write) => warn!(target: LOG_TARGET, "{} {write}", self.own),
+                Effect::Stop => flow = ControlFlow::Break(()),
+            }
+        }
+
+        // Messages and log writes go first, because a commit waits for them. The order within the
+        // apply queue stays the same.
+        for work in apply_work {
+            self.runtime.apply(work);
+        }
+        if !failures.is_empty() {
+            self.runtime.fail(failures);
+        }
+        flow
+    }
+}
+
+/// Logs each step of an entry: its write to the log, and its application to the state.
+fn show_progress<A: Application>(own: NodeId, effect: &Effect<A>) {
+    match effect {
+        Effect::Persist(Write { entries, .. }) => {
+            if let Some(last) = entries.last_position() {
+                let count = log_messages::entries(entries.len(), "");
+                debug!(target: LOG_TARGET, "{own} writes {count} to its log, up to {last}");
+            }
+        }
+        Effect::Apply(ApplyWork::Entries { entries, .. }) => {
+            if let Some(last) = entries.last_position() {
+                let count = log_messages::entries(entries.len(), "committed ");
+                debug!(target: LOG_TARGET, "{own} applies {count}, up to {last}");
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Logs an event of the core. Warnings about messages of a faulty peer are throttled.
+fn trace(own: NodeId, event: &TraceEvent, warnings: &mut LogThrottle) {
+    let level = match event {
+        TraceEvent::QuorumLost { .. } | TraceEvent::Recovered { .. } => Level::Warn,
+        TraceEvent::MessageDropped { .. } if warnings.is_due((), Instant::now()) => Level::Warn,
+        _ => Level::Debug,
+    };
+    log!(target: LOG_TARGET, level, "{own} {}", log_messages::event(event));
+}

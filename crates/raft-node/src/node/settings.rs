@@ -1,0 +1,178 @@
+//! [`Settings`]: how a node starts.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raft_core::{ClusterConfig, Config, NodeId};
+use raft_lifecycle::{Bootstrap, Intent};
+use raft_net_tcp::Security;
+
+use super::member::Member;
+use crate::lifecycle::inquirer::network_timing;
+use crate::lifecycle::startup::seed;
+use crate::problem::ProblemHandler;
+use crate::replica::LogRetention;
+
+/// The settings of a [`Node`](crate::Node).
+#[derive(Debug)]
+#[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
+pub struct Settings {
+    /// The cluster name. It must be the same on every node; nodes of other clusters are rejected.
+    pub cluster: String,
+    /// The id of this node, which must be one of the members.
+    pub id: NodeId,
+    /// All members with their addresses (`host:port`). The first start of a cluster sets its
+    /// membership, so every node needs the same list. Later changes go through
+    /// [`Node`](crate::Node). An address that has changed since the last start replaces the
+    /// recorded one, so nodes can move: each needs its own address and that of one running member.
+    pub members: BTreeMap<NodeId, Member>,
+    /// The data directory. It is created if it does not exist.
+    pub dir: PathBuf,
+    /// The listener for peers. By default, the node listens on its own address. A node that
+    /// [rejoins](Self::rejoins) closes the listener and binds the same address again.
+    pub listener: Option<TcpListener>,
+    /// Whether this node joins a running cluster, where the leader adds it with
+    /// [`add_learner`](crate::Node::add_learner). Ignored on later starts.
+    pub joins: bool,
+    /// Whether this node has lost its data directory and must recover from its peers: see
+    /// [`Rejoin`](crate::Rejoin). Ignored if there is a log. A node detects this automatically if
+    /// another member is running.
+    pub rejoins: bool,
+    /// When a node with an empty data directory may found the cluster. With anything but the
+    /// default, [`start`](crate::Node::start) blocks until the other nodes allow it, so start each
+    /// node on its own thread. Use [`Bootstrap::All`] wherever volumes can be lost.
+    pub bootstrap: Bootstrap,
+    /// Whether this voter leaves leadership to the others, for example at a small third site. It
+    /// declines transfers, and is elected only if the others elect nobody, usually because they
+    /// lack entries that it has. It then leads until one of them has caught up.
+    pub never_leads: bool,
+    /// Whether a member may run version 0.1.1, which cannot read the commands of
+    /// [`submit`](crate::Node::submit). If so, followers forward commands only once the leader has
+    /// seen every member run a later version; from then on, the cluster rejects that version. Clear
+    /// it in a new cluster, so that forwarding does not wait for a member that never started.
+    /// Default: true.
+    pub may_have_old_members: bool,
+    /// The timeout of a whole request, including retries and the state machine. A leader whose
+    /// state machine hangs or is behind for half of it transfers leadership. Default: 5 seconds.
+    pub timeout: Duration,
+    /// The interval between a leader's heartbeats. Default: 50 milliseconds.
+    pub heartbeat_interval: Duration,
+    /// The minimum and maximum election timeout. Default: 150 and 300 milliseconds. Increase it if
+    /// the latency between nodes is high.
+    pub election_timeout: (Duration, Duration),
+    /// How much of the log is kept for lagging nodes. Default: 10 000 commands, or 1 GiB.
+    pub log_retention: LogRetention,
+    /// A snapshot is saved once the commands since the last one exceed both this size and the size
+    /// of the state. Members wait for up to half as much again, so that they save at different
+    /// times. A durable state is synced after this size alone. Default: 16 MiB.
+    pub save_after_bytes: u64,
+    /// Whether every backup, and the first save after each start, is read back before it replaces
+    /// the previous one. That needs memory for a second copy of the state. It applies to a typed
+    /// state, and to a [self-contained](crate::StateMachine::IS_SELF_CONTAINED) state machine.
+    /// Default: true.
+    pub checks_saves: bool,
+    /// The size of the commands that are queued in memory for a slow state machine. Further ones
+    /// wait in the log on disk. Default: 64 MiB.
+    pub max_queued_bytes: u64,
+    /// Receives the node's problems. By default they are logged, and the process exits after a
+    /// [fatal](crate::Problem::is_fatal) one: see [`ProblemHandler::without_exit`].
+    pub problems: ProblemHandler,
+    /// How connections between nodes are protected. Default: plaintext.
+    pub security: Security,
+}
+
+impl Settings {
+    /// Returns the default settings for node `id`, with its data in `dir`. Each member is given as
+    /// an address or a [`Member`].
+    pub fn new<M: Into<Member>>(
+        cluster: impl Into<String>,
+        id: u64,
+        members: impl IntoIterator<Item = (u64, M)>,
+        dir: impl Into<PathBuf>,
+    ) -> Self {
+        let id = NodeId::new(id);
+        let core = Config::new(id);
+        Self {
+            cluster: cluster.into(),
+            id,
+            members: members.into_iter().map(|(id, it)| (NodeId::new(id), it.into())).collect(),
+            dir: dir.into(),
+            listener: None,
+            joins: false,
+            rejoins: false,
+            bootstrap: Bootstrap::default(),
+            never_leads: false,
+            may_have_old_members: true,
+            timeout: Duration::from_secs(5),
+            heartbeat_interval: core.heartbeat_interval,
+            election_timeout: (core.election_timeout_min, core.election_timeout_max),
+            log_retention: LogRetention::default(),
+            save_after_bytes: 16 << 20,
+            checks_saves: true,
+            max_queued_bytes: 64 << 20,
+            problems: ProblemHandler::default(),
+            security: Security::default(),
+        }
+    }
+
+    /// Returns the id of the cluster: a hash of its name.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        let low = wire::checksum(self.cluster.as_bytes());
+        let high = wire::checksum_append(low, b"cluster");
+        u64::from(high) << 32 | u64::from(low)
+    }
+
+    pub(crate) fn core_config(&self) -> Config {
+        let mut config = Config::new(self.id);
+        config.heartbeat_interval = self.heartbeat_interval;
+        (config.election_timeout_min, config.election_timeout_max) = self.election_timeout;
+        config.seed = seed(self.id);
+        config
+    }
+
+    /// Returns the members with which the cluster begins. A node that joins later does not know
+    /// them: it learns of the members from the log.
+    pub(crate) fn bootstrap_members(&self) -> ClusterConfig {
+        let members = if self.joins { BTreeMap::new() } else { self.members.clone() };
+        ClusterConfig::of_voters(members.into_keys())
+    }
+
+    /// Returns the place that the node takes if nothing contradicts it.
+    pub(crate) fn intent(&self) -> Intent {
+        let mut intent = Intent::new(self.id, self.cluster_id(), self.peers());
+        let is_wildcard =
+            |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+        intent.address = Some(self.own_address()).filter(|address| !is_wildcard(address));
+        intent.bootstrap = self.bootstrap;
+        intent.rejoins = self.rejoins;
+        intent.is_added = self.joins;
+        intent
+    }
+
+    /// Returns the addresses of the other members, as these settings have them.
+    pub(crate) fn peers(&self) -> BTreeMap<NodeId, String> {
+        let others = self.members.iter().filter(|(id, _)| **id != self.id);
+        others.map(|(id, member)| (*id, member.address.clone())).collect()
+    }
+
+    /// Returns the address at which the others reach this node; empty if there is none.
+    pub(crate) fn own_address(&self) -> String {
+        self.members.get(&self.id).map(|own| own.address.clone()).unwrap_or_default()
+    }
+
+    /// Returns the settings of the network with these peers, without the data directory.
+    pub(crate) fn network(
+        &self,
+        listen: SocketAddr,
+        peers: BTreeMap<NodeId, String>,
+    ) -> raft_net_tcp::Config {
+        // Members without an address are added when the node runs.
+        let peers = peers.into_iter().filter(|(_, address)| !address.is_empty()).collect();
+        let mut config = raft_net_tcp::Config::new(self.id, self.cluster_id(), listen, peers);
+        config.timing = network_timing(self.heartbeat_interval);
+        config
+    }
+}
