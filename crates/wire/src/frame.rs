@@ -94,7 +94,7 @@ pub struct FrameReader {
     was_full: bool,
 }
 
-/// The buffer size of a quiet connection. Ten thousand of them take 40 MiB.
+/// The buffer size of a quiet connection. Ten thousand of them take 10 MiB.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// The buffer size of a busy connection.
