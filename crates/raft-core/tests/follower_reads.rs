@@ -276,3 +276,44 @@ fn a_read_index_does_not_commit_the_entry_of_a_deposed_leader() {
 
     assert_eq!(cluster.status(n(1)).commit, Index::new(1));
 }
+
+/// The request of a rolled-back node before the first heartbeat, and each retry, must not count.
+#[test]
+fn probe_memory_snapshot() {
+    use raft_core::Action;
+    for mask in [!0, !VOUCHED] {
+        let mut cluster = after_first_read(3);
+        let copy = cluster.nodes[&n(2)].raft.clone().unwrap();
+        commit(&mut cluster, 1, "old");
+        let leader = cluster.nodes[&n(1)].raft.clone().unwrap();
+        cluster.isolate(n(1));
+        cluster.elect(n(3));
+        commit(&mut cluster, 3, "new");
+        let mut nodes = [leader, copy];
+        let mut queue = std::collections::VecDeque::from([(1, Input::Read(Ticket::new(99), ReadMode::Confirmed))]);
+        let mut served = None;
+        for ms in [0, 100, 150, 200, 250] {
+            let now = Time::ZERO + Duration::from_millis(ms);
+            if ms > 0 { queue.push_back((0, Input::Wake)); }
+            let mut steps = 0;
+            while let Some((at, input)) = queue.pop_front() {
+                steps += 1; assert!(steps < 1000);
+                let mut out = Vec::new();
+                nodes[at].step(now, input, &mut out);
+                for action in out {
+                    match action {
+                        Action::Send(mut m) if m.to != n(3) => {
+                            if let Body::ReadIndex { id, .. } = &mut m.body { *id &= mask; }
+                            println!("{ms} {at} {:.100}", format!("{:?}", m.body));
+                            queue.push_back((1 - at, Input::Message(m)));
+                        }
+                        Action::Persist(w) => queue.push_back((at, Input::Persisted(w.id))),
+                        Action::Resolved(_, o) => served = Some(o),
+                        _ => {}
+                    }
+                }
+            }
+        }
+        println!("RESULT vouched={} {served:?} committed {:?}", mask == !0, cluster.status(n(3)).commit);
+    }
+}

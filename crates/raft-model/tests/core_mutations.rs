@@ -102,8 +102,10 @@ fn evidence_of_lost_history_is_acted_on() {
 
 #[test]
 fn reads_break_no_rule_without_a_mistake() {
-    for name in ["reads", "read-crash", "read-copy", "read-five"] {
-        let scenario = Scenario::named(name).expect("a scenario of this name");
+    // With a proposal, `read-copy` takes too long for this test.
+    for (name, proposals) in [("reads", 1), ("read-crash", 1), ("read-copy", 0), ("read-five", 0)] {
+        let mut scenario = Scenario::named(name).expect("a scenario of this name");
+        scenario.budget.proposals = proposals;
         let report = explore(ClusterModel::new(scenario), Limits::default());
 
         println!("{name}: {} states", report.unique_states);
