@@ -16,7 +16,7 @@ use crate::auth::{Auth, SharedAuth};
 use crate::error::StoreError;
 use crate::tables::cluster::ImportState;
 use crate::value_log::lineage::Lineage;
-use crate::value_log::{Checkpoint, Chunk, Reader, Record, Run, Sources};
+use crate::value_log::{Checkpoint, Chunk, EncodedRecord, Reader, Record, Run, Sources};
 
 /// The least size that a change counts for if it is read alone, which takes a system call.
 const SINGLE_READ_BYTES: usize = 1 << 10;
@@ -235,7 +235,7 @@ impl Feed {
     fn changes(&self, from: FeedPosition, records: Records) -> Changes {
         let mut changes = Changes { from: from.next, records, end: from };
         let last = changes.records.iter().last();
-        let last = last.and_then(|(seq, record)| Some((seq + 1, Record::decode(record)?.modified)));
+        let last = last.and_then(|(seq, record)| Some((seq + 1, record.decode()?.modified)));
         let (next, revision) = last.unwrap_or((from.next, from.revision));
         changes.end = self.with_lineage(|lineage, applied| {
             if next >= applied.next_seq {
@@ -269,24 +269,24 @@ impl Changes {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
-        self.numbered().filter_map(|(number, bytes)| {
-            Record::decode(bytes).map(|record| Change { number, record })
-        })
+        self.numbered()
+            .filter_map(|(number, bytes)| bytes.decode().map(|record| Change { number, record }))
     }
 
-    fn numbered(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    fn numbered(&self) -> impl Iterator<Item = (u64, EncodedRecord<'_>)> {
         self.records.iter().filter(|(number, _)| (self.from..self.end.next).contains(number))
     }
 }
 
 impl Records {
     /// Returns all of them with their numbers. The first ones may come before the changes.
-    fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    fn iter(&self) -> impl Iterator<Item = (u64, EncodedRecord<'_>)> {
         let (chunks, run) = match self {
             Self::Memory(chunks) => (&**chunks, None),
             Self::Read(run) => (&[][..], Some(run)),
         };
-        chunks.iter().flat_map(|chunk| chunk.numbered()).chain(run.into_iter().flat_map(Run::iter))
+        let read = run.into_iter().flat_map(Run::iter).map(|(seq, bytes)| (seq, bytes.into()));
+        chunks.iter().flat_map(|chunk| chunk.numbered()).chain(read)
     }
 }
 
@@ -327,7 +327,7 @@ impl<'a> Change<'a> {
 fn pair(record: &Record<'_>) -> Option<KeyValue> {
     record.put.map(|put| KeyValue {
         key: Bytes::from(record.key),
-        value: Bytes::from(put.value),
+        value: put.owned_value(),
         create_revision: put.created,
         mod_revision: record.modified,
         version: put.version,

@@ -210,7 +210,13 @@ impl Salvage {
             let id = store.index.find_or_insert(key, None);
             let put = store.index.found(key, id).zip(value.as_deref()).map(|(old, value)| {
                 let version = old.live.version.saturating_add(1);
-                PutRecord { created: old.live.created, version, lease: old.live.lease, value }
+                PutRecord {
+                    created: old.live.created,
+                    version,
+                    lease: old.live.lease,
+                    value,
+                    shared: None,
+                }
             });
             store.change(id, &Record { modified, sub, key, put });
         }

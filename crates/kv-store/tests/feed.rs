@@ -367,3 +367,23 @@ fn rule_24_another_replica_continues_after_the_last_revision_seen() -> Result<()
     assert_eq!(revisions_after(&other_feed, 4)?, [5]);
     Ok(())
 }
+
+#[test]
+fn events_and_reads_share_a_large_value_with_the_cache() {
+    let mut store = Store::open_on(new_disk(), &Options::default()).unwrap();
+    let feed = store.feed().unwrap();
+    let start = feed.end();
+    for (index, value_bytes) in (1..).zip([10, 5_000, 6_000]) {
+        let put = encode(&Command::Put(Put::new(b"key", &vec![7; value_bytes])));
+        store.apply(entry(index), &put).unwrap();
+    }
+
+    let events = read(&feed, start, usize::MAX).unwrap();
+    let previous = events[2].prev.as_ref().unwrap();
+    let current = &store.range(&Range::key(b"key")).unwrap().kvs[0];
+
+    assert!(Arc::ptr_eq(&events[1].kv.value, &previous.value));
+    assert!(Arc::ptr_eq(&events[2].kv.value, &current.value));
+    assert_eq!(Arc::weak_count(&current.value), 0, "an eviction can free the memory");
+    assert_eq!(Arc::strong_count(&events[0].kv.value), 1, "a small value holds no chunk");
+}

@@ -39,7 +39,7 @@ impl Store {
         let ImportedChange { revision: modified, sub, key, put, .. } = *change;
         let put = put.map(|put| {
             let ImportedPut { create_revision: created, version, lease, value, .. } = put;
-            PutRecord { created, version, lease, value }
+            PutRecord { created, version, lease, value, shared: None }
         });
         let id = match put {
             Some(_) => Some(self.index.find_or_insert(key, None)),

@@ -145,5 +145,6 @@ pub(super) fn successor<'a>(
             LeaseChange::Keep => old.ok_or(RpcError::KeyNotFound)?.lease,
         },
         value,
+        shared: None,
     })
 }

@@ -75,6 +75,7 @@ impl Store {
                 version: live.version,
                 lease: live.lease,
                 value,
+                shared: None,
             });
             let id = self.index.find_or_insert(key, *hint);
             self.change(id, &Record { modified, sub: *sub, key, put });
@@ -199,11 +200,13 @@ impl<'s, 't> Plan<'s, 't> {
             return Ok(operator.admits(is_changed.cmp(&false)));
         }
         let values = store.values.reader();
-        let (one, many) = match Span::parse(compare.key, compare.range_end)? {
-            Span::One(key) => (store.index.find_near(key, &mut self.hint), None),
-            span => (None, Some(store.index.live(span))),
-        };
-        let mut found = one.into_iter().chain(many.into_iter().flatten()).peekable();
+        // The iterator of a range takes kilobytes, so it stays in place.
+        let found: &mut dyn Iterator<Item = LiveKey<'_>> =
+            match Span::parse(compare.key, compare.range_end)? {
+                Span::One(key) => &mut store.index.find_near(key, &mut self.hint).into_iter(),
+                span => &mut store.index.live(span),
+            };
+        let mut found = found.peekable();
         if found.peek().is_none() {
             // A missing key has no value to compare, so that no operator holds for it.
             let numbers = numbers(compare.target, None);

@@ -52,7 +52,7 @@ impl Collection {
         let (inputs, mut run) = (&segments.sealed[self.inputs(segments)], Run::default());
         while *budget_bytes > 0 {
             let Some(next) = scan(inputs, self.next, &mut run)? else { return Ok(true) };
-            run.iter().try_for_each(|(seq, record)| self.output.push(seq, record))?;
+            run.iter().try_for_each(|(seq, record)| self.output.push(seq, record.into()))?;
             (self.next, *budget_bytes) = (next, budget_bytes.saturating_sub(run.size_bytes()));
         }
         // One large sync at the end would delay those of the Raft log.

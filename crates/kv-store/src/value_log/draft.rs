@@ -56,7 +56,7 @@ impl Draft {
 
     /// Adds a record, whose number must be higher than all others.
     pub(crate) fn add_record(&mut self, seq: u64, record: &[u8]) -> Result<(), StoreError> {
-        self.segments.append(seq, record)?;
+        self.segments.append(seq, record.into())?;
         self.records += 1;
         self.unsynced_bytes += record.len();
         if self.unsynced_bytes >= SYNC_BYTES {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::record::Record;
+use super::record::{EncodedRecord, Record};
 use crate::codec::{Cursor, number_bytes, put_bytes, put_number};
 
 const CHECKSUM_BYTES: usize = 4;
@@ -36,11 +36,16 @@ impl<'a> Frame<'a> {
         })
     }
 
-    pub(super) fn append(seq: u64, record: &[u8], out: &mut Vec<u8>) {
+    pub(super) fn append(seq: u64, record: EncodedRecord<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; CHECKSUM_BYTES]);
         put_number(seq, out);
-        put_bytes(record, out);
+        put_number(record.len() as u64, out);
+        out.extend_from_slice(record.inline);
+        if let Some(value) = record.shared {
+            out.extend_from_slice(value);
+        }
+
         let (stored, covered) = out[start..].split_at_mut(CHECKSUM_BYTES);
         stored.copy_from_slice(&crc32c::crc32c(covered).to_le_bytes());
     }
@@ -60,11 +65,11 @@ pub(super) struct KeyList {
 
 impl KeyList {
     /// Returns `None` if the record is out of order, or cannot be decoded.
-    pub(super) fn push(&mut self, seq: u64, record: &[u8]) -> Option<()> {
-        let value_bytes = Record::decode(record)?.put.map_or(0, |put| put.value.len());
+    pub(super) fn push(&mut self, seq: u64, record: EncodedRecord<'_>) -> Option<()> {
+        let value_bytes = record.decode()?.put.map_or(0, |put| put.value.len());
         put_number(seq.checked_sub(self.next_seq)?, &mut self.bytes);
         put_number(value_bytes as u64, &mut self.bytes);
-        put_bytes(&record[..record.len() - value_bytes], &mut self.bytes);
+        put_bytes(&record.inline[..record.len() - value_bytes], &mut self.bytes);
         self.next_seq = seq.checked_add(1)?;
         Some(())
     }

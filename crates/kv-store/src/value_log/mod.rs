@@ -104,7 +104,7 @@ pub(crate) use self::load::{BadRecord, LiveRecord, Loaded, load, stored_state};
 pub(crate) use self::manifest::JournalPlace;
 pub(crate) use self::reader::{Reader, Sources};
 pub(crate) use self::recent::Chunk;
-pub(crate) use self::record::{PutRecord, Record, StoredPut};
+pub(crate) use self::record::{EncodedRecord, PutRecord, Record, StoredPut};
 pub(crate) use self::remains::{Found, Remains};
 pub(crate) use self::scrub::scrub_all;
 pub(crate) use self::segment::{FRAMES_PER_LIST, Run};
@@ -199,7 +199,7 @@ impl ValueLog {
 
     /// Returns a value of an earlier entry if it is in memory.
     pub(crate) fn in_memory(&self, seq: u64) -> Option<Bytes> {
-        let held = || Some(self.changes.held_record(seq)?.put?.value.into());
+        let held = || Some(self.changes.held_record(seq)?.put?.owned_value());
         self.sources.in_memory(seq).or_else(held)
     }
 

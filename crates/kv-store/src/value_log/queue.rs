@@ -15,7 +15,7 @@ use super::checkpoint::{Checkpoint, Position};
 use super::held::Held;
 use super::lineage::Lineage;
 use super::recent::{Chunk, Recent};
-use super::record::Record;
+use super::record::{EncodedRecord, Record};
 use super::steps::Steps;
 use crate::error::StoreError;
 use crate::store::Options;
@@ -200,6 +200,7 @@ impl Queue {
         checkpoint: Checkpoint,
     ) -> Result<(), StoreError> {
         let mut inner = self.lock();
+        let was_due = inner.is_due();
         let was_waiting = inner.checkpoint.replace(checkpoint).is_some();
         // Written values leave memory only here, between two entries. A reader opens its view of
         // the file when it does not find the first value in memory. Any value that it looks for
@@ -226,7 +227,9 @@ impl Queue {
             add_journal(&mut inner.journal, &changes.journal);
             changes.journal.clear();
         }
-        if !was_waiting || inner.is_due() {
+        // A notification is a system call, and a busy writer finds a due batch by itself.
+        let has_become_due = !was_due && inner.is_due();
+        if !was_waiting || has_become_due {
             self.to_writer.notify_one();
         }
         while inner.failure.is_none() && inner.unwritten_bytes() > self.max_bytes(&inner) {
@@ -529,7 +532,10 @@ pub(super) fn add_journal(rows: &mut Vec<JournalRow>, changes: &JournalRow) {
 impl Batch {
     /// Returns the garbage among the records before the number `first`, and the records to write:
     /// those that are not garbage already. The garbage must be sorted.
-    pub(super) fn split(&self, first: u64) -> (&[u64], impl Iterator<Item = (u64, &[u8])> + Clone) {
+    pub(super) fn split(
+        &self,
+        first: u64,
+    ) -> (&[u64], impl Iterator<Item = (u64, EncodedRecord<'_>)> + Clone) {
         let (old, unborn) = self.garbage.split_at(self.garbage.partition_point(|seq| *seq < first));
         let all = self.records.iter().flat_map(|chunk| chunk.numbered());
         (old, all.filter(move |(seq, _)| unborn.binary_search(seq).is_err()))
@@ -623,7 +629,13 @@ mod tests {
     }
 
     fn add(queue: &Queue, seq: u64) {
-        let put = PutRecord { created: Revision::new(2), version: 1, lease: None, value: b"value" };
+        let put = PutRecord {
+            created: Revision::new(2),
+            version: 1,
+            lease: None,
+            value: b"value",
+            shared: None,
+        };
         let mut changes = Changes::default();
         let modified = Revision::new(2 + seq);
         changes.records.push(&Record { modified, sub: 0, key: b"key", put: Some(put) });

@@ -51,8 +51,14 @@ impl Sources {
 
     /// Returns a value of an earlier entry if it is in memory.
     pub(super) fn in_memory(&self, seq: u64) -> Option<Bytes> {
+        // The queue shares its large values by itself. A weak reference in `shared_values` would
+        // keep their memory allocated after their eviction.
+        if let Some(value) = self.queue.recent(seq) {
+            return Some(value);
+        }
+
         self.shared_values.get(seq).or_else(|| {
-            let value = self.queue.recent(seq).or_else(|| self.read.get(seq))?;
+            let value = self.read.get(seq)?;
             self.shared_values.insert(seq, &value);
             Some(value)
         })

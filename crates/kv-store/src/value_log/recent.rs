@@ -1,18 +1,28 @@
 //! The latest records, in memory: those that are not written yet, and those that are likely to be
 //! read.
 //!
-//! A record is copied once, into the open chunk. A frozen chunk never changes, so the writer and
-//! the reads share it without another copy.
+//! Records are packed into chunks. A frozen chunk never changes, so the writer and the readers
+//! share it. A large value has its own allocation, which responses and watch events share too.
+//! They get a copy of a small value, so neither keeps a chunk alive after its eviction.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use kv_proto::{Bytes, Revision};
 
-use super::record::Record;
+use super::record::{EncodedRecord, PutRecord, Record};
 
 /// A chunk is frozen at this size.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// The minimum size of a shared value. Copying a smaller value costs less than allocating it.
+const MIN_SHARED_BYTES: usize = 1 << 10;
+
+/// Has space for the record that fills a chunk, which would otherwise move all earlier records.
+const CHUNK_CAPACITY_BYTES: usize = CHUNK_BYTES + 2 * MIN_SHARED_BYTES;
+
+/// The memory of a shared value besides its bytes: two reference counts and an allocator header.
+const SHARED_OVERHEAD_BYTES: usize = 32;
 
 /// A compaction does not shrink the cache below this size. Even with a very short history, the
 /// latest values are likely to be read.
@@ -25,23 +35,41 @@ pub(crate) struct Chunk {
     bytes: Vec<u8>,
     /// The end of each record. It starts at the end of the one before.
     ends: Vec<usize>,
+    /// The values that are not in `bytes`, by the ascending index of their record.
+    shared: Vec<(usize, Bytes)>,
+    /// The total length of those values.
+    shared_bytes: usize,
 }
 
 impl Chunk {
     /// An empty chunk for records from `first` on.
     fn new(first: u64) -> Self {
-        let records = CHUNK_BYTES / 256;
-        let (bytes, ends) = (Vec::with_capacity(CHUNK_BYTES), Vec::with_capacity(records));
-        Self { first, bytes, ends }
+        let bytes = Vec::with_capacity(CHUNK_CAPACITY_BYTES);
+        let ends = Vec::with_capacity(CHUNK_BYTES / 256);
+        Self { first, bytes, ends, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, record: &Record<'_>) {
-        record.encode(&mut self.bytes);
+        match &record.put {
+            Some(put) if put.value.len() >= MIN_SHARED_BYTES => {
+                self.shared.push((self.len(), put.owned_value()));
+                self.shared_bytes += put.value.len();
+
+                let without_value = PutRecord { value: &[], shared: None, ..*put };
+                Record { put: Some(without_value), ..*record }.encode(&mut self.bytes);
+            }
+            _ => record.encode(&mut self.bytes),
+        }
         self.ends.push(self.bytes.len());
     }
 
     /// Adds the records of another chunk, whose numbers follow.
     fn append(&mut self, other: &Self) {
+        for (at, value) in &other.shared {
+            self.shared.push((self.len() + at, Arc::clone(value)));
+        }
+        self.shared_bytes += other.shared_bytes;
+
         let before = self.bytes.len();
         self.bytes.extend_from_slice(&other.bytes);
         self.ends.extend(other.ends.iter().map(|end| before + end));
@@ -50,6 +78,8 @@ impl Chunk {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.ends.clear();
+        self.shared.clear();
+        self.shared_bytes = 0;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -65,24 +95,26 @@ impl Chunk {
         self.first + self.ends.len() as u64
     }
 
-    fn record(&self, at: usize) -> &[u8] {
+    fn record(&self, at: usize) -> EncodedRecord<'_> {
         let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[start..self.ends[at]]
+        let found = self.shared.binary_search_by_key(&at, |(at, _)| *at);
+        let shared = found.ok().map(|index| &self.shared[index].1);
+        EncodedRecord { inline: &self.bytes[start..self.ends[at]], shared }
     }
 
     /// The records in order, with their numbers.
-    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &[u8])> + Clone {
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, EncodedRecord<'_>)> + Clone {
         (self.first..).zip((0..self.ends.len()).map(|at| self.record(at)))
     }
 
     pub(super) fn nth(&self, at: u64) -> Option<Record<'_>> {
         let at = usize::try_from(at).ok().filter(|at| *at < self.ends.len())?;
-        Record::decode(self.record(at))
+        self.record(at).decode()
     }
 
     /// Returns whether the last record is older than `revision`.
     fn ends_before(&self, revision: Revision) -> bool {
-        let last = self.len().checked_sub(1).and_then(|at| Record::decode(self.record(at)));
+        let last = self.len().checked_sub(1).and_then(|at| self.record(at).decode());
         last.is_none_or(|record| record.modified < revision)
     }
 
@@ -96,26 +128,39 @@ impl Chunk {
         let skipped = usize::try_from(seq.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let skipped = skipped.min(self.ends.len());
         let start = skipped.checked_sub(1).map_or(0, |last| self.ends[last]);
+
+        let kept = self.shared.iter().filter(|(at, _)| *at >= skipped);
+        let shared: Vec<_> = kept.map(|(at, value)| (at - skipped, Arc::clone(value))).collect();
         Self {
             first: self.first + skipped as u64,
             bytes: self.bytes[start..].to_vec(),
             ends: self.ends[skipped..].iter().map(|end| end - start).collect(),
+            shared_bytes: shared.iter().map(|(_, value)| value.len()).sum(),
+            shared,
         }
     }
 
+    /// The encoded size of all records.
+    fn record_bytes(&self) -> usize {
+        self.bytes.len() + self.shared_bytes
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.ends.len() * size_of::<usize>()
+        self.record_bytes() + self.ends.len() * size_of::<usize>()
     }
 
     /// The memory of the chunk, including unused capacity.
     fn held_bytes(&self) -> usize {
         let end_bytes = self.ends.capacity() * size_of::<usize>();
-        size_of::<Self>() + self.bytes.capacity() + end_bytes
+        let overhead_bytes =
+            self.shared.capacity() * (size_of::<(usize, Bytes)>() + SHARED_OVERHEAD_BYTES);
+        size_of::<Self>() + self.bytes.capacity() + end_bytes + self.shared_bytes + overhead_bytes
     }
 
     fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
         self.ends.shrink_to_fit();
+        self.shared.shrink_to_fit();
     }
 }
 
@@ -141,7 +186,7 @@ impl Recent {
 
     pub(crate) fn append(&mut self, records: &Chunk) {
         self.open.append(records);
-        if self.open.bytes.len() >= CHUNK_BYTES {
+        if self.open.record_bytes() >= CHUNK_BYTES {
             self.freeze();
         }
     }
@@ -191,7 +236,7 @@ impl Recent {
 
     /// Returns the value of the record `seq` if it is in memory.
     pub(crate) fn get(&self, seq: u64) -> Option<Bytes> {
-        self.record(seq)?.put.map(|put| Bytes::from(put.value))
+        self.record(seq)?.put.map(|put| put.owned_value())
     }
 
     pub(crate) fn record(&self, seq: u64) -> Option<Record<'_>> {
@@ -242,7 +287,7 @@ impl Recent {
             if bytes >= max_bytes {
                 return Some(chunks);
             }
-            bytes += chunk.bytes.len();
+            bytes += chunk.record_bytes();
             chunks.push(Arc::clone(chunk));
         }
         // An empty chunk would look like the end of all changes.
@@ -255,7 +300,6 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::PutRecord;
     use super::*;
 
     /// Adds a put of this many bytes at each of these numbers.
@@ -263,7 +307,7 @@ mod tests {
         for seq in seqs {
             let value = vec![seq.to_le_bytes()[0]; value_bytes];
             let created = Revision::new(1);
-            let put = PutRecord { created, version: 1, lease: None, value: &value };
+            let put = PutRecord { created, version: 1, lease: None, value: &value, shared: None };
             let mut entry = Chunk::default();
             entry.push(&Record { modified: created, sub: 0, key: b"key", put: Some(put) });
             recent.append(&entry);

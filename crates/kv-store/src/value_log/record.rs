@@ -22,6 +22,45 @@ pub(crate) struct PutRecord<'a> {
     pub(crate) version: u64,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) value: &'a [u8],
+    /// The allocation that holds exactly `value`, if there is one.
+    pub(crate) shared: Option<&'a Bytes>,
+}
+
+impl PutRecord<'_> {
+    /// Returns the value, without a copy if the value is shared.
+    pub(crate) fn owned_value(&self) -> Bytes {
+        self.shared.map_or_else(|| self.value.into(), Bytes::clone)
+    }
+}
+
+/// The bytes of a record. The value is their last part, and may be in a separate allocation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EncodedRecord<'a> {
+    /// The whole record, or the part before `shared`.
+    pub(super) inline: &'a [u8],
+    pub(super) shared: Option<&'a Bytes>,
+}
+
+impl<'a> EncodedRecord<'a> {
+    pub(super) fn len(self) -> usize {
+        self.inline.len() + self.shared.map_or(0, |value| value.len())
+    }
+
+    pub(crate) fn decode(self) -> Option<Record<'a>> {
+        let mut record = Record::decode(self.inline)?;
+        if let Some(value) = self.shared {
+            let put = record.put.as_mut()?;
+            put.value = value;
+            put.shared = Some(value);
+        }
+        Some(record)
+    }
+}
+
+impl<'a> From<&'a [u8]> for EncodedRecord<'a> {
+    fn from(inline: &'a [u8]) -> Self {
+        Self { inline, shared: None }
+    }
 }
 
 /// A put as it is read back: everything except the key.
@@ -35,11 +74,10 @@ pub(crate) struct StoredPut {
 }
 
 impl StoredPut {
-    /// Copies the put of a record. `None` for a deletion.
+    /// Returns the put of a record. `None` for a deletion.
     pub(crate) fn of(record: &Record<'_>) -> Option<Self> {
-        let PutRecord { created, version, lease, value } = record.put?;
-        let (modified, value) = (record.modified, Bytes::from(value));
-        Some(Self { modified, created, version, lease, value })
+        let put @ PutRecord { created, version, lease, .. } = record.put?;
+        Some(Self { modified: record.modified, created, version, lease, value: put.owned_value() })
     }
 
     /// Stands for a put that was not read yet.
@@ -104,6 +142,7 @@ impl<'a> Record<'a> {
                     _ => None,
                 },
                 value: cursor.0,
+                shared: None,
             }),
             _ => return None,
         };
@@ -121,6 +160,7 @@ mod tests {
             version: 1,
             lease: None,
             value: b"a value of some length",
+            shared: None,
         };
         let put =
             |put| Record { modified: Revision::new(300), sub: 0, key: b"key", put: Some(put) };

@@ -192,7 +192,7 @@ fn confirmed_list(extent: &Extent, frames: &[u8], stored: &[u8]) -> Option<Vec<u
         return Some(stored.to_vec());
     }
     let mut list = KeyList { bytes: Vec::new(), next_seq: extent.first };
-    split(frames).try_for_each(|frame| list.push(frame.seq, frame.record))?;
+    split(frames).try_for_each(|frame| list.push(frame.seq, frame.record.into()))?;
     is_confirmed(&list.bytes).then_some(list.bytes)
 }
 

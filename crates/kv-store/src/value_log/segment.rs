@@ -16,7 +16,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use super::files::{SECTOR_BYTES, StateFile, in_memory};
 use super::frame::{Frame, KeyList, Listed, frame_bytes};
-use super::record::Record;
+use super::record::{EncodedRecord, Record};
 use crate::error::StoreError;
 
 /// The size of the reads and writes that go through a whole segment.
@@ -201,7 +201,7 @@ impl Segment {
             let mut rest = buffer.as_slice();
             while let Some((frame, behind)) = Frame::split(rest) {
                 let is_usable = frame.is_intact || is_garbage(frame.seq);
-                if !is_usable || list.push(frame.seq, frame.record).is_none() {
+                if !is_usable || list.push(frame.seq, frame.record.into()).is_none() {
                     return Err(self.bad_frame(offset - rest.len() as u64));
                 }
                 rest = behind;
@@ -242,7 +242,7 @@ impl Segment {
             }
             let Some((frame, part)) = found else { break };
             offset += part.end;
-            list.push(seq, frame.record)?;
+            list.push(seq, frame.record.into())?;
             places.push(self.place(seq, offset as u64)?);
         }
         // Intact frames that do not match the checksum of their list are those of another file.
@@ -464,7 +464,7 @@ impl SegmentWriter {
     }
 
     /// Adds a record, whose number must be higher than all others.
-    pub(super) fn push(&mut self, seq: u64, record: &[u8]) -> Result<(), StoreError> {
+    pub(super) fn push(&mut self, seq: u64, record: EncodedRecord<'_>) -> Result<(), StoreError> {
         Frame::append(seq, record, &mut self.frames);
         let place = self.list.push(seq, record).and(self.segment.place(seq, self.frame_bytes()));
         let invalid = || self.segment.file.damaged(format!("record {seq} is invalid"));

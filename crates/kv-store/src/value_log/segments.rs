@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::files::{Files, segment_name};
+use super::record::EncodedRecord;
 use super::segment::{Run, Segment, SegmentWriter};
 use crate::error::StoreError;
 
@@ -77,7 +78,7 @@ impl Segments {
     }
 
     /// Adds a record, whose number must be higher than all others.
-    pub(super) fn append(&mut self, seq: u64, record: &[u8]) -> Result<(), StoreError> {
+    pub(super) fn append(&mut self, seq: u64, record: EncodedRecord<'_>) -> Result<(), StoreError> {
         if let Some(tail) = &mut self.tail
             && tail.frame_bytes() < self.tail_bytes
             && tail.reaches(seq)
