@@ -12,11 +12,13 @@
 //! 3. **`WouldBlock` means that nothing is left to read.** Decrypted bytes are returned before the
 //!    socket is read. They raise no event, so a caller may wait only after `WouldBlock`.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::LocalKey;
 
 use rustls::Connection;
 use rustls::pki_types::UnixTime;
@@ -40,6 +42,24 @@ const FIRST_RECORD_BYTES: usize = 1 << 10;
 /// An empty buffer keeps at most this much memory, because most connections are idle.
 const KEPT_BYTES: usize = 4 << 10;
 
+thread_local! {
+    // All connections of a thread share these buffers for ciphertext. So an idle connection keeps
+    // no buffer, and a busy one neither allocates nor zeroes one for each call.
+    static INCOMING: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static OUTGOING: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Lends a buffer of this thread to `work`, or a new buffer while the thread terminates.
+fn with_buffer<T>(
+    key: &'static LocalKey<Cell<Vec<u8>>>,
+    work: impl FnOnce(&mut Vec<u8>) -> T,
+) -> T {
+    let mut buffer = key.try_with(Cell::take).unwrap_or_default();
+    let result = work(&mut buffer);
+    let _ = key.try_with(|slot| slot.set(buffer));
+    result
+}
+
 /// An open TLS connection. Use it as a [`Transport`].
 ///
 /// After a write that took fewer bytes than it was given, or failed with `WouldBlock` or
@@ -58,6 +78,7 @@ pub struct Stream {
 
 #[derive(Default)]
 struct Input {
+    /// The decrypted bytes that did not fit into the caller's buffer.
     plaintext: VecDeque<u8>,
     /// What follows the plaintext, once TLS has ended or failed.
     end: Option<Result<(), Error>>,
@@ -65,6 +86,7 @@ struct Input {
 
 #[derive(Default)]
 struct Output {
+    /// The encrypted bytes of a write that the socket has not taken completely.
     ciphertext: Vec<u8>,
     /// The number of bytes at the front of `ciphertext` that the socket has taken.
     sent: usize,
@@ -81,7 +103,7 @@ impl Stream {
         let session = Mutex::new(session);
         let stream = Self { socket, session, input, output, identity, verified_at, distrust };
         // The first request may have arrived together with the end of the handshake.
-        stream.decrypt(&[], &mut lock(&stream.input));
+        stream.decrypt(&[], &mut lock(&stream.input), &mut []);
         stream
     }
 
@@ -146,32 +168,51 @@ impl Stream {
         Some(outcome)
     }
 
-    /// Reads the socket once, and decrypts the records that are complete.
-    fn read_socket(&self, input: &mut Input) -> io::Result<()> {
-        #[expect(clippy::large_stack_arrays, reason = "an idle connection keeps no buffer")]
-        let mut ciphertext = [0; CHUNK_BYTES];
-        match (&*self.socket).read(&mut ciphertext)? {
-            // Many clients close without saying so in TLS. Every protocol above has lengths, so it
-            // notices a truncated message.
-            0 => input.end = Some(Ok(())),
-            count => self.decrypt(&ciphertext[..count], input),
+    /// Reads the socket at most once. Returns `None` if no record is complete yet.
+    fn read_once(&self, input: &mut Input, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        if let Some(outcome) = self.take_plaintext(input, buffer) {
+            return outcome.map(Some);
         }
-        Ok(())
+
+        let filled = with_buffer(&INCOMING, |ciphertext| {
+            ciphertext.resize(CHUNK_BYTES, 0);
+            let count = (&*self.socket).read(ciphertext)?;
+            if count == 0 {
+                // Many clients close without saying so in TLS. Every protocol above has lengths, so
+                // it notices a truncated message.
+                input.end = Some(Ok(()));
+                return io::Result::Ok(0);
+            }
+            Ok(self.decrypt(&ciphertext[..count], input, buffer))
+        })?;
+
+        // The certificate may have been revoked while the socket blocked.
+        if filled > 0 && self.distrust.get().is_none() {
+            return Ok(Some(filled));
+        }
+        self.take_plaintext(input, buffer).transpose()
     }
 
-    fn decrypt(&self, mut ciphertext: &[u8], input: &mut Input) {
+    /// Decrypts the complete records into `buffer`, and the excess into `input`, which must be
+    /// empty. Returns the number of bytes in `buffer`.
+    fn decrypt(&self, mut ciphertext: &[u8], input: &mut Input, buffer: &mut [u8]) -> usize {
         let mut session = lock(&self.session);
+        let mut filled = 0;
         loop {
             let state = session.process_new_packets();
             let mut reader = session.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
-                input.plaintext.extend(chunk);
                 let count = chunk.len();
+                let (fitting, excess) = chunk.split_at(count.min(buffer.len() - filled));
+                buffer[filled..][..fitting.len()].copy_from_slice(fitting);
+                filled += fitting.len();
+                input.plaintext.extend(excess);
                 reader.consume(count);
             }
+
             input.end = match state {
                 Ok(state) if state.peer_has_closed() => Some(Ok(())),
-                Ok(_) if ciphertext.is_empty() => return,
+                Ok(_) if ciphertext.is_empty() => return filled,
                 Ok(_) => match session.read_tls(&mut ciphertext) {
                     Ok(_) => continue,
                     Err(error) => Some(Err(Error(format!("TLS failed: {error}")))),
@@ -181,7 +222,7 @@ impl Stream {
                     Some(Err(Error(explain::failure(&error, own.map(AsRef::as_ref)))))
                 }
             };
-            return;
+            return filled;
         }
     }
 
@@ -195,29 +236,45 @@ impl Stream {
         if bytes.is_empty() {
             return Ok(0);
         }
-        let mut taken = 1;
-        if output.ciphertext.is_empty() {
-            let mut session = lock(&self.session);
-            let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
-            taken = 0;
-            if chunk.len() > LARGE_WRITE_BYTES {
-                taken = session.writer().write(&chunk[..FIRST_RECORD_BYTES])?;
+
+        if !output.ciphertext.is_empty() {
+            output.sent += write(&self.socket, &output.ciphertext[output.sent..])?;
+            if output.sent < output.ciphertext.len() {
+                return Err(ErrorKind::Interrupted.into());
             }
-            taken += session.writer().write(&chunk[taken..])?;
-            while session.wants_write() {
-                session.write_tls(&mut output.ciphertext)?;
+            *output = Output::default();
+            return Ok(1);
+        }
+
+        with_buffer(&OUTGOING, |ciphertext| {
+            ciphertext.clear();
+            let taken = self.encrypt(bytes, ciphertext)?;
+            let written = write(&self.socket, ciphertext);
+            let sent = written.as_ref().copied().unwrap_or(0);
+            if sent == ciphertext.len() {
+                return Ok(taken);
             }
+
+            output.ciphertext = ciphertext[sent..].to_vec();
+            // An error of the socket comes again with the next call.
+            if taken > 1 { Ok(taken - 1) } else { written.and(Err(ErrorKind::Interrupted.into())) }
+        })
+    }
+
+    /// Encrypts the beginning of `bytes`, and returns the length of that part.
+    fn encrypt(&self, bytes: &[u8], ciphertext: &mut Vec<u8>) -> io::Result<usize> {
+        let mut session = lock(&self.session);
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let mut taken = 0;
+        if chunk.len() > LARGE_WRITE_BYTES {
+            taken = session.writer().write(&chunk[..FIRST_RECORD_BYTES])?;
         }
-        let written = write(&self.socket, &output.ciphertext[output.sent..]);
-        output.sent += written.as_ref().copied().unwrap_or(0);
-        if output.sent == output.ciphertext.len() {
-            output.sent = 0;
-            output.ciphertext.clear();
-            output.ciphertext.shrink_to(KEPT_BYTES);
-            return Ok(taken);
+        taken += session.writer().write(&chunk[taken..])?;
+
+        while session.wants_write() {
+            session.write_tls(ciphertext)?;
         }
-        // An error of the socket comes again with the next call.
-        if taken > 1 { Ok(taken - 1) } else { written.and(Err(ErrorKind::Interrupted.into())) }
+        Ok(taken)
     }
 }
 
@@ -233,21 +290,14 @@ impl Transport for Stream {
     fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut input = lock(&self.input);
         loop {
-            if let Some(outcome) = self.take_plaintext(&mut input, buffer) {
-                return outcome;
+            if let Some(count) = self.read_once(&mut input, buffer)? {
+                return Ok(count);
             }
-            self.read_socket(&mut input)?;
         }
     }
 
     fn receive_step(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut input = lock(&self.input);
-        if let Some(outcome) = self.take_plaintext(&mut input, buffer) {
-            return outcome;
-        }
-
-        self.read_socket(&mut input)?;
-        self.take_plaintext(&mut input, buffer).unwrap_or(Err(ErrorKind::Interrupted.into()))
+        self.read_once(&mut lock(&self.input), buffer)?.ok_or(ErrorKind::Interrupted.into())
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<usize> {

@@ -113,3 +113,22 @@ fn a_step_of_reading_does_not_wait_for_the_rest_of_a_record() {
     receiver.receive_step(&mut plaintext).unwrap();
     assert_eq!(&plaintext, b"slow");
 }
+
+#[test]
+fn connections_of_one_thread_keep_what_does_not_fit_into_a_read() {
+    let connections = [ends(), ends()];
+    let messages = [b"first", b"other"].map(|word| word.repeat(1500));
+    for ([sender, _], message) in connections.iter().zip(&messages) {
+        (&**sender as &dyn Transport).write_all(message).unwrap();
+        sender.end_sending().unwrap();
+    }
+
+    // The first read ends inside the second record.
+    for part in [0..1500, 1500..1501, 1501..7500] {
+        for ([_, receiver], message) in connections.iter().zip(&messages) {
+            let mut bytes = vec![0; part.len()];
+            (&**receiver as &dyn Transport).read_exact(&mut bytes).unwrap();
+            assert!(bytes == message[part.clone()], "{part:?}");
+        }
+    }
+}
