@@ -16,13 +16,11 @@ use crate::format;
 /// caller.
 const MAX_BYTES: usize = 64 << 10;
 
-/// How much memory the buffer keeps from one message to the next, in bytes.
-const BUFFER_KEPT_BYTES: usize = 4 << 10;
-
 /// An open connection to which no other thread is writing.
 #[derive(Debug)]
 pub(crate) struct DirectWrite {
     stream: Arc<dyn Transport>,
+    /// Never shrinks, because [`MAX_BYTES`] bounds it and a peer has only one.
     buffer: Vec<u8>,
 }
 
@@ -49,7 +47,6 @@ impl DirectWrite {
             return Written::Nothing;
         }
         self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_KEPT_BYTES);
         let frame = format::encode_messages(&mut self.buffer, std::slice::from_ref(message));
         match frame.map(|()| self.stream.send_now(&self.buffer)) {
             Ok(Ok(count)) if count == self.buffer.len() => Written::All(count),
