@@ -49,6 +49,7 @@ mod slow_disk;
 mod slow_writes;
 mod state_repair;
 mod step_aside;
+mod ticket_map;
 mod trace;
 mod transfer;
 mod write_queue;

@@ -1,10 +1,10 @@
 //! The requests that wait for consensus.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::{NodeId, Ticket, Time};
 
+use super::ticket_map::TicketMap;
 use super::{Deadline, RequestError};
 
 /// The most requests that wait at once, over all clients.
@@ -17,8 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// equal events have equal effects in the same order.
 #[derive(Debug)]
 pub(crate) struct PendingRequests<W, Q> {
-    last_ticket: u64,
-    waiting: BTreeMap<Ticket, PendingRequest<W, Q>>,
+    waiting: TicketMap<PendingRequest<W, Q>>,
     next_check: Time,
 }
 
@@ -50,7 +49,7 @@ pub(crate) enum RequestKind<Q> {
 
 impl<W, Q> Default for PendingRequests<W, Q> {
     fn default() -> Self {
-        Self { last_ticket: 0, waiting: BTreeMap::new(), next_check: Time::ZERO }
+        Self { waiting: TicketMap::new(), next_check: Time::ZERO }
     }
 }
 
@@ -62,20 +61,17 @@ impl<W, Q> PendingRequests<W, Q> {
         timeout: Duration,
         kind: RequestKind<Q>,
     ) -> Ticket {
-        self.last_ticket += 1;
-        let ticket = Ticket::new(self.last_ticket);
         if self.waiting.is_empty() {
             self.next_check = now + CHECK_INTERVAL;
         }
         let deadline = Deadline::new(now, timeout);
         let waiting =
             PendingRequest { waiter, kind, deadline, is_orphan: false, redirect_at: None };
-        self.waiting.insert(ticket, waiting);
-        ticket
+        self.waiting.push(waiting)
     }
 
     pub(crate) fn take(&mut self, ticket: Ticket) -> Option<PendingRequest<W, Q>> {
-        self.waiting.remove(&ticket)
+        self.waiting.remove(ticket)
     }
 
     /// Returns since when the oldest write of the present leadership waits.
@@ -86,7 +82,7 @@ impl<W, Q> PendingRequests<W, Q> {
 
     /// Sets the time from which a read is redirected to the leader.
     pub(crate) fn redirect_at(&mut self, ticket: Ticket, at: Time) {
-        if let Some(waiting) = self.waiting.get_mut(&ticket) {
+        if let Some(waiting) = self.waiting.get_mut(ticket) {
             waiting.redirect_at = Some(at);
         }
     }
@@ -128,11 +124,11 @@ impl<W, Q> PendingRequests<W, Q> {
         }
         self.next_check = now + CHECK_INTERVAL;
         let elsewhere = elsewhere();
-        let expired = self.waiting.extract_if(.., |_, waiting| {
+        let expired = self.waiting.remove_if(|waiting| {
             let is_redirected = waiting.redirect_at.is_some_and(|at| at <= now);
             waiting.deadline.expires_at <= now || is_redirected && elsewhere.is_some()
         });
-        let answers = expired.map(|(_, waiting)| {
+        let answers = expired.into_iter().map(|waiting| {
             let is_over = waiting.deadline.expires_at <= now;
             let error = elsewhere.filter(|_| !is_over).map(RequestError::Elsewhere);
             let error = error.unwrap_or_else(|| waiting.give_up(now));
@@ -143,7 +139,7 @@ impl<W, Q> PendingRequests<W, Q> {
 
     /// Removes and returns every request.
     pub(crate) fn take_all(&mut self, now: Time) -> Vec<(W, RequestError)> {
-        let all = std::mem::take(&mut self.waiting).into_values();
+        let all = self.waiting.remove_if(|_| true).into_iter();
         let give_up = |waiting: PendingRequest<W, Q>| {
             let error = waiting.give_up(now);
             (waiting.waiter, error)
