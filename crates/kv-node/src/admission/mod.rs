@@ -427,12 +427,23 @@ fn write_call(
         }
         Write::Command(_) | Write::Transaction(_) | Write::Lease(_) | Write::Import(_) => {}
     }
-    let mut command = context.begin_command(bytes.len());
+
+    // No envelope depends on the bytes behind it.
+    let mut envelopes = context.begin_command(0);
     match id {
-        Some(id) => id.enclose(bytes, &mut command)?,
-        None => write.enclose(bytes, &mut command)?,
+        Some(id) => id.enclose(&[], &mut envelopes)?,
+        None => write.enclose(&[], &mut envelopes)?,
     }
-    Ok(context.propose(Need::Write(write), command))
+    Ok(context.propose(Need::Write(write), concat(&envelopes, bytes)))
+}
+
+/// Joins two slices in their final allocation. Converting a `Vec` would copy them a second time.
+fn concat(first: &[u8], second: &[u8]) -> Arc<[u8]> {
+    let mut joined: Arc<[u8]> = std::iter::repeat_n(0, first.len() + second.len()).collect();
+    let (front, back) = Arc::make_mut(&mut joined).split_at_mut(first.len());
+    front.copy_from_slice(first);
+    back.copy_from_slice(second);
+    joined
 }
 
 /// Re-encodes an operator's command. The caller's own bytes could name any principal.
