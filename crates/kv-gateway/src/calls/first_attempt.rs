@@ -15,7 +15,7 @@ use crate::leader::{Callback, Target, Waiter, timed_out};
 use crate::node::Node;
 
 /// Room for the rest of a usual write, so that encoding it moves no value twice.
-const STRUCTURE_BYTES: usize = 64;
+const STRUCTURE_BYTES: usize = 192;
 
 pub(crate) struct FirstAttempt {
     pub(crate) began: Instant,

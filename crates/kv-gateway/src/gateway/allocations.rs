@@ -179,7 +179,7 @@ fn the_allocations_of_a_request_stay_within_their_limits() {
     let counts = [
         ("put", grpc("Put", &put(256)), [11, 2500]),
         ("get", grpc("Range", &get), [14, 2300]),
-        ("update of 12 KB", grpc("Txn", &update), [23, 56_000]),
+        ("update of 12 KB", grpc("Txn", &update), [22, 31_000]),
         ("put in JSON", json("put", &json_put), [23, 12_500]),
         ("get in JSON", json("range", r#"{"key":"a2V5"}"#), [26, 12_500]),
     ];

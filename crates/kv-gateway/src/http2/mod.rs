@@ -174,10 +174,22 @@ impl<S: Service> Connection<S> {
 
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut session = self.session.lock();
+        let mut written = 0;
         while !session.output().is_empty() {
-            match Pin::new(&mut self.socket).poll_write(context, session.output())? {
+            let rest = &session.output()[written..];
+            let polled = Pin::new(&mut self.socket).poll_write(context, rest);
+            if let Poll::Ready(Ok(count @ 1..)) = polled {
+                written += count;
+                // TLS takes the output in pieces. Removing each piece would move all later ones.
+                if count < rest.len() {
+                    continue;
+                }
+            }
+
+            session.on_written(std::mem::take(&mut written));
+            match polled? {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(count) => session.on_written(count),
+                Poll::Ready(_) => {}
                 Poll::Pending => {
                     session.on_socket_full();
                     return Poll::Pending;

@@ -71,6 +71,7 @@ impl Waiter {
 struct Queued {
     id: u64,
     origin: Origin,
+    /// The body of the request, after a header that need not match it.
     frame: Vec<u8>,
     deadline: Instant,
     waiter: Waiter,
@@ -160,9 +161,15 @@ impl Backlog {
         // The leader adds the time, so that all times are of one clock.
         let origin = Origin::new(caller.principal(), caller.source(), 0);
 
-        let write_bytes = if let Rpc::WriteOnce(_, bytes) = call { bytes.len() } else { 0 };
-        let mut frame = Vec::with_capacity(write_bytes + FRAME_OVERHEAD_BYTES);
+        // Only the body of this frame is sent, and a write is the end of the body. Appending the
+        // write afterwards saves its checksum.
+        let (call, write) = match call {
+            Rpc::WriteOnce(write_id, write) => (Rpc::WriteOnce(write_id, &[]), write),
+            call => (call, &[][..]),
+        };
+        let mut frame = Vec::with_capacity(write.len() + FRAME_OVERHEAD_BYTES);
         RpcRequest::new(id, millis(timeout), call).write(&mut frame)?;
+        frame.extend_from_slice(write);
 
         let mut state = self.state();
         if state.stage != Stage::Open {
