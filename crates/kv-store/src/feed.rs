@@ -269,8 +269,10 @@ impl Changes {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
-        self.numbered()
-            .filter_map(|(number, bytes)| bytes.decode().map(|record| Change { number, record }))
+        self.numbered().filter_map(|(number, bytes)| {
+            let record = bytes.decode()?;
+            Some(Change { number, record })
+        })
     }
 
     fn numbered(&self) -> impl Iterator<Item = (u64, EncodedRecord<'_>)> {
