@@ -84,9 +84,6 @@ pub enum Input {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ReadMode {
     /// With a round of heartbeats (ReadIndex, thesis §6.4). Safe regardless of clocks.
-    ///
-    /// A follower that forms a quorum with the leader needs the round only for its first read under
-    /// that leader. Its later reads take one round trip.
     #[default]
     Confirmed,
     /// With the leader lease (thesis §6.4.1), if [`Config::lease_drift`](crate::Config) is set and

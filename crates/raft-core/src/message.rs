@@ -105,8 +105,7 @@ pub enum Body {
     },
     /// A follower asks at which index a linearizable read may be served (thesis §6.4).
     ReadIndex {
-        /// A unique id that the follower chose for this request. If bit 43 is set, the request
-        /// counts as the follower's confirmation of the leader.
+        /// A unique id that the follower chose for this request.
         id: u64,
         /// Whether the leader may rely on its lease.
         mode: ReadMode,

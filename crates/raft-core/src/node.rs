@@ -99,7 +99,7 @@ pub struct Raft {
 
 /// The low bits of a request id count the requests since the node started, the bits above count its
 /// starts.
-pub(crate) const REQUEST_BITS: u32 = 44;
+const REQUEST_BITS: u32 = 44;
 
 /// How many bytes of entries stay cached although this node no longer needs them. If the node is
 /// elected next, its followers may be slightly behind. A much larger tail would evict hot data

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::api::{Action, DropReason, Outcome, ReadMode, Rejection};
 use crate::message::Body;
 use crate::node::Raft;
-use crate::reads::{Reader, VOUCHED};
+use crate::reads::Reader;
 use crate::role::Role;
 use crate::types::{Index, NodeId, Ticket};
 
@@ -50,8 +50,7 @@ impl Raft {
     /// Gives `reader` its read index now if leadership is already proven, or else queues the read.
     fn read_as_leader(&mut self, reader: Reader, mode: ReadMode, out: &mut Vec<Action>) {
         let has_committed = self.log.term_at(self.commit) == Some(self.term());
-        let is_leased = mode == ReadMode::Lease && self.has_lease();
-        let is_proven = is_leased || self.is_proven_by_request(reader);
+        let is_proven = mode == ReadMode::Lease && self.has_lease();
         if has_committed && is_proven {
             return self.grant_read_index(reader, self.commit, out);
         }
@@ -66,23 +65,6 @@ impl Raft {
         // Only a round that starts after the read has arrived proves anything about it.
         leader.reads.push(reader, self.commit, leader.round + 1);
         self.start_round_unless_one_is_open(out);
-    }
-
-    /// Whether the reader vouches for this term, and forms a quorum with this leader.
-    fn is_proven_by_request(&self, reader: Reader) -> bool {
-        let Reader::Remote(follower, id) = reader else { return false };
-        let is_vouched = id & VOUCHED != 0;
-
-        // A leader that restarts keeps its term, but may come back with a lower commit index.
-        if !matches!(self.role, Role::Leader(_)) {
-            return false;
-        }
-
-        // A joint configuration is covered too: a leader leaves it in the step that commits it.
-        let is_changing = self.log.config_index() > self.commit;
-
-        let is_in_term = |voter| voter == follower || voter == self.config.id;
-        is_vouched && !is_changing && self.log.voters().reached(is_in_term)
     }
 
     /// Queues the reads that waited for the first commit of this term for the next round.
@@ -175,9 +157,6 @@ impl Raft {
         index: Index,
         out: &mut Vec<Action>,
     ) {
-        let was_vouched = id & VOUCHED != 0;
-        let id = id & !VOUCHED;
-
         if let Role::Follower(follower) = &self.role
             && follower.leader == Some(from)
             && follower.reads.is_below_floor(id, index)
@@ -189,25 +168,11 @@ impl Raft {
         }
 
         while let Some(ticket) = self.pop_answered_read(from, id) {
-            if was_vouched {
-                self.commit_read_index(index, out);
-            }
             self.answer_when_applied(index, ticket);
         }
 
         // The reads that came after the request are next.
         self.ask_for_read_again(out);
-    }
-
-    /// Commits up to a read index that came without a heartbeat. The read would otherwise wait for
-    /// the leader's next message.
-    fn commit_read_index(&mut self, index: Index, out: &mut Vec<Action>) {
-        // An entry of this term came from this leader, so the logs agree up to that entry (§5.3).
-        let is_leaders_entry = self.log.term_at(index) == Some(self.term());
-
-        if is_leaders_entry && self.installing.is_none() {
-            self.advance_commit(index, out);
-        }
     }
 
     fn pop_answered_read(&mut self, from: NodeId, id: u64) -> Option<Ticket> {
@@ -231,9 +196,6 @@ impl Raft {
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
         let mode = follower.reads.ask(id, self.commit, self.now);
-
-        let vouches = follower.reads.is_leader_confirmed() && !self.hard_state.recovering;
-        let id = if vouches { id | VOUCHED } else { id };
         self.send(leader, Body::ReadIndex { id, mode }, out);
     }
 

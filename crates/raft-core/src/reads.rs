@@ -15,30 +15,12 @@
 //! its response covers exactly the reads that arrived before the request was sent. A response still
 //! counts after a retry, so a network slower than the read timeout delays reads without starving
 //! them.
-//!
-//! # One round trip at a follower
-//!
-//! A request shows that its sender was in the leader's term after the reads arrived. If the sender
-//! and the leader are a quorum, no later leader existed at that time, and step 3 adds nothing. A
-//! delayed or duplicated request is harmless, because it is evidence for its own reads only.
-//!
-//! The argument fails for a follower that forgot a later term in a [rollback](crate::rollback), and
-//! the leader cannot recognise such a follower. So a request counts only if the follower *vouches*
-//! for its term, with [`VOUCHED`]. The follower vouches if it is not recovering, and a heartbeat
-//! round of this leader has confirmed one of its reads. That round began after the follower
-//! started, and therefore after any rollback of its disk.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::api::ReadMode;
-use crate::node::REQUEST_BITS;
 use crate::types::{Index, NodeId, Ticket, Time};
-
-/// Set in a request id if the request counts towards the quorum for its own reads. This is the
-/// highest bit of the request counter, which no run reaches. Releases up to 0.2.0 never set the
-/// bit, and return it unchanged after a heartbeat round.
-pub(crate) const VOUCHED: u64 = 1 << (REQUEST_BITS - 1);
 
 /// Who wants to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -116,14 +98,12 @@ pub(crate) struct FollowerReads {
     /// The reads that arrived after the latest request, and wait for the next.
     waiting: Vec<(ReadMode, Ticket)>,
     /// The requested reads, each with the id of the first request that covers it. Ids increase.
-    asked: VecDeque<(u64, ReadMode, Ticket)>,
+    asked: VecDeque<(u64, Ticket)>,
     /// Whether some read that was asked for must not rely on a lease.
     needs_proof: bool,
     latest: ReadRequest,
     /// This node's commit index before any of the open requests was sent.
     floor: Index,
-    /// Whether this leader has confirmed a read of this node without relying on a lease.
-    is_leader_confirmed: bool,
 }
 
 /// A request to the leader, on behalf of all pending reads.
@@ -140,10 +120,6 @@ impl FollowerReads {
 
     pub(crate) fn push(&mut self, ticket: Ticket, mode: ReadMode) {
         self.waiting.push((mode, ticket));
-    }
-
-    pub(crate) fn is_leader_confirmed(&self) -> bool {
-        self.is_leader_confirmed
     }
 
     /// Whether a request should go out: some read waits and no request is open.
@@ -165,7 +141,7 @@ impl FollowerReads {
         }
 
         self.needs_proof |= self.waiting.iter().any(|(mode, _)| *mode == ReadMode::Confirmed);
-        self.asked.extend(self.waiting.drain(..).map(|(mode, ticket)| (id, mode, ticket)));
+        self.asked.extend(self.waiting.drain(..).map(|(_, ticket)| (id, ticket)));
         self.latest = ReadRequest { id, sent_at: now };
 
         if self.needs_proof { ReadMode::Confirmed } else { ReadMode::Lease }
@@ -173,7 +149,7 @@ impl FollowerReads {
 
     /// Whether `id` is an open request, and more than `index` was committed before it was sent.
     pub(crate) fn is_below_floor(&self, id: u64, index: Index) -> bool {
-        let is_open = self.asked.front().is_some_and(|(first, ..)| *first <= id);
+        let is_open = self.asked.front().is_some_and(|(first, _)| *first <= id);
         is_open && id <= self.latest.id && index < self.floor
     }
 
@@ -184,8 +160,7 @@ impl FollowerReads {
             return None;
         }
 
-        let (_, mode, ticket) = self.asked.pop_front_if(|(first, ..)| *first <= id)?;
-        self.is_leader_confirmed |= mode == ReadMode::Confirmed;
+        let (_, ticket) = self.asked.pop_front_if(|(first, _)| *first <= id)?;
         Some(ticket)
     }
 
@@ -197,6 +172,6 @@ impl FollowerReads {
     /// Returns the tickets of all pending reads.
     pub(crate) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
         let waiting = self.waiting.into_iter().map(|(_, ticket)| ticket);
-        self.asked.into_iter().map(|(.., ticket)| ticket).chain(waiting)
+        self.asked.into_iter().map(|(_, ticket)| ticket).chain(waiting)
     }
 }

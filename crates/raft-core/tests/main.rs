@@ -7,7 +7,6 @@ mod cache;
 mod cluster;
 mod connectivity;
 mod faults;
-mod follower_reads;
 mod fuzz;
 mod hostile;
 mod leases;

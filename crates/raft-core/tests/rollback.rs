@@ -1,5 +1,6 @@
 //! Nodes that run on older copies of their disks, and nodes that are ahead of such a leader.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -159,6 +160,50 @@ fn a_node_that_forgot_an_election_does_not_help_the_deposed_leader() {
     let status = cluster.status(n(3));
     assert_eq!((status.term, status.vote), (Term::new(2), Some(n(3))));
     assert_recovers(&mut cluster);
+}
+
+/// n3 is reverted together with its memory, like a virtual machine, so n3 does not restart. Only
+/// the heartbeat round of the read reveals the rollback.
+#[test]
+fn a_rolled_back_follower_gets_no_stale_read_from_a_deposed_leader() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(n(1));
+    cluster.read(n(3));
+    cluster.settle();
+    let reverted = raft(&cluster, 3).clone();
+
+    commit(&mut cluster, "old");
+    let deposed = raft(&cluster, 1).clone();
+    let now = cluster.now;
+
+    cluster.isolate(n(1));
+    cluster.elect(n(2));
+    assert!(cluster.status(n(2)).commit > deposed.status().commit);
+
+    // Both nodes continue outside the cluster, which can roll back only disks.
+    let mut nodes = BTreeMap::from([(n(1), deposed), (n(3), reverted)]);
+    let read = Input::Read(Ticket::new(99), ReadMode::Confirmed);
+    let mut inputs = VecDeque::from([(n(3), read)]);
+
+    while let Some((id, input)) = inputs.pop_front() {
+        let Some(node) = nodes.get_mut(&id) else { continue };
+        let mut actions = Vec::new();
+        node.step(now, input, &mut actions);
+
+        for action in actions {
+            match action {
+                Action::Send(Message { body: Body::ReadIndexReply { index, .. }, .. }) => {
+                    panic!("the deposed leader returned the stale read index {index}");
+                }
+                Action::Resolved(_, Outcome::ReadAt(index)) => panic!("a stale read at {index}"),
+                Action::Send(message) => inputs.push_back((message.to, Input::Message(message))),
+                Action::Persist(write) => inputs.push_back((id, Input::Persisted(write.id))),
+                _ => {}
+            }
+        }
+    }
+
+    assert!(nodes[&n(3)].is_rolled_back());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::start::first_state;
 use crate::state::State;
 
 /// Tickets of proposals count from 0, those of changes from here.
-pub(crate) const FIRST_CHANGE_TICKET: u64 = 1000;
+const FIRST_CHANGE_TICKET: u64 = 1000;
 
 /// Tickets of reads count from here.
 pub(crate) const FIRST_READ_TICKET: u64 = 2000;
@@ -114,12 +114,11 @@ impl ClusterModel {
             actions.extend((0..entries).map(|keep| Action::Damage(id, keep)));
         }
 
-        let may_read = self.scenario.reader.is_none_or(|reader| reader == id);
-        if left.rollbacks > 0 && may_read {
+        if left.rollbacks > 0 {
             let entries = node.disk.durable.log().len();
             actions.extend((0..entries).map(|keep| Action::RollBack(id, keep)));
         }
-        if left.reads > 0 && may_read && node.status.leader.is_some() {
+        if left.reads > 0 && node.status.leader.is_some() {
             actions.push(Action::Read(id));
         }
 

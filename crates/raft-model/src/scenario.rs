@@ -30,9 +30,6 @@ pub enum Start {
     Empty,
     /// `n1` leads term 1, and its first entry is committed on all bootstrap members, who know it.
     Led,
-    /// As [`Start::Led`], with all other nodes as learners. [`Scenario::reader`] has completed a
-    /// read, so its next request vouches for its term.
-    Read,
     /// `n1` has committed and compacted three entries, and the disks of the others were emptied.
     /// `n2` campaigns in term 1, which `n1` has led. Data is lost already, so only the rules that
     /// outlast this are checked.
@@ -53,8 +50,6 @@ pub struct Scenario {
     pub start: Start,
     /// A node that does nothing after the start, and receives nothing.
     pub dead: Option<NodeId>,
-    /// If set, no other node is asked for reads, or is rolled back.
-    pub reader: Option<NodeId>,
     /// If set, no other node has an election timeout, and this node gets no proposals.
     pub candidate: Option<NodeId>,
     /// No node enters a later term.
@@ -138,7 +133,7 @@ impl Scenario {
             [elections, replication.clone(), disks, pre_votes, recovery, pair, rollback, ahead];
         all.into_iter()
             .chain(Self::changing(&replication))
-            .chain(Self::reading(&replication))
+            .chain([Self::reads(&replication)])
             .collect()
     }
 
@@ -150,7 +145,6 @@ impl Scenario {
             founders: 3,
             start: Start::Empty,
             dead: None,
-            reader: None,
             candidate: None,
             max_term: 2,
             budget: Budget {
@@ -230,55 +224,15 @@ impl Scenario {
         ]
     }
 
-    fn reading(basis: &Self) -> [Self; 5] {
-        let [other, third, fourth] = [2, 3, 4].map(NodeId::new);
-        let reads = Self {
+    fn reads(basis: &Self) -> Self {
+        Self {
             name: "reads",
-            about: "a follower of three nodes reads in one round trip",
-            start: Start::Read,
-            reader: Some(third),
+            about: "one of three nodes reads while the leader changes",
+            candidate: Some(NodeId::new(2)),
             budget: Budget { reads: 1, crashes: 0, ..basis.budget },
             alike: 0..0,
             ..basis.clone()
-        };
-
-        // The first entry of a new leader is enough for a read to miss.
-        let failover = Self {
-            candidate: Some(other),
-            budget: Budget { proposals: 0, ..reads.budget },
-            ..reads.clone()
-        };
-
-        [
-            reads.clone(),
-            Self {
-                name: "read-crash",
-                about: "a follower reads, and one of three nodes crashes",
-                budget: Budget { crashes: 1, ..reads.budget },
-                ..failover.clone()
-            },
-            Self {
-                name: "read-five",
-                about: "a follower of five nodes reads, and is no quorum with the leader",
-                nodes: 5,
-                founders: 5,
-                ..failover.clone()
-            },
-            Self {
-                name: "read-learner",
-                about: "a learner beside three voters reads",
-                nodes: 4,
-                reader: Some(fourth),
-                ..failover.clone()
-            },
-            Self {
-                name: "read-copy",
-                about: "a follower of three nodes reads, and its disk is replaced by an older copy",
-                start: Start::Led,
-                budget: Budget { rollbacks: 1, ..reads.budget },
-                ..failover
-            },
-        ]
+        }
     }
 
     pub(crate) fn uses_request_ids(&self) -> bool {

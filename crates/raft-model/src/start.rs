@@ -1,11 +1,11 @@
 //! Builds the initial state of a scenario.
 
-use raft_core::{ConfigChange, Input, NodeId, Ticket, Time};
+use raft_core::{Input, NodeId, Ticket, Time};
 
 use crate::disk::Disk;
 use crate::drive::{Delivery, Drive};
 use crate::history::History;
-use crate::model::{ClusterModel, FIRST_CHANGE_TICKET};
+use crate::model::ClusterModel;
 use crate::network::Network;
 use crate::node::SOON;
 use crate::scenario::Start;
@@ -26,7 +26,6 @@ pub(crate) fn first_state(model: &ClusterModel) -> Option<State> {
     match model.scenario.start {
         Start::Empty => Some(state),
         Start::Led => led(model, &state),
-        Start::Read => read(model, led(model, &state)?),
         Start::Forked => forked(model, led(model, &state)?),
     }
 }
@@ -38,22 +37,6 @@ fn led(model: &ClusterModel, state: &State) -> Option<State> {
     let elected = quiesce(model, elected)?;
     let told = Drive::new(model, &elected).input(leader, SOON, Input::Wake)?;
     quiesce(model, told)
-}
-
-/// The nodes that are not members become learners, and the reader completes its first read.
-fn read(model: &ClusterModel, mut state: State) -> Option<State> {
-    let leader = NodeId::new(1);
-    let scenario = &model.scenario;
-
-    for id in scenario.ids().filter(|id| id.get() > scenario.founders) {
-        let ticket = Ticket::new(FIRST_CHANGE_TICKET);
-        let input = Input::ChangeConfig(ticket, ConfigChange::AddLearner(id));
-        state = quiesce(model, Drive::new(model, &state).input(leader, Time::ZERO, input)?)?;
-    }
-
-    let mut state = quiesce(model, Drive::new(model, &state).read(scenario.reader?)?)?;
-    state.history.has_served_read = false;
-    Some(state)
 }
 
 /// `n1` commits two commands and compacts its log. The other nodes lose everything, and `n2`

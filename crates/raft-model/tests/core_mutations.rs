@@ -101,31 +101,11 @@ fn evidence_of_lost_history_is_acted_on() {
 }
 
 #[test]
-fn reads_break_no_rule_without_a_mistake() {
-    // With a proposal, `read-copy` takes too long for this test.
-    for (name, proposals) in [("reads", 1), ("read-crash", 1), ("read-copy", 0), ("read-five", 0)] {
-        let mut scenario = Scenario::named(name).expect("a scenario of this name");
-        scenario.budget.proposals = proposals;
-        let report = explore(ClusterModel::new(scenario), Limits::default());
-
-        println!("{name}: {} states", report.unique_states);
-        assert!(report.is_complete && report.missing.is_empty(), "{name}: {report:?}");
-    }
-}
-
-#[test]
-fn a_read_in_one_round_trip_needs_its_conditions() {
+fn a_read_that_skips_a_step_is_stale() {
     let rule = Rule::ReadsAreCurrent;
 
-    for (mutation, name) in [
-        ("vouch-by-learner", "read-learner"),
-        ("vouch-at-follower", "read-crash"),
-        ("vouch-assumed", "read-copy"),
-        ("vouch-unconfirmed", "read-copy"),
-        ("read-before-commit", "reads"),
-        ("vouch-without-quorum", "read-five"),
-    ] {
-        let scenario = Scenario::named(name).expect("a scenario of this name");
+    for mutation in ["read-unproven", "read-before-commit"] {
+        let scenario = Scenario::named("reads").expect("a scenario of this name");
         let model = ClusterModel::with(scenario, None, vec![rule]).with_core_mutation(mutation);
         let report = explore(model, Limits { is_breadth_first: true, ..Limits::default() });
 

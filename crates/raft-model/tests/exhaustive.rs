@@ -1,8 +1,7 @@
 //! Every state of small clusters, within bounds that a test has time for. The same with wider ones:
 //! `cargo xtask model`, and what it found is in `docs/internals/testing.md`.
 
-use raft_core::{ConfigChange, NodeId};
-use raft_model::{Budget, ClusterModel, Limits, Scenario, explore};
+use raft_model::{ClusterModel, Limits, Scenario, explore};
 
 fn scenario(name: &str) -> Scenario {
     Scenario::named(name).expect("a scenario of this name")
@@ -153,23 +152,6 @@ fn a_dead_node_of_three_is_replaced() {
 }
 
 #[test]
-fn a_follower_reads_and_a_message_arrives_twice() {
-    let mut scenario = scenario("reads");
-    scenario.candidate = Some(NodeId::new(2));
-    scenario.budget = Budget { proposals: 0, repeats: 1, ..scenario.budget };
-    check(scenario);
-}
-
-#[test]
-fn a_follower_reads_while_the_leader_is_removed() {
-    let mut scenario = scenario("reads");
-    scenario.candidate = Some(NodeId::new(2));
-    scenario.budget.proposals = 0;
-    scenario.changes = vec![ConfigChange::Remove(NodeId::new(1))];
-    check(scenario);
-}
-
-#[test]
-fn a_learner_reads() {
-    check(scenario("read-learner"));
+fn a_node_reads_while_the_leader_changes() {
+    check(scenario("reads"));
 }

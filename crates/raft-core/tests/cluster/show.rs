@@ -62,8 +62,7 @@ fn details(body: &Body) -> String {
 
 /// The name of a question: the number of the start, and that of the question within.
 fn name(id: u64) -> String {
-    let mark = if id & (1 << 43) == 0 { "" } else { " vouched" };
-    format!("{}.{}{mark}", id >> 44, id & ((1 << 43) - 1))
+    format!("{}.{}", id >> 44, id & ((1 << 44) - 1))
 }
 
 fn snapshot(snapshot: &Snapshot) -> String {

@@ -39,7 +39,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 27] = {
+pub const PATCHES: [Patch; 25] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -65,8 +65,6 @@ pub const PATCHES: [Patch; 27] = {
         patch!("reserved-votes", Model),
         patch!("lost-history", Model),
         patch!("rollbacks", Test),
-        patch!("vouched-reads", Model),
-        patch!("vouching-limits", Test),
         patch!("log", Clusters),
         patch!("records", Test),
         patch!("full-disks", Servers),
@@ -83,7 +81,7 @@ pub const PATCHES: [Patch; 27] = {
 
 /// The mistakes that stand for no bug of etcd, and that an ordinary test finds: the name of each,
 /// the test's program, and a part of the test's name.
-pub const FOUND_BY_TESTS: [(&str, &str, &str); 21] = [
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 14] = [
     ("leftover-believed", "operator", "a_careless_operator"),
     ("caller-adopted", "operator", "a_careless_operator"),
     ("listed-cluster-ignored", "operator", "a_careless_operator"),
@@ -98,13 +96,6 @@ pub const FOUND_BY_TESTS: [(&str, &str, &str); 21] = [
     ("rollback-confirms", "raft", "the_wait_for_a_member_outlasts_restarts"),
     ("copy-commits", "raft", "a_heartbeat_does_not_commit_replaced_entries"),
     ("read-below-commit", "raft", "a_node_ahead_of_its_leader_serves_no_read"),
-    ("vouch-during-change", "raft", "a_read_during_a_membership_change"),
-    ("vouch-while-recovering", "raft", "every_read_at_a_recovering_node"),
-    ("vouch-after-lease", "raft", "a_lease_read_does_not_count"),
-    ("vouch-in-old-term", "raft", "a_request_counts_only_if_it_vouches"),
-    ("read-commits-nothing", "raft", "a_read_after_a_write_needs_only"),
-    ("read-commits-any-entry", "raft", "a_read_index_does_not_commit_the_entry"),
-    ("read-commits-while-installing", "raft", "a_read_index_commits_nothing_while"),
 ];
 
 #[derive(Clone, Copy, Debug)]
