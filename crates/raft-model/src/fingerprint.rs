@@ -1,7 +1,7 @@
 //! Deterministic 64-bit hashes that identify states.
 //!
 //! With n states, two different ones are taken for the same with a probability of about n^2 / 2^65:
-//! one in thirty thousand for a hundred million. The generator of the standard library would do as
+//! one in four thousand for a hundred million. The generator of the standard library would do as
 //! well, but a third of all time went into it.
 
 use std::hash::{Hash, Hasher};
