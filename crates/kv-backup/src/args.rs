@@ -217,7 +217,8 @@ fn interval(text: &str) -> Result<Duration, String> {
     if allowed.contains(&interval) { Ok(interval) } else { Err("expected 50ms to 1m".into()) }
 }
 
-/// Only `run` connects to a cluster, so only its help has the options for that.
+/// Builds the command line parser. Only `run` connects to a cluster, so only its help has the
+/// options for that.
 fn command() -> Command {
     let hide = |command: Command| {
         command

@@ -82,7 +82,8 @@ fn execute(args: Args) -> Result<(), Failure> {
     }
 }
 
-/// A service logs with times. The other commands print warnings in the same form as errors.
+/// Sets up the logger. A service logs with times. The other commands print warnings in the same
+/// form as errors.
 fn start_logging(action: &Action) {
     let is_service = matches!(action, Action::Run(_));
 

@@ -122,7 +122,8 @@ impl Confirmations {
         format!("{}/{keep_millis}-{watched_millis}", self.dir)
     }
 
-    /// A listing that fails confirms nothing, and must not stop the backup.
+    /// Lists the directory, or returns nothing after an error. A listing that fails confirms
+    /// nothing, and must not stop the backup.
     fn list(&self) -> Vec<(u64, u64)> {
         let listed = self.storage.list(&self.dir, None).inspect_err(|failure| debug!("{failure}"));
         let parsed = listed.unwrap_or_default().into_iter().filter_map(|object| {

@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// Issues a certificate for a user, which is valid for a year. The cluster records it, unless a
-    /// member runs an earlier release.
+    /// member runs a release before 0.2.0.
     pub fn issue_certificate(&mut self, user: &str) -> Result<UserCertificate, Error> {
         let unpack = |reply| match keyring(reply)? {
             KeyringReply::Issued(certificate) => Some((certificate, None)),

@@ -101,7 +101,7 @@ fn path() -> Option<PathBuf> {
     Some(state_directory()?.join("logins.json"))
 }
 
-/// A missing or damaged file only means that the user has to log in.
+/// Reads the saved logins. A missing or damaged file only means that the user has to log in.
 fn read(path: &Path) -> Vec<Login> {
     fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }

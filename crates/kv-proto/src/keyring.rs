@@ -61,7 +61,8 @@ pub enum Stage {
     /// The cluster issues no certificates.
     #[default]
     Unused,
-    /// Members publish their provisional authorities, and confirm that they trust all of them.
+    /// Members publish their provisional authorities, and confirm that they trust all of them. A
+    /// provisional authority is a node's own CA, which it uses until the cluster has one.
     Collecting,
     /// Members confirm that they connect with TLS.
     Collected,

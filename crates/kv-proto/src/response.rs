@@ -482,7 +482,8 @@ fn pair<'a>(kv: &'a KeyValue, raw: &mut Vec<&'a [u8]>) -> Pair {
     }
 }
 
-/// A length above 32 bits makes the body too large as well, and writing the frame reports that.
+/// Returns the length, capped at `u32::MAX`. A length above 32 bits makes the body too large as
+/// well, and writing the frame reports that.
 fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).unwrap_or(u32::MAX)
 }

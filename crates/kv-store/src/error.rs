@@ -40,7 +40,7 @@ pub enum StoreError {
         /// The free space that is enough.
         needed_bytes: u64,
     },
-    /// The state of an earlier release is older than the one beside it.
+    /// The state of a release before 0.1.2 is older than the one beside it.
     Outdated {
         /// The file of that state.
         file: PathBuf,

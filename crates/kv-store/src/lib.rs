@@ -32,7 +32,7 @@
 //!   A [`Scan`] finds the pairs of a long read in slices.
 //! * `mvcc`: the keys and their versions, in memory.
 //! * `value_log`: the values and everything that a restart needs, on disk. [`released`]: the
-//!   file that earlier releases have instead.
+//!   file that releases before 0.1.2 have instead.
 //! * `tables`: replicated tables besides the keys: the members of the cluster, the clock, the
 //!   leases.
 //! * [`damaged`]: what is left of a state with damaged files, and how it makes way for another.

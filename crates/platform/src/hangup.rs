@@ -18,7 +18,8 @@ fn ignored_according_to_proc() -> Option<bool> {
     Some(mask & 1 == 1)
 }
 
-/// A child process ignores the signals that its parent ignores.
+/// Returns true if a child process ignores `SIGHUP`. A child process ignores the signals that its
+/// parent ignores.
 fn child_survives_hangup() -> bool {
     let shell = Command::new("/bin/sh").args(["-c", "kill -s HUP $$"]).output();
     shell.is_ok_and(|output| output.status.success())

@@ -492,7 +492,8 @@ impl<'a> EmptyNode<'a> {
         })
     }
 
-    /// A member that the flags do not list must forget the old cluster too, before a new one runs.
+    /// Returns a reason to wait if a current member was emptied. A member that the flags do not
+    /// list must forget the old cluster too, before a new one runs.
     fn emptied_member(&self) -> Option<Reason> {
         let (address, _) = self.survey.current.iter().find(|(_, it)| **it == Response::Emptied)?;
         Some(Reason::PeerWasMember { address: address.clone() })

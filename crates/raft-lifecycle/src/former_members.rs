@@ -101,7 +101,8 @@ impl FormerMembers {
     }
 }
 
-/// A member list counts as soon as its entry is in the log.
+/// Returns the roster's last log position, or else its applied one. A member list counts as soon as
+/// its entry is in the log.
 fn last_of(roster: &Roster) -> Position {
     roster.last.unwrap_or(roster.applied)
 }

@@ -107,7 +107,7 @@ impl WireSupplement {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestsError {
-    /// It runs an older release, which has only connections for Raft messages and snapshots.
+    /// It runs a release before 0.1.2, which has only connections for Raft messages and snapshots.
     #[error("it runs an earlier release")]
     Unsupported,
     /// One side has rejected the other's certificate, or its lack of TLS, for this reason.
@@ -122,7 +122,7 @@ pub enum RequestsError {
 ///
 /// # Errors
 ///
-/// If no node responds there, or it runs an older release.
+/// If no node responds there, or it runs a release before 0.1.2.
 pub fn inquire(
     address: &str,
     security: &Security,
@@ -180,8 +180,8 @@ pub(crate) fn explain(
     timeout: Duration,
     why: &HandshakeError,
 ) -> RequestsError {
-    // An earlier release closes a connection of an unknown kind, but so does a proxy without a node
-    // behind it. Only a node replies to a hello of an unknown version.
+    // A release before 0.1.2 closes a connection of an unknown kind, but so does a proxy without a
+    // node behind it. Only a node replies to a hello of an unknown version.
     let is_node = || {
         let probe = Protocol { purpose: Purpose::Messages, version: u32::MAX };
         let hello = handshake::anonymous_hello(probe, 0);

@@ -34,7 +34,7 @@ impl Requests {
     ///
     /// # Errors
     ///
-    /// If the peer is unknown, cannot be reached, or runs an older release.
+    /// If the peer is unknown, cannot be reached, or runs a release before 0.1.2.
     pub fn connect(&self, peer: NodeId) -> Result<Arc<dyn Transport>, RequestsError> {
         let failed = |why: &dyn fmt::Display| RequestsError::Failed(format!("{peer}: {why}"));
         let link = self.0.links.get(peer).ok_or_else(|| failed(&"not a peer of this node"))?;
@@ -80,7 +80,8 @@ impl fmt::Debug for Requests {
 ///
 /// # Errors
 ///
-/// If no node responds at `address`, or it belongs to another cluster or runs an older release.
+/// If no node responds at `address`, or it belongs to another cluster or runs a release before
+/// 0.1.2.
 pub fn connect_to_join(
     address: &str,
     cluster_id: u64,

@@ -75,14 +75,17 @@ impl Security {
         Self::moving_to_tls(tls, Step::Require)
     }
 
-    /// Uses TLS as far as `step` says, so that a running cluster can adopt it node by node.
+    /// Uses TLS in part, so that a running cluster can adopt it node by node. With
+    /// [`Step::Accept`], the node accepts TLS besides plaintext. With [`Step::Dial`], it also
+    /// connects with TLS. With [`Step::Require`], it rejects plaintext.
     pub fn moving_to_tls(tls: PeerTls, step: Step) -> Self {
         Self { tls: Some((tls, step)), diversion: None }
     }
 
     /// With TLS, passes a connection that begins with `first_bytes` to `handler`, unread and
     /// unauthenticated. This lets a node without a certificate ask for one. The second byte must be
-    /// above 4, which no other connection has.
+    /// above 4, which no other connection has: TLS has 3 there, and plaintext begins with a
+    /// little-endian length of at most 1024.
     ///
     /// The handler runs on the connection's thread, and counts as a handshake in progress.
     #[must_use]
@@ -148,6 +151,8 @@ impl Security {
             let mut handshake = tls.server().accept(socket)?;
             return match handshake.finish(left()).map_err(HandshakeError::from) {
                 Ok(()) => Ok(handshake.into_stream()?),
+                // Only nodes ask for the server name with which this node connects itself. So the
+                // caller is probably a node with a certificate problem, and not a stray client.
                 Err(HandshakeError::Tls(why)) if handshake.asks_for_own_name() => {
                     Err(HandshakeError::Untrusted(why))
                 }

@@ -30,7 +30,7 @@ pub enum Problem {
     /// This version of the program cannot read all of a committed command. Nothing of the command
     /// was applied, so a later version can continue with the same data directory.
     Incompatible(String),
-    /// This node was started with another first state than the cluster's first leader, and
+    /// This node was started with another initial state than the cluster's first leader, and
     /// cannot adopt that one, because it is large or in a database.
     OtherFirstState,
     /// Like [`OtherFirstState`](Self::OtherFirstState), but only the digests differ clearly, which

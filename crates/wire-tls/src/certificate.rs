@@ -142,7 +142,8 @@ impl<'a> Certificate<'a> {
         self.is_authority() || (self.is_version_1 && self.is_self_issued())
     }
 
-    /// A certificate without a key usage may use its key for everything.
+    /// Returns true if the key may sign certificates. A certificate without a key usage may use its
+    /// key for everything.
     pub(crate) fn has_key_cert_sign(&self) -> bool {
         self.extension_value(KEY_USAGE).is_none_or(|mut value| {
             // The first byte counts the unused bits.
@@ -167,13 +168,15 @@ impl<'a> Certificate<'a> {
         self.issuer == self.subject
     }
 
-    /// A certificate without extended key usages serves every purpose.
+    /// Returns true if the certificate may be used for `purpose`. A certificate without extended
+    /// key usages serves every purpose.
     pub(crate) fn allows(&self, purpose: Purpose) -> bool {
         let usages = self.extension(EXTENDED_KEY_USAGE);
         usages.is_none_or(|mut usages| usages.any(|(_, oid)| oid == purpose.oid()))
     }
 
-    /// An authority may also have the extended key usage `any`.
+    /// Returns true if this CA may issue certificates for `purpose`. An authority may also have the
+    /// extended key usage `any`.
     pub(crate) fn issues_for(&self, purpose: Purpose) -> bool {
         let mut usages = self.extension(EXTENDED_KEY_USAGE).into_iter().flatten();
         self.allows(purpose) || usages.any(|(_, oid)| oid == ANY_USAGE)

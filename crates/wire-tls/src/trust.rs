@@ -232,7 +232,8 @@ impl Trust {
             || self.has_revoked_anchor(path.anchor())
     }
 
-    /// An intermediate authority in the trusted file ends a path, but its issuer can revoke it.
+    /// Returns true if the trust anchor itself is revoked. An intermediate authority in the trusted
+    /// file ends a path, but its issuer can revoke it.
     fn has_revoked_anchor(&self, anchor: &TrustAnchor<'_>) -> bool {
         let trusted = self.authorities.certificates();
         let key = webpki::spki_for_anchor(anchor);

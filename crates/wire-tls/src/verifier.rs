@@ -132,8 +132,8 @@ impl ClientCertVerifier for Verifier {
         self.offer_client_auth() && !self.options.certificate_is_optional
     }
 
-    /// With hints, Go's clients would withhold a certificate from another authority, and the log
-    /// could not name it.
+    /// Sends no hints about the accepted CAs. With hints, Go's clients would withhold a certificate
+    /// from another authority, and the log could not name it.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

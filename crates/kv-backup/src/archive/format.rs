@@ -63,7 +63,8 @@ impl SeriesId {
         format!("{self}/full")
     }
 
-    /// Each attempt at a full backup has its own directory, so that it overwrites no other.
+    /// Returns the directory for the parts of a full backup. Each attempt at a full backup has its
+    /// own directory, so that it overwrites no other.
     pub(crate) fn parts(self, number: u64, attempt: u32) -> String {
         format!("{}/{number:010}-{attempt:08x}", self.fulls())
     }

@@ -85,7 +85,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// A large state takes long to open, so there is no timeout.
+    /// Waits until the node has started. A large state takes long to open, so there is no timeout.
     fn await_start(&mut self) -> Result<(), Failure> {
         // A node's first output is the list of its addresses.
         while !self.process.has_printed() {

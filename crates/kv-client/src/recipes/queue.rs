@@ -63,13 +63,13 @@ impl Request {
         Self { permits, ..Self::exclusive(name, b"", ttl) }
     }
 
-    /// A reader waits for older writers.
+    /// Describes a read lock, which waits for older writers.
     pub(super) fn read(name: &[u8], ttl: Duration) -> Self {
         let others = [name, b"/write/"].concat();
         Self { others, ..Self::exclusive(&[name, b"/read"].concat(), b"", ttl) }
     }
 
-    /// A writer waits for everyone who is older.
+    /// Describes a write lock, which waits for older readers and writers.
     pub(super) fn write(name: &[u8], ttl: Duration) -> Self {
         Self { others: prefix(name), ..Self::exclusive(&[name, b"/write"].concat(), b"", ttl) }
     }

@@ -111,7 +111,7 @@ impl PacedSender<'_> {
     }
 
     /// Like [`slice`](Self::slice), from `offset`. A short piece is sent as it is.
-    pub(super) async fn piece(self, piece: &Bytes, offset: usize) -> Result<usize> {
+    pub(super) async fn send_piece(self, piece: &Bytes, offset: usize) -> Result<usize> {
         if piece.len() > MAX_UNCOPIED_BYTES {
             return self.slice(&piece[offset..]).await;
         }

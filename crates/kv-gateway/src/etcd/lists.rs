@@ -1,5 +1,12 @@
 //! [`List`]: sends a range of any length with the memory of one page.
 //!
+//! A *page* is the key-value pairs of one read from the store; [`Pages`] is the cursor that reads
+//! them. A page is encoded in *pieces*. [`PacedSender`] passes a long piece to the connection in
+//! *slices*, which are small copies.
+//!
+//! The memory for responses is *plentiful* while more than half of it is free. It is *contended*
+//! while it is not plentiful and reads are waiting.
+//!
 //! The revision is pinned, so a page can be dropped and read again, with the same result. That is
 //! used twice:
 //!
@@ -30,8 +37,8 @@ use super::{grpc, to_json};
 use crate::calls::Calls;
 use crate::node::Node;
 
-/// Pairs are encoded together until they have this size. With the last one, they usually fit two
-/// slices, and are not copied again.
+/// The size at which a piece ends. With the pair that crosses this limit, a piece usually fits two
+/// slices, and is then sent without another copy.
 const PIECE_BYTES: usize = 44 << 10;
 
 /// The memory of a pair besides its key and value: an estimate.
@@ -80,7 +87,7 @@ enum Form {
 
 /// How much of the first unsent page was sent.
 #[derive(Clone, Copy, Default)]
-struct Progress {
+struct SendProgress {
     /// Whether there were pages before it.
     is_later_page: bool,
     /// The pairs of complete pieces.
@@ -162,7 +169,7 @@ impl List {
             }
 
             if memory.is_contended() && !self.kept.is_empty() {
-                // A long list must not keep half of the memory for all of its turns.
+                // Other reads must not wait for the kept pages until the whole list is measured.
                 self.kept.clear();
                 keeps = false;
             }
@@ -176,12 +183,12 @@ impl List {
         calls: &Calls<N>,
         sender: PacedSender<'_>,
     ) -> Result<()> {
-        let mut progress = Progress::default();
+        let mut progress = SendProgress::default();
         while self.unsent.continues {
             let mut page = self.next_page(calls, sender.memory).await?;
             if self.send_page(&mut page, form, &mut progress, sender).await? {
                 self.unsent = page.rest;
-                progress = Progress { is_later_page: true, ..Progress::default() };
+                progress = SendProgress { is_later_page: true, ..SendProgress::default() };
                 if sender.memory.is_contended() {
                     self.kept.clear();
                 }
@@ -211,20 +218,20 @@ impl List {
         &self,
         page: &mut Page,
         form: Form,
-        progress: &mut Progress,
+        progress: &mut SendProgress,
         sender: PacedSender<'_>,
     ) -> Result<bool> {
         let turn_ends_at = Instant::now() + MAX_HOLD_TIME;
         let pairs_bytes = page.charge.bytes();
         loop {
-            let (piece, end) = self.piece(page, form, *progress);
+            let (piece, end) = self.encode_piece(page, form, *progress);
             page.charge.set(pairs_bytes + piece.len());
 
             while progress.bytes < piece.len() {
                 if !sender.wait_for_client(STALL_TIMEOUT).await? {
                     return Ok(false);
                 }
-                progress.bytes += sender.piece(&piece, progress.bytes).await?;
+                progress.bytes += sender.send_piece(&piece, progress.bytes).await?;
                 let is_done = progress.bytes == piece.len() && end == page.pairs.len();
                 if !is_done && sender.memory.is_contended() && Instant::now() >= turn_ends_at {
                     return Ok(false);
@@ -243,7 +250,7 @@ impl List {
     }
 
     /// Encodes the next piece of a page. Returns it, and the index of the first pair after it.
-    fn piece(&self, page: &Page, form: Form, progress: Progress) -> (Bytes, usize) {
+    fn encode_piece(&self, page: &Page, form: Form, progress: SendProgress) -> (Bytes, usize) {
         let unsent = &page.pairs[progress.pairs..];
         let is_first = !progress.is_later_page && progress.pairs == 0;
         let count = match form {
@@ -254,18 +261,18 @@ impl List {
 
         let is_last = !page.rest.continues && count == unsent.len();
         let tail = if is_last { self.tail(page.more) } else { RangeResponse::default() };
-        let mut part = RangeResponse { kvs: unsent[..count].to_vec(), ..tail };
+        let mut response = RangeResponse { kvs: unsent[..count].to_vec(), ..tail };
 
         let piece = match form {
             // Concatenated messages are one message with the fields of all.
             Form::Message(length) if is_first => {
                 let head = self.head().encode_to_vec();
-                [&grpc::prefix(length)[..], &head, &part.encode_to_vec()].concat().into()
+                [&grpc::prefix(length)[..], &head, &response.encode_to_vec()].concat().into()
             }
-            Form::Message(_) => part.encode_to_vec().into(),
+            Form::Message(_) => response.encode_to_vec().into(),
             Form::Object => {
-                part.header = is_first.then(|| self.header.clone());
-                let mut text = to_json::object(RANGE_RESPONSE, &part.encode_to_vec());
+                response.header = is_first.then(|| self.header.clone());
+                let mut text = to_json::object(RANGE_RESPONSE, &response.encode_to_vec());
 
                 // A piece has at least one pair. The array stays open towards the other pieces.
                 if !is_last {
@@ -278,8 +285,8 @@ impl List {
             }
             Form::Stream => {
                 // Only the last message has a header.
-                part.header = is_last.then(|| self.header.clone());
-                grpc::encode(&RangeStreamResponse { range_response: Some(part) })
+                response.header = is_last.then(|| self.header.clone());
+                grpc::encode(&RangeStreamResponse { range_response: Some(response) })
             }
         };
         (piece, progress.pairs + count)

@@ -76,15 +76,16 @@ impl<N: Node> Etcd<N> {
 
     /// Responds when this node's state files have no compacted value left. It serves meanwhile.
     pub(super) async fn defragment(&self, _: DefragmentRequest) -> Result<DefragmentResponse> {
-        // The node cannot begin while it is still working off a compaction.
-        let is_done = loop {
+        // The node cannot begin while it is still removing the versions of a compaction. Once it
+        // has begun, it returns a function that checks for completion.
+        let poll_done = loop {
             match self.node.defragment().await? {
-                Some(is_done) => break is_done,
+                Some(poll_done) => break poll_done,
                 None => sleep(DEFRAGMENT_POLL).await,
             }
         };
 
-        while !is_done().map_err(|reason| RpcError::Internal { reason })? {
+        while !poll_done().map_err(|reason| RpcError::Internal { reason })? {
             sleep(DEFRAGMENT_POLL).await;
         }
         Ok(DefragmentResponse::default())
@@ -101,6 +102,7 @@ impl<N: Node> Etcd<N> {
         let asked = asked_revision(request.revision);
         all.options.revision = asked;
         if !self.node.has_leader().await? {
+            // A linearizable read needs a leader, so hash the state that this node has.
             all.options.consistency = Consistency::Stale;
         }
 
@@ -116,7 +118,7 @@ impl<N: Node> Etcd<N> {
             header: Some(self.header(&header)),
             hash,
             compact_revision: match self.node.report().await?.store.compacted_revision {
-                // This is how etcd says that nothing was compacted.
+                // A store that was never compacted reports its first revision, 1. etcd reports -1.
                 0 | 1 => -1,
                 compacted => signed(compacted),
             },
@@ -142,6 +144,7 @@ impl<N: Node> Etcd<N> {
 
         let give_up_at = Instant::now() + TRANSFER_TIMEOUT;
         let transfer = AdminCall::TransferLeadership { to: Some(target) };
+        // The call is not forwarded: only this node's own leadership is to be transferred.
         while let Err(error) = self.calls.call_here(Rpc::Admin(transfer)).await {
             if error.is_denial() {
                 return Err(error.into());
@@ -158,6 +161,8 @@ impl<N: Node> Etcd<N> {
         Ok(MoveLeaderResponse::default())
     }
 
+    /// Checks the format of the target version, and otherwise does nothing.
+    ///
     /// Every release reads the data of the one before it, and writes nothing that the other members
     /// do not know. So there is nothing to prepare.
     pub(super) async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse> {

@@ -194,7 +194,8 @@ impl RevisionTimes {
         self.has_unsaved() && self.save_at.is_none_or(|at| now >= at)
     }
 
-    /// Without a timeline, a later start could not tell whether the record is that of its state.
+    /// Returns true if there are new revisions to save. Without a timeline, a later start could not
+    /// tell whether the record is that of its state.
     fn has_unsaved(&self) -> bool {
         self.timeline.is_some() && self.last_revision() > self.saved_revision
     }

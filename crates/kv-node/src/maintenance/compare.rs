@@ -1,7 +1,8 @@
 //! Compares the states of the nodes of a cluster by their digests.
 //!
-//! A digest never loses a difference, so two states that differ at one index differ at all later
-//! ones. The last index at which both digests are known therefore decides for each pair of nodes.
+//! A digest is a running hash of everything that a node has applied, and equal input keeps
+//! different digests different. So two digests that differ at one index differ at all later ones,
+//! and the last index at which both are known decides for each pair of nodes.
 //!
 //! Rules:
 //! 1. The state of a node is corrupt (*outvoted* in the wire format) if a majority of all members,
@@ -29,10 +30,12 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Combines this result with the difference that was known before.
+    /// Returns the difference to remember: the `known` one until this result disproves it (rule 4),
+    /// or the one that this comparison has found.
     pub fn after(self, known: Option<&Difference>) -> Option<Difference> {
         let stays = |known: &Difference| match &self.difference {
             None => !known.others.iter().all(|id| self.equal.contains(id)),
+            // A corrupt node must not be cleared merely because fewer nodes have responded.
             Some(found) => known.is_outvoted && !found.is_outvoted,
         };
         known.filter(|known| stays(known)).cloned().or(self.difference)

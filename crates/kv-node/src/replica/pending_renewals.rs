@@ -1,5 +1,8 @@
 //! [`PendingRenewals`]: keeps a slow commit from using up the TTL of a lease.
 //!
+//! Leases expire by the store's clock. The leader advances that clock: it *counts* the time that
+//! elapses, and proposes it in [ticks](super::ticks). Time that is not counted ages no lease.
+//!
 //! A lease lives from the moment when its grant or renewal is proposed, but many holders schedule
 //! the next renewal only when they have the response. So the leader counts at most a third of the
 //! TTL until the entry is committed. Commits that are faster than that do not affect the clock.
@@ -18,7 +21,8 @@ const TTL_PARTS: u64 = 3;
 pub(super) struct PendingRenewals {
     /// All time that this leader has counted.
     counted: Duration,
-    /// The shortest TTL among those of this iteration, whose index is not known yet.
+    /// The shortest TTL that this event loop iteration grants or renews. The index of that entry is
+    /// not known yet.
     proposed_ttl_millis: Option<u64>,
     /// Both fields ascend, so the first limit is the strictest.
     limits: VecDeque<Limit>,
@@ -36,13 +40,14 @@ impl PendingRenewals {
         self.limits.is_empty()
     }
 
-    /// Notes a grant or renewal of this iteration.
+    /// Notes a grant or renewal of this event loop iteration.
     pub(super) fn add(&mut self, ttl_millis: u64) {
         let shortest = self.proposed_ttl_millis.unwrap_or(u64::MAX);
         self.proposed_ttl_millis = Some(shortest.min(ttl_millis));
     }
 
-    /// Ends an iteration, after which the log ends at `last`.
+    /// Ends an event loop iteration, after which the log ends at `last`: adds a limit for its
+    /// grants and renewals, and removes the limits of committed entries.
     pub(super) fn follow_log(&mut self, last: Index, committed: Index) {
         if let Some(ttl_millis) = self.proposed_ttl_millis.take() {
             let max_counted = self.counted + Duration::from_millis(ttl_millis / TTL_PARTS);

@@ -65,7 +65,7 @@ pub(super) struct Ticks {
     commit_time: Duration,
     renewals: PendingRenewals,
     has_write: bool,
-    /// This iteration grants or renews a lease.
+    /// This event loop iteration grants or renews a lease.
     starts_lease: bool,
     /// No freeze is repeated before this time.
     next_freeze_at: Time,
@@ -173,7 +173,8 @@ impl Ticks {
         self.renewals.follow_log(last, committed);
     }
 
-    /// Only the store knows the TTL of each lease, so a renewal counts as one of the shortest.
+    /// Notes a pending renewal. Only the store knows the TTL of each lease, so a renewal counts as
+    /// one of the shortest.
     fn add_renewal(&mut self) {
         if let Some(ttl_millis) = self.clock.shortest_ttl {
             self.renewals.add(ttl_millis);

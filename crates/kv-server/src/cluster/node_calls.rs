@@ -102,7 +102,7 @@ impl NodeCalls {
                 }
                 return connection;
             }
-            // A cluster with a timeline has no member of an earlier release.
+            // A cluster with a timeline has no member of a release before 0.1.2.
             Err(RequestsError::Unsupported) if self.timeline.id().is_none() => client_address,
             Err(why) => return unreachable(why.to_string()),
         };
@@ -118,8 +118,8 @@ impl NodeCalls {
     }
 }
 
-/// Returns true if a welcome is that of the expected member of an earlier release. A current node
-/// with the same ids may belong to a separately bootstrapped cluster.
+/// Returns true if a welcome is that of the expected member of a release before 0.1.2. A current
+/// node with the same ids may belong to a separately bootstrapped cluster.
 fn is_earlier_member(welcome: &Welcome, cluster_id: u64, node_id: u64) -> bool {
     welcome.cluster_id == cluster_id
         && welcome.node_id == node_id

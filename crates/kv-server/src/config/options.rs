@@ -376,7 +376,7 @@ pub struct TimingOptions {
     pub client_delay: Span,
 }
 
-/// A node needs some tens of megabytes without any data, so less is a forgotten unit.
+/// Parses a token age of at least one second.
 fn token_age(text: &str) -> Result<Duration, String> {
     let age = flags::duration(text)?;
     if age < Duration::from_secs(1) {
@@ -385,6 +385,8 @@ fn token_age(text: &str) -> Result<Duration, String> {
     Ok(age)
 }
 
+/// Parses a memory limit. A node needs some tens of megabytes without any data, so less is a
+/// forgotten unit.
 fn memory_size(text: &str) -> Result<u64, String> {
     let bytes = Some(size_limit(text)?).filter(|bytes| *bytes >= 32 << 20);
     bytes.ok_or_else(|| "expected at least 32MiB, or 'unlimited'".to_owned())

@@ -504,7 +504,8 @@ fn default_client_threads() -> usize {
     affordable_threads(usable_cores(), open_files)
 }
 
-/// Each thread takes file descriptors. Under a low limit, those are better spent on clients.
+/// Returns how many threads the cores and the open-file limit allow. Each thread takes file
+/// descriptors. Under a low limit, those are better spent on clients.
 fn affordable_threads(cores: usize, open_files: Option<u64>) -> usize {
     const OPEN_FILES_PER_THREAD: usize = 256;
 

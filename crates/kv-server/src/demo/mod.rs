@@ -180,7 +180,8 @@ fn wait_for_prompt(mut prompt: Child, mut signals: Signals) -> io::Result<ExitCo
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
-/// A script expects the keys and revisions that it has made, and no others.
+/// Returns true if the demo generates traffic, which by default it does only in a terminal. A
+/// script expects the keys and revisions that it has made, and no others.
 fn has_traffic(options: &DemoOptions) -> bool {
     options.traffic || (!options.no_traffic && io::stdin().is_terminal())
 }

@@ -20,7 +20,8 @@ pub(super) struct EtcdFlags {
 }
 
 impl EtcdFlags {
-    /// A flag overrides its variable. As in etcd, a configuration file replaces both.
+    /// Reads etcd's options. A flag overrides its variable. As in etcd, a configuration file
+    /// replaces both.
     pub(super) fn read(
         flags: &[OsString],
         variables: impl IntoIterator<Item = (OsString, OsString)>,

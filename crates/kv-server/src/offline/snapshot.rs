@@ -57,7 +57,8 @@ pub(crate) fn for_each_piece(
     }
 }
 
-/// A good file in another format must not be called damaged: its owner might throw it away.
+/// Fails if the file has another known format. A good file in another format must not be called
+/// damaged: its owner might throw it away.
 fn reject_other_formats(file: &Path, start: &[u8]) -> Result<(), OfflineError> {
     let (what, command) = if etcd_file::is_database(start) {
         ("an etcd snapshot", "kv-cli import --from-snapshot")

@@ -67,7 +67,8 @@ struct NodeFile {
 }
 
 impl NodeFile {
-    /// A command reads, moves or replaces a record, but never writes into one.
+    /// Returns true for a file with the role of a record or a note. A command reads, moves or
+    /// replaces a record, but never writes into one.
     fn is_record(&self) -> bool {
         let role = self.path.file_name().and_then(|name| names::role(name.to_str()?));
         self.metadata.is_file() && matches!(role, Some(Role::Record | Role::Note))

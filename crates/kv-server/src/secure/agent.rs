@@ -1,8 +1,14 @@
-//! [`Agent`]: the thread that makes a node follow the keyring.
+//! [`Agent`]: the thread that keeps a node's certificates in step with the [`Keyring`], the
+//! replicated list of the cluster's CAs.
 //!
-//! In each round it reads the keyring linearizably, saves it, puts the certificates that follow
-//! from it into use, and only then does its part for the next stage. Every node does the same, so
-//! the first proposal counts, and no particular node is needed. Renewal needs no other node at all.
+//! In each round the agent reads the keyring linearizably, saves it, and updates the node's
+//! certificates. Only then does it propose the command that the keyring's [`Stage`] needs from this
+//! node. Every node does the same, so the first proposal wins, and no particular node is needed.
+//! Renewal needs no other node at all.
+//!
+//! While a cluster moves from plaintext to TLS, it has no shared CA, because the private key would
+//! be replicated unencrypted. Each node signs with a *provisional* CA of its own instead, and
+//! publishes only that CA's certificate.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
@@ -62,7 +68,7 @@ pub(crate) struct Agent {
     step: Step,
     /// This node makes its CA that of the cluster.
     bootstraps: bool,
-    /// The hosts that follow from the flags.
+    /// The hosts for the client port's certificate that the flags determine.
     hosts: BTreeSet<String>,
     /// Clients may use any address of this machine.
     listens_everywhere: bool,
@@ -70,6 +76,7 @@ pub(crate) struct Agent {
     unrecorded_sender: Sender<IssuedCertificate>,
     unrecorded: Receiver<IssuedCertificate>,
     saved: SavedKeyring,
+    /// What the certificate files depend on besides the keyring: hosts, root and endpoints.
     facts: CertificateFacts,
     files: CertificateFiles,
     /// The ports that must reload the files after a change.
@@ -98,7 +105,7 @@ impl Agent {
     /// Issues the certificate for the client port. Returns `None` unless the node is secure.
     pub(crate) fn new(settings: &Settings, stored: &Keyring) -> Result<Option<Self>, String> {
         // In plaintext, this node would hand the keys in its state or its log to anyone who asks.
-        // A damaged state does not show them, but root's credentials do.
+        // A damaged state may lack the keyring, so root's credentials also mark a secure node.
         if (!stored.authorities.is_empty() || has_credentials(&settings.data_dir))
             && (settings.tls.automatic()?.is_none() || settings.tls.step == Step::Accept)
         {
@@ -152,13 +159,13 @@ impl Agent {
     }
 
     /// Lets the agent reload the client port's certificate, and record those of its clients.
-    pub(crate) fn manage(&mut self, port: &mut ClientPortTls) {
+    pub(crate) fn manage_client_port(&mut self, port: &mut ClientPortTls) {
         self.ports.push(port.server.clone());
         port.unrecorded = Some(self.unrecorded_sender.clone());
     }
 
     /// Lets the Raft port serve nodes that bring a join token.
-    pub(crate) fn enrolling(&self, security: Security) -> Security {
+    pub(crate) fn add_enrolment(&self, security: Security) -> Security {
         let node = Arc::clone(&self.node);
         let tls = self.enrolment_tls.clone();
         security.diverting([GREETING[0], GREETING[1]], move |socket| {
@@ -230,7 +237,7 @@ impl Agent {
         }
     }
 
-    /// Returns whether the client port serves anyone, and says so when that begins.
+    /// Returns whether the client port serves anyone, and logs a warning when that begins.
     fn warn_if_open(&self, auth: &Auth, was_open: bool) -> bool {
         let is_open =
             self.step == Step::Require && self.saved.has_cluster_ca() && !auth.is_enabled();
@@ -242,7 +249,7 @@ impl Agent {
         is_open
     }
 
-    /// Follows the current keyring, and proposes what is due. Returns the state that it has read.
+    /// Adopts the current keyring, and proposes what is due. Returns the state that it has read.
     fn round(&mut self, node: &Node) -> Result<Arc<Auth>, String> {
         // Renewal comes first, because an expired certificate may be why the rest fails.
         self.update_files()?;
@@ -252,7 +259,7 @@ impl Agent {
         let keyring = auth.keyring();
 
         // The facts are updated before the keyring is saved, because saving fails on a full disk.
-        self.facts = self.facts(&auth, &members);
+        self.facts = self.certificate_facts(&auth, &members);
 
         self.save(keyring, &members)?;
         self.update_files()?;
@@ -277,6 +284,7 @@ impl Agent {
             return Ok(());
         }
 
+        // The node keeps its provisional CA only until the cluster has a CA.
         let own = self.saved.own.clone().filter(|_| keyring.authorities.is_empty());
         let knows_everyone = members.iter().all(|it| keyring.provisional.contains_key(&it.id));
         let saved = SavedKeyring { keyring: keyring.clone(), own, knows_everyone };
@@ -297,7 +305,8 @@ impl Agent {
         let all: Vec<_> = self.unrecorded.try_iter().collect();
         let mut new = all.into_iter().filter(|it| !node.auth.get().has_record_of(it.id.serial));
 
-        // This fails while a member runs such a release. The client's next connection retries.
+        // This fails while a member runs a release before 0.2.0. The client's next connection
+        // retries.
         if let Err(why) = new.try_for_each(|it| node.propose(KeyringCommand::Record(it))) {
             debug!("cannot record a certificate: {why}");
         }
@@ -314,7 +323,7 @@ impl Agent {
         self.hosts.iter().cloned().chain(usable.take(MAX_ADDRESSES).map(|it| it.ip().to_string()))
     }
 
-    fn facts(&self, auth: &Auth, members: &[Member]) -> CertificateFacts {
+    fn certificate_facts(&self, auth: &Auth, members: &[Member]) -> CertificateFacts {
         let address = |it: &Member| it.client_address.as_ref()?.parse::<Address>().ok();
         // A node that listens everywhere learns its address from the others.
         let own = members.iter().filter(|it| it.id == self.node_id).filter_map(address);
@@ -337,7 +346,16 @@ impl Agent {
         Ok(())
     }
 
-    /// Returns what this node has to contribute to the stage of a keyring that it follows.
+    /// Returns the command that the keyring's stage needs from this node, if any.
+    ///
+    /// Each member confirms a stage once its own certificates match it. When all have confirmed,
+    /// any member advances the keyring. There are three paths from stage to stage:
+    ///
+    /// * A new cluster goes from `Unused` directly to `Settled` (there is one CA).
+    /// * A move from plaintext: `Collecting` (members trust all provisional CAs), `Collected` (they
+    ///   connect with TLS), `Issuing` (their certificates come from the newest CA), `Settled`.
+    /// * A rotation: `Requested` (a node creates a CA), `Trusting` (members trust it too),
+    ///   `Trusted` (users get its certificates, until an operator continues), `Issuing`, `Settled`.
     fn due_command(
         &self,
         keyring: &Keyring,
@@ -351,6 +369,8 @@ impl Agent {
             if self.bootstraps || self.saved.has_cluster_ca() {
                 return bootstrap_command(signer, Authentication::Enable).map(Some);
             }
+
+            // Publish the certificate of this node's provisional CA, without its key.
             if keyring.provisional.get(&node) != Some(&signer.nodes.0) {
                 let certificate = signer.nodes.0.clone();
                 return Ok(Some(KeyringCommand::Publish { node, certificate }));
@@ -360,6 +380,7 @@ impl Agent {
         let have_all_confirmed = members.iter().all(|it| keyring.confirmed.contains(&it.id));
         Ok(Some(match keyring.stage {
             Stage::Unused => return Ok(None),
+            // This node still connects in plaintext, so it must not confirm.
             Stage::Collected if self.step == Step::Accept => return Ok(None),
             Stage::Requested => {
                 KeyringCommand::Provide { epoch, authority: issue::authority(issue::now())?.into() }
@@ -441,7 +462,8 @@ impl Node {
         }
     }
 
-    /// Marks a join token as used by `holder`, and returns the keyring.
+    /// Marks a join token as used by `holder`, the random number that identifies the joining node.
+    /// Returns the keyring.
     fn admit(&self, secret: &Secret, holder: Holder) -> Result<Keyring, EnrolError> {
         let hash = join_token::hash(secret);
         let invalid = AuthError::InvalidJoinToken;
@@ -467,7 +489,7 @@ impl Node {
     }
 }
 
-/// Returns the hosts for the client port's certificate that follow from the flags.
+/// Returns the hosts for the client port's certificate that the flags determine.
 fn configured_hosts(settings: &Settings, cert_hosts: &[String]) -> BTreeSet<String> {
     let mut hosts = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(String::from));
     hosts.extend(settings.client_ports().filter_map(|bind| host_of(&Address::from(*bind))));

@@ -70,7 +70,7 @@ impl PortSecurity {
         let mut tls =
             settings.tls.client_port(&settings.data_dir, host).map_err(StartError::Certificate)?;
         if let (Some(agent), Some(tls)) = (&mut agent, &mut tls) {
-            agent.manage(tls);
+            agent.manage_client_port(tls);
         }
 
         let protection = PortProtection::examine(settings, tls.as_ref());

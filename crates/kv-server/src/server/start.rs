@@ -22,7 +22,9 @@ impl Server {
         raft_port: RaftPort,
     ) -> Result<Self, StartError> {
         // 1. Open the remaining ports first, so that a port in use leaves no thread behind.
+        // The early listeners release the client ports, which the node then binds itself.
         early_ports.close_client_ports();
+        // The open-file limit must be divided among its users before the store opens.
         let open_files = descriptors::Shares::claim(settings);
         let listeners = Listeners::open(settings, &early_ports)?;
 
@@ -30,13 +32,14 @@ impl Server {
         let mut node = startup::load(settings)?;
         let PortSecurity { tls, protection, agent } = PortSecurity::prepare(settings, &node.store)?;
         let discovery = startup::discovery(settings, &node.store, agent.as_ref())?;
-        let data = describe_data(&settings.data_dir, &node.replica);
+        let data_description = describe_data(&settings.data_dir, &node.replica);
 
         // 3. Create the queues and the shared values that connect the threads.
         let (wiring, queues, gateway_queues) = Wiring::new(settings, &node, &open_files);
         listeners.metrics.pass_to(&wiring.http, tls.as_ref());
 
         // 4. Start the threads of the watches and the clients, to which the core sends results.
+        // The watches and the core must know whether the state is complete or has to catch up.
         let completeness =
             incomplete::completeness(&settings.data_dir, &node.store, &mut node.replica);
         let watch_thread = wiring.start_watches(&node.store, completeness)?;
@@ -78,7 +81,7 @@ impl Server {
             maintenance,
             advertised_address: endpoint(settings),
             etcd_dir: etcd_dir(settings),
-            data,
+            data: data_description,
         })
     }
 }

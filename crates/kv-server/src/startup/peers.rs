@@ -85,7 +85,7 @@ pub(crate) fn discovery(
     discovery.address = settings.own_address().to_string();
     discovery.security = settings.tls.security();
     if let Some(agent) = agent {
-        discovery.security = agent.enrolling(discovery.security);
+        discovery.security = agent.add_enrolment(discovery.security);
     }
 
     // Where to look for peers. The flags list a host that has joined again under its old id, so

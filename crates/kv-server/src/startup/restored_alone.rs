@@ -154,8 +154,9 @@ fn is_of_old_cluster(node: &Roster, settings: &Settings, record: &RestoredAlone)
     has_old_timeline || cluster_of_flags == Some(node.cluster_id)
 }
 
-/// With etcd's flags unchanged, an emptied initial member does not join. If the flags list only
-/// that member, as kubeadm's first manifest does, the member bootstraps an empty cluster.
+/// Returns the instructions for joining the cluster. With etcd's flags unchanged, an emptied
+/// initial member does not join. If the flags list only that member, as kubeadm's first manifest
+/// does, the member bootstraps an empty cluster.
 fn how_to_join(settings: &Settings) -> &'static str {
     if settings.has_etcd_layout() {
         "run 'etcdctl member add'. Then start this node with the printed --initial-cluster and \

@@ -37,7 +37,7 @@ impl Certificates {
         }
     }
 
-    /// An empty table has no bytes.
+    /// Encodes the table. An empty table has no bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         if *self == Self::default() {
             return Vec::new();

@@ -260,7 +260,8 @@ impl PermissionCheck<'_> {
         }
     }
 
-    /// A lease that was granted without authentication belongs to everyone.
+    /// Returns true if the lease belongs to this user. A lease that was granted without
+    /// authentication belongs to everyone.
     fn is_granter(&self, lease: LeaseId) -> bool {
         self.store
             .and_then(|store| store.replicated.timed.granters.get(&lease))

@@ -6,8 +6,8 @@
 //! complete state.
 //!
 //! Beside today's files stands a *fence* of the same name: a database whose only row has a newer
-//! format. Earlier releases refuse to start on it. Without it, they would rebuild a state from a
-//! log whose entries they may not understand.
+//! format. Releases before 0.1.2 refuse to start on it. Without it, they would rebuild a state from
+//! a log whose entries they may not understand.
 //!
 //! `read` and `write` have its tables. `storage` connects the database to a file.
 
@@ -100,8 +100,8 @@ fn open_unless_outdated(files: &Files) -> Result<Database, StoreError> {
     Ok(database)
 }
 
-/// Keeps earlier releases from starting in `dir`, which must have a store that is open. On a full
-/// disk, that is left to a later call.
+/// Keeps releases before 0.1.2 from starting in `dir`, which must have a store that is open. On a
+/// full disk, that is left to a later call.
 pub fn fence(dir: &Path) -> Result<(), StoreError> {
     let files = Files::new(directory(dir)?);
     if files.has(FILE)? {

@@ -169,7 +169,8 @@ impl Checker {
         Ok((next_seq, content))
     }
 
-    /// Returns the state, the rest of the content, and the timed tables, if no piece is missing.
+    /// Returns the state, the rest of the content, and the timed tables (clock, leases and write
+    /// outcomes), if no piece is missing.
     pub(crate) fn finish(self) -> Result<(StateRow, Content, LoadedJournal), SnapshotError> {
         match self.state {
             Some(state) if self.is_done => Ok((state, self.content, self.journal)),

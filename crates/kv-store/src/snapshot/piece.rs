@@ -48,8 +48,8 @@ pub(crate) enum Piece {
     /// Records, as [`put_record`] writes them.
     Chunk(Vec<u8>),
     End(Totals),
-    /// Rows of the journal of the timed tables, as [`put_record`] writes records. They follow the
-    /// chunks, in a cluster that has leases.
+    /// Rows of the journal of the timed tables (clock, leases and write outcomes), as
+    /// [`put_record`] writes records. They follow the chunks, in a cluster that has leases.
     Journal(Vec<u8>),
 }
 
@@ -82,7 +82,7 @@ impl Content {
 
     pub(crate) fn totals(&self) -> Totals {
         let mut digest = self.digest;
-        // Earlier releases know no journal.
+        // Version 0.1.0 knows no journal.
         if self.journal != Digest::EMPTY {
             digest.number(self.journal.get());
         }

@@ -58,7 +58,8 @@ pub(super) enum Item<'a> {
     Removed(u64),
     /// These records are garbage. The numbers ascend.
     Garbage(&'a [u64]),
-    /// A row of the journal of the timed tables, with its number.
+    /// A row of the journal of the timed tables (clock, leases and write outcomes), with its
+    /// number.
     JournalRow(u64, &'a [u8]),
     /// The rows before this one are no longer needed.
     JournalStart(u64),

@@ -191,7 +191,8 @@ impl Pass {
     }
 }
 
-/// A removed or replaced file can still be read and written, but it is lost when the process ends.
+/// Fails if a segment or the manifest is gone from the directory. A removed or replaced file can
+/// still be read and written, but it is lost when the process ends.
 fn check_names(files: &Files, view: &View) -> Result<(), StoreError> {
     let segments = view.segments.iter().map(|segment| &segment.file);
     if let Some(gone) = segments.chain([&view.manifest.file]).find(|it| it.file.is_removed()) {

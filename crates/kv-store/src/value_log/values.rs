@@ -1,4 +1,8 @@
-//! The only access to the bytes of values, in memory or on disk.
+//! [`Values`]: the only access to the bytes of values, in memory or on disk.
+//!
+//! An *entry* is an entry of the Raft log. Applying one adds any number of *records*, which are the
+//! changes of keys, numbered consecutively by `seq`. An entry may also change the *tables*, the
+//! replicated state besides the keys. [`Values::end_entry`] marks the end of an entry's changes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -42,8 +46,8 @@ impl Values {
         }
     }
 
-    /// Takes the changes of the timed tables, as part of the current entry, and leaves an empty
-    /// row.
+    /// Moves the changes in `row` to the journal, as part of the current entry. The journal is how
+    /// the disk holds the *timed tables*: the clock, the leases and the outcomes of writes.
     pub(crate) fn add_journal(&mut self, row: &mut JournalRow) {
         match self {
             Self::Memory(_) => row.clear(),
@@ -51,7 +55,8 @@ impl Values {
         }
     }
 
-    /// Ends the current entry, with the state after it.
+    /// Ends the current entry, with the state after it. `oldest_changes` is the oldest revision
+    /// from which a reader of the change feed can still continue.
     pub(crate) fn end_entry(
         &mut self,
         checkpoint: Checkpoint,
@@ -68,7 +73,7 @@ impl Values {
         Reader { values: self, file: RefCell::new(None) }
     }
 
-    /// The position up to which the log need not be replayed after a crash.
+    /// Returns the position up to which the Raft log need not be replayed after a crash.
     pub(crate) fn durable(&self) -> Position {
         match self {
             Self::Memory(_) => Position::default(),
@@ -76,7 +81,7 @@ impl Values {
         }
     }
 
-    /// Returns the error that ended the file, if there was one.
+    /// Returns the error of the value log on disk, if it has failed.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         match self {
             Self::Memory(_) => Ok(()),
@@ -98,6 +103,7 @@ impl Values {
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     values: &'a Values,
+    /// The reader of the value log on disk, once it is needed.
     file: RefCell<Option<Box<super::Reader>>>,
 }
 
@@ -113,7 +119,7 @@ impl Reader<'_> {
         }
     }
 
-    /// As [`in_memory`](Self::in_memory), with the metadata.
+    /// Returns the put of the record `seq`, which is its value and metadata, if it is in memory.
     pub(crate) fn put_in_memory(&self, seq: u64) -> Option<StoredPut> {
         match self.values {
             Values::Memory(values) => values.get(&seq).cloned(),

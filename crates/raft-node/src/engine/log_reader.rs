@@ -29,7 +29,10 @@ struct Read {
 
 /// The reads that wait for the log's thread.
 #[derive(Clone, Debug)]
-pub(crate) struct WaitingReads(Sender<Read>, Receiver<Read>);
+pub(crate) struct WaitingReads {
+    sender: Sender<Read>,
+    receiver: Receiver<Read>,
+}
 
 impl LogReader {
     /// Reads as [`Log::read`] does. Only entries that the node has applied are certain to be
@@ -43,8 +46,9 @@ impl LogReader {
     ) -> Option<Result<Entries, ReadError>> {
         let (result, received) = bounded(1);
         self.reads.try_send(Read { first, last, max_bytes, result }).ok()?;
-        // The thread wakes only for a request. This one removes nothing, and `TimedLog` serves the
-        // waiting reads with it.
+
+        // The log's thread wakes only for a `LogRequest`. A compaction up to index 0 removes
+        // nothing, but makes `TimedLog`, the thread's wrapper of the log, serve a waiting read.
         self.log.send(LogRequest::Compact(Index::ZERO)).ok()?;
         received.recv_timeout(timeout).ok()
     }
@@ -53,16 +57,16 @@ impl LogReader {
 impl WaitingReads {
     pub(crate) fn new() -> Self {
         let (sender, receiver) = bounded(MAX_WAITING);
-        Self(sender, receiver)
+        Self { sender, receiver }
     }
 
     pub(crate) fn reader(&self, log: handoff::Sender<LogRequest>) -> LogReader {
-        LogReader { reads: self.0.clone(), log }
+        LogReader { reads: self.sender.clone(), log }
     }
 
     /// Executes one read, if any is waiting.
     pub(crate) fn serve(&self, log: &mut Log<FileDisk>) {
-        if let Ok(Read { first, last, max_bytes, result }) = self.1.try_recv() {
+        if let Ok(Read { first, last, max_bytes, result }) = self.receiver.try_recv() {
             // An error means that the caller has timed out.
             let _ = result.send(log.read(first, last, max_bytes));
         }

@@ -2,6 +2,12 @@
 //!
 //! A state in memory is saved to the state file, which is also the snapshot for other nodes. A
 //! durable state is only synced, and the file exists while another node needs a snapshot.
+//! Either way, the state is then *stored*: it survives a crash, so the log can be compacted.
+//!
+//! The [first state](super::first_state) is the application's state before any command. Replaying
+//! the log gives a node the right state only if it begins with the same first state. Where that is
+//! in doubt, the backend stores the state early, so that the first log entry can be compacted, and
+//! a node with an empty log gets a snapshot instead.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -85,7 +91,7 @@ pub(super) struct StateBackend<S: StateStore> {
     retry_at: Option<Instant>,
     /// The snapshot that was prepared for another node.
     prepared: Option<(Snapshot, Pieces)>,
-    /// What the event loop was last told about the idempotency keys of a typed state.
+    /// What the event loop was last told by [`Self::report_keys`].
     are_keys_full: bool,
     problems: ProblemHandler,
     outlets: Outlets<S>,
@@ -182,7 +188,8 @@ impl<S: StateStore> StateBackend<S> {
         self.notify(Event::PeersChanged(records.peers(self.own, cluster, &self.started_with)));
     }
 
-    /// Tells the event loop when the idempotency keys of a typed state fill or free their space.
+    /// Tells the event loop when the idempotency keys of a [`TypedState`](crate::TypedState) fill
+    /// or free their space.
     fn report_keys(&mut self) {
         let Some(typed) = S::TYPED else { return };
         let is_full = (typed.is_full)(&self.replicated.state);
@@ -191,16 +198,24 @@ impl<S: StateStore> StateBackend<S> {
         }
     }
 
-    /// See [`Notice::NeedsSnapshots`]. Whether the first state is logged shows with the first
-    /// change. A new member of an earlier release would not read it.
+    /// Returns true if a node with an empty log must get a snapshot, because it may not know the
+    /// first state. There are two cases:
+    ///
+    /// * A member was added or moved. It may run a release before 0.2.0, which does not read the
+    ///   first state from the log.
+    /// * The log lacks the first state. That is certain only once the state has changed, because
+    ///   the record of the first state precedes every command.
     fn needs_snapshots(&self) -> bool {
         let checkpoint = &self.replicated.checkpoint;
         checkpoint.records.has_members()
             || self.changed > Index::ZERO && !checkpoint.is_first_state_logged
     }
 
-    /// A new member must not be reached before the log can be cut, unless it could not read a
-    /// snapshot, and the log has the whole state.
+    /// Returns true while connections to new members must wait for the first save. Until then, the
+    /// log cannot be compacted, so they would get the log instead of a snapshot.
+    ///
+    /// They do not wait if the save was unreadable and the log has the first state: a snapshot
+    /// would be useless, and a replay is correct.
     fn delays_new_members(&self) -> bool {
         let checkpoint = &self.replicated.checkpoint;
         let must_replay = self.was_unreadable && checkpoint.is_first_state_logged;
@@ -223,8 +238,9 @@ impl<S: StateStore> StateBackend<S> {
         limit_bytes.saturating_add(step_bytes * rank)
     }
 
-    /// The first entry cannot be compacted before a save. A database must be ready for that
-    /// whenever a member rejoins.
+    /// Returns true if the state must be stored for the first time, however short the log is, so
+    /// that the first entry can be compacted. A durable state always does that, because a member
+    /// that rejoins needs a snapshot of it.
     fn is_first_save_due(&self) -> bool {
         let is_needed = self.needs_snapshots() || S::IS_DURABLE && self.applied() > Index::ZERO;
         self.stored == Index::ZERO && is_needed && !self.was_unreadable
@@ -327,14 +343,15 @@ impl<S: StateStore> StateBackend<S> {
                 self.end_wait_for_space();
             }
             Err(error) if is_full(&error) => {
-                let is_news = self.retry_at.replace(Instant::now() + RETRY_PAUSE).is_none();
+                let is_newly_full = self.retry_at.replace(Instant::now() + RETRY_PAUSE).is_none();
                 self.needs_file = !S::IS_DURABLE;
                 // The log does not grow while commands are rejected, so the retry must not wait.
                 self.was_unreadable = false;
-                if is_news && S::IS_DURABLE {
+                if is_newly_full && S::IS_DURABLE {
                     warn!("no disk space for a snapshot: another node waits until space is freed");
-                } else if is_news {
+                } else if is_newly_full {
                     warn!("no disk space to save the state: commands are rejected until there is");
+                    // `true` means that the disk is full.
                     self.notify(Event::StateRoom(true));
                 }
             }
@@ -382,6 +399,7 @@ impl<S: StateStore> StateBackend<S> {
     fn compare(&mut self, tag: Option<Tag>, message: Message) {
         let dispatcher = &self.outlets.dispatcher;
         if let Some(tag) = tag {
+            // The message has no output, so its request learns only that it was applied.
             dispatcher.on_applied(tag, Outcome::Changed);
         }
 
@@ -414,6 +432,7 @@ impl<S: StateStore> StateBackend<S> {
             };
             if let Ok(command) = Message::Report(Report { id, member, index, digest }).command() {
                 let request = (Call::Write(command), Route::Submitted, dispatcher.deadline());
+                // Nobody waits for this request, so its result is dropped.
                 dispatcher.begin(request, |_| Ok(()), drop);
             }
         })?;
@@ -463,6 +482,8 @@ impl<S: StateStore> Backend for StateBackend<S> {
             }
 
             for (index, tag, output) in outputs {
+                // A submitted command carries a tag, by which the dispatcher finds its request.
+                // Any other request has a waiter at the index of its entry.
                 if let Some(tag) = tag {
                     self.outlets.dispatcher.on_applied(tag, Outcome::Applied(output));
                     continue;

@@ -73,7 +73,7 @@ impl Envelope {
         }
     }
 
-    /// Returns true if an earlier release applies the command correctly in another form.
+    /// Returns true if a release before 0.2.0 applies the command correctly in another form.
     pub(super) fn can_be_downgraded(&self) -> bool {
         match self.purpose {
             Purpose::Typed(_) => true,

@@ -1,7 +1,8 @@
 //! [`FirstState`]: makes all members begin with the state of the cluster's first leader.
 //!
-//! The leader appends it to the record that names the timeline, which precedes every command.
-//! Earlier releases read only the name.
+//! The *first state* is the application's initial state, before any command. The leader appends it
+//! to the record that names the timeline, which precedes every command. Releases before 0.2.0
+//! ignore the appended part.
 //!
 //! ```text
 //! timeline, digest, size (8 bytes each); for a small state in memory then 1, and its snapshot
@@ -23,7 +24,8 @@ use super::saved_state::StateSummary;
 use crate::problem::Problem;
 use crate::state::store::StateStore;
 
-/// The record must fit into an entry, and into the checkpoint in which earlier releases keep it.
+/// The record must fit into an entry, and into the checkpoint in which releases before 0.2.0 keep
+/// it.
 const MAX_SNAPSHOT_BYTES: usize = 512 << 10;
 
 /// A header may make an empty snapshot this much larger than that of another version.
@@ -54,7 +56,7 @@ impl FirstState {
         bytes
     }
 
-    /// Returns `None` for the record of an earlier release.
+    /// Returns `None` for the record of a release before 0.2.0.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (summary, rest) = wire::codec::decode(bytes).ok()?;
         Some(Self { summary, snapshot: rest.strip_prefix(&[1]).map(<[u8]>::to_vec) })

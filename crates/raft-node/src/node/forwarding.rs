@@ -60,7 +60,8 @@ pub(super) enum Verdict {
     OldMember,
     /// The leader does not know which release a member runs.
     UnmetMember,
-    /// This member cannot read a command in an envelope. Earlier releases send no such commands.
+    /// This member cannot read a command in an envelope. Releases before 0.2.0 send no such
+    /// commands.
     Unreadable {
         member: u64,
         reason: String,

@@ -48,14 +48,15 @@ pub(super) enum Notice {
     /// A node with an empty log may not know the state with which the founders began, so the log
     /// alone would give it another state.
     NeedsSnapshots,
-    /// Whether the idempotency keys of a typed state exceed their space.
+    /// Whether the idempotency keys of a [`TypedState`](crate::TypedState) exceed their space.
     KeysFull(bool),
 }
 
 pub(super) struct InLoop<S> {
     /// The random name that this node gives the timeline if it founds the cluster.
     timeline: u64,
-    /// The record of the first state, which this node logs if it founds the cluster.
+    /// The record of the [first state](super::first_state), which this node logs if it founds the
+    /// cluster.
     first_state: Vec<u8>,
     is_founding: bool,
     needs_snapshots: bool,
@@ -157,13 +158,14 @@ impl<S: StateStore> Application for InLoop<S> {
         Response::Failed(why)
     }
 
-    /// A read runs the program's code on this node's state, so it waits for that. But programs
-    /// rely on the error that names the leader, which must arrive before the request times out.
+    /// Redirects a read after nine tenths of its timeout. A read runs the program's code on this
+    /// node's state, so it waits for that. But programs rely on the error that names the leader,
+    /// which must arrive before the request times out.
     fn redirect_after(&self, _: &Query, timeout: Duration) -> Duration {
         timeout / 10 * 9
     }
 
-    /// A member with a full disk must be replaceable.
+    /// Treats the record of a member as maintenance. A member with a full disk must be replaceable.
     fn classify(&self, command: &[u8]) -> CommandClass {
         match NodeCommand::decode(command) {
             Ok(NodeCommand::Record { .. }) => CommandClass::Maintenance,

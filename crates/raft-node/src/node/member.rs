@@ -65,7 +65,8 @@ pub struct Tag {
 }
 
 /// The timeline is stored as the context of a node with this id, which has no address and never
-/// joins. Earlier releases keep such a record without acting on it, so it needs no feature level.
+/// joins. Releases before 0.1.2 keep such a record without acting on it, so it needs no feature
+/// level.
 pub(crate) const TIMELINE: NodeId = NodeId::new(u64::MAX);
 
 /// Checks that `member` may be added as the learner `id` to `cluster`, which has these `members`.
@@ -132,7 +133,8 @@ impl NodeCommand<'_> {
         command.first() == Some(&SUBMITTED)
     }
 
-    /// Returns the command that names the timeline, and describes the first state.
+    /// Returns the command that names the timeline, and describes the [first
+    /// state](super::first_state).
     pub(crate) fn timeline(id: u64, first_state: &[u8]) -> Self {
         let member = Member::default().with_context([&id.to_le_bytes(), first_state].concat());
         Self::Record { id: TIMELINE, member, is_new: true }
@@ -211,7 +213,7 @@ impl Records {
         self.0.insert(id, Record { member, has_joined: !is_new });
     }
 
-    /// Returns the timeline, unless an earlier release has founded the cluster.
+    /// Returns the timeline, unless a release before 0.1.2 has founded the cluster.
     pub(crate) fn timeline(&self) -> Option<u64> {
         let context = self.0.get(&TIMELINE)?.member.context.first_chunk()?;
         Some(u64::from_le_bytes(*context))

@@ -8,8 +8,8 @@
 //! 2. The leader then compacts its first entry, which makes the core send a snapshot.
 //! 3. The member ignores the beginning of the log, which the leader may have sent before that.
 //!
-//! A leader of an earlier release skips step 2. Its log is accepted, or the member would wait for
-//! ever.
+//! A leader of a release up to 0.2.0 skips step 2. Its log is accepted, or the member would wait
+//! for ever.
 
 use std::collections::BTreeSet;
 

@@ -200,7 +200,8 @@ impl<S: StateStore> Replicated<S> {
         Ok(Applied { outputs, changes_members, comparisons, warning })
     }
 
-    /// Passes commands to the state. A typed state checks each one in the pass that decodes it.
+    /// Passes commands to the state. A [`TypedState`](crate::TypedState) checks each one in the
+    /// pass that decodes it.
     fn apply_commands(
         &mut self,
         batch: &Batch<'_>,

@@ -190,7 +190,8 @@ pub(crate) struct Checkpoint {
     /// `None` in a file of a release before 0.1.2.
     pub(crate) cluster_id: Option<u64>,
     pub(crate) feature_level: u32,
-    /// Whether a node may replay the whole log, because that describes the first state.
+    /// Whether a node may replay the whole log, because that describes the application's initial
+    /// state.
     pub(crate) is_first_state_logged: bool,
     /// The database with which the cluster began. Releases up to 0.2.0 do not keep this.
     pub(crate) first_database: Option<StateSummary>,

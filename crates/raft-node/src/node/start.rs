@@ -38,7 +38,7 @@ use crate::state::store::StateStore;
 const ROUND_TRIPS_PER_ELECTION: u32 = 3;
 
 impl<S: StateStore> Node<S> {
-    /// Starts the node. `empty` is the first state of a new cluster, in which that of the first
+    /// Starts the node. `empty` is the initial state of a new cluster, in which that of the first
     /// leader counts. A restarted node resumes from its own state, and a joining node receives the
     /// state from its peers. A member that has lost its data directory rejoins, which requires all
     /// other members to be running.

@@ -1,7 +1,7 @@
 //! [`Ticker`]: decides when a leader proposes a tick for the results of a typed state.
 //!
-//! A typed state keeps a table of idempotency keys and their results. A tick is a log entry that
-//! tells all nodes how much time has passed, so that they expire the same keys.
+//! A [`TypedState`](crate::TypedState) keeps a table of idempotency keys and their results. A tick
+//! is a log entry that tells all nodes how much time has passed, so that they expire the same keys.
 
 use std::time::Duration;
 

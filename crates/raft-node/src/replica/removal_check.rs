@@ -63,7 +63,7 @@ impl RemovalCheck {
         }
     }
 
-    /// A new leader does not know yet what its followers have.
+    /// Restarts the check at `last`. A new leader does not know yet what its followers have.
     pub(super) fn on_role_changed(&mut self, last: Index) {
         self.first = last;
         self.overdue = Index::ZERO;

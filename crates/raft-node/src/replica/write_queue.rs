@@ -121,7 +121,7 @@ impl<W> WriteQueue<W> {
         !self.waiting.is_empty()
     }
 
-    /// Notes a command that will be proposed at the end of this iteration.
+    /// Notes a command that will be proposed at the end of this event loop iteration.
     pub(super) fn on_accepted(&mut self, command: &Command, extra_bytes: u64) {
         self.proposed_bytes += command.len() as u64;
         if extra_bytes > 0 {

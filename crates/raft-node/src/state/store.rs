@@ -122,7 +122,8 @@ pub struct ReadBackHooks<S: ?Sized> {
     pub(crate) digest: fn(&S) -> io::Result<PendingDigest>,
 }
 
-/// A default that succeeded would lose data silently.
+/// Returns the error for a method that a durable state lacks. A default that succeeded would lose
+/// data silently.
 fn unimplemented(method: &str) -> io::Error {
     let why = format!("a state with `IS_DURABLE` must implement `StateStore::{method}`");
     io::Error::new(io::ErrorKind::Unsupported, why)

@@ -253,7 +253,7 @@ impl StateBuilder {
         }
     }
 
-    /// Each lease gets its full TTL, as after a restart of etcd.
+    /// Copies the leases. Each lease gets its full TTL, as after a restart of etcd.
     fn copy_leases(&mut self, database: &mut Database) -> Result<(), OfflineError> {
         for lease in database.reader.leases()? {
             let ttl_millis = lease.ttl_seconds.max(1).saturating_mul(1000).min(MAX_TTL_MILLIS);
