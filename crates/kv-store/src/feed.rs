@@ -18,13 +18,16 @@ use crate::tables::cluster::ImportState;
 use crate::value_log::lineage::Lineage;
 use crate::value_log::{Checkpoint, Chunk, EncodedRecord, Reader, Record, Run, Sources};
 
-/// The least size that a change counts for if it is read alone, which takes a system call.
+/// The minimum size that a change counts for if it is read alone, which takes a system call.
 const SINGLE_READ_BYTES: usize = 1 << 10;
 
 /// Reads the changes of a store, on any thread and while the store applies further entries. It
 /// keeps the state file open.
 #[derive(Clone, Debug)]
-pub struct Feed(Arc<Sources>, SharedAuth);
+pub struct Feed {
+    sources: Arc<Sources>,
+    auth: SharedAuth,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FeedPosition {
@@ -37,7 +40,7 @@ pub struct FeedPosition {
 
 #[derive(Clone, Debug)]
 pub enum FeedError {
-    /// They were discarded. This is the oldest revision that can be read from.
+    /// The changes were discarded. This is the oldest revision that can be read from.
     Compacted(Revision),
     /// The state file has failed, so the store must not be used any more.
     Failed(StoreError),
@@ -64,6 +67,7 @@ pub struct Change<'a> {
     record: Record<'a>,
 }
 
+/// Looks up the pairs that changes have replaced or deleted.
 #[derive(Debug)]
 pub struct PreviousPairs {
     feed: Feed,
@@ -76,18 +80,18 @@ pub struct PreviousPairs {
 pub enum Previous {
     /// The pair. `None` if the key did not exist, or if the pair is compacted.
     Known(Option<KeyValue>),
-    /// It must be read from the file, which was not allowed.
+    /// The pair must be read from the file, which was not allowed.
     InFile,
 }
 
 impl Feed {
     pub(crate) fn new(sources: Arc<Sources>, auth: SharedAuth) -> Self {
-        Self(sources, auth)
+        Self { sources, auth }
     }
 
     /// Returns users and roles that are at least as new as every change that was read before.
     pub fn auth(&self) -> Arc<Auth> {
-        self.1.get()
+        self.auth.get()
     }
 
     pub fn end(&self) -> FeedPosition {
@@ -97,7 +101,7 @@ impl Feed {
     /// Returns the revision of the store. While a large deletion is swept, it is beyond the
     /// [end](Self::end).
     pub fn revision(&self) -> Revision {
-        self.0.queue.revision()
+        self.sources.queue.revision()
     }
 
     /// Returns the oldest revision that can be read.
@@ -108,18 +112,18 @@ impl Feed {
     /// Returns the oldest revision from which a reader can continue. Pins may keep it below the
     /// compacted one.
     pub fn oldest_changes(&self) -> Revision {
-        self.0.queue.oldest_changes()
+        self.sources.queue.oldest_changes()
     }
 
     /// Returns the oldest revision at which a reader may [begin](Self::after).
     pub fn oldest_start(&self) -> Revision {
-        self.0.queue.oldest_start()
+        self.sources.queue.oldest_start()
     }
 
-    /// Returns how far the store is with an import of several entries. While one is under way, a
+    /// Returns how far the store is with an import of several entries. While one is in progress, a
     /// later entry may add changes to the last revision.
     pub fn import_state(&self) -> ImportState {
-        self.0.queue.import_state()
+        self.sources.queue.import_state()
     }
 
     /// Returns the position after all changes of `revision` and before it: that of the
@@ -129,8 +133,8 @@ impl Feed {
     ///
     /// [`FeedError::Compacted`] if later changes were discarded.
     pub fn after(&self, revision: Revision) -> Result<FeedPosition, FeedError> {
-        // During a sweep, the changes are still there. But the answer must not depend on its pace.
-        let compacted = self.0.queue.oldest_start();
+        // During a sweep, compacted changes still exist. The result must not depend on its pace.
+        let compacted = self.sources.queue.oldest_start();
         self.with_lineage(|lineage, applied| {
             let compacted = compacted.max(applied.compacted);
             if revision.next() < compacted {
@@ -144,7 +148,7 @@ impl Feed {
     /// Returns the next changes if they are in memory: `max_bytes` or a little more, and whole
     /// revisions only, except for a large deletion. There are none at the end.
     pub fn read_memory(&self, from: FeedPosition, max_bytes: usize) -> Option<Changes> {
-        let chunks = self.0.queue.since(from.next, max_bytes)?;
+        let chunks = self.sources.queue.since(from.next, max_bytes)?;
         Some(self.changes(from, Records::Memory(chunks)))
     }
 
@@ -158,18 +162,18 @@ impl Feed {
         if let Some(changes) = self.read_memory(from, max_bytes) {
             return Ok(changes);
         }
+
         // The view is opened first. What it lacks was compacted before, and the check notices that.
-        let reader = Reader::new(&self.0);
-        let compacted = self.0.queue.oldest_changes();
-        if from.revision.next() < compacted {
-            return Err(FeedError::Compacted(compacted));
-        }
+        let reader = Reader::new(&self.sources);
+        self.check_not_compacted(from)?;
+
         let run = reader.into_run(from.next, max_bytes)?;
         if run.end().is_some() {
             return Ok(self.changes(from, Records::Read(run)));
         }
-        // Never, as far as is known. A client that has to read everything again loses nothing, but
-        // one that is not told would.
+
+        // No known case gets here. A client that has to read everything again loses nothing, but
+        // one that is not told of a gap would.
         Err(FeedError::Compacted(from.revision.next().next()))
     }
 
@@ -186,27 +190,38 @@ impl Feed {
         until: FeedPosition,
         max_bytes: usize,
     ) -> Result<Changes, FeedError> {
-        // Also if no number is left: the search has missed what was compacted before it ended.
-        let compacted = self.0.queue.oldest_changes();
-        if from.revision.next() < compacted {
-            return Err(FeedError::Compacted(compacted));
-        }
-        let (mut run, mut bytes, mut file) = (Run::default(), 0, None);
+        // Check even if no number is left: the search misses what was compacted before it ended.
+        self.check_not_compacted(from)?;
+
+        let mut run = Run::default();
+        let mut bytes = 0;
+        let mut file = None;
         for &seq in &numbers[numbers.partition_point(|seq| *seq < from.next)..] {
             if bytes >= max_bytes {
                 return Ok(self.changes(from, Records::Read(run)));
             }
+
             let mut copy = |record: &Record<'_>| run.push(seq, record);
-            let copied = match self.0.queue.with_record(seq, &mut copy) {
+            let copied = match self.sources.queue.with_record(seq, &mut copy) {
                 Some(copied) => Some(copied),
                 None => self.read_record(&mut file, seq, copy)?,
             };
-            // It was compacted since the check above.
+
+            // A missing record was compacted since the check above.
             let gone =
                 || FeedError::Compacted(self.oldest_changes().max(from.revision.next().next()));
             bytes += copied.ok_or_else(gone)?.max(SINGLE_READ_BYTES);
         }
+
         Ok(Changes { from: from.next, records: Records::Read(run), end: until })
+    }
+
+    fn check_not_compacted(&self, from: FeedPosition) -> Result<(), FeedError> {
+        let oldest = self.oldest_changes();
+        if from.revision.next() < oldest {
+            return Err(FeedError::Compacted(oldest));
+        }
+        Ok(())
     }
 
     /// Passes a record that is not in memory to `read`, unless it is compacted. Opens `file` when
@@ -222,9 +237,10 @@ impl Feed {
         {
             return Ok(Some(read(&record)));
         }
+
         // The record may have been written after that view of the file was opened. If a new one
         // does not have it either, it is compacted.
-        Ok(file.insert(Reader::new(&self.0)).record(seq)?.as_ref().map(read))
+        Ok(file.insert(Reader::new(&self.sources)).record(seq)?.as_ref().map(read))
     }
 
     /// Returns a reader for the pairs before changes.
@@ -237,12 +253,14 @@ impl Feed {
         let last = changes.records.iter().last();
         let last = last.and_then(|(seq, record)| Some((seq + 1, record.decode()?.modified)));
         let (next, revision) = last.unwrap_or((from.next, from.revision));
+
         changes.end = self.with_lineage(|lineage, applied| {
             if next >= applied.next_seq {
                 end(applied)
             } else if next == from.next || lineage.begins_revision(next) {
                 FeedPosition { next, revision }
             } else {
+                // The records end inside a revision, so only the one before is complete.
                 FeedPosition { next, revision: Revision::new(revision.get() - 1) }
             }
         });
@@ -250,7 +268,7 @@ impl Feed {
     }
 
     fn with_lineage<T>(&self, read: impl FnOnce(&Lineage, &Checkpoint) -> T) -> T {
-        self.0.queue.with_lineage(read)
+        self.sources.queue.with_lineage(read)
     }
 }
 
@@ -268,6 +286,7 @@ impl Changes {
         self.end.next == self.from
     }
 
+    /// Returns the changes in order.
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
         self.numbered().filter_map(|(number, bytes)| {
             let record = bytes.decode()?;
@@ -281,7 +300,7 @@ impl Changes {
 }
 
 impl Records {
-    /// Returns all of them with their numbers. The first ones may come before the changes.
+    /// Returns all records with their numbers. The first ones may come before the changes.
     fn iter(&self) -> impl Iterator<Item = (u64, EncodedRecord<'_>)> {
         let (chunks, run) = match self {
             Self::Memory(chunks) => (&**chunks, None),
@@ -344,10 +363,12 @@ impl PreviousPairs {
         let Some(seq) = self.feed.with_lineage(superseded) else {
             return Ok(Previous::Known(None));
         };
-        let sources = &self.feed.0;
+
+        let sources = &self.feed.sources;
         if let Some(pair) = sources.queue.with_record(seq, pair) {
             return Ok(Previous::Known(pair));
         }
+
         if !self.may_read_file {
             return Ok(Previous::InFile);
         }

@@ -84,10 +84,13 @@ impl Salvage {
         log: RangeInclusive<u64>,
         options: &Options,
     ) -> Result<Option<Self>, StoreError> {
-        let (from, new) = (Files::new(from), Files::new(to.clone()));
-        let (mut losses, mut placeholders) = (Losses::default(), BTreeMap::new());
+        let from = Files::new(from);
+        let new = Files::new(to.clone());
         copy_corrected(&from, &new, CORRECTED_MANIFEST)?;
-        let read = |limit| Remains::read(&from, (&new, CORRECTED_MANIFEST), limit);
+
+        let mut losses = Losses::default();
+        let mut placeholders = BTreeMap::new();
+        let read = |limit| Remains::read(&from, &new, CORRECTED_MANIFEST, limit);
         match read(u64::MAX)? {
             // The log has everything.
             None if *log.start() == 0 => {}
@@ -99,17 +102,21 @@ impl Salvage {
             _ => return Ok(None),
         }
         new.remove(CORRECTED_MANIFEST)?;
-        let (store, has_diverged) = (Store::open_on(to, options)?, !losses.gaps.is_empty());
+
+        let store = Store::open_on(to, options)?;
+        let has_diverged = !losses.gaps.is_empty();
         Ok(Some(Self { store, placeholders, losses, has_diverged }))
     }
 
     /// As [`remains`](crate::damaged::remains), for the last commit on `from` that a salvage can
     /// read. It needs the empty disk `scratch`.
     pub fn last_commit(from: impl StateDisk, scratch: impl StateDisk) -> Result<Store, StoreError> {
-        let (from, scratch) = (Files::new(from), Files::new(scratch));
+        let from = Files::new(from);
+        let scratch = Files::new(scratch);
         copy_corrected(&from, &scratch, CORRECTED_MANIFEST)?;
+
         let mut store = Store::new(Limits::default());
-        if let Some(last) = Remains::read(&from, (&scratch, CORRECTED_MANIFEST), u64::MAX)? {
+        if let Some(last) = Remains::read(&from, &scratch, CORRECTED_MANIFEST, u64::MAX)? {
             store.adopt_state(&last.state, last.file())?;
         }
         Ok(store)
@@ -129,14 +136,17 @@ impl Salvage {
         {
             access.add_write(&write);
         }
+
         // Another result may also shift all later revisions, which other transactions compare.
         self.has_diverged |= access.compares.iter().any(|it| self.compares_placeholder(it));
         if self.has_diverged && access.is_conditional() {
             let written = access.puts.iter().map(|put| (put.key, &[][..])).chain(access.deletes);
             self.losses.uncertain.extend(written.map(|(key, end)| (key.to_vec(), end.to_vec())));
         }
+
         access.puts.retain(|put| put.value.is_none() && self.placeholder(put.key).is_some());
         self.store.apply(at, command)?;
+
         // A put that keeps the value copies a placeholder, unless another branch has run.
         for Put { key, .. } in access.puts {
             if let Some(pair) = self.pair(key, None)?
@@ -188,6 +198,7 @@ impl Salvage {
         if self.placeholders.is_empty() && self.losses.gaps.is_empty() {
             return Ok((self.store, self.losses));
         }
+
         // The value that each key gets, or `None` to delete it.
         let mut changes: BTreeMap<Vec<u8>, Option<Bytes>> = BTreeMap::new();
         for key in self.placeholders.keys() {
@@ -197,17 +208,18 @@ impl Salvage {
             self.losses.keys.insert(key.clone(), older.unwrap_or(Loss::Deleted(lost)));
             changes.insert(key.clone(), intact.map(|it| it.value));
         }
-        // Such a key, whose deletion is in a gap, would be a lock that nobody ever releases.
+
+        // A key whose lease has ended, and whose deletion is in a gap, would be a lock that nobody
+        // ever releases.
+        let leases = &self.store.replicated.timed.leases;
         for found in self.store.index.live(Span::From(b"")) {
-            if found
-                .live
-                .lease
-                .is_some_and(|lease| self.store.replicated.timed.leases.get(lease).is_none())
-            {
+            if found.live.lease.is_some_and(|lease| leases.get(lease).is_none()) {
                 self.losses.keys.insert(found.key.to_vec(), Loss::LeaseEnded);
                 changes.insert(found.key.to_vec(), None);
             }
         }
+
+        // Make all changes in one new revision.
         let Self { mut store, losses, .. } = self;
         let modified = store.replicated.revision.next();
         for (sub, (key, value)) in (0..).zip(&changes) {
@@ -224,10 +236,12 @@ impl Salvage {
             });
             store.change(id, &Record { modified, sub, key, put });
         }
+
         // A watch may begin at the compacted revision, and ask for the values before it.
         store.replicated.revision = modified.next();
         store.links.jump_to(store.replicated.revision);
         store.remove_old_versions(u64::MAX);
+
         // The response that is kept for a retry may have a placeholder as a previous value.
         store.remove_pairs_from_outcomes();
         store.end_entry()?;
@@ -265,10 +279,14 @@ fn copy(
     placeholders: &mut BTreeMap<Vec<u8>, BTreeSet<Revision>>,
 ) -> Result<Vec<Gap>, StoreError> {
     let checkpoint = &remains.state.checkpoint;
-    let (mut draft, mut builder) = (Draft::begin(to)?, Builder::default());
+    let mut draft = Draft::begin(to)?;
+    let mut builder = Builder::default();
     // The revision of the last known record, and the number of unknown ones since.
-    let (mut known, mut unknown) = (Revision::FRESH.next(), 0);
-    let (mut gaps, mut placeholder) = (Vec::new(), Vec::new());
+    let mut known = Revision::FRESH.next();
+    let mut unknown = 0;
+    let mut gaps = Vec::new();
+    let mut placeholder = Vec::new();
+
     remains.for_each_record(|seq, found| {
         let bytes = match found {
             Found::Intact(bytes) => bytes,
@@ -282,6 +300,7 @@ fn copy(
                 return Ok(());
             }
         };
+
         // The new state must pass the checks of a start. After a gap, a deletion may lack its put.
         let is_possible = |&record: &Record<'_>| {
             builder.add(checkpoint, &[LiveRecord { seq, record, value_bytes: 0 }]).is_ok()
@@ -291,11 +310,13 @@ fn copy(
             unknown += u64::from(record.is_none_or(|record| record.put.is_some()));
             return Ok(());
         };
+
         if unknown > 0 {
             let max_changes = std::mem::take(&mut unknown);
             gaps.push(Gap { max_changes, revisions: known..=modified });
         }
         known = modified;
+
         if matches!(found, Found::WithoutValue { .. }) {
             placeholders.entry(key.to_vec()).or_default().insert(modified);
         }
@@ -304,9 +325,11 @@ fn copy(
     if unknown > 0 {
         gaps.push(Gap { max_changes: unknown, revisions: known..=checkpoint.revision });
     }
+
     remains.for_each_row(|number, row| draft.add_row(number, row))?;
     draft.finish(&remains.state)?;
-    Draft::put_in_place(to).map(|()| gaps)
+    Draft::put_in_place(to)?;
+    Ok(gaps)
 }
 
 /// What a write compares and changes, in all its branches.
@@ -339,7 +362,7 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// Returns whether the keys that it leaves behind depend on those that it finds.
+    /// Returns whether the keys that the write leaves behind depend on those that it finds.
     fn is_conditional(&self) -> bool {
         let keeps = |put: &Put<'_>| put.value.is_none() || put.lease == LeaseChange::Keep;
         !self.compares.is_empty() || self.puts.iter().any(keeps)

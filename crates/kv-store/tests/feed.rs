@@ -27,8 +27,10 @@ impl Naive {
         let now: BTreeMap<_, _> = pairs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         let keys = self.pairs.keys().chain(now.keys()).cloned();
         let keys: std::collections::BTreeSet<_> = keys.collect();
+
         for key in keys {
-            let (old, new) = (self.pairs.get(&key), now.get(&key));
+            let old = self.pairs.get(&key);
+            let new = now.get(&key);
             if old == new {
                 continue;
             }
@@ -48,8 +50,14 @@ impl Naive {
 }
 
 pub(crate) fn deleted(key: Bytes, mod_revision: Revision) -> KeyValue {
-    let (value, lease) = (Bytes::default(), None);
-    KeyValue { key, value, create_revision: Revision::ZERO, mod_revision, version: 0, lease }
+    KeyValue {
+        key,
+        value: Bytes::default(),
+        create_revision: Revision::ZERO,
+        mod_revision,
+        version: 0,
+        lease: None,
+    }
 }
 
 /// Reads all changes from a position on, in steps of this size.
@@ -58,13 +66,15 @@ pub(crate) fn read(
     mut at: FeedPosition,
     step_bytes: usize,
 ) -> Result<Vec<Event>, FeedError> {
-    let (mut events, mut previous) = (Vec::new(), feed.previous_pairs(true));
+    let mut events = Vec::new();
+    let mut previous = feed.previous_pairs(true);
     loop {
         let changes = feed.read(at, step_bytes)?;
         if changes.is_empty() {
             assert_eq!(at, feed.end());
             return Ok(events);
         }
+
         for change in changes.iter() {
             assert_eq!(change.number, at.next, "no number is left out");
             assert!(change.revision() > at.revision, "the position was right about the revision");
@@ -72,6 +82,7 @@ pub(crate) fn read(
             let Previous::Known(pair) = previous.get(change.number)? else { panic!("it may read") };
             events.push(change.event(pair));
         }
+
         let last = events.last().map(|event: &Event| event.kv.mod_revision);
         at = changes.end();
         assert!(last.is_some_and(|last| at.revision.next() >= last));
@@ -98,8 +109,10 @@ fn read_only(
     until: FeedPosition,
     step_bytes: usize,
 ) -> Vec<Event> {
-    let (numbers, mut events, mut previous) =
-        (search.into_numbers(), Vec::new(), feed.previous_pairs(true));
+    let numbers = search.into_numbers();
+    let mut events = Vec::new();
+    let mut previous = feed.previous_pairs(true);
+
     while at.next < until.next {
         let changes = feed.read_only(&numbers, at, until, step_bytes).expect("it is not compacted");
         for change in changes.iter() {
@@ -115,13 +128,17 @@ fn read_only(
 }
 
 fn check(store: &Store, naive: &Naive, revision: u64, step_bytes: usize) {
-    let (revision, compacted) = (Revision::new(revision), store.compacted_revision());
+    let revision = Revision::new(revision);
+    let compacted = store.compacted_revision();
     let feed = store.feed().expect("it has a file");
+
     let found = feed.after(revision).and_then(|at| read(&feed, at, step_bytes));
     match found {
         Ok(events) => {
             assert_eq!(events, naive.after(revision), "after {revision}");
-            let (from, until) = (feed.after(revision).expect("it was read"), feed.end());
+
+            let from = feed.after(revision).expect("it was read");
+            let until = feed.end();
             let mut search = search(from, until);
             while !search.is_complete() {
                 search.advance(store, step_bytes as u64);
@@ -148,15 +165,18 @@ fn any_command(index: u64, store: &Store) -> Vec<u8> {
 }
 
 fn run(mut store: Store, mut reopen: impl FnMut(Store) -> Store) {
-    let (mut naive, mut dice) = (Naive::default(), Dice(7));
+    let mut naive = Naive::default();
+    let mut dice = Dice(7);
     for index in 1..2_500 {
         store.apply(entry(index), &any_command(index, &store)).expect("the disk works");
         naive.compare(&store);
+
         if dice.roll(25) == 0 {
             let revision = (store.revision().get() + 2).saturating_sub(dice.roll(30));
             let step_bytes = [1, 300, 5_000, 1 << 20][usize::try_from(index % 4).unwrap_or(0)];
             check(&store, &naive, revision, step_bytes);
         }
+
         if dice.roll(250) == 0 {
             store = reopen(store);
             let compacted = store.compacted_revision().get();
@@ -180,21 +200,24 @@ fn rule_20_every_change_is_reported_after_restarts_too() {
 
 #[test]
 fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
-    let store = Store::open_on(new_disk(), &Options::default());
-    let (mut store, mut naive) = (store.expect("it is empty"), Naive::default());
+    let mut store = Store::open_on(new_disk(), &Options::default()).expect("it is empty");
+    let mut naive = Naive::default();
     let mut apply = |store: &mut Store| {
         let index = store.applied_index() + 1;
         store.apply(entry(index), &command(index)).expect("the disk works");
         naive.compare(store);
     };
     (0..400).for_each(|_| apply(&mut store));
+
     let feed = store.feed().expect("it has a file");
-    let (from, until) = (feed.after(Revision::new(50)).expect("it is kept"), feed.end());
+    let from = feed.after(Revision::new(50)).expect("it is kept");
+    let until = feed.end();
     let mut search = search(from, until);
     while !search.is_complete() {
         search.advance(&store, 1);
         apply(&mut store);
     }
+
     let is_due = |event: &&Event| is_sought(event) && event.kv.mod_revision <= until.revision;
     let due: Vec<_> = naive.after(from.revision).iter().filter(is_due).cloned().collect();
     assert!(due.len() > 50);
@@ -203,7 +226,8 @@ fn a_search_misses_nothing_while_its_keys_are_put_and_deleted() {
 
 #[test]
 fn a_change_that_is_read_alone_and_its_previous_pair_cost_their_size() {
-    let (disk, value) = (new_disk(), "v".repeat(1_000));
+    let disk = new_disk();
+    let value = "v".repeat(1_000);
     let options = Options { cache_bytes: 0, scrub_bytes_per_second: 0, ..Options::default() };
     let store = Store::open_on(disk.clone(), &options);
     let mut replica = Fed { store: store.expect("it is empty") };
@@ -213,12 +237,16 @@ fn a_change_that_is_read_alone_and_its_previous_pair_cost_their_size() {
     }
     replica.store.flush().expect("the disk works");
     replica.skip();
+
     let feed = replica.store.feed().expect("it has a file");
-    let (from, until) = (feed.after(Revision::FRESH).expect("it is kept"), feed.end());
-    let (mut search, before_bytes) = (search(from, until), disk.read_bytes());
+    let from = feed.after(Revision::FRESH).expect("it is kept");
+    let until = feed.end();
+    let mut search = search(from, until);
+    let before_bytes = disk.read_bytes();
     search.advance(&replica.store, 100);
     assert!(search.is_complete());
     assert_eq!(read_only(&feed, search, from, until, 1 << 20).len(), 4);
+
     // Four changes and three previous pairs.
     let read_bytes = disk.read_bytes() - before_bytes;
     assert!(read_bytes <= 7 * 1_040, "{read_bytes} bytes of 4 MB");
@@ -231,6 +259,7 @@ fn rule_20_a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations(
     let dir = tempfile::tempdir().expect("a directory for tests");
     let options = Options { cache_bytes: 0, ..forgetful() };
     let mut store = Store::open(&dir.path().join("state"), &options).expect("it opens");
+
     let keys: Vec<_> = (0..100).rev().map(|key| format!("key/{key:02}").into_bytes()).collect();
     let put = |key| Operation::Put(Put::new(key, &[7; 5_000]));
     let transaction = Transaction::new([], keys.iter().map(|key| put(key)).collect::<Vec<_>>());
@@ -241,14 +270,18 @@ fn rule_20_a_large_revision_is_read_in_parts_and_in_the_order_of_its_operations(
     write.enclose(&plain, &mut bytes).expect("it is short");
     store.apply(entry(1), &bytes).expect("the disk works").result.expect("it is valid");
     store.flush().expect("the disk works");
-    // The next entry makes room in memory.
+
+    // The next entry evicts the written values from memory.
     let delete = encode(&Command::Delete(Delete::key(b"key/07")));
     store.apply(entry(2), &delete).expect("the disk works").result.expect("it is valid");
+
     let feed = store.feed().expect("it has a file");
     let start = feed.after(Revision::FRESH).expect("nothing is compacted");
     assert!(feed.read_memory(start, 1).is_none(), "it is in the file only");
+
     let first = feed.read(start, 10_000).expect("it is there");
     assert_eq!(first.end().revision, Revision::FRESH, "revision 2 is not complete");
+
     let events = read(&feed, start, 10_000).expect("it is there");
     assert!(events[..100].iter().map(|event| event.kv.key.to_vec()).eq(keys.iter().cloned()));
     assert_eq!((events.len(), events[100].kind), (101, EventKind::Delete));
@@ -277,6 +310,7 @@ fn revisions_after(feed: &Feed, revision: u64) -> Result<Vec<u64>, FeedError> {
 fn rule_19_changes_begin_at_any_revision_from_the_compacted_one_on() -> Result<(), FeedError> {
     let (mut replica, feed) = two_puts_and_a_delete();
     assert_eq!(revisions_after(&feed, 2)?, [3, 4, 4]);
+
     replica.apply(Command::Compact(Compact::Keep(0)));
     assert_eq!(revisions_after(&feed, 3)?, [4, 4]);
     assert!(matches!(revisions_after(&feed, 2), Err(FeedError::Compacted(it)) if it.get() == 4));
@@ -298,6 +332,7 @@ fn rule_22_no_change_comes_at_or_below_the_revision_of_the_end() -> Result<(), F
     let (mut replica, feed) = two_puts_and_a_delete();
     let end = feed.end();
     assert_eq!((end.revision.get(), feed.after(Revision::new(9))?), (4, end));
+
     replica.put("c", "3");
     let pairs = read(&feed, end, 1)?.into_iter().map(|event| event.kv);
     assert!(pairs.eq(replica.get("c")));
@@ -312,6 +347,7 @@ fn rule_23_a_reader_that_is_behind_reads_from_the_file() -> Result<(), FeedError
         replica.put("c", &"long".repeat(50_000));
         replica.store.flush()?;
     }
+
     assert!(feed.read_memory(behind, 1).is_none(), "nothing stays in memory for it");
     assert_eq!(read(&feed, behind, 1)?.len(), 5);
     Ok(())
@@ -360,9 +396,10 @@ fn a_compacted_value_leaves_the_read_cache() {
 
 #[test]
 fn rule_24_another_replica_continues_after_the_last_revision_seen() -> Result<(), FeedError> {
-    let ((_first, feed), (mut other, other_feed)) =
-        (two_puts_and_a_delete(), two_puts_and_a_delete());
+    let (_first, feed) = two_puts_and_a_delete();
+    let (mut other, other_feed) = two_puts_and_a_delete();
     other.put("c", "3");
+
     assert_eq!(other_feed.after(feed.end().revision)?, feed.end());
     assert_eq!(revisions_after(&other_feed, 4)?, [5]);
     Ok(())

@@ -17,17 +17,20 @@ impl Store {
     /// revisions is not known, so only the current revision can be read.
     pub(super) fn import(&mut self, import: &Import<'_>) -> Result<(), Failure> {
         self.check_import(import)?;
+
         for change in &import.changes {
             self.replicated.revision = change.revision;
             self.links.compact(change.revision);
             self.copy(change);
         }
+
         self.replicated.revision = import.revision;
         // The last import may have ended within the same revision.
         self.local.counts = Counts::default();
         self.links.jump_to(self.replicated.revision);
+
         if import.is_last && self.replicated.timed.clock().is_awaited {
-            // Their owners have yet to find this cluster.
+            // Renew all leases, because their owners have yet to find this cluster.
             self.change_table(TableChange::AllRenewed);
         }
         self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.replicated.cluster });
@@ -41,6 +44,7 @@ impl Store {
             let ImportedPut { create_revision: created, version, lease, value, .. } = put;
             PutRecord { created, version, lease, value, shared: None }
         });
+
         let id = match put {
             Some(_) => Some(self.index.find_or_insert(key, None)),
             None => self.index.find(key),
@@ -58,6 +62,7 @@ impl Store {
                  {current}: import into a new cluster"
             )));
         }
+
         let first = import.changes.first().map_or(import.revision, |change| change.revision);
         if first < current {
             return Err(RpcError::invalid(format!(
@@ -65,12 +70,14 @@ impl Store {
                  at revision {first}"
             )));
         }
+
         // The revision of the last change of each key, and whether the key exists since.
         let mut changed = BTreeMap::new();
         for ImportedChange { revision, key, put, .. } in &import.changes {
             if let Some(lease) = put.and_then(|put| put.lease) {
                 self.check_lease(LeaseChange::Attach(lease))?;
             }
+
             let (last, exists) = changed.remove(key).unwrap_or_else(|| {
                 self.index.last_changes(Span::One(key)).next().unwrap_or((Revision::ZERO, false))
             });

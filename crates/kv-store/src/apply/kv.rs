@@ -25,17 +25,19 @@ impl Store {
         let id = self.key_id_for(put, hint)?;
         let old = self.index.found(put.key, id);
         let (prev, kept) = read_old(put, old, &self.values.reader())?;
+
         let value = put.value.or(kept.as_deref()).unwrap_or_default();
         let modified = self.replicated.revision.next();
         let new = successor(put, old.map(|old| old.live), modified, value)?;
+
         self.replicated.revision = modified;
         let record = Record { modified, sub: 0, key: put.key, put: Some(new) };
         self.change(id, &record);
         Ok(PutReply { prev })
     }
 
-    /// Returns the id of the key of a put. Inserts a new key only if the put cannot be refused for
-    /// a missing key any more: a refused put must leave nothing in the index.
+    /// Returns the id of the key of a put. Inserts a new key only if the put cannot be rejected for
+    /// a missing key any more: a rejected put must leave nothing in the index.
     fn key_id_for(&mut self, put: &Put<'_>, hint: Option<KeyHint>) -> Result<KeyId, RpcError> {
         self.check_lease(put.lease)?;
         if put.value.is_none() || put.lease == LeaseChange::Keep {
@@ -57,7 +59,8 @@ impl Store {
     pub(super) fn delete(&mut self, delete: &Delete<'_>) -> Result<DeleteReply, Failure> {
         let span = Span::parse(delete.key, delete.range_end)?;
         let prev = if delete.prev { self.removed_pairs(span)? } else { Vec::new() };
-        // One key is searched for once.
+
+        // A single key is not counted first, which would search the index twice.
         if !delete.range_end.is_empty()
             && let count = self.index.count(span)
             && self.defers(count)
@@ -66,11 +69,13 @@ impl Store {
             self.delete_later(DeletionTarget::Range(span), count, 0);
             return Ok(DeleteReply { deleted: count as u64, prev });
         }
+
         let removed = self.index.ids(span);
         let deleted = removed.len() as u64;
         if deleted > 0 {
             self.replicated.revision = self.replicated.revision.next();
         }
+
         for (place, (key, id)) in removed.into_iter().enumerate() {
             let modified = self.replicated.revision;
             // 2^32 keys do not fit into memory. If they did, only their order within the revision
@@ -85,7 +90,8 @@ impl Store {
     /// pair always does.
     fn removed_pairs(&self, span: Span<'_>) -> Result<Vec<KeyValue>, Failure> {
         let limits = &self.replicated.limits;
-        // Below that level, the error has the size of all pairs, and is part of the digest.
+
+        // Without `counts_deletions`, the size is checked first: the error is part of the digest.
         if self.counts_deletions()
             && let count = self.index.count(span) as u64
             && count > limits.max_reply_pairs.max(1).into()
@@ -94,6 +100,7 @@ impl Store {
                 .exceeded(count, limits.max_reply_pairs.into())
                 .into());
         }
+
         let removed = || self.index.live(span);
         let (count, bytes) = removed()
             .fold((0, 0), |(count, bytes), found| (count + 1, bytes + found.size_bytes(false)));
@@ -104,6 +111,7 @@ impl Store {
             let limit = limits.max_reply_pairs;
             return Err(LimitKind::DeletedPairs.exceeded(count.into(), limit.into()).into());
         }
+
         let values = self.values.reader();
         let pair = |found: LiveKey<'_>| Ok(found.to_key_value(found.value(&values)?));
         Ok(removed().map(pair).collect::<Result<_, StoreError>>()?)

@@ -31,12 +31,12 @@ use crate::store::{AHEAD, Store};
 use crate::value_log::values::Reader;
 use crate::value_log::{PutRecord, Record};
 
-/// The most keys that one transaction may visit. Every replica applies it, and does nothing else
-/// meanwhile.
+/// The maximum number of keys that one transaction may visit. Every replica applies it, and does
+/// nothing else meanwhile.
 const MAX_VISITED_KEYS: u64 = 1_000_000;
 
 impl Store {
-    /// Answers a transaction that changes nothing ([`Transaction::is_read_only`]) from the current
+    /// Executes a transaction that changes nothing ([`Transaction::is_read_only`]) on the current
     /// state.
     ///
     /// # Errors
@@ -59,17 +59,23 @@ impl Store {
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
         let mut plan = Plan::new(self, hint);
         let reply = plan.run(transaction)?;
+
         let Plan { changes, large, next_sub, .. } = plan;
-        let (mut changes, mut large) = (Vec::from_iter(changes), large.into_iter().peekable());
+        let mut large = large.into_iter().peekable();
+        let mut changes = Vec::from_iter(changes);
         changes.sort_unstable_by_key(|(_, change)| change.sub);
         if next_sub > 0 {
             self.replicated.revision = self.replicated.revision.next();
         }
+
+        // Make the single changes and the large deletions in the order of their operations.
         for (key, Change { sub, hint, put }) in &changes {
             while let Some(earlier) = large.next_if(|large| large.sub < *sub) {
                 self.delete_later(DeletionTarget::Range(earlier.span), earlier.count, earlier.sub);
             }
-            let (modified, key) = (self.replicated.revision, key.as_slice());
+
+            let modified = self.replicated.revision;
+            let key = key.as_slice();
             let put = put.as_ref().map(|PlannedPut { live, value }| PutRecord {
                 created: live.created,
                 version: live.version,
@@ -83,6 +89,7 @@ impl Store {
         for LargeDeletion { span, count, sub } in large {
             self.delete_later(DeletionTarget::Range(span), count, sub);
         }
+
         Ok(reply)
     }
 }
@@ -102,13 +109,13 @@ fn key_of_put<'t>(operation: &Operation<'t>) -> Option<&'t [u8]> {
     if let Operation::Put(put) = operation { Some(put.key) } else { None }
 }
 
-/// The changes and answers of a transaction, as far as it is planned.
+/// The changes and responses of a transaction, as far as it is planned.
 struct Plan<'s, 't> {
     /// The store before the transaction.
     store: &'s Store,
     /// The revision that all changes get.
     modified: Revision,
-    /// One change for each key: [`Transaction::validate`] has refused a second one.
+    /// One change for each key: [`Transaction::validate`] has rejected a second one.
     changes: BTreeMap<Key, Change<'t>>,
     /// The deletions whose keys are not in `changes`, in their order.
     large: Vec<LargeDeletion<'t>>,
@@ -161,6 +168,7 @@ impl<'s, 't> Plan<'s, 't> {
                 succeeded = succeeded && self.holds(compare)?;
             }
         }
+
         let branch = if succeeded { &transaction.then } else { &transaction.otherwise };
         let mut replies = Vec::with_capacity(branch.len());
         for operations in branch.chunks(AHEAD) {
@@ -178,6 +186,7 @@ impl<'s, 't> Plan<'s, 't> {
                 });
             }
         }
+
         Ok(TransactionReply::new(succeeded, replies))
     }
 
@@ -194,11 +203,13 @@ impl<'s, 't> Plan<'s, 't> {
 
     /// Returns whether a comparison holds for the store before the transaction.
     fn holds(&mut self, compare: &Compare<'_>) -> Result<bool, Failure> {
-        let (store, operator) = (self.store, compare.operator);
+        let store = self.store;
+        let operator = compare.operator;
         if let Target::LastChange(revision) = compare.target {
             let is_changed = self.is_changed_since(compare, revision)?;
             return Ok(operator.admits(is_changed.cmp(&false)));
         }
+
         let values = store.values.reader();
         // The iterator of a range takes kilobytes, so it stays in place.
         let found: &mut dyn Iterator<Item = LiveKey<'_>> =
@@ -206,12 +217,14 @@ impl<'s, 't> Plan<'s, 't> {
                 Span::One(key) => &mut store.index.find_near(key, &mut self.hint).into_iter(),
                 span => &mut store.index.live(span),
             };
+
         let mut found = found.peekable();
         if found.peek().is_none() {
             // A missing key has no value to compare, so that no operator holds for it.
             let numbers = numbers(compare.target, None);
             return Ok(numbers.is_some_and(|(number, target)| operator.admits(number.cmp(&target))));
         }
+
         for found in found {
             self.budget.visit()?;
             let ordering = match (numbers(compare.target, Some(&found)), compare.target) {
@@ -246,6 +259,7 @@ impl<'s, 't> Plan<'s, 't> {
         let revision = store.readable_everywhere(revision)?;
         let compacted = store.compacted_everywhere();
         let span = Span::parse(compare.key, compare.range_end)?;
+
         for (modified, exists) in store.index.last_changes(span) {
             // Some replicas have forgotten an earlier deletion, and all must account for the same.
             if exists || modified > compacted {
@@ -268,10 +282,12 @@ impl<'s, 't> Plan<'s, 't> {
             // A short put can keep a long value, and so copy it.
             self.budget.load(old.live)?;
         }
+
         let (prev, kept) = read_old(put, old, &store.values.reader())?;
         if let Some(prev) = &prev {
-            self.budget.answer(prev.key.len() + prev.value.len())?;
+            self.budget.add_to_reply(prev.key.len() + prev.value.len())?;
         }
+
         let value = match (put.value, kept) {
             (Some(value), _) => Cow::Borrowed(value),
             (None, kept) => Cow::Owned(kept.unwrap_or_default().to_vec()),
@@ -287,8 +303,11 @@ impl<'s, 't> Plan<'s, 't> {
 
     /// Plans a deletion of all keys in a range that no earlier operation has deleted.
     fn delete(&mut self, delete: &Delete<'t>) -> Result<DeleteReply, Failure> {
-        let (store, span) = (self.store, Span::parse(delete.key, delete.range_end)?);
+        let store = self.store;
+        let span = Span::parse(delete.key, delete.range_end)?;
         self.plan_singly(span);
+
+        // A large range is planned as a whole if no pair is returned, and none has changed yet.
         if !delete.prev
             && !delete.range_end.is_empty()
             && let count = store.index.count(span)
@@ -301,6 +320,7 @@ impl<'s, 't> Plan<'s, 't> {
             self.next_sub += u32::try_from(count).unwrap_or_default();
             return Ok(DeleteReply { deleted: count as u64, prev: Vec::new() });
         }
+
         let values = store.values.reader();
         let mut reply = DeleteReply::default();
         for found in store.index.live(span) {
@@ -308,9 +328,10 @@ impl<'s, 't> Plan<'s, 't> {
             if self.changes.contains_key(found.key) {
                 continue;
             }
+
             reply.deleted += 1;
             if delete.prev {
-                self.budget.answer(found.size_bytes(false))?;
+                self.budget.add_to_reply(found.size_bytes(false))?;
                 reply.prev.push(found.to_key_value(found.value(&values)?));
             }
             self.change(found.key, None);
@@ -343,10 +364,13 @@ impl<'s, 't> Plan<'s, 't> {
         if let Some(revision) = query.range.options.revision {
             return self.range_at(revision, query);
         }
+
         self.plan_singly(query.range.span()?);
         let Self { store, modified, changes, budget, .. } = self;
         let Query { range, filters, .. } = query;
-        let (options, span) = (&range.options, range.span()?);
+        let options = &range.options;
+        let span = range.span()?;
+
         let changed = || changes.range::<[u8], _>(span.bounds());
         let created = changed().filter(|(_, change)| change.creates(*modified)).count();
         let deleted = changed().filter(|(_, change)| change.put.is_none()).count();
@@ -361,7 +385,7 @@ impl<'s, 't> Plan<'s, 't> {
             max_bytes: options.max_bytes.map_or(usize::MAX, |bytes| bytes as usize),
             keys_only: options.keys_only,
         };
-        let most = limits.max_pairs.min(budget.reply_pairs);
+        let max_pairs = limits.max_pairs.min(budget.reply_pairs);
         let stored = store.index.live(span);
         let mut pairs = Vec::new();
         for pair in merged(stored, changed(), *modified) {
@@ -370,13 +394,14 @@ impl<'s, 't> Plan<'s, 't> {
                 pairs.push(pair);
             }
             // The first pair that is left out is enough, unless a later one may come before it.
-            if pairs.len() > most && options.is_by_key_ascending() {
+            if pairs.len() > max_pairs && options.is_by_key_ascending() {
                 break;
             }
         }
+
         let values = store.values.reader();
         let mut reply_bytes = 0;
-        for pair in in_order(pairs, options, most, &values, budget)? {
+        for pair in in_order(pairs, options, max_pairs, &values, budget)? {
             let value_bytes = if limits.keys_only { 0 } else { pair.live.value_bytes as usize };
             let pair_bytes = pair.key.len() + value_bytes;
             reply_bytes += pair_bytes;
@@ -385,15 +410,14 @@ impl<'s, 't> Plan<'s, 't> {
                 reply.next_key = options.is_by_key_ascending().then(|| pair.key.into());
                 break;
             }
-            budget.answer(pair_bytes)?;
+
+            budget.add_to_reply(pair_bytes)?;
             let value = if limits.keys_only { Bytes::default() } else { pair.value(&values)? };
             reply.kvs.push(key_value(pair.key, pair.modified, pair.live, value));
         }
         Ok(reply)
     }
-}
 
-impl Plan<'_, '_> {
     /// Reads a range at a revision before the transaction.
     fn range_at(&mut self, revision: Revision, query: &Query) -> Result<RangeReply, Failure> {
         let Self { store, budget, .. } = self;
@@ -401,6 +425,7 @@ impl Plan<'_, '_> {
         let revision = store.readable_everywhere(revision)?;
         // A page that is not the whole range may have to count the rest of it.
         budget.visit_all(store.index.count(range.span()?) as u64)?;
+
         let asked = PageLimits::of(&range.options, &store.replicated.limits);
         let limits = PageLimits {
             max_pairs: asked.max_pairs.min(budget.reply_pairs),
@@ -412,12 +437,13 @@ impl Plan<'_, '_> {
             Ok(budget.read(found)?)
         })?;
         let reply = pending.complete()?;
+
         let is_limited = range.options.limit.or(range.options.max_bytes).is_some();
         if reply.more && !is_limited {
             return Err(reply_too_large().into());
         }
         for kv in &reply.kvs {
-            budget.answer(kv.key.len() + kv.value.len())?;
+            budget.add_to_reply(kv.key.len() + kv.value.len())?;
         }
         Ok(reply)
     }
@@ -462,7 +488,9 @@ fn merged<'p>(
     changed: impl Iterator<Item = (&'p Key, &'p Change<'p>)>,
     modified: Revision,
 ) -> impl Iterator<Item = Visible<'p>> {
-    let (mut stored, mut changed) = (stored.peekable(), changed.peekable());
+    let mut stored = stored.peekable();
+    let mut changed = changed.peekable();
+
     iter::from_fn(move || {
         loop {
             let next_stored = stored.peek().map(|found| found.key);
@@ -473,6 +501,7 @@ fn merged<'p>(
                 let LiveKey { key, modified, live, .. } = found;
                 return Some(Visible { key, modified, live, value: Value::Stored(found) });
             };
+
             let key = key.as_slice();
             // The change takes the place of the stored pair.
             stored.next_if(|found| found.key == key);
@@ -483,12 +512,12 @@ fn merged<'p>(
     })
 }
 
-/// Sorts the pairs as `options` ask for. Returns at least the first `most` and one more, if they
-/// exist.
+/// Sorts the pairs as `options` ask for. Returns at least the first `max_pairs` and one more, if
+/// they exist.
 fn in_order<'p>(
     mut pairs: Vec<Visible<'p>>,
     options: &RangeOptions,
-    most: usize,
+    max_pairs: usize,
     values: &Reader<'_>,
     budget: &mut Budget,
 ) -> Result<Vec<Visible<'p>>, Failure> {
@@ -506,11 +535,11 @@ fn in_order<'p>(
                 Ok((pair.value(values)?, pair))
             };
             let ranked = pairs.into_iter().map(with_value).collect::<Result<_, Failure>>()?;
-            Ok(first_by_rank(ranked, direction, most))
+            Ok(first_by_rank(ranked, direction, max_pairs))
         }
         sort_by => {
             let with_rank = |pair: Visible<'p>| (rank(pair.modified, pair.live, sort_by), pair);
-            Ok(first_by_rank(pairs.into_iter().map(with_rank).collect(), direction, most))
+            Ok(first_by_rank(pairs.into_iter().map(with_rank).collect(), direction, max_pairs))
         }
     }
 }
@@ -518,12 +547,12 @@ fn in_order<'p>(
 fn first_by_rank<R: Ord>(
     ranked: Vec<(R, Visible<'_>)>,
     direction: Direction,
-    most: usize,
+    max_pairs: usize,
 ) -> Vec<Visible<'_>> {
     let compare = |(one, a): &(R, Visible<'_>), (other, b): &(R, Visible<'_>)| {
         directed(direction, one.cmp(other)).then_with(|| a.key.cmp(b.key))
     };
-    first_of(ranked, most, compare).into_iter().map(|(_, pair)| pair).collect()
+    first_of(ranked, max_pairs, compare).into_iter().map(|(_, pair)| pair).collect()
 }
 
 /// Returns the number that a comparison is about, and its target. `None` if it is about the value.
@@ -543,7 +572,7 @@ fn numbers(target: Target<'_>, found: Option<&LiveKey<'_>>) -> Option<(u64, u64)
     })
 }
 
-/// How much work and how large an answer a transaction may still cause.
+/// How much work and how large a response a transaction may still cause.
 struct Budget {
     keys: u64,
     value_bytes: u64,
@@ -578,10 +607,10 @@ impl Budget {
     /// Accounts for a pair of an old revision. What was superseded since may have to be read from
     /// the disk. Some replicas have it in memory, but all must account for the same.
     fn read(&mut self, found: &KeyAt<'_>) -> Result<(), RpcError> {
-        const LEAST_BYTES: usize = 4 << 10;
+        const MIN_BYTES: usize = 4 << 10;
         match found {
             KeyAt::Latest(_) => Ok(()),
-            KeyAt::Superseded { .. } => self.load_bytes(found.size_bytes(false).max(LEAST_BYTES)),
+            KeyAt::Superseded { .. } => self.load_bytes(found.size_bytes(false).max(MIN_BYTES)),
         }
     }
 
@@ -596,8 +625,8 @@ impl Budget {
         Ok(())
     }
 
-    /// Accounts for a pair in the answer.
-    fn answer(&mut self, bytes: usize) -> Result<(), RpcError> {
+    /// Accounts for a pair in the response.
+    fn add_to_reply(&mut self, bytes: usize) -> Result<(), RpcError> {
         let left = self.reply_pairs.checked_sub(1).zip(self.reply_bytes.checked_sub(bytes));
         (self.reply_pairs, self.reply_bytes) = left.ok_or_else(reply_too_large)?;
         Ok(())

@@ -20,8 +20,11 @@ use crate::error::StoreError;
 /// that are overwritten at random, each record is then copied about once.
 const WASTE_PER_LIVE: (u64, u64) = (2, 5);
 
-/// A segment is worth a collection if this part of it is garbage; the second if space is short.
-const WORTHWHILE_PART: (u64, u64) = (8, 32);
+/// A segment is worth a collection if this part of it is garbage.
+const WORTHWHILE_PART: u64 = 8;
+
+/// Replaces [`WORTHWHILE_PART`] while disk space is short.
+const WORTHWHILE_PART_IF_SHORT: u64 = 32;
 
 /// Neighbours below this part of a full segment are collected too. That limits the number of files.
 const SMALL_PART: u64 = 4;
@@ -49,14 +52,20 @@ impl Collection {
         segments: &Segments,
         budget_bytes: &mut u64,
     ) -> Result<bool, StoreError> {
-        let (inputs, mut run) = (&segments.sealed[self.inputs(segments)], Run::default());
+        let inputs = &segments.sealed[self.inputs(segments)];
+        let mut run = Run::default();
         while *budget_bytes > 0 {
             let Some(next) = scan(inputs, self.next, &mut run)? else { return Ok(true) };
-            run.iter().try_for_each(|(seq, record)| self.output.push(seq, record.into()))?;
-            (self.next, *budget_bytes) = (next, budget_bytes.saturating_sub(run.size_bytes()));
+            for (seq, record) in run.iter() {
+                self.output.push(seq, record.into())?;
+            }
+            self.next = next;
+            *budget_bytes = budget_bytes.saturating_sub(run.size_bytes());
         }
+
         // One large sync at the end would delay those of the Raft log.
-        self.output.sync().map(|()| false)
+        self.output.sync()?;
+        Ok(false)
     }
 
     /// Replaces the old segments by the new one. Returns its records that have become garbage since
@@ -64,12 +73,16 @@ impl Collection {
     pub(super) fn finish(self, segments: &mut Segments) -> Result<Vec<u64>, StoreError> {
         let inputs = self.inputs(segments);
         let mut output = self.output.seal()?;
-        // An old segment may be gone already, so its marks cannot tell.
-        let live = segments.sealed[inputs.clone()].iter().flat_map(|input| input.numbers(false));
-        let (mut live, mut garbage) = (live.peekable(), output.numbers(false));
+
+        // An old segment may be gone already, with its garbage marks. So every copied record that
+        // is not live in an old segment is garbage.
+        let old_segments = &segments.sealed[inputs.clone()];
+        let mut live = old_segments.iter().flat_map(Segment::live_numbers).peekable();
+        let mut garbage = output.live_numbers();
         garbage.retain(|seq| live.next_if_eq(seq).is_none());
         output.discard(&garbage);
         drop(live);
+
         segments.sealed.splice(inputs, Some(output).filter(|output| output.live_bytes() > 0));
         Ok(garbage)
     }
@@ -82,20 +95,22 @@ impl Collection {
 }
 
 /// Returns the numbers of the records to collect next, and the size of their copy, which fits into
-/// `room_bytes`. The segments whose numbers are `condemned` come first.
+/// `available_bytes`. The segments whose numbers are `condemned` come first.
 pub(super) fn select(
     segments: &mut Segments,
-    room_bytes: u64,
+    available_bytes: u64,
     is_short: bool,
     condemned: &BTreeSet<u64>,
 ) -> Result<Option<(Range<u64>, u64)>, StoreError> {
     let with_list = |bytes: u64| bytes + bytes / FRAMES_PER_LIST;
-    let fits = |bytes| with_list(bytes) < room_bytes;
+    let fits = |bytes| with_list(bytes) < available_bytes;
     let is_condemned =
         |it: &Segment| condemned.contains(&it.extent.number) && fits(it.live_bytes());
+
     if segments.iter().any(is_condemned) {
         segments.seal_one_of(condemned)?;
     }
+
     let first = segments.sealed.iter().position(is_condemned);
     let chosen = first.or_else(|| emptiest(segments, fits, is_short));
     let due = chosen.map(|at| with_neighbours(segments, at, fits));
@@ -104,12 +119,14 @@ pub(super) fn select(
 
 /// Returns the index of the segment to collect next, if there is too much garbage.
 fn emptiest(segments: &Segments, fits: impl Fn(u64) -> bool, is_short: bool) -> Option<usize> {
-    let (live_bytes, (waste, live)) = (segments.live_bytes(), WASTE_PER_LIVE);
+    let (waste, live) = WASTE_PER_LIVE;
+    let live_bytes = segments.live_bytes();
     let allowed_bytes = live_bytes + live_bytes / live * waste + segments.min_bytes;
     if segments.size_bytes() <= allowed_bytes && !is_short {
         return None;
     }
-    let part = if is_short { WORTHWHILE_PART.1 } else { WORTHWHILE_PART.0 };
+
+    let part = if is_short { WORTHWHILE_PART_IF_SHORT } else { WORTHWHILE_PART };
     // The writer and its view hold each file. While a backup holds it too, it frees no space.
     let frees = |segment: &Segment| !is_short || Arc::strong_count(&segment.file) <= 2;
     segments
@@ -129,9 +146,12 @@ fn with_neighbours(
     at: usize,
     fits: impl Fn(u64) -> bool,
 ) -> (Range<u64>, u64) {
-    let (sealed, chosen) = (&segments.sealed, &segments.sealed[at]);
-    let (mut seqs, mut bytes) = (chosen.extent.first..chosen.end, chosen.live_bytes());
+    let sealed = &segments.sealed;
+    let chosen = &sealed[at];
+    let mut seqs = chosen.extent.first..chosen.end;
+    let mut bytes = chosen.live_bytes();
     let full_bytes = segments.full_bytes();
+
     let mut join = |other: &&Segment| {
         let wider = seqs.start.min(other.extent.first)..seqs.end.max(other.end);
         let joined_bytes = bytes + other.live_bytes();
@@ -140,10 +160,13 @@ fn with_neighbours(
             && fits(joined_bytes)
             && u32::try_from(wider.end - wider.start).is_ok();
         if joins {
-            (seqs, bytes) = (wider, joined_bytes);
+            seqs = wider;
+            bytes = joined_bytes;
         }
         joins
     };
+
+    // Extend the range in each direction, up to the first neighbour that cannot join.
     sealed[..at].iter().rev().take_while(&mut join).for_each(drop);
     sealed[at + 1..].iter().take_while(&mut join).for_each(drop);
     (seqs, bytes)

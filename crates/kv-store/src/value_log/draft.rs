@@ -32,8 +32,10 @@ impl Draft {
     /// Begins an empty draft, instead of an earlier one.
     pub(crate) fn begin(files: &Files) -> Result<Self, StoreError> {
         Self::remove(files)?;
+
         let manifest = Manifest::create(files, DRAFT_FILE, files.unused_id()?)?;
-        let (files, commit) = (files.clone(), Commit::default());
+        let files = files.clone();
+        let commit = Commit::default();
         let segments = Segments::new(files.clone(), manifest.id, MIN_SEGMENT_BYTES, vec![], None);
         Ok(Self { files, manifest, commit, segments, unsynced_bytes: 0, records: 0, rows: 0 })
     }
@@ -43,11 +45,12 @@ impl Draft {
         if !files.has(DRAFT_FILE)? {
             return Ok(());
         }
-        // Without its id, the segments stay until a store is opened.
+
+        // If the draft's id is unreadable, its segments stay until a store is opened.
         let id_in = |name| Manifest::read_id(&files.open(name, Access::Read)?);
         // A copy of the directory may have a draft both before and after it was put in place.
-        if let Some(draft) =
-            id_in(DRAFT_FILE).ok().filter(|id| id_in(MANIFEST_FILE).ok() != Some(*id))
+        if let Ok(draft) = id_in(DRAFT_FILE)
+            && id_in(MANIFEST_FILE).ok() != Some(draft)
         {
             files.remove_segments(|id, _| id == draft)?;
         }
@@ -58,6 +61,7 @@ impl Draft {
     pub(crate) fn add_record(&mut self, seq: u64, record: &[u8]) -> Result<(), StoreError> {
         self.segments.append(seq, record.into())?;
         self.records += 1;
+
         self.unsynced_bytes += record.len();
         if self.unsynced_bytes >= SYNC_BYTES {
             self.unsynced_bytes = 0;
@@ -76,16 +80,20 @@ impl Draft {
     /// it replaces may be the only other copy.
     pub(crate) fn finish(mut self, state: &StateRow) -> Result<(), StoreError> {
         self.segments.sync()?;
-        self.segments.iter().for_each(|segment| self.commit.push(Item::Segment(segment.extent)));
+        for segment in self.segments.iter() {
+            self.commit.push(Item::Segment(segment.extent));
+        }
         self.commit.push(Item::State(state));
         self.manifest.finish(&self.commit)?;
         drop(self.segments);
+
         let mut count = 0;
         let loaded = load(&self.files, DRAFT_FILE, |_, records| {
             count += records.len() as u64;
             Ok(())
         })?;
         loaded.view.verify()?;
+
         let found = (&loaded.view.state, count, loaded.journal_rows);
         if found != (state, self.records, self.rows) || !loaded.flawed.is_empty() {
             return Err(self.manifest.file.damaged("its contents differ from what was written"));
@@ -97,6 +105,7 @@ impl Draft {
     /// its segments. Returns its position, or `None` if no earlier commit is better than the last.
     pub(crate) fn of_earlier_commit(files: &Files) -> Result<Option<Position>, StoreError> {
         Self::remove(files)?;
+
         let mut sizes = BTreeMap::new();
         let exists = |id, extent: &Extent| {
             let size = || files.open(&segment_name(id, extent.number), Access::Read)?.size_bytes();
@@ -106,8 +115,10 @@ impl Draft {
         if !Manifest::copy_usable_part(files, DRAFT_FILE, exists)? {
             return Ok(None);
         }
+
         let view = load(files, DRAFT_FILE, |_, _| Ok(()))?.view;
-        view.verify().map(|()| Some(view.state.checkpoint.position))
+        view.verify()?;
+        Ok(Some(view.state.checkpoint.position))
     }
 
     /// Makes the [finished](Self::finish) draft the state of the directory, atomically. The next

@@ -18,7 +18,9 @@ impl<'a> Frame<'a> {
     pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (stored, covered) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
         let mut cursor = Cursor(covered);
-        let (seq, record) = (cursor.number()?, cursor.bytes()?);
+        let seq = cursor.number()?;
+        let record = cursor.bytes()?;
+
         let covered = &covered[..covered.len() - cursor.0.len()];
         let is_intact = crc32c::crc32c(covered) == u32::from_le_bytes(*stored);
         Some((Self { seq, record, is_intact }, cursor.0))
@@ -27,10 +29,11 @@ impl<'a> Frame<'a> {
     /// Returns the first intact frame with one of these numbers, its offset, and its end.
     pub(super) fn find(bytes: &'a [u8], seqs: &Range<u64>) -> Option<(Self, Range<usize>)> {
         (0..bytes.len()).find_map(|start| {
-            // Nearly all places fail these tests. A checksum for each would take minutes.
+            // Nearly all offsets fail these tests. A checksum for each would take minutes.
             let mut behind_checksum = Cursor(bytes.get(start + CHECKSUM_BYTES..)?);
             behind_checksum.number().filter(|seq| seqs.contains(seq))?;
             Record::decode(behind_checksum.bytes()?)?;
+
             let (frame, rest) = Self::split(&bytes[start..])?;
             frame.is_intact.then_some((frame, start..bytes.len() - rest.len()))
         })

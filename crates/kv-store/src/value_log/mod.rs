@@ -137,14 +137,16 @@ impl ValueLog {
         let queue = Queue::new(loaded.view.state.checkpoint, options, steps.clone());
         queue.set_loaded(&loaded.view.state.tables, lineage);
         let writer = Writer::new(files.clone(), loaded, options, queue)?;
-        let (sources, changes) = (writer.sources(), Changes::default());
+        let sources = writer.sources();
+
         let guard = ReportsEnd { sources: writer.sources(), steps: steps.clone() };
         let thread = std::thread::Builder::new().name("state".into()).spawn(move || {
             let _guard = guard;
             writer.run();
         });
         let thread = thread.map_err(|error| StoreError::system(&files.path(MANIFEST_FILE), error));
-        Ok(Self { sources, changes, writer: Some(thread?), steps, lock: None })
+
+        Ok(Self { sources, changes: Changes::default(), writer: Some(thread?), steps, lock: None })
     }
 
     pub(crate) fn add(&mut self, record: &Record<'_>) {

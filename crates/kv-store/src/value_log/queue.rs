@@ -3,8 +3,8 @@
 //!
 //! The apply thread adds the changes of each entry and normally never waits for the disk. It waits
 //! only when the unwritten changes reach their memory limit. On a full disk that limit is higher,
-//! so that reads, which the same thread serves, go on. The writer takes everything at once, so a
-//! slower disk leads to larger batches.
+//! so that reads, which the same thread serves, go on. The writer takes all waiting changes
+//! together, so a slower disk leads to larger batches.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -37,10 +37,10 @@ const JOURNAL_ROW_BYTES: usize = 256 << 10;
 
 /// The factor by which the memory limit is higher while the disk is full.
 ///
-/// A full disk may take hours to resolve, and reads should not wait for it. The server refuses new
+/// A full disk may take hours to resolve, and reads should not wait for it. The server rejects new
 /// writes then, but applies those that it accepted before. By default the limit is 128 MiB: a
 /// leader has accepted 64 MiB at most, and the store had 16 MiB unwritten.
-const NO_ROOM_FACTOR: usize = 8;
+const FULL_DISK_FACTOR: usize = 8;
 
 /// The entries behind a large deletion may take this many times the memory limit.
 const HELD_FACTOR: usize = 4;
@@ -52,6 +52,7 @@ const AHEAD_PART: usize = 4;
 /// The length of such a pause, during which the apply thread serves nobody.
 const SWEEP_PAUSE: Duration = Duration::from_micros(500);
 
+/// The changes of the current entry, which the apply thread collects outside the lock.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) records: Chunk,
@@ -68,10 +69,11 @@ pub(crate) struct Changes {
     /// All tables, if one of them changed.
     pub(crate) tables: Option<Tables>,
     pub(crate) journal: JournalRow,
-    /// What comes before all that, since a large deletion.
+    /// The changes of earlier entries that wait for the end of a large deletion.
     pub(super) held: Option<Box<Held>>,
 }
 
+/// The changes of consecutive entries, which the writer commits together.
 #[derive(Debug)]
 pub(crate) struct Batch {
     /// The records, with consecutive numbers.
@@ -94,7 +96,7 @@ pub(super) enum Wait {
 
 #[derive(Debug)]
 pub(crate) struct Queue {
-    inner: Mutex<Inner>,
+    inner: Mutex<QueueState>,
     to_writer: Condvar,
     to_store: Condvar,
     max_unwritten_bytes: usize,
@@ -104,26 +106,31 @@ pub(crate) struct Queue {
 
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-struct Inner {
+struct QueueState {
     recent: Recent,
     lineage: Lineage,
     /// The state after the last entry.
     applied: Checkpoint,
     /// The state after the last entry that is or was [held](super::held).
     held: Checkpoint,
-    /// By how much the memory limit is raised, until the records before a number are durable.
-    allowance: (usize, u64),
+
+    /// By how much the memory limit is raised after a large deletion.
+    allowance_bytes: usize,
+    /// The allowance expires when the records before this number are durable.
+    allowance_end: u64,
     /// The size of the records that have gone [ahead](super::held), and are not written yet.
     ahead_bytes: usize,
     /// Whether the disk has too little space for them. They then wait for their batch.
     is_ahead_stopped: bool,
     /// The records before this number are in the files, committed or not.
     written_seq: u64,
+
     import: ImportState,
     /// As in [`Changes`].
     oldest_changes: Revision,
     /// The oldest revision of which no deletion was dropped for want of space.
     complete: Revision,
+
     /// The waiting changes besides the records.
     garbage: Vec<u64>,
     tables: Option<Tables>,
@@ -134,16 +141,21 @@ struct Inner {
     /// The size of the waiting changes.
     waiting_bytes: usize,
     waiting_records: usize,
+
     /// The size of the batch that is being written.
     writing_bytes: usize,
     /// The state that is durable in the file.
     durable: Checkpoint,
+
     /// Whether the writer must not wait for more changes, as when a thread waits for the disk.
     is_urgent: bool,
     /// Whether the writer waits for disk space.
-    has_no_room: bool,
-    /// How many defragmentations were asked for: so far, and before the last batch was taken.
-    defragmentations: (u64, u64),
+    is_disk_full: bool,
+    /// How many defragmentations were requested so far.
+    requested_defragmentations: u64,
+    /// How many of those were requested before the last batch was taken.
+    due_defragmentations: u64,
+
     is_closing: bool,
     is_closed: bool,
     failure: Option<StoreError>,
@@ -152,12 +164,13 @@ struct Inner {
 impl Queue {
     /// An empty queue for a file that holds everything up to `durable`.
     pub(crate) fn new(durable: Checkpoint, options: &Options, steps: Option<Steps>) -> Self {
-        let inner = Inner {
+        let inner = QueueState {
             recent: Recent::new(durable.next_seq, options.cache_bytes),
             lineage: Lineage::default(),
             applied: durable,
             held: durable,
-            allowance: (0, 0),
+            allowance_bytes: 0,
+            allowance_end: 0,
             ahead_bytes: 0,
             is_ahead_stopped: false,
             written_seq: durable.next_seq,
@@ -174,18 +187,24 @@ impl Queue {
             writing_bytes: 0,
             durable,
             is_urgent: false,
-            has_no_room: false,
-            defragmentations: (0, 0),
+            is_disk_full: false,
+            requested_defragmentations: 0,
+            due_defragmentations: 0,
             is_closing: false,
             is_closed: false,
             failure: None,
         };
-        let (to_writer, to_store) = (Condvar::new(), Condvar::new());
-        let max_unwritten_bytes = options.max_unwritten_bytes;
-        Self { inner: Mutex::new(inner), to_writer, to_store, max_unwritten_bytes, steps }
+
+        Self {
+            inner: Mutex::new(inner),
+            to_writer: Condvar::new(),
+            to_store: Condvar::new(),
+            max_unwritten_bytes: options.max_unwritten_bytes,
+            steps,
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         // No code panics while it holds the lock, so the content is consistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -227,20 +246,22 @@ impl Queue {
             add_journal(&mut inner.journal, &changes.journal);
             changes.journal.clear();
         }
+
         // A notification is a system call, and a busy writer finds a due batch by itself.
         let has_become_due = !was_due && inner.is_due();
         if !was_waiting || has_become_due || inner.schedule.is_soon() != was_soon {
             self.to_writer.notify_one();
         }
+
         while inner.failure.is_none() && inner.unwritten_bytes() > self.max_bytes(&inner) {
             inner = self.wait_for_disk(inner, None);
         }
         inner.outcome().map(|_| ())
     }
 
-    fn max_bytes(&self, inner: &Inner) -> usize {
-        let factor = if inner.has_no_room { NO_ROOM_FACTOR } else { 1 };
-        self.max_unwritten_bytes.saturating_mul(factor).saturating_add(inner.allowance.0)
+    fn max_bytes(&self, inner: &QueueState) -> usize {
+        let factor = if inner.is_disk_full { FULL_DISK_FACTOR } else { 1 };
+        self.max_unwritten_bytes.saturating_mul(factor).saturating_add(inner.allowance_bytes)
     }
 
     /// Notes the state after an entry that is held, and lets records go ahead. Returns the limit
@@ -252,9 +273,11 @@ impl Queue {
     ) -> Result<usize, StoreError> {
         let mut inner = self.lock();
         inner.held = checkpoint;
-        // Between two entries, as in `add`.
+
+        // Values may leave memory here, because this is between two entries: see `add`.
         let unwritten = inner.written_seq;
         inner.recent.evict(unwritten);
+
         inner.adopt(held);
         if self.is_ahead_due(&inner) {
             self.to_writer.notify_one();
@@ -262,13 +285,13 @@ impl Queue {
         inner.outcome().map(|_| self.max_unwritten_bytes.saturating_mul(HELD_FACTOR))
     }
 
-    fn is_ahead_due(&self, inner: &Inner) -> bool {
+    fn is_ahead_due(&self, inner: &QueueState) -> bool {
         !inner.is_ahead_stopped && inner.ahead_bytes > self.max_unwritten_bytes / AHEAD_PART / 4
     }
 
     /// Returns whether the writer keeps up with the records that go ahead, after a moment.
     pub(crate) fn keeps_up(&self) -> bool {
-        let is_behind = |inner: &mut Inner| {
+        let is_behind = |inner: &mut QueueState| {
             !inner.is_ahead_stopped && inner.ahead_bytes > self.max_unwritten_bytes / AHEAD_PART
         };
         let waited = self.to_store.wait_timeout_while(self.lock(), SWEEP_PAUSE, is_behind);
@@ -279,7 +302,7 @@ impl Queue {
     pub(super) fn ahead(&self) -> Vec<Arc<Chunk>> {
         let inner = self.lock();
         let is_due = self.is_ahead_due(&inner) || self.steps.is_some() && !inner.is_ahead_stopped;
-        // The batch before them comes first.
+        // A waiting batch has earlier records, and must be written first.
         let is_next = is_due && inner.checkpoint.is_none();
         inner.recent.untaken().take_while(|_| is_next).cloned().collect()
     }
@@ -290,7 +313,8 @@ impl Queue {
         let mut inner = self.lock();
         if let Some(end) = end {
             let bytes = inner.recent.take_new(end).iter().map(|chunk| chunk.memory_bytes()).sum();
-            (inner.ahead_bytes, inner.written_seq) = (inner.ahead_bytes.saturating_sub(bytes), end);
+            inner.ahead_bytes = inner.ahead_bytes.saturating_sub(bytes);
+            inner.written_seq = end;
         } else {
             // The deletion may have ended meanwhile.
             inner.is_ahead_stopped = inner.ahead_bytes > 0;
@@ -317,8 +341,8 @@ impl Queue {
     }
 
     /// Sets whether the writer waits for disk space.
-    pub(crate) fn set_has_no_room(&self, has_no_room: bool) {
-        if std::mem::replace(&mut self.lock().has_no_room, has_no_room) != has_no_room {
+    pub(crate) fn set_is_disk_full(&self, is_disk_full: bool) {
+        if std::mem::replace(&mut self.lock().is_disk_full, is_disk_full) != is_disk_full {
             self.to_store.notify_all();
         }
     }
@@ -347,14 +371,14 @@ impl Queue {
     /// Returns the number of a new defragmentation, which begins after the next batch.
     pub(super) fn ask_to_defragment(&self) -> u64 {
         let mut inner = self.lock();
-        inner.defragmentations.0 += 1;
+        inner.requested_defragmentations += 1;
         self.to_writer.notify_one();
-        inner.defragmentations.0
+        inner.requested_defragmentations
     }
 
     /// Returns the number of the last defragmentation whose garbage the writer has taken.
     pub(super) fn due_defragmentation(&self) -> u64 {
-        self.lock().defragmentations.1
+        self.lock().due_defragmentations
     }
 
     /// Sets the limit for written values. They leave memory with the next entry, as always.
@@ -396,9 +420,9 @@ impl Queue {
     /// Waits until a batch was written or failed, or until `timeout`.
     fn wait_for_disk<'a>(
         &self,
-        mut inner: MutexGuard<'a, Inner>,
+        mut inner: MutexGuard<'a, QueueState>,
         timeout: Option<Duration>,
-    ) -> MutexGuard<'a, Inner> {
+    ) -> MutexGuard<'a, QueueState> {
         inner.is_urgent = true;
         self.to_writer.notify_one();
         match timeout {
@@ -467,7 +491,8 @@ impl Queue {
             }
             None => self.wait(wait),
         };
-        inner.defragmentations.1 = inner.defragmentations.0;
+
+        inner.due_defragmentations = inner.requested_defragmentations;
         let Some(checkpoint) = inner.checkpoint.take_if(|_| is_due || blocked.is_some()) else {
             return (blocked, inner.is_closing);
         };
@@ -475,26 +500,36 @@ impl Queue {
         inner.waiting_records = 0;
         inner.schedule.begin_batch();
 
-        // At least one byte: `flush` takes 0 for no batch under way.
+        // At least one byte: to `flush`, 0 means that no batch is in progress.
         inner.writing_bytes += std::mem::take(&mut inner.waiting_bytes).max(1);
         let records = inner.recent.take_new(checkpoint.next_seq);
         let garbage = std::mem::take(&mut inner.garbage);
-        let (tables, journal) = (inner.tables.take(), std::mem::take(&mut inner.journal));
+        let tables = inner.tables.take();
+        let journal = std::mem::take(&mut inner.journal);
         let batch = Batch { records, garbage, tables, journal, checkpoint };
         let is_closing = inner.is_closing;
         drop(inner);
-        (Some(if let Some(blocked) = blocked { blocked.and(batch) } else { batch }), is_closing)
+
+        let batch = match blocked {
+            Some(blocked) => blocked.followed_by(batch),
+            None => batch,
+        };
+        (Some(batch), is_closing)
     }
 
     /// Waits as asked, or until the store is closing. Returns whether a batch is due.
-    fn wait(&self, wait: Wait) -> (MutexGuard<'_, Inner>, bool) {
+    fn wait(&self, wait: Wait) -> (MutexGuard<'_, QueueState>, bool) {
         let (Wait::ForBatch(timeout) | Wait::Exactly(timeout)) = wait;
-        let (deadline, mut inner) = (Instant::now() + timeout, self.lock());
-        while !inner.is_closing && inner.defragmentations.0 == inner.defragmentations.1 {
-            let (now, mut until) = (Instant::now(), deadline);
+        let deadline = Instant::now() + timeout;
+        let mut inner = self.lock();
+
+        while !inner.is_closing && inner.requested_defragmentations == inner.due_defragmentations {
+            let now = Instant::now();
             if self.is_ahead_due(&inner) {
                 break;
             }
+
+            let mut until = deadline;
             if inner.checkpoint.is_some() && matches!(wait, Wait::ForBatch(_)) {
                 let due_at = inner.schedule.due_at(now);
                 if inner.is_due() || due_at <= now {
@@ -505,18 +540,21 @@ impl Queue {
             if until <= now {
                 return (inner, false);
             }
+
             let waited = self.to_writer.wait_timeout(inner, until - now);
             inner = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         (inner, true)
     }
 
+    /// Notes that a batch is durable, and wakes the threads that wait for the disk.
     pub(crate) fn written(&self, durable: Checkpoint) {
         let mut inner = self.lock();
         inner.writing_bytes = 0;
-        (inner.durable, inner.written_seq) = (durable, durable.next_seq);
-        if durable.next_seq >= inner.allowance.1 {
-            inner.allowance.0 = 0;
+        inner.durable = durable;
+        inner.written_seq = durable.next_seq;
+        if durable.next_seq >= inner.allowance_end {
+            inner.allowance_bytes = 0;
         }
         self.to_store.notify_all();
     }
@@ -560,12 +598,13 @@ impl Batch {
         &self,
         first: u64,
     ) -> (&[u64], impl Iterator<Item = (u64, EncodedRecord<'_>)> + Clone) {
-        let (old, unborn) = self.garbage.split_at(self.garbage.partition_point(|seq| *seq < first));
+        let old_count = self.garbage.partition_point(|seq| *seq < first);
+        let (old, unwritten) = self.garbage.split_at(old_count);
         let all = self.records.iter().flat_map(|chunk| chunk.numbered());
-        (old, all.filter(move |(seq, _)| unborn.binary_search(seq).is_err()))
+        (old, all.filter(move |(seq, _)| unwritten.binary_search(seq).is_err()))
     }
 
-    fn and(mut self, mut later: Self) -> Self {
+    fn followed_by(mut self, mut later: Self) -> Self {
         self.records.append(&mut later.records);
         self.garbage.append(&mut later.garbage);
         self.journal.append(&mut later.journal);
@@ -580,7 +619,7 @@ impl Changes {
     }
 }
 
-impl Inner {
+impl QueueState {
     /// Brings the commit forward if something depends on the entry that is about to be added.
     fn schedule_commit(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         // The tables hold the users, the members and the feature level. A restarted node acts on
@@ -607,6 +646,7 @@ impl Inner {
         for (seq, (revision, superseded)) in (first..).zip(changes.superseded.drain(..)) {
             self.lineage.push(seq, revision, superseded);
         }
+
         self.oldest_changes = self.oldest_changes.max(changes.oldest_kept);
         self.lineage.forget(self.oldest_changes, self.recent.first());
     }
@@ -626,6 +666,7 @@ impl Inner {
     fn add_held(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         let Some(mut held) = changes.held.take() else { return };
         self.adopt(&mut held);
+
         let journal_bytes: usize = held.journal.iter().map(|row| row.bytes.len()).sum();
         let bytes = journal_bytes + std::mem::take(&mut self.ahead_bytes);
         self.journal.append(&mut held.journal);
@@ -633,8 +674,11 @@ impl Inner {
         self.lineage.append(held.lineage);
         self.is_ahead_stopped = false;
         self.waiting_bytes += bytes;
-        // They are in memory already, and to wait for the disk now would stall every request.
-        self.allowance = (self.allowance.0.max(bytes), checkpoint.next_seq);
+
+        // The held changes are in memory already, and waiting for the disk now would stall every
+        // request.
+        self.allowance_bytes = self.allowance_bytes.max(bytes);
+        self.allowance_end = checkpoint.next_seq;
     }
 
     /// Takes the held records up to the first one that is missing.
@@ -649,7 +693,7 @@ impl Inner {
         self.waiting_bytes + self.writing_bytes
     }
 
-    /// Whether to write at once instead of waiting for more changes.
+    /// Whether to write immediately instead of waiting for more changes.
     fn is_due(&self) -> bool {
         let is_much = self.waiting_bytes >= BATCH_BYTES || self.waiting_records >= BATCH_RECORDS;
         self.is_urgent || is_much
@@ -666,7 +710,8 @@ mod tests {
     use super::*;
 
     fn checkpoint(next_seq: u64) -> Checkpoint {
-        let (revision, compacted) = (Revision::new(1 + next_seq), Revision::FRESH);
+        let revision = Revision::new(1 + next_seq);
+        let compacted = Revision::FRESH;
         let position = Position { term: 1, index: next_seq };
         Checkpoint { position, revision, compacted, digest: 0, next_seq }
     }
@@ -693,10 +738,12 @@ mod tests {
         let queue = Queue::new(checkpoint(0), &options, None);
         add(&queue, 0);
         queue.lock().is_urgent = true;
+
         let batch = queue.take(Wait::ForBatch(Duration::ZERO), None).0.expect("something waits");
         queue.written(batch.checkpoint);
         assert_eq!(queue.durable().index, 1);
         assert!(queue.recent(0).is_some(), "a read may be in progress");
+
         add(&queue, 1);
         assert!(queue.recent(0).is_none(), "it is over");
         assert!(queue.recent(1).is_some());

@@ -14,7 +14,7 @@ use super::shared_values::SharedValues;
 use super::view::View;
 use crate::error::StoreError;
 
-/// The most bytes of neighbours that are read together.
+/// The maximum size of neighbouring records that are read together.
 const RUN_BYTES: usize = 256 << 10;
 
 /// Everything that the threads of a store share.
@@ -26,15 +26,21 @@ pub(crate) struct Sources {
     pub(crate) queue: Queue,
     pub(crate) listeners: Listeners,
     pub(crate) chores: Chores,
-    shared_values: SharedValues,
+    pub(super) shared_values: SharedValues,
     /// Values that were read before.
     pub(super) read: ReadCache,
 }
 
 impl Sources {
     pub(super) fn new(view: Arc<View>, queue: Queue, read: ReadCache) -> Self {
-        let (listeners, chores, shared_values) = Default::default();
-        Self { view: Mutex::new(view), queue, listeners, chores, shared_values, read }
+        Self {
+            view: Mutex::new(view),
+            queue,
+            listeners: Listeners::default(),
+            chores: Chores::default(),
+            shared_values: SharedValues::default(),
+            read,
+        }
     }
 
     /// Returns the files as they are now.
@@ -66,8 +72,8 @@ impl Sources {
 
     /// Ends the store. Returns its first error, which is the cause of all later ones.
     pub(crate) fn fail(&self, error: StoreError) -> StoreError {
-        // Also after an error of the system, which is how a disk reports a bad sector. If this
-        // fails as well, the next process has to find the damage by itself.
+        // An I/O error makes the state suspect too, since that is how a disk reports a bad sector.
+        // If the mark cannot be written, the next process has to find the damage by itself.
         if !error.is_full() {
             let _ = self.view().manifest.set_suspect(true);
         }

@@ -180,8 +180,13 @@ pub(crate) struct Recent {
 impl Recent {
     /// No records yet. The record `first` is next.
     pub(crate) fn new(first: u64, cache_bytes: usize) -> Self {
-        let (frozen, open) = (VecDeque::new(), Chunk::new(first));
-        Self { frozen, open, frozen_bytes: 0, new_chunks: 0, cache_bytes }
+        Self {
+            frozen: VecDeque::new(),
+            open: Chunk::new(first),
+            frozen_bytes: 0,
+            new_chunks: 0,
+            cache_bytes,
+        }
     }
 
     pub(crate) fn append(&mut self, records: &Chunk) {
@@ -196,6 +201,7 @@ impl Recent {
         if !self.open.is_empty() {
             self.freeze();
         }
+
         self.open.first = chunk.end();
         self.frozen_bytes += chunk.held_bytes();
         self.frozen.push_back(Arc::new(chunk));
@@ -208,6 +214,7 @@ impl Recent {
         // A store with few writes freezes a chunk for each of them. With the capacity of a full
         // chunk, thousands of them would take gigabytes.
         chunk.shrink();
+
         self.frozen_bytes += chunk.held_bytes();
         self.frozen.push_back(Arc::new(chunk));
         self.new_chunks += 1;
@@ -218,6 +225,7 @@ impl Recent {
         if !self.open.is_empty() && self.open.end() <= end {
             self.freeze();
         }
+
         let taken: Vec<_> =
             self.untaken().take_while(|chunk| chunk.end() <= end).cloned().collect();
         self.new_chunks -= taken.len();
@@ -281,8 +289,10 @@ impl Recent {
         if seq < self.first() {
             return None;
         }
+
         let known = self.frozen.partition_point(|chunk| chunk.end() <= seq);
-        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
         for chunk in self.frozen.range(known..) {
             if bytes >= max_bytes {
                 return Some(chunks);
@@ -290,6 +300,7 @@ impl Recent {
             bytes += chunk.record_bytes();
             chunks.push(Arc::clone(chunk));
         }
+
         // An empty chunk would look like the end of all changes.
         if !self.open.is_empty() && self.open.end() > seq {
             chunks.push(Arc::new(self.open.since(seq)));
@@ -323,6 +334,7 @@ mod tests {
         let mut recent = Recent::new(10, 50_000);
         add(&mut recent, 10..20, 20_000);
         assert_eq!(present(&recent), (10..20).collect::<Vec<_>>());
+
         recent.evict(10);
         assert_eq!(present(&recent), (10..20).collect::<Vec<_>>(), "nothing is written");
         recent.evict(15);
@@ -356,6 +368,7 @@ mod tests {
             assert_eq!(recent.take_new(u64::MAX).len(), 1);
             recent.evict(seq + 1);
         }
+
         let capacity = |chunk: &Arc<Chunk>| chunk.bytes.capacity() + 16 * chunk.ends.capacity();
         let taken_bytes = recent.frozen.iter().map(capacity).sum::<usize>();
         assert!(taken_bytes <= bound_bytes, "{taken_bytes} bytes");
@@ -383,6 +396,7 @@ mod tests {
         let mut recent = Recent::new(0, usize::MAX);
         add(&mut recent, 0..3, 10);
         recent.take_new(u64::MAX);
+
         let chunks = recent.since(1, usize::MAX).expect("they are in memory");
         assert!(!chunks.is_empty() && chunks.iter().all(|chunk| !chunk.is_empty()));
         assert!(recent.since(3, usize::MAX).expect("it is the end").is_empty());

@@ -82,8 +82,13 @@ impl StoredPut {
 
     /// Stands for a put that was not read yet.
     pub(crate) fn missing() -> Self {
-        let (modified, value) = (Revision::ZERO, Bytes::default());
-        Self { modified, created: Revision::ZERO, version: 0, lease: None, value }
+        Self {
+            modified: Revision::ZERO,
+            created: Revision::ZERO,
+            version: 0,
+            lease: None,
+            value: Bytes::default(),
+        }
     }
 
     /// Returns the pair as clients get it.
@@ -115,6 +120,7 @@ impl<'a> Record<'a> {
         put_number(self.modified.get(), out);
         put_number(u64::from(self.sub), out);
         put_bytes(self.key, out);
+
         if let Some(put) = &self.put {
             put_number(put.created.get(), out);
             put_number(put.version, out);
@@ -132,6 +138,7 @@ impl<'a> Record<'a> {
         let modified = Revision::new(cursor.number()?);
         let sub = cursor.number_u32()?;
         let key = cursor.bytes().filter(|key| !key.is_empty())?;
+
         let put = match kind {
             DELETED if cursor.is_empty() => None,
             PUT | PUT_WITH_LEASE => Some(PutRecord {
@@ -187,6 +194,7 @@ mod tests {
         let mut bytes = Vec::new();
         samples()[0].encode(&mut bytes);
         assert_eq!(bytes, b"\x01\xac\x02\x00\x03key\x03\x01a value of some length");
+
         bytes.clear();
         Record { modified: Revision::new(2), sub: 1, key: b"k", put: None }.encode(&mut bytes);
         assert_eq!(bytes, [0, 2, 1, 1, b'k']);
@@ -204,6 +212,7 @@ mod tests {
             bytes[0] = 3;
             assert_eq!(Record::decode(&bytes), None);
         }
+
         assert_eq!(Record::decode(&[0, 2, 1, 1, b'k', b'?']), None, "something follows");
         assert_eq!(Record::decode(&[0, 2, 1, 0]), None, "an empty key");
     }

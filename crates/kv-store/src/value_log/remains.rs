@@ -43,18 +43,22 @@ impl Remains {
     /// The segments are in `files`, and the manifest is the file `name` of `other`.
     pub(crate) fn read(
         files: &Files,
-        (other, name): (&Files, &str),
+        other: &Files,
+        name: &str,
         limit: u64,
     ) -> Result<Option<Self>, StoreError> {
         let (manifest, contents) = match Manifest::open_intact_part(other, name, limit) {
             Err(error) if error.is_damage() => return Ok(None),
             opened => opened?,
         };
+
         let mut extents: Vec<Extent> = contents.segments.into_values().collect();
         extents.sort_unstable_by_key(|extent| extent.first);
+
         let mut garbage = contents.garbage;
         garbage.sort_unstable();
         garbage.dedup();
+
         let files = files.clone();
         Ok(contents.state.map(|state| Self { state, files, manifest, extents, garbage }))
     }
@@ -95,12 +99,15 @@ impl Remains {
     ) -> Result<(), StoreError> {
         let next_seq = self.state.checkpoint.next_seq;
         let limits = self.extents.iter().skip(1).map(|next| next.first).chain([next_seq]);
+
         for (extent, limit) in self.extents.iter().zip(limits) {
-            let (name, seqs) = (segment_name(self.manifest.id, extent.number), extent.first..limit);
+            let name = segment_name(self.manifest.id, extent.number);
+            let seqs = extent.first..limit;
             let mut bytes = self.files.read_intact_sectors(&name)?;
             let is_missing = bytes.is_empty();
             bytes.resize(in_memory(extent.frame_bytes + extent.list_bytes), 0);
             let (frames, stored_list) = bytes.split_at(in_memory(extent.frame_bytes));
+
             let list = confirmed_list(extent, frames, stored_list);
             let copies = if is_missing { self.find_copies(&seqs)? } else { BTreeMap::new() };
             let found = match &list {
@@ -108,6 +115,7 @@ impl Remains {
                 None if is_missing => self.copied_records(extent, &copies, seqs),
                 None => self.search_records(frames, seqs),
             };
+
             for (seq, found) in found {
                 if matches!(found, Found::Unknown(_)) || self.garbage.binary_search(&seq).is_err() {
                     take(seq, found)?;
@@ -119,8 +127,11 @@ impl Remains {
 
     /// Returns the intact frames of a segment without a key list, and what may lie between them.
     fn search_records<'a>(&self, frames: &'a [u8], mut seqs: Range<u64>) -> Vec<(u64, Found<'a>)> {
-        let (all, mut found) = (seqs.clone(), Vec::new());
-        let (mut rest, mut has_skipped) = (frames, false);
+        let all = seqs.clone();
+        let mut found = Vec::new();
+        let mut rest = frames;
+        let mut has_skipped = false;
+
         while let Some((frame, part)) = Frame::find(rest, &seqs) {
             found.extend(self.unknown(seqs.start..frame.seq, part.start as u64));
             found.push((frame.seq, Found::Intact(frame.record)));
@@ -128,6 +139,7 @@ impl Remains {
             seqs.start = frame.seq + 1;
             rest = &rest[part.end..];
         }
+
         // Intact frames that do not match the checksum of their list are those of another file.
         if !has_skipped && rest.is_empty() {
             return Vec::from_iter(self.unknown(all, frames.len() as u64));
@@ -141,6 +153,7 @@ impl Remains {
     fn find_copies(&self, seqs: &Range<u64>) -> Result<BTreeMap<u64, Vec<u8>>, StoreError> {
         let id = self.manifest.id;
         let is_listed = |number| self.extents.iter().any(|extent| extent.number == number);
+
         let mut copies = BTreeMap::new();
         for name in self.files.select_segments(|other, number| other == id && !is_listed(number))? {
             let bytes = self.files.read_intact_sectors(&name)?;
@@ -150,6 +163,7 @@ impl Remains {
         Ok(copies)
     }
 
+    /// Returns the `copies` of the records of a missing segment, and what may lie between them.
     fn copied_records<'a>(
         &self,
         extent: &Extent,
@@ -191,11 +205,13 @@ fn confirmed_list(extent: &Extent, frames: &[u8], stored: &[u8]) -> Option<Vec<u
     if is_confirmed(stored) {
         return Some(stored.to_vec());
     }
+
     let mut list = KeyList { bytes: Vec::new(), next_seq: extent.first };
     split(frames).try_for_each(|frame| list.push(frame.seq, frame.record.into()))?;
     is_confirmed(&list.bytes).then_some(list.bytes)
 }
 
+/// Returns what is left of each record of a confirmed key list.
 fn listed_records<'a>(
     extent: &Extent,
     mut frames: &'a [u8],
@@ -214,5 +230,6 @@ fn listed_records<'a>(
         };
         (seq, found)
     };
+
     KeyList::entries(list, extent.first).map_while(|entry| entry).map(record).collect()
 }

@@ -38,13 +38,13 @@ pub(super) struct Extent {
     pub(super) frame_bytes: u64,
     /// 0 if the key list is not stored.
     pub(super) list_bytes: u64,
-    /// That of the key list, stored or not. It shows that no frame is missing or foreign.
+    /// The checksum of the key list, stored or not. It shows that no frame is missing or foreign.
     pub(super) checksum: u32,
 }
 
 /// Where a record is. Memory has one of these for every record.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Location {
     /// Its number, counted from [`Extent::first`].
     seq: u32,
     /// The end of its frame, which starts at the end of the one before.
@@ -56,12 +56,12 @@ struct Place {
 pub(crate) struct Segment {
     pub(super) extent: Extent,
     pub(super) file: Arc<StateFile>,
-    /// Only grows, so all clones share it. The first `records` places belong to this one.
-    places: Arc<RwLock<Vec<Place>>>,
+    /// Only grows, so all clones share it. This clone owns the first `records` locations.
+    locations: Arc<RwLock<Vec<Location>>>,
     records: usize,
     /// The number after that of the last record.
     pub(super) end: u64,
-    /// One bit for each place, set for garbage. Missing words are zero.
+    /// One bit for each location, set for garbage. Missing words are zero.
     garbage: Arc<Vec<u64>>,
     pub(super) garbage_records: u64,
     pub(super) garbage_bytes: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Segment {
 #[derive(Debug)]
 pub(super) struct LoadedSegment {
     pub(super) segment: Segment,
-    /// Has at least all live records.
+    /// The key list, with at least all live records.
     pub(super) list: Vec<u8>,
     pub(super) has_flaw: bool,
 }
@@ -120,7 +120,7 @@ impl Segment {
         Self {
             extent,
             file: Arc::new(file),
-            places: Arc::default(),
+            locations: Arc::default(),
             records: 0,
             end: extent.first,
             garbage: Arc::default(),
@@ -138,36 +138,43 @@ impl Segment {
     ) -> Result<LoadedSegment, StoreError> {
         let mut segment = Self::new(file, extent);
         let is_garbage = |seq| garbage.binary_search(&seq).is_ok();
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
+
         let (list, has_flaw) = match segment.key_list() {
             Ok(list) => (list, false),
             Err(damage) if damage.is_damage() => {
+                // The damage is only a flaw if the frames still yield every live record.
                 let list = segment.derive_key_list(is_garbage).ok();
-                let list = list.or_else(|| segment.skip_damage(is_garbage, limit, &mut places));
+                let list = list.or_else(|| segment.skip_damage(is_garbage, limit, &mut locations));
                 (list.ok_or(damage)?, true)
             }
             Err(error) => return Err(error),
         };
-        if places.is_empty() {
-            places = segment.places_in(&list)?;
+        if locations.is_empty() {
+            locations = segment.locations_in(&list)?;
         }
-        segment.end += places.last().map_or(0, |last| u64::from(last.seq) + 1);
-        (segment.records, segment.places) = (places.len(), Arc::new(RwLock::new(places)));
+
+        segment.end += locations.last().map_or(0, |last| u64::from(last.seq) + 1);
+        segment.records = locations.len();
+        segment.locations = Arc::new(RwLock::new(locations));
         segment.discard(garbage);
         Ok(LoadedSegment { segment, list, has_flaw })
     }
 
-    fn places_in(&self, list: &[u8]) -> Result<Vec<Place>, StoreError> {
+    fn locations_in(&self, list: &[u8]) -> Result<Vec<Location>, StoreError> {
         let mut end = 0;
-        let places = KeyList::entries(list, self.extent.first).map(|entry| {
+        let locations = KeyList::entries(list, self.extent.first).map(|entry| {
             let Listed { seq, value_bytes, head } = entry?;
             end += frame_bytes(seq, head.len() as u64 + u64::from(value_bytes));
-            self.place(seq, end)
+            self.location(seq, end)
         });
-        let places = places.collect::<Option<Vec<_>>>().filter(|_| end == self.extent.frame_bytes);
-        let mut places = places.ok_or_else(|| self.file.damaged("its key list is invalid"))?;
-        places.shrink_to_fit();
-        Ok(places)
+
+        let locations =
+            locations.collect::<Option<Vec<_>>>().filter(|_| end == self.extent.frame_bytes);
+        let mut locations =
+            locations.ok_or_else(|| self.file.damaged("its key list is invalid"))?;
+        locations.shrink_to_fit();
+        Ok(locations)
     }
 
     /// Reads or derives the key list, and checks it.
@@ -175,6 +182,7 @@ impl Segment {
         if self.extent.list_bytes == 0 {
             return self.derive_key_list(|_| false);
         }
+
         let mut list = vec![0; in_memory(self.extent.list_bytes)];
         self.file.read(&mut list, self.extent.frame_bytes)?;
         self.check_key_list(list)
@@ -190,7 +198,9 @@ impl Segment {
     /// Frames of garbage may have damaged values: the checksum of the list covers all the rest.
     fn derive_key_list(&self, is_garbage: impl Fn(u64) -> bool) -> Result<Vec<u8>, StoreError> {
         let mut list = KeyList { bytes: Vec::new(), next_seq: self.extent.first };
-        let (mut buffer, mut offset) = (Vec::new(), 0);
+        let mut buffer = Vec::new();
+        let mut offset = 0;
+
         while offset < self.extent.frame_bytes {
             // The buffer still has the start of a frame that the last read has cut.
             let kept = buffer.len();
@@ -198,6 +208,7 @@ impl Segment {
             buffer.resize(kept + count, 0);
             self.file.read(&mut buffer[kept..], offset)?;
             offset += count as u64;
+
             let mut rest = buffer.as_slice();
             while let Some((frame, behind)) = Frame::split(rest) {
                 let is_usable = frame.is_intact || is_garbage(frame.seq);
@@ -208,43 +219,54 @@ impl Segment {
             }
             buffer.drain(..buffer.len() - rest.len());
         }
+
         self.check_key_list(list.bytes)
     }
 
-    /// Returns the key list of the intact frames, and fills in all `places`, if it is certain that
-    /// only garbage lies between them: every number that a damaged stretch can have had is garbage.
+    /// Returns the key list of the intact frames, and fills in all `locations`, if only garbage can
+    /// lie between them: every number that a damaged stretch can have had is garbage.
     fn skip_damage(
         &self,
         is_garbage: impl Fn(u64) -> bool,
         limit: u64,
-        places: &mut Vec<Place>,
+        locations: &mut Vec<Location>,
     ) -> Option<Vec<u8>> {
         let mut bytes = vec![0; in_memory(self.extent.frame_bytes)];
         for (block, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
             // A bad sector counts as damage like any other.
             let _ = self.file.read(block, offset);
         }
+
         let mut list = KeyList { bytes: Vec::new(), next_seq: self.extent.first };
-        let (mut offset, mut has_skipped) = (0, false);
+        let mut offset = 0;
+        let mut has_skipped = false;
         while offset < bytes.len() {
-            // Spares the search behind damage that has taken a live record.
+            // If the damage has taken a live record, searching for the next frame is pointless.
             let is_intact = Frame::split(&bytes[offset..]).is_some_and(|(it, _)| it.is_intact);
-            (is_intact || is_garbage(list.next_seq)).then_some(())?;
+            if !is_intact && !is_garbage(list.next_seq) {
+                return None;
+            }
+
             let found = Frame::find(&bytes[offset..], &(list.next_seq..limit));
             let (seq, start) = match &found {
                 Some((frame, part)) => (frame.seq, offset + part.start),
                 None => (limit, bytes.len()),
             };
             if start > offset {
-                (list.next_seq < seq && (list.next_seq..seq).all(&is_garbage)).then_some(())?;
-                places.push(self.place(list.next_seq, start as u64)?);
+                let is_only_garbage = list.next_seq < seq && (list.next_seq..seq).all(&is_garbage);
+                if !is_only_garbage {
+                    return None;
+                }
+                locations.push(self.location(list.next_seq, start as u64)?);
                 has_skipped = true;
             }
+
             let Some((frame, part)) = found else { break };
             offset += part.end;
             list.push(seq, frame.record.into())?;
-            places.push(self.place(seq, offset as u64)?);
+            locations.push(self.location(seq, offset as u64)?);
         }
+
         // Intact frames that do not match the checksum of their list are those of another file.
         has_skipped.then_some(list.bytes)
     }
@@ -272,26 +294,34 @@ impl Segment {
         Self { garbage: Arc::default(), garbage_records: 0, garbage_bytes: 0, ..self.clone() }
     }
 
-    /// The place of a record whose frame ends at `end`, if a segment can hold that.
-    fn place(&self, seq: u64, end: u64) -> Option<Place> {
+    /// The location of a record whose frame ends at `end`, if a segment can hold that.
+    fn location(&self, seq: u64, end: u64) -> Option<Location> {
         let seq = u32::try_from(seq.checked_sub(self.extent.first)?).ok()?;
-        Some(Place { seq, end: u32::try_from(end).ok()? })
+        Some(Location { seq, end: u32::try_from(end).ok()? })
     }
 
-    fn places(&self) -> Places<'_> {
-        let all = self.places.read().unwrap_or_else(PoisonError::into_inner);
-        Places { all, records: self.records, first: self.extent.first }
+    fn locations(&self) -> Locations<'_> {
+        let all = self.locations.read().unwrap_or_else(PoisonError::into_inner);
+        Locations { all, records: self.records, first: self.extent.first }
     }
 
     fn is_garbage_at(&self, at: usize) -> bool {
         self.garbage.get(at / 64).is_some_and(|word| word >> (at % 64) & 1 == 1)
     }
 
-    /// Returns the numbers of the records that are garbage, or of the others.
-    pub(super) fn numbers(&self, of_garbage: bool) -> Vec<u64> {
-        let places = self.places();
-        let selected = (0..self.records).filter(|at| self.is_garbage_at(*at) == of_garbage);
-        selected.map(|at| places.seq(at)).collect()
+    pub(super) fn live_numbers(&self) -> Vec<u64> {
+        self.numbers_where(|at| !self.is_garbage_at(at))
+    }
+
+    pub(super) fn garbage_numbers(&self) -> Vec<u64> {
+        self.numbers_where(|at| self.is_garbage_at(at))
+    }
+
+    /// Returns the numbers of the records whose index is selected, in ascending order.
+    fn numbers_where(&self, is_selected: impl Fn(usize) -> bool) -> Vec<u64> {
+        let locations = self.locations();
+        let selected = (0..self.records).filter(|at| is_selected(*at));
+        selected.map(|at| locations.seq(at)).collect()
     }
 
     /// Marks records as garbage. The numbers must ascend. Those of no record here are ignored.
@@ -301,16 +331,18 @@ impl Segment {
         if seqs.is_empty() {
             return;
         }
-        let all = self.places.read().unwrap_or_else(PoisonError::into_inner);
-        let places = Places { all, records: self.records, first: self.extent.first };
+
+        let all = self.locations.read().unwrap_or_else(PoisonError::into_inner);
+        let locations = Locations { all, records: self.records, first: self.extent.first };
         let garbage = Arc::make_mut(&mut self.garbage);
         garbage.resize(self.records.div_ceil(64), 0);
+
         for &seq in seqs {
-            let at = places.first_from(seq);
-            if places.seq(at) == seq && garbage[at / 64] >> (at % 64) & 1 == 0 {
+            let at = locations.first_from(seq);
+            if locations.seq(at) == seq && garbage[at / 64] >> (at % 64) & 1 == 0 {
                 garbage[at / 64] |= 1 << (at % 64);
                 self.garbage_records += 1;
-                self.garbage_bytes += places.frame(at).len() as u64;
+                self.garbage_bytes += locations.frame(at).len() as u64;
             }
         }
     }
@@ -325,14 +357,16 @@ impl Segment {
         max_bytes: usize,
         run: &mut Run,
     ) -> Result<(), StoreError> {
-        let (places, mut seqs) = (self.places(), seqs.peekable());
-        let from = seqs.peek().map_or(self.records, |seq| places.first_from(*seq));
+        let locations = self.locations();
+        let mut seqs = seqs.peekable();
+        let from = seqs.peek().map_or(self.records, |seq| locations.first_from(*seq));
         let is_live =
-            |(at, seq): &(usize, u64)| places.seq(*at) == *seq && !self.is_garbage_at(*at);
+            |(at, seq): &(usize, u64)| locations.seq(*at) == *seq && !self.is_garbage_at(*at);
         let found = (from..self.records).zip(seqs).take_while(is_live);
-        places.plan(found.map(|(at, _)| at), max_bytes, run);
+        locations.plan(found.map(|(at, _)| at), max_bytes, run);
+
         // The writer must not wait for this read.
-        drop(places);
+        drop(locations);
         self.fetch(run)
     }
 
@@ -344,25 +378,28 @@ impl Segment {
         max_bytes: usize,
         run: &mut Run,
     ) -> Result<(), StoreError> {
-        let places = self.places();
-        let live = (places.first_from(from)..self.records).filter(|at| !self.is_garbage_at(*at));
-        places.plan(live, max_bytes, run);
-        drop(places);
+        let locations = self.locations();
+        let live = (locations.first_from(from)..self.records).filter(|at| !self.is_garbage_at(*at));
+        locations.plan(live, max_bytes, run);
+        drop(locations);
         self.fetch(run)
     }
 
-    /// Reads the frames of a [plan](Places::plan) with one system call, and checks them.
+    /// Reads the frames of a [plan](Locations::plan) with one system call, and checks them.
     fn fetch(&self, run: &mut Run) -> Result<(), StoreError> {
         // After an error, the run is empty.
         let mut records = std::mem::take(&mut run.records);
         let start = records.first().map_or(0, |(_, frame)| frame.start);
         let size = records.last().map_or(0, |(_, frame)| frame.end) - start;
+
         if run.bytes.len() < size {
             run.bytes.resize(size, 0);
         }
         if size > 0 {
             self.file.read(&mut run.bytes[..size], start as u64)?;
         }
+
+        // Each range changes from that of a frame in the file to that of its record in the buffer.
         for (seq, bytes) in &mut records {
             let end = bytes.end - start;
             match Frame::split(&run.bytes[bytes.start - start..end]) {
@@ -377,14 +414,14 @@ impl Segment {
     }
 }
 
-/// The places of a segment, while they are locked.
-struct Places<'a> {
-    all: RwLockReadGuard<'a, Vec<Place>>,
+/// The locations of a segment, while they are locked.
+struct Locations<'a> {
+    all: RwLockReadGuard<'a, Vec<Location>>,
     records: usize,
     first: u64,
 }
 
-impl Places<'_> {
+impl Locations<'_> {
     fn seq(&self, at: usize) -> u64 {
         self.first + u64::from(self.all[at].seq)
     }
@@ -402,7 +439,7 @@ impl Places<'_> {
         if highest < self.records && self.seq(highest) == seq {
             return highest;
         }
-        self.all[..highest].partition_point(|place| u64::from(place.seq) < distance)
+        self.all[..highest].partition_point(|location| u64::from(location.seq) < distance)
     }
 
     /// Fills `run` with the offsets of the first of these frames, as many as one read should take.
@@ -429,9 +466,9 @@ pub(super) struct SegmentWriter {
     list: KeyList,
     /// The part of the list that the checksum of the segment covers.
     covered_bytes: usize,
-    /// The frames since the last write, and their places.
+    /// The frames since the last write, and their locations.
     frames: Vec<u8>,
-    places: Vec<Place>,
+    locations: Vec<Location>,
     is_synced: bool,
 }
 
@@ -443,9 +480,16 @@ impl SegmentWriter {
 
     /// Continues a segment whose key list is not stored.
     pub(super) fn resume(segment: Segment, list: Vec<u8>) -> Self {
-        let (covered_bytes, list) = (list.len(), KeyList { bytes: list, next_seq: segment.end });
-        let (frames, places) = (Vec::new(), Vec::new());
-        Self { segment, list, covered_bytes, frames, places, is_synced: true }
+        let covered_bytes = list.len();
+        let list = KeyList { bytes: list, next_seq: segment.end };
+        Self {
+            segment,
+            list,
+            covered_bytes,
+            frames: Vec::new(),
+            locations: Vec::new(),
+            is_synced: true,
+        }
     }
 
     /// The size of all frames, written or not.
@@ -460,15 +504,17 @@ impl SegmentWriter {
 
     /// Returns whether a record with this number is close enough to the first.
     pub(super) fn reaches(&self, seq: u64) -> bool {
-        self.segment.place(seq, 0).is_some()
+        self.segment.location(seq, 0).is_some()
     }
 
     /// Adds a record, whose number must be higher than all others.
     pub(super) fn push(&mut self, seq: u64, record: EncodedRecord<'_>) -> Result<(), StoreError> {
         Frame::append(seq, record, &mut self.frames);
-        let place = self.list.push(seq, record).and(self.segment.place(seq, self.frame_bytes()));
+        let location =
+            self.list.push(seq, record).and(self.segment.location(seq, self.frame_bytes()));
         let invalid = || self.segment.file.damaged(format!("record {seq} is invalid"));
-        self.places.push(place.ok_or_else(invalid)?);
+        self.locations.push(location.ok_or_else(invalid)?);
+
         if self.frames.len() >= STREAM_BYTES { self.write() } else { Ok(()) }
     }
 
@@ -476,33 +522,47 @@ impl SegmentWriter {
         if self.frames.is_empty() {
             return Ok(());
         }
+
         let segment = &mut self.segment;
         segment.file.write(&self.frames, segment.extent.frame_bytes)?;
         segment.extent.frame_bytes += self.frames.len() as u64;
+
         let listed = &self.list.bytes[self.covered_bytes..];
         segment.extent.checksum = crc32c::crc32c_append(segment.extent.checksum, listed);
-        (segment.records, segment.end) = (segment.records + self.places.len(), self.list.next_seq);
-        segment.places.write().unwrap_or_else(PoisonError::into_inner).append(&mut self.places);
-        (self.covered_bytes, self.is_synced) = (self.list.bytes.len(), false);
+        segment.records += self.locations.len();
+        segment.end = self.list.next_seq;
+        segment
+            .locations
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .append(&mut self.locations);
+
+        self.covered_bytes = self.list.bytes.len();
+        self.is_synced = false;
         self.frames.clear();
         Ok(())
     }
 
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         self.write()?;
-        if std::mem::replace(&mut self.is_synced, true) { Ok(()) } else { self.segment.file.sync() }
+        let was_synced = std::mem::replace(&mut self.is_synced, true);
+        if was_synced { Ok(()) } else { self.segment.file.sync() }
     }
 
     /// Ends the segment, and makes it durable.
     pub(super) fn seal(mut self) -> Result<Segment, StoreError> {
         self.write()?;
-        let (extent, list_bytes) = (&mut self.segment.extent, self.list.bytes.len() as u64);
+
+        let extent = &mut self.segment.extent;
+        let list_bytes = self.list.bytes.len() as u64;
         if (1..=extent.frame_bytes / FRAMES_PER_LIST).contains(&list_bytes) {
             self.segment.file.write(&self.list.bytes, extent.frame_bytes)?;
-            (extent.list_bytes, self.is_synced) = (list_bytes, false);
+            extent.list_bytes = list_bytes;
+            self.is_synced = false;
         }
+
         self.sync()?;
-        self.segment.places.write().unwrap_or_else(PoisonError::into_inner).shrink_to_fit();
+        self.segment.locations.write().unwrap_or_else(PoisonError::into_inner).shrink_to_fit();
         Ok(self.segment)
     }
 }

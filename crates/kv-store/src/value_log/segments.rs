@@ -45,6 +45,7 @@ impl Segments {
     ) -> Self {
         let next_number = sealed.iter().map(|segment| segment.extent.number).max().unwrap_or(0) + 1;
         let tail = tail_list.and_then(|list| Some(SegmentWriter::resume(sealed.pop()?, list)));
+
         let mut segments = Self { files, id, next_number, min_bytes, tail_bytes: 0, sealed, tail };
         segments.tail_bytes = segments.full_bytes();
         segments
@@ -71,8 +72,9 @@ impl Segments {
     pub(super) fn create(&mut self, first: u64) -> Result<SegmentWriter, StoreError> {
         let number = self.next_number;
         self.next_number += 1;
+
         let file = self.files.create(&segment_name(self.id, number))?;
-        // Before any commit refers to it.
+        // The directory entry must be durable before any commit refers to the file.
         self.files.sync()?;
         Ok(SegmentWriter::new(file, number, first))
     }
@@ -85,6 +87,7 @@ impl Segments {
         {
             return tail.push(seq, record);
         }
+
         self.seal()?;
         self.tail_bytes = self.full_bytes();
         let tail = self.create(seq)?;
@@ -98,7 +101,9 @@ impl Segments {
     }
 
     fn seal(&mut self) -> Result<(), StoreError> {
-        self.sealed.extend(self.tail.take().map(SegmentWriter::seal).transpose()?);
+        if let Some(tail) = self.tail.take() {
+            self.sealed.push(tail.seal()?);
+        }
         Ok(())
     }
 
@@ -110,12 +115,16 @@ impl Segments {
     /// must ascend.
     pub(super) fn discard(&mut self, seqs: &[u64]) -> Result<(), StoreError> {
         let tail = self.tail.iter_mut().map(|tail| &mut tail.segment);
-        self.sealed.iter_mut().chain(tail).for_each(|segment| segment.discard(seqs));
+        for segment in self.sealed.iter_mut().chain(tail) {
+            segment.discard(seqs);
+        }
+
         // Only sealed segments are collected, and the tail may be too large for what is left.
         self.tail_bytes = self.full_bytes();
         if self.tail.as_ref().is_some_and(|tail| tail.frame_bytes() >= self.tail_bytes) {
             self.seal()?;
         }
+
         self.sealed.retain(|segment| segment.live_bytes() > 0);
         Ok(())
     }
@@ -123,13 +132,15 @@ impl Segments {
     /// Returns to these segments after a failed write, and frees the space that it took in them.
     pub(super) fn roll_back(&mut self, committed: &[Segment]) -> Result<(), StoreError> {
         self.sealed = committed.to_vec();
-        // A tail that has failed records cannot be continued: its clones share their places.
+
+        // A tail that has failed records cannot be continued: its clones share their locations.
         self.tail.take_if(|tail| committed.last().is_none_or(|last| !tail.is_still(last)));
         if let Some(tail) = &mut self.tail
             && let Some(last) = self.sealed.pop()
         {
             tail.segment = last;
         }
+
         committed.last().map_or(Ok(()), |last| last.file.truncate(last.size_bytes()))
     }
 }

@@ -205,6 +205,9 @@ impl Writer {
             if let Some(scrub) = &mut self.scrub {
                 scrub.advance(&sources)?;
             }
+            if !has_more {
+                sources.shared_values.remove_unused();
+            }
 
             wait = match (&blocked, has_more) {
                 (_, true) => Wait::ForBatch(Duration::ZERO),
@@ -414,7 +417,7 @@ impl Writer {
 
         let spare_bytes = if self.is_short { 0 } else { free_bytes.saturating_sub(threshold / 4) };
         self.reserve.fill(part_bytes, spare_bytes);
-        self.sources.queue.set_has_no_room(is_blocked);
+        self.sources.queue.set_is_disk_full(is_blocked);
         // Beside a small state, the Raft log runs out of space first.
         self.sources.queue.set_space_low(self.is_short || free_bytes < SHORT_BYTES);
         self.sources.listeners.set_short(self.is_short);
@@ -533,7 +536,7 @@ impl Writer {
         })?;
         for segment in &view.segments {
             manifest.add(&mut commit, Item::Segment(segment.extent))?;
-            manifest.add(&mut commit, Item::Garbage(&segment.numbers(true)))?;
+            manifest.add(&mut commit, Item::Garbage(&segment.garbage_numbers()))?;
         }
         commit.push(Item::State(&view.state));
         manifest.finish(&commit)?;
