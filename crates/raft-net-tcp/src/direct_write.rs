@@ -46,12 +46,16 @@ impl DirectWrite {
         if bytes > MAX_BYTES {
             return Written::Nothing;
         }
+
         self.buffer.clear();
-        let frame = format::encode_messages(&mut self.buffer, std::slice::from_ref(message));
-        match frame.map(|()| self.stream.send_now(&self.buffer)) {
-            Ok(Ok(count)) if count == self.buffer.len() => Written::All(count),
-            Ok(Ok(count)) if count > 0 => Written::Part(count, self.buffer.split_off(count)),
-            Ok(Ok(_) | Err(_)) | Err(_) => Written::Nothing,
+        if format::encode_messages(&mut self.buffer, std::slice::from_ref(message)).is_err() {
+            return Written::Nothing;
+        }
+
+        match self.stream.send_now(&self.buffer) {
+            Ok(count) if count == self.buffer.len() => Written::All(count),
+            Ok(0) | Err(_) => Written::Nothing,
+            Ok(count) => Written::Part(count, self.buffer.split_off(count)),
         }
     }
 }

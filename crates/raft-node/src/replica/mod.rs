@@ -5,7 +5,7 @@
 //! the code in this module.
 //!
 //! The loop handles events in iterations. During an iteration writes are only collected; at its
-//! end, [`Replica::end_iteration`] proposes all of them at once. So a busy server pays for one log
+//! end, [`Replica::end_iteration`] proposes all of them together. So a busy server pays for one log
 //! write and one message per iteration, not per request.
 //!
 //! Guarantees to clients:
@@ -90,7 +90,7 @@ use trace::{Traces, Waiting};
 use transfer::{Transfers, successor};
 use write_queue::WriteQueue;
 
-/// How long a stopping server waits for requests under way.
+/// How long a stopping server waits for requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How long a commit waits for an append that announces it, before it gets a heartbeat. Under load,
@@ -125,6 +125,7 @@ const FIRST_READ: Ticket = Ticket::new(u64::MAX - 5);
 pub struct Replica<A: Application> {
     raft: Raft,
     application: A,
+
     pending: PendingRequests<A::Waiter, A::Query>,
     write_queue: WriteQueue<A::Waiter>,
     /// The writes of this iteration.
@@ -133,18 +134,21 @@ pub struct Replica<A: Application> {
     committed: VecDeque<(Index, A::Waiter)>,
     /// The request that has begun a joint configuration, and that entry once it is committed.
     joint_change: Option<(Ticket, Option<Index>)>,
+
     /// Also the time that a write has to find its outcome after this node has lost leadership.
     election_timeout_max: Duration,
     was_leader: bool,
     /// The log was empty at the start, and has only got the empty entries of new leaders since.
     is_blank: bool,
+
     keep: LogRetention,
     log_size: LogSize,
     /// The state up to this index is durable.
     stored: Index,
     catch_up: CatchUp,
     /// The core has accepted the snapshot that has arrived last.
-    installs: bool,
+    is_snapshot_accepted: bool,
+
     stop_by: Option<Time>,
     /// When a heartbeat tells the followers of the latest commit.
     announce_at: Option<Time>,
@@ -154,23 +158,29 @@ pub struct Replica<A: Application> {
     repair: StateRepair,
     /// The campaign delay with which the core was configured.
     campaign_delay: Duration,
+
     first_read: Option<FirstRead<A>>,
     traces: Traces<A::Waiter, A::Query>,
     slow_writes: SlowWrites,
+
     disk: DiskHealth,
     slow_disk: SlowDisk,
     full_peers: FullPeers,
     removals: RemovalCheck,
     /// When the log is compacted next while the disk is full.
     next_compaction: Time,
+
     /// `None` after the first vote, or once a leader is known.
     first_election: Option<FirstElection>,
     /// The leader whose log conflicts with committed entries.
     contradicted_by: Option<NodeId>,
+
     actions: Vec<Action>,
     counters: Counters,
-    /// The number of terms with a known leader, and the last of them.
-    leaders_seen: (u64, u64),
+    /// The number of terms with a known leader.
+    leaders_seen: u64,
+    /// The last of those terms.
+    last_led_term: u64,
 }
 
 impl<A: Application> Replica<A> {
@@ -200,7 +210,7 @@ impl<A: Application> Replica<A> {
             log_size: LogSize::default(),
             stored: Index::ZERO,
             catch_up: CatchUp::default(),
-            installs: false,
+            is_snapshot_accepted: false,
             stop_by: None,
             announce_at: None,
             transfers: Transfers::default(),
@@ -218,7 +228,8 @@ impl<A: Application> Replica<A> {
             contradicted_by: None,
             actions: Vec::new(),
             counters: Counters::default(),
-            leaders_seen: (0, 0),
+            leaders_seen: 0,
+            last_led_term: 0,
         }
     }
 
@@ -239,17 +250,25 @@ impl<A: Application> Replica<A> {
 
     /// Notes the records that the log had at startup: the last index and the size of each.
     pub(crate) fn note_records(&mut self, records: impl Iterator<Item = (Index, u64)>) {
-        records.for_each(|(last, bytes)| self.log_size.add_bytes(last, bytes));
+        for (last, bytes) in records {
+            self.log_size.add_bytes(last, bytes);
+        }
     }
 
     /// Returns the deadline for the next [`Event::Wake`].
     pub fn deadline(&self) -> Time {
         let transfer = self.disk.deadline(self.may_transfer_for_space());
         let election = self.first_election.as_ref().and_then(FirstElection::deadline);
-        let own =
-            [self.pending.next_check(), self.stop_by, transfer, election, self.repair.deadline()];
-        let own = own.into_iter().chain([self.write_queue.deadline(), self.announce_at]);
-        own.flatten().fold(self.raft.deadline(), Time::min)
+        let own = [
+            self.pending.next_check(),
+            self.stop_by,
+            transfer,
+            election,
+            self.repair.deadline(),
+            self.write_queue.deadline(),
+            self.announce_at,
+        ];
+        own.into_iter().flatten().fold(self.raft.deadline(), Time::min)
     }
 
     /// Returns the consensus core.
@@ -271,21 +290,7 @@ impl<A: Application> Replica<A> {
                 self.full_peers.on_report(now, &message, &self.raft);
             }
             Event::Message(message) if !self.application.admits_message(&message, &self.raft) => {}
-            Event::Message(message) => {
-                self.application.heard_from(message.from);
-                self.observe_first_election(now, &message);
-
-                // The core responds with the first entries, unless they are compacted by then.
-                let has_lost_entries = matches!(message.body, raft_core::Body::Recover { .. });
-                if has_lost_entries && self.application.needs_snapshots() {
-                    self.compact(now, effects);
-                }
-
-                let classify = |command: &[u8]| self.application.classify(command);
-                if let Some(message) = self.disk.admit(message, &classify) {
-                    self.step(now, Input::Message(message), effects);
-                }
-            }
+            Event::Message(message) => self.on_message(now, message, effects),
             Event::Connected { peer, client_address } => {
                 self.on_connected(now, peer, client_address);
             }
@@ -359,6 +364,8 @@ impl<A: Application> Replica<A> {
         if self.disk.is_full() || self.full_peers.is_active() {
             self.review_full_disks(now, effects);
         }
+
+        // Propose what this iteration has collected.
         self.release_writes(now, effects);
         self.propose(now, effects);
         self.application.writes_proposed(self.raft.last().index, self.stored);
@@ -369,9 +376,12 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ChangeConfig(OWN_CHANGE, change), effects);
         }
+
         self.removals.observe(now, self.raft.last().index);
         self.announce_commit(now, effects);
         self.advance_first_read(now, effects);
+
+        // Transfer leadership on request, or if this node should not lead.
         self.advance_transfers(now, effects);
         self.compare_disks(now, effects);
         if self.must_step_aside() {
@@ -383,6 +393,7 @@ impl<A: Application> Replica<A> {
             effects.push(Effect::Disk(DiskNotice::TransfersLeadership(target)));
             self.step(now, Input::TransferLeadership(TRANSFER_OF_FULL, target), effects);
         }
+
         if self.catch_up.is_review_due(now) {
             self.review_catch_up(now, effects);
         }
@@ -390,9 +401,15 @@ impl<A: Application> Replica<A> {
             self.follow_traces(now, effects);
         }
         if self.slow_writes.is_following() {
-            effects
-                .extend(self.slow_writes.observe(now, &self.raft.status()).map(Effect::SlowWrite));
+            let slow_write = self.slow_writes.observe(now, &self.raft.status());
+            effects.extend(slow_write.map(Effect::SlowWrite));
         }
+
+        self.stop_if_done(now, effects);
+    }
+
+    /// Completes a shutdown once nothing is pending, or its time is up.
+    fn stop_if_done(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         let is_idle = self.pending.is_empty()
             && self.traces.is_empty()
             && self.committed.is_empty()
@@ -409,6 +426,7 @@ impl<A: Application> Replica<A> {
         if !self.raft.has_unannounced_commit() {
             return;
         }
+
         if now < at {
             self.announce_at = Some(at);
         } else {
@@ -417,7 +435,7 @@ impl<A: Application> Replica<A> {
         }
     }
 
-    /// Notes how far the traced writes are, and answers those that are everywhere.
+    /// Notes how far the traced writes are, and responds to those that are everywhere.
     #[cold]
     fn follow_traces(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         let complete = self.traces.observe(now, &self.raft.status());
@@ -429,7 +447,7 @@ impl<A: Application> Replica<A> {
 
     /// Adds the commands that the application proposes by itself, in front of the clients' writes.
     fn add_own_commands(&mut self, now: Time) {
-        // These commands wait while writes are refused. But writes that were accepted earlier in
+        // These commands wait while writes are rejected. But writes that were accepted earlier in
         // this iteration may depend on them.
         if !self.was_leader || self.stop_by.is_some() && self.proposals.is_empty() {
             return;
@@ -437,6 +455,7 @@ impl<A: Application> Replica<A> {
         if self.lacks_space() && self.proposals.is_empty() {
             return self.add_own_commands_without_space(now);
         }
+
         if self.backlog.keeps_waiting(now) {
             self.application.lags();
         }
@@ -449,6 +468,7 @@ impl<A: Application> Replica<A> {
     fn propose(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         self.add_own_commands(now);
         self.write_queue.on_proposed();
+
         let input = match self.proposals.pop() {
             None => return,
             // A single command needs no list, and the empty one keeps its memory for later.
@@ -473,7 +493,7 @@ impl<A: Application> Replica<A> {
         self.is_active_leader() && self.full_peers.blocker().is_none()
     }
 
-    /// Answers all waiting requests, whose outcome this node will not learn.
+    /// Fails all waiting requests, whose outcome this node will not learn.
     fn give_up_all(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         for (waiter, error) in self.pending.take_all(now) {
             self.fail(waiter, error, effects);
@@ -497,7 +517,7 @@ impl<A: Application> Replica<A> {
     }
 
     /// Ends a node after a fatal problem. Returns a failure for every request, including those in
-    /// `effects`, which must not be carried out.
+    /// `effects`, which must not be executed.
     #[cold]
     pub(crate) fn abandon(
         &mut self,
@@ -505,6 +525,7 @@ impl<A: Application> Replica<A> {
         mut effects: Vec<Effect<A>>,
     ) -> Vec<(A::Waiter, A::Error)> {
         self.give_up_all(now, &mut effects);
+
         let mut failures = Vec::new();
         for effect in effects {
             match effect {
@@ -522,6 +543,23 @@ impl<A: Application> Replica<A> {
         failures
     }
 
+    /// Passes a Raft message to the core, as far as the state of the disk allows.
+    fn on_message(&mut self, now: Time, message: Message, effects: &mut Vec<Effect<A>>) {
+        self.application.heard_from(message.from);
+        self.observe_first_election(now, &message);
+
+        // The core responds with the first entries, unless they are compacted by then.
+        let has_lost_entries = matches!(message.body, raft_core::Body::Recover { .. });
+        if has_lost_entries && self.application.needs_snapshots() {
+            self.compact(now, effects);
+        }
+
+        let classify = |command: &[u8]| self.application.classify(command);
+        if let Some(message) = self.disk.admit(message, &classify) {
+            self.step(now, Input::Message(message), effects);
+        }
+    }
+
     fn on_connected(&mut self, now: Time, peer: NodeId, client_address: Option<String>) {
         self.application.connected(peer, client_address);
         self.repair.on_connected(peer);
@@ -537,12 +575,15 @@ impl<A: Application> Replica<A> {
         {
             self.slow_writes.consider(now, begun, || self.raft.status());
         }
+
         let elsewhere = || self.raft.status().leader.filter(|_| !self.was_leader);
         for (waiter, error) in self.pending.take_expired(now, elsewhere) {
             self.fail(waiter, error, effects);
         }
+
         self.step(now, Input::Wake, effects);
         self.request_state(now, effects);
+
         if self.first_election.as_mut().is_some_and(|election| election.take_due(now))
             && !self.disk.is_full()
             && !self.avoids_leadership()
@@ -555,6 +596,7 @@ impl<A: Application> Replica<A> {
     fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect<A>>) {
         let mut actions = std::mem::take(&mut self.actions);
         self.raft.step(now, input, &mut actions);
+
         for action in actions.drain(..) {
             self.counters.count(&action);
             match action {
@@ -566,6 +608,7 @@ impl<A: Application> Replica<A> {
                         self.slow_disk.on_persist(now, &write);
                         self.write_queue.on_persist(now, &write.entries);
                     }
+
                     self.log_size.add(&write.entries);
                     self.is_blank = self.is_blank
                         && write.reset.is_none()
@@ -578,6 +621,7 @@ impl<A: Application> Replica<A> {
                     if self.joint_change.is_some() {
                         self.finish_joint_change(&entries);
                     }
+
                     let waiters = self.take_waiters(&entries);
                     effects.push(Effect::Apply(ApplyWork::Entries { entries, waiters }));
                 }
@@ -595,7 +639,7 @@ impl<A: Application> Replica<A> {
                     self.on_resolved(now, ticket, outcome, effects);
                 }
                 Action::RoleChanged(change) => self.on_role_changed(now, change, effects),
-                // The applied entry tells the application.
+                // The application learns of the new members when their entry is applied.
                 Action::ConfigChanged(_) => {}
                 Action::Compact(upto) => {
                     effects.push(Effect::Compact(upto));
@@ -604,7 +648,7 @@ impl<A: Application> Replica<A> {
                 }
                 Action::SendSnapshot(request) => self.send_snapshot(now, request, effects),
                 Action::InstallSnapshot(snapshot) => {
-                    self.installs = true;
+                    self.is_snapshot_accepted = true;
                     effects.push(Effect::Apply(ApplyWork::InstallSnapshot(snapshot)));
                 }
                 Action::Trace(event) => {
@@ -622,6 +666,7 @@ impl<A: Application> Replica<A> {
                 }
             }
         }
+
         self.actions = actions;
     }
 
@@ -631,6 +676,7 @@ impl<A: Application> Replica<A> {
         // at zero, so this is also correct right after the start.
         let recently = Time::ZERO + now.since(Time::ZERO + self.election_timeout_max);
         let upto = self.catch_up.keep_after().map_or(self.stored, |kept| kept.min(self.stored));
+
         let (retention, tail_bytes) = self.retention();
         let status = self.raft.status();
         let input = retention.compact(upto, tail_bytes, &self.log_size, &status, recently);
@@ -691,7 +737,8 @@ impl<A: Application> Replica<A> {
 
     #[cold]
     fn review_catch_up(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
-        let (peers, budget) = (self.raft.status().peers, self.budget());
+        let peers = self.raft.status().peers;
+        let budget = self.budget();
         if self.catch_up.review(now, &peers, self.stored, &self.log_size, budget) {
             // No further state may be stored for a long time, least of all on a full disk.
             self.compact(now, effects);
@@ -702,9 +749,9 @@ impl<A: Application> Replica<A> {
     /// it.
     fn on_snapshot_arrived(&mut self, now: Time, message: Message, effects: &mut Vec<Effect<A>>) {
         self.disk.on_snapshot(now, true);
-        self.installs = false;
+        self.is_snapshot_accepted = false;
         self.step(now, Input::Message(message), effects);
-        if !self.installs {
+        if !self.is_snapshot_accepted {
             effects.push(Effect::DiscardSnapshot);
         }
     }
@@ -719,6 +766,7 @@ impl<A: Application> Replica<A> {
     ) {
         self.repair.on_installed(upto.is_some());
         self.step(now, Input::SnapshotInstalled(upto.is_some()), effects);
+
         let upto = upto.unwrap_or(Index::ZERO);
         let count = self.committed.partition_point(|(index, _)| *index <= upto);
         let later = self.committed.split_off(count);
@@ -736,7 +784,7 @@ impl<A: Application> Replica<A> {
     fn on_role_changed(&mut self, now: Time, change: RoleChange, effects: &mut Vec<Effect<A>>) {
         let leads = change.role == RoleKind::Leader;
         if self.was_leader && !leads {
-            // A node that stops waits for their outcome until its own deadline.
+            // A stopping node waits for the outcomes of its writes until its own deadline.
             self.pending.leadership_lost(self.stop_by.unwrap_or(now + self.election_timeout_max));
             effects.push(Effect::Apply(ApplyWork::CancelSnapshots));
         }
@@ -747,6 +795,7 @@ impl<A: Application> Replica<A> {
             self.application.leads();
         }
         self.was_leader = leads;
+
         self.transfers.on_role_changed();
         self.step_aside.on_role_changed();
         self.slow_disk.on_role_changed();
@@ -754,14 +803,16 @@ impl<A: Application> Replica<A> {
         self.write_queue.on_role_changed();
         self.application.role_changed(change);
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
+
         if change.leader.is_some() || change.role == RoleKind::Candidate {
             // From here on, election timeouts decide.
             self.first_election = None;
         }
-        let (count, term) = self.leaders_seen;
-        if change.leader.is_some() && change.term.get() > term {
-            self.leaders_seen = (count + 1, change.term.get());
+        if change.leader.is_some() && change.term.get() > self.last_led_term {
+            self.leaders_seen += 1;
+            self.last_led_term = change.term.get();
         }
+
         effects.push(Effect::RoleChanged(change));
     }
 }

@@ -7,7 +7,7 @@ use raft_core::{NodeId, Ticket, Time};
 use super::ticket_map::TicketMap;
 use super::{Deadline, RequestError};
 
-/// The most requests that wait at once, over all clients.
+/// The maximum number of requests that wait concurrently, over all clients.
 const MAX_WAITING: usize = 1 << 17;
 
 /// How often expired requests are looked for.
@@ -24,7 +24,7 @@ pub(crate) struct PendingRequests<W, Q> {
 /// A request that waits.
 #[derive(Debug)]
 pub(crate) struct PendingRequest<W, Q> {
-    /// The client that waits for the answer.
+    /// The client that waits for the response.
     pub(crate) waiter: W,
     pub(crate) kind: RequestKind<Q>,
     pub(crate) deadline: Deadline,
@@ -64,6 +64,7 @@ impl<W, Q> PendingRequests<W, Q> {
         if self.waiting.is_empty() {
             self.next_check = now + CHECK_INTERVAL;
         }
+
         let deadline = Deadline::new(now, timeout);
         let waiting =
             PendingRequest { waiter, kind, deadline, is_orphan: false, redirect_at: None };
@@ -101,7 +102,7 @@ impl<W, Q> PendingRequests<W, Q> {
         (!self.waiting.is_empty()).then_some(self.next_check)
     }
 
-    /// Marks the writes under way after this node has lost leadership. They have until `by` to find
+    /// Marks the pending writes after this node has lost leadership. They have until `by` to find
     /// their outcome.
     pub(crate) fn leadership_lost(&mut self, by: Time) {
         for waiting in self.waiting.values_mut() {
@@ -123,18 +124,23 @@ impl<W, Q> PendingRequests<W, Q> {
             return Vec::new();
         }
         self.next_check = now + CHECK_INTERVAL;
+
         let elsewhere = elsewhere();
         let expired = self.waiting.remove_if(|waiting| {
             let is_redirected = waiting.redirect_at.is_some_and(|at| at <= now);
             waiting.deadline.expires_at <= now || is_redirected && elsewhere.is_some()
         });
-        let answers = expired.into_iter().map(|waiting| {
-            let is_over = waiting.deadline.expires_at <= now;
-            let error = elsewhere.filter(|_| !is_over).map(RequestError::Elsewhere);
-            let error = error.unwrap_or_else(|| waiting.give_up(now));
+
+        let failures = expired.into_iter().map(|waiting| {
+            let error = match elsewhere {
+                Some(leader) if now < waiting.deadline.expires_at => {
+                    RequestError::Elsewhere(leader)
+                }
+                _ => waiting.give_up(now),
+            };
             (waiting.waiter, error)
         });
-        answers.collect()
+        failures.collect()
     }
 
     /// Removes and returns every request.

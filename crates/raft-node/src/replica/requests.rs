@@ -37,7 +37,7 @@ impl<A: Application> Replica<A> {
             Err(self.application.explain(RequestError::Busy))
         } else {
             // The status borrows single fields, because the application is borrowed mutably.
-            let counters = (&self.counters, self.leaders_seen.0);
+            let counters = (&self.counters, self.leaders_seen);
             let peers = (self.removals, &self.full_peers);
             self.application
                 .check(&mut call, &|| status(&self.raft, counters, &self.disk, peers, now))
@@ -217,7 +217,7 @@ impl<A: Application> Replica<A> {
     }
 
     fn status(&self, now: Time) -> NodeStatus {
-        let counters = (&self.counters, self.leaders_seen.0);
+        let counters = (&self.counters, self.leaders_seen);
         status(&self.raft, counters, &self.disk, (self.removals, &self.full_peers), now)
     }
 
