@@ -40,7 +40,7 @@ impl<N: Node> Service for Routes<N> {
         if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() {
             let routes = Arc::clone(self);
             let body = stream.clone();
-            return stream.answer_later(async move { routes.serve_rare(head, body).await });
+            return stream.respond_later(async move { routes.serve_rare(head, body).await });
         }
 
         // The most frequent calls need no task, if the node knows their sender already.
@@ -52,7 +52,7 @@ impl<N: Node> Service for Routes<N> {
         }
 
         let routes = Arc::clone(self);
-        stream.answer_later(async move {
+        stream.respond_later(async move {
             let sender = match sender {
                 Some(known) => known,
                 None => Box::pin(routes.sender(token)).await,

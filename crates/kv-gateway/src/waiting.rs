@@ -127,12 +127,12 @@ impl Waiting {
 impl Service for Waiting {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
         if etcd::is_grpc(&head) {
-            return stream.answer(etcd::grpc_unavailable(self.rejection()));
+            return stream.respond(etcd::grpc_unavailable(self.rejection()));
         }
 
         let response = self.respond(&head.into_request(()));
         let body = stream.clone();
-        stream.answer_later(async move {
+        stream.respond_later(async move {
             Incoming::Http2(body).discard().await;
             response
         });

@@ -14,7 +14,7 @@ use super::{Calls, raise};
 use crate::leader::{Callback, Target, Waiter, timed_out};
 use crate::node::Node;
 
-/// Room for the rest of a usual write, so that encoding it moves no value twice.
+/// Space for the rest of a usual write, so that encoding it moves no value twice.
 const STRUCTURE_BYTES: usize = 192;
 
 pub(crate) struct FirstAttempt {
@@ -63,7 +63,7 @@ impl<F: Continuation> Callback for Forwarded<F> {
 }
 
 /// Holds a first attempt until its operation asks for it.
-pub(super) type Made = Option<Box<Mutex<Option<FirstAttempt>>>>;
+pub(super) type Slot = Option<Box<Mutex<Option<FirstAttempt>>>>;
 
 impl<N: Node> Calls<N> {
     /// Begins a read that may take `max_timeout` at most. Returns `None`, and does not create the
@@ -75,11 +75,11 @@ impl<N: Node> Calls<N> {
         callback: impl FnOnce() -> F,
     ) -> Option<()> {
         let timeout = self.shared.timeout.min(max_timeout.unwrap_or(Duration::MAX));
-        self.begin(Rpc::Range(range), (Instant::now(), timeout), callback)
+        self.begin(Rpc::Range(range), Instant::now(), timeout, callback)
     }
 
-    /// Does the same for a write, if it can have an ID. Its keys and values have at most
-    /// `size_bytes`.
+    /// As [`begin_read`](Self::begin_read), for a write that can have an ID. Its keys and values
+    /// have at most `size_bytes`.
     pub(crate) fn begin_write<F: Continuation>(
         &self,
         (write, size_bytes): (&Write<'_>, usize),
@@ -98,8 +98,8 @@ impl<N: Node> Calls<N> {
         let timeout = self.shared.timeout.min(max_timeout.unwrap_or(Duration::MAX));
         let mut bytes = Vec::with_capacity(size_bytes + STRUCTURE_BYTES);
         let begun = write.encode(&mut bytes).ok().and_then(|()| match leader {
-            Some(leader) => self.begin_forward(leader, (id, &bytes), (now, timeout), callback),
-            None => self.begin(Rpc::WriteOnce(id, &bytes), (now, timeout), callback),
+            Some(leader) => self.begin_forward(leader, id, &bytes, now, timeout, callback),
+            None => self.begin(Rpc::WriteOnce(id, &bytes), now, timeout, callback),
         });
 
         if begun.is_none() {
@@ -111,7 +111,8 @@ impl<N: Node> Calls<N> {
     fn begin<F: Continuation>(
         &self,
         call: Rpc<'_>,
-        (began, timeout): (Instant, Duration),
+        began: Instant,
+        timeout: Duration,
         callback: impl FnOnce() -> F,
     ) -> Option<()> {
         let write_id = if let Rpc::WriteOnce(id, _) = call { Some(id) } else { None };
@@ -126,8 +127,10 @@ impl<N: Node> Calls<N> {
     fn begin_forward<F: Continuation>(
         &self,
         leader: Target,
-        (write_id, bytes): (WriteId, &[u8]),
-        (began, timeout): (Instant, Duration),
+        write_id: WriteId,
+        bytes: &[u8],
+        began: Instant,
+        timeout: Duration,
         callback: impl FnOnce() -> F,
     ) -> Option<()> {
         let call = Rpc::WriteOnce(write_id, bytes);

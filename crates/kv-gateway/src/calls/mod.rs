@@ -41,7 +41,7 @@ const USUAL_WRITE_BYTES: usize = 512;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long the node's view of the leader is cached: much less than an election takes.
-const LEADER_KNOWN: Duration = Duration::from_millis(50);
+const LEADER_CACHE_TTL: Duration = Duration::from_millis(50);
 
 /// How long a call that cannot be retried waits for a leader after its successor is known. A leader
 /// that has handed over still responds to what it had accepted.
@@ -56,17 +56,17 @@ const MAX_READ_WAIT: Duration = Duration::from_mins(10);
 /// Executes operations on behalf of one caller.
 pub(crate) struct Calls<N: Node> {
     pub(crate) caller: Caller,
-    shared: Arc<Shared<N>>,
-    first: first_attempt::Made,
+    shared: Arc<PerThread<N>>,
+    first: first_attempt::Slot,
 }
 
 /// What the calls of all callers on one thread share.
-struct Shared<N: Node> {
+struct PerThread<N: Node> {
     dispatcher: Dispatcher<N>,
     leader: Leader,
     timeout: Duration,
     started_at: Instant,
-    state: Mutex<State>,
+    state: Mutex<ClientState>,
     /// The leader according to the status of this node. The lock lets all calls that wait for a
     /// slow leader share one request for it.
     known_leader: AsyncMutex<Recent<Option<u64>>>,
@@ -82,18 +82,20 @@ struct Revisions {
     applied: AtomicU64,
 }
 
-struct State {
+/// What a thread knows as a client of the cluster: its write IDs, and the leader.
+struct ClientState {
     /// The write IDs of anonymous callers, and the store's time for all.
     write_ids: WriteIds,
     /// The store gives each client number to one user.
     of_users: HashMap<u32, WriteIds>,
+    /// The leader to which this node last redirected a request.
     named_leader: Recent<Target>,
     /// Whether a write has gone to this node to renew `named_leader`.
     is_renewing_leader: bool,
     had_leader: Recent<()>,
 }
 
-impl State {
+impl ClientState {
     fn name_leader(&mut self, leader: Target) {
         self.named_leader = Recent::new(leader);
         self.is_renewing_leader = false;
@@ -106,11 +108,11 @@ impl State {
 
         // A write that this node redirects needs a task. If one write renews the name early, a
         // whole batch need not do so when the name expires.
-        if age >= LEADER_KNOWN / 4 && !self.is_renewing_leader {
+        if age >= LEADER_CACHE_TTL / 4 && !self.is_renewing_leader {
             self.is_renewing_leader = true;
             return None;
         }
-        (age < LEADER_KNOWN).then(|| leader.clone())
+        (age < LEADER_CACHE_TTL).then(|| leader.clone())
     }
 
     fn write_ids(&mut self, caller: Caller) -> &mut WriteIds {
@@ -118,13 +120,14 @@ impl State {
         if self.of_users.len() >= MAX_IDLE_USERS && !self.of_users.contains_key(&user) {
             self.of_users.retain(|_, ids| ids.has_pending());
         }
+
         let ids = self.of_users.entry(user).or_default();
         ids.follow(&self.write_ids);
         ids
     }
 }
 
-/// A value that is cached for [`LEADER_KNOWN`].
+/// A value that is cached for [`LEADER_CACHE_TTL`].
 struct Recent<T>(Option<(T, Instant)>);
 
 impl<T: Clone> Recent<T> {
@@ -134,7 +137,7 @@ impl<T: Clone> Recent<T> {
 
     fn fresh(&self) -> Option<T> {
         let (value, at) = self.0.as_ref()?;
-        (at.elapsed() < LEADER_KNOWN).then(|| value.clone())
+        (at.elapsed() < LEADER_CACHE_TTL).then(|| value.clone())
     }
 }
 
@@ -148,11 +151,14 @@ enum Abandon {
 }
 
 /// Releases a write ID, also if the client cancels the request.
-struct Allocated<'a, N: Node>(WriteId, &'a Calls<N>);
+struct AllocatedId<'a, N: Node> {
+    id: WriteId,
+    calls: &'a Calls<N>,
+}
 
-impl<N: Node> Drop for Allocated<'_, N> {
+impl<N: Node> Drop for AllocatedId<'_, N> {
     fn drop(&mut self) {
-        self.1.release(Some(self.0));
+        self.calls.release(Some(self.id));
     }
 }
 
@@ -164,23 +170,22 @@ impl<N: Node> Calls<N> {
 
     /// Returns the calls of the node itself on another thread.
     pub(crate) fn for_thread(&self, thread: usize) -> Self {
-        let Shared { dispatcher, timeout, revisions, .. } = &*self.shared;
+        let PerThread { dispatcher, timeout, revisions, .. } = &*self.shared;
         Self::with_parts(dispatcher.for_thread(thread), *timeout, Arc::clone(revisions))
     }
 
     fn with_parts(dispatcher: Dispatcher<N>, timeout: Duration, revisions: Arc<Revisions>) -> Self {
-        let (named_leader, had_leader) = (Recent(None), Recent(None));
-        let shared = Shared {
+        let shared = PerThread {
             dispatcher,
             leader: Leader::default(),
             timeout,
             started_at: Instant::now(),
-            state: Mutex::new(State {
+            state: Mutex::new(ClientState {
                 write_ids: WriteIds::default(),
                 of_users: HashMap::new(),
-                named_leader,
+                named_leader: Recent(None),
                 is_renewing_leader: false,
-                had_leader,
+                had_leader: Recent(None),
             }),
             known_leader: AsyncMutex::new(Recent(None)),
             revisions,
@@ -212,6 +217,7 @@ impl<N: Node> Calls<N> {
         if matches!(write, Write::Transaction(transaction) if transaction.is_read_only()) {
             return Box::pin(self.execute_read(&Rpc::Write(&bytes))).await;
         }
+
         let now = self.first_attempt().map_or_else(Instant::now, |(began, _)| began);
         let deadline = now + self.shared.timeout;
         let mut needs_time = self.state().write_ids.needs_time(now - self.shared.started_at);
@@ -219,22 +225,27 @@ impl<N: Node> Calls<N> {
             if needs_time {
                 Box::pin(self.learn_time(self.as_node().call(&Rpc::Time))).await;
             }
+
             let id = self.first_attempt().and_then(|(_, id)| id);
             let id = id.or_else(|| self.state().write_ids(self.caller).allocate());
-            let Some(id) = id.map(|id| Allocated(id, self)) else { break };
-            if let Some(result) = self.execute(&Rpc::WriteOnce(id.0, &bytes), deadline).await {
+            let Some(guard) = id.map(|id| AllocatedId { id, calls: self }) else { break };
+            if let Some(result) = self.execute(&Rpc::WriteOnce(guard.id, &bytes), deadline).await {
                 return result;
             }
-            // The ID had the time of a node that lags far behind, so give that time to catch up.
+
+            // The ID had the time of a node that lags far behind, so let that node catch up.
             if Instant::now() + POLL_INTERVAL >= deadline {
                 return Err(RpcError::Overwritten);
             }
             sleep(POLL_INTERVAL).await;
             needs_time = true;
         }
+
         self.execute(&Rpc::Write(&bytes), deadline).await.unwrap_or_else(|| Err(unexpected()))
     }
 
+    /// Learns the store's time, which write IDs contain, from the response to `request`.
+    ///
     /// If the request fails, the write goes without an ID, and the next one tries again.
     #[cold]
     async fn learn_time(&self, request: impl Future<Output = RpcResult>) {
@@ -281,9 +292,10 @@ impl<N: Node> Calls<N> {
         self.as_node().read(nothing().into()).await.map(|_| ())
     }
 
-    /// Does the same, but fails on a node that stays behind.
+    /// Waits as [`confirm`](Self::confirm) does, but fails on a node that stays behind.
     pub(crate) async fn confirm_here(&self) -> Result<(), RpcError> {
-        let (node, deadline) = (self.as_node(), Instant::now() + self.shared.timeout);
+        let node = self.as_node();
+        let deadline = Instant::now() + self.shared.timeout;
         loop {
             match node.call_here(Rpc::Range(nothing())).await {
                 // Another read would have to reach a later index, and be redirected too.
@@ -355,12 +367,14 @@ impl<N: Node> Calls<N> {
                     }
                     _ => self.attempt(call, retry, left, Abandon::OnSuccessor).await,
                 };
+
                 match retry.after(Attempt::Response(result.as_ref().map(|(_, reply)| reply))) {
                     Decision::Return => return Some(result),
                     Decision::NewId => return None,
                     Decision::Unknown => break,
                     Decision::Retry => {}
                 }
+
                 let reports_doubt =
                     matches!(result, Err(RpcError::Timeout { outcome: Outcome::Unknown, .. }));
                 match retry.next_pause(self.shared.started_at.elapsed().subsec_micros()) {
@@ -371,6 +385,7 @@ impl<N: Node> Calls<N> {
             };
             sleep(pause).await;
         }
+
         // Clients of etcd know this error as "may have been applied".
         Some(Err(RpcError::LeadershipLost))
     }
@@ -389,10 +404,13 @@ impl<N: Node> Calls<N> {
         abandon: Abandon,
     ) -> RpcResult {
         let deadline = Instant::now() + timeout;
-        let (has_id, first) = (matches!(call, Rpc::WriteOnce(..)), self.take_first_attempt());
+        let has_id = matches!(call, Rpc::WriteOnce(..));
+        let first = self.take_first_attempt();
+
         // Under load, this saves most writes at a follower the trip through its own event loop.
         let known =
             if has_id && first.is_none() { self.state().named_leader.fresh() } else { None };
+
         let mut forwarded = None;
         let leader = if let Some(leader) = first.as_ref().and_then(|first| first.leader.clone()) {
             forwarded = first;
@@ -411,10 +429,12 @@ impl<N: Node> Calls<N> {
                 }
                 return result;
             };
+
             let leader = Target { id, client_address: client_address.map(Arc::from) };
             self.state().name_leader(leader.clone());
             leader
         };
+
         // Boxed, so that requests at the leader do not carry its memory.
         Box::pin(self.forward(leader, call, retry, deadline, abandon, forwarded)).await
     }
@@ -429,7 +449,7 @@ impl<N: Node> Calls<N> {
         abandon: Abandon,
         first: Option<Box<FirstAttempt>>,
     ) -> RpcResult {
-        // A frozen or partitioned leader closes no connection, so only this node's own view tells
+        // A frozen or partitioned leader closes no connection, so only this node's own view shows
         // that waiting is useless.
         let superseded = || async {
             self.wait_for_leader_change(leader.id, abandon).await;
@@ -437,6 +457,7 @@ impl<N: Node> Calls<N> {
                 sleep(HANDOVER_GRACE).await;
             }
         };
+
         let ask = |call| {
             let request = (self.caller, call);
             let timeout = deadline.saturating_duration_since(Instant::now());
@@ -450,6 +471,7 @@ impl<N: Node> Calls<N> {
             None => ask(call.clone()).await?,
         };
         raise(&self.shared.revisions.written, header.revision.get());
+
         if let RpcReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
             // This node may take long to reach the leader's time, and the next ID needs it.
             Box::pin(self.learn_time(ask(Rpc::Time))).await;
@@ -466,7 +488,7 @@ impl<N: Node> Calls<N> {
     /// These have write IDs, so they may start over immediately.
     async fn supervise(self, id: u64, backlog: Arc<Backlog>) {
         loop {
-            backlog.wait_for_delay(LEADER_KNOWN).await;
+            backlog.wait_for_delay(LEADER_CACHE_TTL).await;
             if self.has_leader_changed(id, Abandon::OnSuccessor).await {
                 backlog.fail_callbacks();
             }
@@ -477,7 +499,7 @@ impl<N: Node> Calls<N> {
     async fn wait_for_leader_change(&self, id: u64, abandon: Abandon) {
         loop {
             // Nearly all calls are over before this.
-            sleep(LEADER_KNOWN).await;
+            sleep(LEADER_CACHE_TTL).await;
             if self.has_leader_changed(id, abandon).await {
                 return;
             }
@@ -501,6 +523,7 @@ impl<N: Node> Calls<N> {
         if let Some(leader) = known.fresh() {
             return leader;
         }
+
         let leader = self.status().await.ok().and_then(|(_, status)| status.node.leader);
         *known = Recent::new(leader);
         leader
@@ -516,6 +539,7 @@ impl<N: Node> Calls<N> {
         if self.had_leader() {
             return true;
         }
+
         let status = Box::pin(self.status()).await;
         let has_leader = status.is_ok_and(|(_, status)| status.node.leader.is_some());
         if has_leader {
@@ -535,7 +559,7 @@ impl<N: Node> Calls<N> {
     pub(crate) async fn catch_up(&self) {
         // A first attempt is made only by a node that has caught up.
         if !self.is_caught_up() && self.first_attempt().is_none() {
-            // If it fails, the node has lost the others, and the client gets what there is.
+            // On failure, the node is cut off from the others, and serves the state that it has.
             Box::pin(self.confirm_while_led()).await;
         }
     }
@@ -559,7 +583,7 @@ impl<N: Node> Calls<N> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ClientState> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

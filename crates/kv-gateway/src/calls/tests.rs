@@ -33,8 +33,11 @@ impl Node for Failing {
 #[tokio::test]
 async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
     use RpcError::{Busy, KeyNotFound, LeadershipLost, NoLeader, ShuttingDown};
-    let (short, long) = (4 * POLL_INTERVAL, Duration::from_mins(1));
+
+    let short = 4 * POLL_INTERVAL;
+    let long = Duration::from_mins(1);
     let timed_out = |outcome| RpcError::Timeout { waited_millis: 1, outcome };
+
     for (errors, timeout, right) in [
         (vec![timed_out(Outcome::Unknown)], short, timed_out(Outcome::Unknown)),
         (vec![LeadershipLost, timed_out(Outcome::NotApplied)], short, LeadershipLost),
@@ -93,9 +96,14 @@ impl Node for Follower {
     fn connect(&self, id: u64, _: Option<String>, answer: Answer<MemberConnection>) {
         let (node_id, address) = self.1.lock().unwrap().clone();
         assert_eq!(id, node_id);
-        let (version, cluster_id) = (PROTOCOL_VERSION, HEADER.cluster_id);
-        let (limits, server) = (Limits::default(), String::new());
-        let welcome = Welcome { version, cluster_id, node_id, limits, server };
+
+        let welcome = Welcome {
+            version: PROTOCOL_VERSION,
+            cluster_id: HEADER.cluster_id,
+            node_id,
+            limits: Limits::default(),
+            server: String::new(),
+        };
         answer.send(MemberConnection {
             stream: Arc::new(TcpStream::connect(address).unwrap()),
             welcome,
@@ -138,14 +146,16 @@ fn assert_has_whole_timeout(timeout_millis: u32) {
     assert!(Duration::from_millis(timeout_millis.into()) > TIMEOUT / 10 * 9, "{timeout_millis}");
 }
 
-/// Starts a leader, and returns its address. `None` stands for no answer.
+/// Starts a leader, and returns its address. `None` stands for no response.
 fn start_leader(
     mut script: impl FnMut(Rpc<'_>) -> Option<Result<RpcReply, RpcError>> + Send + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
+
     let serve = move |mut socket: TcpStream| {
-        let (mut frames, mut out) = (FrameReader::new(1024), Vec::new());
+        let mut frames = FrameReader::new(1024);
+        let mut out = Vec::new();
         while frames.fill(&mut socket).is_ok_and(|count| count > 0) {
             while let Some(body) = frames.next_frame().unwrap() {
                 let RpcRequest { id, call, timeout_millis, .. } = RpcRequest::decode(body).unwrap();
@@ -159,6 +169,7 @@ fn start_leader(
             let _ = socket.write_all(&std::mem::take(&mut out));
         }
     };
+
     std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
     address
 }
@@ -182,6 +193,7 @@ async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer
     let mut errors = vec![RpcError::LeadershipLost, timed_out, RpcError::LeadershipLost];
     let next = start_leader(move |_| Some(errors.pop().map_or_else(|| Ok(renewed()), Err)));
     let led = led_by_silent_leader(next);
+
     let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
     assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
 }
@@ -202,6 +214,7 @@ async fn no_write_waits_for_a_silent_leader_once_its_successor_is_known() {
 async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_be_applied() {
     use WriteOutcome::{Forgotten, NotApplied};
     const NOW_MILLIS: u64 = 10 * MAX_VALID_MILLIS;
+
     for (too_late, mut loses_answer, right) in [
         (NotApplied, false, Ok(stored())),
         (NotApplied, true, Ok(stored())),
@@ -223,6 +236,7 @@ async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_
                 }
             })
         });
+
         let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
         assert_eq!(write_at_follower(Arc::new(Mutex::new((2, leader))), &put).await, right);
         assert_eq!(applied.load(Ordering::SeqCst), u64::from(right.is_ok()));
@@ -240,6 +254,7 @@ impl Node for Shaky {
         assert_has_whole_timeout(request.timeout_millis);
         let mut numbers = self.1.lock().unwrap();
         numbers.push(id.number);
+
         let stored = (HEADER, RpcReply::Put(PutReply::default()));
         let result = numbers.len().is_multiple_of(2).then_some(stored);
         Ok(RpcResponse::new(request.id, result.ok_or(RpcError::LeadershipLost)))
@@ -259,6 +274,7 @@ async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled
     let calls = Calls::new(Arc::clone(&node), TIMEOUT).for_thread(2);
     calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
     let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
+
     let attempt = async || {
         let (sender, first) = oneshot::channel::<FirstAttempt>();
         calls.begin_write((&put, 2), None, || sender).unwrap();
@@ -270,11 +286,13 @@ async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled
         assert!(calls.state().write_ids.has_pending());
         drop(cancelled);
     };
+
     tokio::select! {
         () = test => {}
         () = calls.dispatcher().submit() => unreachable!(),
         () = calls.dispatcher().deliver(arrivals.by_thread.remove(2).answers) => unreachable!(),
     }
+
     assert_eq!(*node.1.lock().unwrap(), [1, 1, 2]);
     assert!(!calls.state().write_ids.has_pending());
 }
@@ -460,7 +478,7 @@ fn one_write_renews_the_name_of_the_leader_before_it_expires() {
     for _ in 0..2 {
         state.name_leader(LEADER);
         let named_at = state.named_leader.0.as_ref().unwrap().1;
-        let ages = [Duration::ZERO, LEADER_KNOWN / 2, LEADER_KNOWN / 2, LEADER_KNOWN];
+        let ages = [Duration::ZERO, LEADER_CACHE_TTL / 2, LEADER_CACHE_TTL / 2, LEADER_CACHE_TTL];
         let is_forwarded = ages.map(|age| state.route_write(named_at + age).is_some());
         assert_eq!(is_forwarded, [true, false, true, false]);
     }

@@ -123,7 +123,7 @@ impl<N: Node> Continuation for Pending<N> {
         etcd.calls.conclude(first.write_id, first.leader.as_ref(), &header);
         etcd.meters().received_bytes.inc_by(self.request_bytes as u64);
         let response = Ok(Unary::new(message, &etcd.shared.memory));
-        self.stream.answer(etcd.respond(self.path, response, self.metered));
+        self.stream.respond(etcd.respond(self.path, response, self.metered));
     }
 }
 
@@ -138,7 +138,7 @@ impl<N: Node> Pending<N> {
 
         let calls = etcd.calls.after(first);
         let etcd = Arc::new(Etcd { calls, ..etcd.for_caller(etcd.calls.caller) });
-        stream.answer_later(async move { etcd.serve_metered(call, metered).await });
+        stream.respond_later(async move { etcd.serve_metered(call, metered).await });
     }
 }
 

@@ -83,6 +83,7 @@ impl<'a> Frame<'a> {
         let [high, middle, low, kind, flags, stream @ ..] = *header;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         let stream = u32::from_be_bytes(stream) & MAX_NUMBER;
+
         let (has_right_stream, has_right_length) = match kind {
             DATA | HEADERS | CONTINUATION => (stream != 0, true),
             PRIORITY => (stream != 0, length == 5),
@@ -101,6 +102,7 @@ impl<'a> Frame<'a> {
         if !has_right_length || length > MAX_PAYLOAD_BYTES {
             return Err(Violation(Code::FrameSizeError, "invalid frame length"));
         }
+
         let Some((payload, rest)) = rest.split_at_checked(length) else { return Ok(None) };
         *input = rest;
         Ok(Some(Self { kind, flags, stream, payload }))
@@ -112,13 +114,17 @@ impl<'a> Frame<'a> {
 
     /// Returns the payload of `DATA` or `HEADERS` without padding and priority.
     pub(super) fn content(&self) -> Result<&'a [u8], Violation> {
-        let (mut start, mut padding) = (0, 0);
+        let mut start = 0;
+        let mut padding = 0;
         if self.has(PADDED) {
-            (start, padding) = (1, self.payload.first().copied().map_or(0, usize::from));
+            start = 1;
+            padding = self.payload.first().copied().map_or(0, usize::from);
         }
         if self.kind == HEADERS && self.has(HAS_PRIORITY) {
+            // The priority is a stream dependency of four bytes, and a weight of one.
             start += 5;
         }
+
         let end = self.payload.len().checked_sub(padding);
         let content = end.and_then(|end| self.payload.get(start..end));
         content.ok_or(Violation(Code::ProtocolError, "a frame is shorter than its padding"))

@@ -16,7 +16,7 @@ pub(super) const MAX_HEAD_BYTES: u32 = 64 << 10;
 // A string that HPACK skips must not pass for a value.
 const _: () = assert!(MAX_HEAD_BYTES as usize <= MAX_STRING_BYTES);
 
-/// Room for the fields of a call from Go's gRPC.
+/// Space for the fields of a call from Go's gRPC.
 const USUAL_FIELDS: usize = 8;
 
 /// The head of a well-formed request.
@@ -32,6 +32,7 @@ pub(crate) struct Head {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fields(Vec<Field>);
 
+/// The fields of a head or of trailers, as far as they are decoded.
 #[derive(Debug, Default)]
 pub(super) struct PartialHead {
     method: Option<Bytes>,
@@ -54,7 +55,8 @@ impl PartialHead {
             return;
         }
         self.size_bytes += field.size_bytes();
-        let place = match &*field.name {
+
+        let pseudo_header = match &*field.name {
             b":method" => &mut self.method,
             b":scheme" => &mut self.scheme,
             b":authority" => &mut self.authority,
@@ -64,10 +66,13 @@ impl PartialHead {
                 return;
             }
         };
-        // These four come first, and once each.
-        self.is_malformed |= place.replace(field.value).is_some() || !self.others.0.is_empty();
+
+        // Pseudo-headers come before all other fields, and once each.
+        let is_duplicate = pseudo_header.replace(field.value).is_some();
+        self.is_malformed |= is_duplicate || !self.others.0.is_empty();
     }
 
+    /// Adds a regular field. Returns `None` if the field makes the request malformed.
     fn add_other(&mut self, field: Field) -> Option<()> {
         let Field { name, value } = &field;
         let is_plain = |byte: &u8| matches!(byte, b'a'..=b'z' | b'-');
@@ -77,6 +82,7 @@ impl PartialHead {
         if value.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
             return None;
         }
+
         match &**name {
             // These belong to HTTP/1 (section 8.2.2).
             b"connection" | b"transfer-encoding" | b"upgrade" => return None,
@@ -90,6 +96,7 @@ impl PartialHead {
             }
             _ => {}
         }
+
         if self.others.0.is_empty() {
             self.others.0.reserve(USUAL_FIELDS);
         }
@@ -109,6 +116,7 @@ impl PartialHead {
         if self.is_malformed || self.scheme.is_none() {
             return None;
         }
+
         Some(Head {
             method: Method::from_bytes(&self.method?).ok()?,
             path: PathAndQuery::from_maybe_shared(path).ok()?,
@@ -133,11 +141,13 @@ impl Head {
         // requests of web pages need one.
         uri.authority = self.authority.and_then(|host| Authority::from_maybe_shared(host).ok());
         uri.scheme = uri.authority.is_some().then_some(Scheme::HTTP);
+
         let mut request = Request::new(body);
         *request.method_mut() = self.method;
-        // It has a scheme exactly if it has a host, and that is the only rule.
+        // This cannot fail: the URI has a scheme exactly if it has a host.
         *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
         *request.version_mut() = Version::HTTP_2;
+
         let convert = |Field { name, value }| {
             let name = HeaderName::from_lowercase(&name).ok()?;
             Some((name, HeaderValue::from_maybe_shared(value).ok()?))
@@ -158,6 +168,7 @@ mod tests {
             let [name, value] = [name, value].map(Bytes::copy_from_slice);
             PartialHead::default().add_other(Field { name, value }).is_some()
         };
+
         for text in (0..=u8::MAX).map(|byte| [b'x', byte]) {
             assert_eq!(is_accepted(&text, b""), HeaderName::from_lowercase(&text).is_ok());
             assert_eq!(is_accepted(b"x", &text), HeaderValue::from_bytes(&text).is_ok());

@@ -63,12 +63,12 @@ const STATIC_TABLE: [(&str, &str); 61] = [
 /// The index of `:status: 200`.
 const STATUS_OK: u8 = 8;
 
-/// The fields in every answer of gRPC. The encoder adds only these, so that its table never fills.
+/// The fields in every gRPC response. The encoder adds only these, so that its table never fills.
 const FREQUENT: [Plain<'_>; 2] = [GRPC_TYPE, GRPC_OK];
 pub(super) const GRPC_TYPE: Plain<'_> = ("content-type", b"application/grpc");
 pub(super) const GRPC_OK: Plain<'_> = ("grpc-status", b"0");
 
-/// The name and the value of a field in an answer.
+/// The name and the value of a field in a response.
 pub(super) type Plain<'a> = (&'a str, &'a [u8]);
 
 /// Returns the fields of a map as the [`Encoder`] takes them.
@@ -102,6 +102,7 @@ pub(super) struct Decoder {
     skip_bytes: usize,
 }
 
+/// What the decoder expects next. A field that `is_added` enters the dynamic table.
 #[derive(Debug)]
 enum Next {
     /// The table can change its size only before the first field (section 4.2).
@@ -149,9 +150,12 @@ impl Decoder {
             joined.extend_from_slice(part);
             &joined
         };
+
         loop {
             let skipped = self.skip_bytes.min(rest.len());
-            (self.skip_bytes, rest) = (self.skip_bytes - skipped, &rest[skipped..]);
+            self.skip_bytes -= skipped;
+            rest = &rest[skipped..];
+
             let mut after = rest;
             match self.step(&mut after) {
                 Ok(field) => field.into_iter().for_each(&mut each),
@@ -160,11 +164,13 @@ impl Decoder {
             }
             rest = after;
         }
+
         if !is_last {
             // A string that comes in many small frames must not be copied for each of them.
             self.partial = if rest.len() == joined.len() { joined } else { rest.to_vec() };
             return Ok(());
         }
+
         let next = std::mem::replace(&mut self.next, Next::FirstField);
         let is_complete = matches!(next, Next::FirstField | Next::Field);
         if is_complete && rest.is_empty() && self.skip_bytes == 0 { Ok(()) } else { Err(MALFORMED) }
@@ -197,8 +203,11 @@ impl Decoder {
             }
             (_, LITERAL_TO_INDEX..) => self.begin_literal(take_integer(block, 6)?, true)?,
             (Next::FirstField, TABLE_SIZE..) => {
-                let size = Some(take_integer(block, 5)?).filter(|size| *size <= TABLE_BYTES);
-                self.max_bytes = size.ok_or(Stop::Malformed)?;
+                let size = take_integer(block, 5)?;
+                if size > TABLE_BYTES {
+                    return Err(Stop::Malformed);
+                }
+                self.max_bytes = size;
                 self.evict();
             }
             (_, TABLE_SIZE..) => return Err(Stop::Malformed),
@@ -232,6 +241,7 @@ impl Decoder {
     }
 }
 
+/// Writes the fields of the responses to one client.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     /// The dynamic table, as places in [`FREQUENT`].
@@ -256,7 +266,7 @@ impl Encoder {
         }
     }
 
-    /// Appends the head of an answer, or its trailers, which have no status.
+    /// Appends the head of a response, or its trailers, which have no status.
     pub(super) fn encode<'a>(
         &mut self,
         status: Option<StatusCode>,
@@ -267,6 +277,7 @@ impl Encoder {
             self.table = Table::Closed;
             out.push(TABLE_SIZE);
         }
+
         match status {
             Some(StatusCode::OK) => out.push(INDEXED | STATUS_OK),
             Some(status) => self.put_field(":status", status.as_str().as_bytes(), out),
@@ -288,6 +299,7 @@ impl Encoder {
         } else {
             out.push(LITERAL);
         }
+
         for text in [name.as_bytes(), value] {
             put_integer(0, text.len(), out);
             out.extend_from_slice(text);
@@ -303,6 +315,7 @@ fn take_integer(block: &mut &[u8], bits: u32) -> Result<usize, Stop> {
     if number < mask {
         return Ok(number);
     }
+
     // No length and no index needs more digits.
     for shift in [0, 7, 14, 21] {
         let digit = *block.split_off_first().ok_or(Stop::Incomplete)?;
@@ -334,14 +347,17 @@ fn take_string(block: &mut &[u8], skip_bytes: &mut usize) -> Result<Bytes, Stop>
         *skip_bytes = length;
         return Ok(Bytes::from_static(&SKIPPED));
     }
+
     let text = block.split_off(..length).ok_or(Stop::Incomplete)?;
     if !is_coded {
         return Ok(Bytes::copy_from_slice(text));
     }
+
     // The shortest code has five bits.
     let mut plain = Vec::with_capacity(length * 8 / 5);
     httlib_huffman::decode(text, &mut plain, DecoderSpeed::FiveBits)
         .map_err(|_| Stop::Malformed)?;
+
     // The padding must be up to seven ones (section 5.2). The library lets zeros pass.
     let code_bits: usize = plain.iter().map(|byte| usize::from(CODES[usize::from(*byte)].0)).sum();
     let ones = text.last().map_or(0, |last| last.trailing_ones().min(7)) as usize;
@@ -364,14 +380,17 @@ mod tests {
 
     #[test]
     fn frequent_fields_take_one_byte_while_the_client_keeps_a_table() {
-        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new());
+        let mut encoder = Encoder::default();
+        let mut decoder = Decoder::new();
         let mut fields = HeaderMap::new();
         fields.insert("content-type", HeaderValue::from_static("application/grpc"));
         fields.insert("grpc-status", HeaderValue::from_static("0"));
+
         for (table_bytes, length) in [(4096, 47), (8192, 3), (100, 48), (4096, 47)] {
             encoder.limit_table(table_bytes);
             let mut block = Vec::new();
             encoder.encode(Some(StatusCode::OK), plain(&fields), &mut block);
+
             assert_eq!(block.len(), length);
             let right = [":status=200", "content-type=application/grpc", "grpc-status=0"];
             assert_eq!(decode(&mut decoder, &block).unwrap(), right);
@@ -391,11 +410,14 @@ mod tests {
     #[test]
     fn every_ending_of_a_coded_text_is_read() {
         for [one, two] in (0..=u16::MAX).step_by(3).map(u16::to_be_bytes) {
-            let (text, mut coded, mut bytes) = ([b'a', one, two], Vec::new(), Vec::new());
+            let text = [b'a', one, two];
+            let mut coded = Vec::new();
+            let mut bytes = Vec::new();
             httlib_huffman::encode(&text, &mut coded).unwrap();
             put_integer(HUFFMAN, coded.len(), &mut bytes);
             bytes.extend(coded);
             assert_eq!(take_string(&mut bytes.as_slice(), &mut 0).unwrap(), text.as_slice());
+
             // Whatever these bits mean, they must not make the library panic.
             let _ = take_string(&mut [HUFFMAN | 3, 0xff, one, two].as_slice(), &mut 0);
             let _ = take_string(&mut [HUFFMAN | 2, one, two].as_slice(), &mut 0);

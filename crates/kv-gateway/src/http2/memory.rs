@@ -1,4 +1,4 @@
-//! [`Memory`]: the bytes that requests and their unsent answers hold.
+//! [`Memory`]: the bytes that requests and their unsent responses hold.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

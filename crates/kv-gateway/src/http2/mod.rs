@@ -6,8 +6,8 @@
 //! * [`Session`] is the state of one connection, without its socket: bytes in, bytes out. `frame`,
 //!   `hpack` and `head` are the formats that it reads and writes.
 //! * [`serve`] moves the bytes, and passes each request to the [`Service`], which may start a task
-//!   for it. All answers that are ready at the same moment leave in one write.
-//! * [`Memory`] limits the bytes that requests and unsent answers hold.
+//!   for it. All responses that are ready at the same moment leave in one write.
+//! * [`Memory`] limits the bytes that requests and unsent responses hold.
 //!
 //! Not here: server push, priorities, `CONNECT`, and the upgrade from HTTP/1.1. Trailers of
 //! requests are dropped.
@@ -47,7 +47,7 @@ pub(crate) use self::head::{Fields, Head};
 pub(crate) use self::memory::Memory;
 pub(crate) use self::session::{Exceeded, Limits};
 
-/// The most bytes that are read from a connection before the others have their turn.
+/// The maximum number of bytes that are read from a connection before the others have their turn.
 const READ_BYTES: usize = 64 << 10;
 
 thread_local! {
@@ -61,7 +61,7 @@ thread_local! {
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(crate) trait Service: Send + Sync + 'static {
-    /// Begins to serve a request, and sees to it that its stream gets an answer.
+    /// Begins to serve a request, and sees to it that its stream gets a response.
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle);
 
     /// Returns the limits that are in force now.
@@ -69,7 +69,7 @@ pub(crate) trait Service: Send + Sync + 'static {
 }
 
 /// Serves a connection of which `input` was read already. After `stop`, it accepts only the
-/// requests that are in flight, and ends with the last answer.
+/// requests that are in flight, and ends with the last response.
 pub(crate) async fn serve(
     socket: impl Into<Socket>,
     input: Vec<u8>,
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
     head_timeout: Duration,
     stop: impl Future,
 ) -> io::Result<()> {
-    let session = Shared(Arc::new(Mutex::new(Session::new(memory, service.limits()))));
+    let session = SharedSession(Arc::new(Mutex::new(Session::new(memory, service.limits()))));
     let mut connection = Connection {
         socket: socket.into(),
         input: Vec::new(),
@@ -87,6 +87,7 @@ pub(crate) async fn serve(
         head_timeout,
         head_timer: None,
     };
+
     let served = async {
         connection.receive(&input)?;
         drop(input);
@@ -95,15 +96,19 @@ pub(crate) async fn serve(
             ended = poll_fn(|context| connection.poll(context)) => return ended,
             _ = stop => {}
         }
+
+        // Shut down gracefully: requests that the client has sent already may still arrive.
         connection.session.lock().announce_stop();
         let polled = poll_fn(|context| connection.poll(context));
         if let Ok(ended) = timeout(GRACE_PERIOD, polled).await {
             return ended;
         }
+
         connection.session.lock().go_away(Code::NoError, STOPPING);
         poll_fn(|context| connection.poll(context)).await
     };
     let result = served.await;
+
     connection.session.lock().close_streams();
     // The client may have left, or may never read.
     let _ = timeout(CLOSE_TIMEOUT, Box::pin(connection.close())).await;
@@ -113,9 +118,9 @@ pub(crate) async fn serve(
 /// A session that its connection shares with the tasks of its requests. All of them run on one
 /// thread, so that none waits for the lock.
 #[derive(Clone, Debug)]
-struct Shared(Arc<Mutex<Session>>);
+struct SharedSession(Arc<Mutex<Session>>);
 
-impl Shared {
+impl SharedSession {
     fn lock(&self) -> MutexGuard<'_, Session> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -125,7 +130,7 @@ struct Connection<S> {
     socket: Socket,
     /// The beginning of the next frame.
     input: Vec<u8>,
-    session: Shared,
+    session: SharedSession,
     service: Arc<S>,
     head_timeout: Duration,
     /// Runs while the handshake, or the head of this stream, is incomplete.
@@ -136,6 +141,7 @@ impl<S: Service> Connection<S> {
     /// Moves bytes in both directions. Is ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let _ = self.poll_flush(context)?;
+
         let mut session = self.session.lock();
         if session.is_finished() {
             return Poll::Ready(Ok(()));
@@ -143,12 +149,14 @@ impl<S: Service> Connection<S> {
         session.wake_for_output(context.waker());
         let takes_input = session.takes_input();
         drop(session);
+
         if let Some((_, timer)) = &mut self.head_timer
             && timer.as_mut().poll(context).is_ready()
         {
             let late = Violation(Code::ProtocolError, "handshake or request headers timed out");
             return Poll::Ready(Err(self.fail(late)));
         }
+
         if takes_input {
             if ready!(self.poll_read(context))? == 0 {
                 return Poll::Ready(Ok(()));
@@ -167,6 +175,7 @@ impl<S: Service> Connection<S> {
             let mut space = ReadBuf::new(&mut input[kept..kept + READ_BYTES]);
             ready!(Pin::new(&mut self.socket).poll_read(context, &mut space))?;
             let count = space.filled().len();
+
             input[..kept].copy_from_slice(&self.input);
             Poll::Ready(self.receive(&input[..kept + count]).map(|()| count))
         })
@@ -206,10 +215,13 @@ impl<S: Service> Connection<S> {
         let received = self.session.lock().receive(input, &mut requests);
         let taken = received.map_err(|violation| self.fail(violation))?;
         self.input = input[taken..].to_vec();
+
         for (id, head) in requests {
-            let (session, wants_body) = (self.session.clone(), head.method != Method::HEAD);
+            let session = self.session.clone();
+            let wants_body = head.method != Method::HEAD;
             self.service.begin(head, StreamHandle { session, id, wants_body });
         }
+
         let awaited = self.session.lock().awaited_head();
         if awaited != self.head_timer.as_ref().map(|(id, _)| *id) {
             self.head_timer = awaited.map(|id| (id, Box::pin(sleep(self.head_timeout))));
@@ -231,32 +243,33 @@ impl<S: Service> Connection<S> {
     }
 }
 
+/// One stream of a connection, through which a service reads the request and responds.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamHandle {
-    session: Shared,
+    session: SharedSession,
     id: StreamId,
     wants_body: bool,
 }
 
 impl StreamHandle {
-    /// Sends the answer, without a task if it can.
-    pub(crate) fn answer(&self, answer: Response<Body>) {
-        if let Body::Message(message) = answer.body()
-            && answer.headers().is_empty()
+    /// Sends the response, without a task if it can.
+    pub(crate) fn respond(&self, response: Response<Body>) {
+        if let Body::Message(message) = response.body()
+            && response.headers().is_empty()
             && self.session.lock().send_message(self.id, message)
         {
             return;
         }
-        self.answer_later(std::future::ready(answer));
+        self.respond_later(std::future::ready(response));
     }
 
-    /// Starts a task that sends the answer. The future is dropped if the client cancels.
-    pub(crate) fn answer_later(
+    /// Starts a task that sends the response. The future is dropped if the client cancels.
+    pub(crate) fn respond_later(
         &self,
-        answer: impl Future<Output = Response<Body>> + Send + 'static,
+        response: impl Future<Output = Response<Body>> + Send + 'static,
     ) {
         // In a box, so that a long stream does not keep the memory of its beginning.
-        let send = self.clone().send(Box::pin(answer));
+        let send = self.clone().send(Box::pin(response));
         self.session.lock().start(self.id, || tokio::spawn(send).abort_handle());
     }
 
@@ -276,9 +289,9 @@ impl StreamHandle {
         seen
     }
 
-    async fn send(self, answer: impl Future<Output = Response<Body>>) {
+    async fn send(self, response: impl Future<Output = Response<Body>>) {
         let mut body = {
-            let (head, body) = answer.await.into_parts();
+            let (head, body) = response.await.into_parts();
             let is_message = matches!(body, Body::Message(_));
             let fields = is_message.then_some(GRPC_TYPE).into_iter().chain(plain(&head.headers));
             let is_last = body.is_end_stream() || !self.wants_body;
@@ -288,10 +301,12 @@ impl StreamHandle {
             }
             body
         };
+
         if let Body::Message(message) = &mut body {
             self.send_data(std::mem::take(message)).await;
             return self.session.lock().send_fields(self.id, None, [GRPC_OK], true);
         }
+
         while let Some(Ok(frame)) = body.frame().await {
             let content = match frame.into_trailers() {
                 Ok(it) => return self.session.lock().send_fields(self.id, None, plain(&it), true),
@@ -315,12 +330,12 @@ impl StreamHandle {
         self.session.lock().poll_data(self.id, context)
     }
 
-    /// Waits for the same. Loses nothing if it is cancelled.
+    /// Waits for [`poll_data`](Self::poll_data). Loses nothing if it is cancelled.
     pub(crate) fn data(&self) -> impl Future<Output = Option<io::Result<Bytes>>> {
         poll_fn(|context| self.poll_data(context))
     }
 
-    /// Counts more memory for the request. Without any, it resets the stream and returns false.
+    /// Counts more memory for the request. If none is left, resets the stream and returns false.
     pub(crate) fn hold(&self, bytes: usize) -> bool {
         self.session.lock().hold(self.id, bytes)
     }

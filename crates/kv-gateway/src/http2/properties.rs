@@ -73,9 +73,11 @@ struct Model {
 impl Model {
     /// Returns `None` if the session closes the connection.
     fn send(&mut self, kind: u8, flags: u8, id: StreamId, payload: &[u8]) -> Option<()> {
-        let (mut input, mut requests) = (Vec::new(), Vec::new());
+        let mut input = Vec::new();
+        let mut requests = Vec::new();
         frame::put(&mut input, kind, flags, id, payload);
         assert_eq!(self.session.receive(&input, &mut requests).ok()?, input.len());
+
         let number = || Frame::take(&mut input.as_slice()).unwrap().unwrap().number();
         match (kind, self.streams.get_mut(&id)) {
             (HEADERS, _) => self.last_stream = self.last_stream.max(id),
@@ -92,6 +94,7 @@ impl Model {
             }
             _ => {}
         }
+
         self.streams.extend(requests.iter().map(|(id, _)| (*id, (self.initial_bytes, 0))));
         Some(())
     }
@@ -112,6 +115,7 @@ impl Model {
                 self.streams.remove(&frame.stream);
             }
         }
+
         assert!(output.is_empty());
         self.checked_bytes = self.session.output().len();
     }
@@ -163,6 +167,7 @@ impl Model {
             }
             Step::SocketFull | Step::Respond(..) | Step::Finish(..) | Step::Message(..) => {}
         }
+
         self.check_output();
         Some(())
     }
@@ -173,6 +178,7 @@ impl Model {
         while self.checked_bytes > 0 {
             self.take(Step::Fetch(usize::MAX))?;
         }
+
         let is_stuck = |(window_bytes, owed_bytes): &(i64, _)| *window_bytes > 0 && *owed_bytes > 0;
         assert!(!self.streams.values().any(is_stuck), "a response is stuck");
         Some(())
@@ -184,7 +190,8 @@ type Literal = (bool, bool, Vec<u8>, Vec<u8>);
 
 /// Encodes the fields. One that has entered the table is then repeated by its index.
 fn encode(literals: &[Literal]) -> (Vec<u8>, Vec<Field>) {
-    let (mut block, mut fields) = (Vec::new(), Vec::new());
+    let mut block = Vec::new();
+    let mut fields = Vec::new();
     for (is_added, is_coded, name, value) in literals {
         block.push(u8::from(*is_added) << 6);
         for plain in [name, value] {
@@ -197,6 +204,7 @@ fn encode(literals: &[Literal]) -> (Vec<u8>, Vec<Field>) {
             block.extend(length.checked_sub(127));
             block.extend(text);
         }
+
         let field = Field { name: name.clone().into(), value: value.clone().into() };
         fields.extend(vec![field; 1 + usize::from(*is_added)]);
         block.extend(is_added.then_some(0xbe));
@@ -223,12 +231,18 @@ proptest! {
         let memory = Memory::default();
         let mut session = Session::new(memory.for_connection(), Limits { streams: 4, ..LIMITS });
         session.receive(&frames([]), &mut Vec::new()).unwrap();
-        let (window_bytes, initial_bytes, streams) = (65_535, 65_535, BTreeMap::new());
-        let (last_stream, checked_bytes) = (0, 0);
-        let mut model =
-            Model { session, last_stream, window_bytes, initial_bytes, streams, checked_bytes };
+        let mut model = Model {
+            session,
+            last_stream: 0,
+            window_bytes: 65_535,
+            initial_bytes: 65_535,
+            streams: BTreeMap::new(),
+            checked_bytes: 0,
+        };
+
         model.run(steps);
         model.session.close_streams();
+
         prop_assert_eq!(memory.all_bytes(), 0);
     }
 
@@ -242,12 +256,15 @@ proptest! {
         part_bytes in 1..30_usize,
     ) {
         let (mut block, fields) = encode(&literals);
-        let [mut split, mut whole] = [Decoder::new(), Decoder::new()];
+        let mut split = Decoder::new();
+        let mut whole = Decoder::new();
+
         // Often enough for the table to evict entries.
         for _ in 0..12 {
             prop_assert_eq!(&decode(&mut split, &block, part_bytes).unwrap(), &fields);
             prop_assert_eq!(&decode(&mut whole, &block, block.len()).unwrap(), &fields);
         }
+
         for (at, byte) in changes {
             *at.get_mut(&mut block) = byte;
         }

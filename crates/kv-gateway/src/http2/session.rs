@@ -5,10 +5,10 @@
 //!
 //! # Invariants
 //!
-//! 1. A stream is in `streams` from its head to the end of its answer, or to its reset. If the
+//! 1. A stream is in `streams` from its head to the end of its response, or to its reset. If the
 //!    server has reset it, later frames are dropped: they may have been in flight (section 5.1).
-//! 2. `memory` has the `request_bytes` and `answer_bytes` of all streams.
-//! 3. A stream with unsent bytes and room in its own window is in `sendable`.
+//! 2. `memory` has the `request_bytes` and `response_bytes` of all streams.
+//! 3. A stream with unsent bytes and space in its own window is in `sendable`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -34,10 +34,10 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// request that does not read holds up no other one.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Beyond this much output, the content of answers waits in its stream.
+/// Beyond this much output, the content of responses waits in its stream.
 const FULL_OUTPUT_BYTES: usize = 128 << 10;
 
-/// Beyond this much output, nothing is read: the client asks, or pings, and fetches no answers.
+/// Beyond this much output, nothing is read: the client asks, or pings, and fetches no responses.
 const MAX_OUTPUT_BYTES: usize = 2 * FULL_OUTPUT_BYTES;
 
 /// The capacity that an empty output keeps.
@@ -49,7 +49,7 @@ const STREAM_BYTES: usize = 4 << 10;
 /// How many more requests may be reset than are answered, besides all that may be open at a time.
 const MAX_EARLY_RESETS: usize = 10_000;
 
-/// How many frames of settings may arrive at once. Each can change the window of every stream.
+/// How many frames of settings one read may contain. Each can change the window of every stream.
 const MAX_SETTINGS: usize = 32;
 
 /// How many frames one field block may have: up to 64 MiB, of which little is kept.
@@ -60,14 +60,14 @@ pub(super) const STOPPING: &str = "the node is shutting down";
 
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
-/// Beyond these, requests are refused.
+/// Beyond these, requests are rejected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) streams: usize,
     /// The limit that the client learns at the start, and at which it queues its requests.
     pub(crate) advertised_streams: Option<u32>,
     pub(crate) memory_bytes: usize,
-    /// Returns the fields of an answer that explains the refusal of a request with these fields.
+    /// Returns the fields of a response that explains why a request with these fields is rejected.
     /// Without one, the request is reset.
     pub(crate) explain: fn(Exceeded, &Fields) -> Option<HeaderMap>,
 }
@@ -141,19 +141,19 @@ struct Stream {
     unread: Vec<u8>,
     /// Bytes that have arrived since the window of the stream was last extended.
     arrived_bytes: usize,
-    is_request_whole: bool,
+    is_request_complete: bool,
     /// The rest of the content length, if the request has one.
     missing_bytes: Option<u64>,
     reader: Option<Waker>,
     request_bytes: usize,
 
-    is_answered: bool,
+    has_response: bool,
     unsent: Bytes,
     /// The bytes that the client still takes. Its settings can make this negative.
     window_bytes: i64,
     is_in_sendable: bool,
     writer: Option<Waker>,
-    answer_bytes: usize,
+    response_bytes: usize,
 }
 
 type Requests = Vec<(StreamId, Head)>;
@@ -161,20 +161,23 @@ type Requests = Vec<(StreamId, Head)>;
 // The connection as a whole.
 impl Session {
     pub(super) fn new(memory: Memory, limits: Limits) -> Self {
-        let (mut settings, mut output) = (Vec::new(), Vec::new());
         let sizes = [
             (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
             (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES),
         ];
         // `limits.streams` is not advertised: clients would wait at it without a message.
         let streams = limits.advertised_streams.map(|count| (frame::MAX_CONCURRENT_STREAMS, count));
+        let mut settings = Vec::new();
         for (name, value) in sizes.into_iter().chain(streams) {
             settings.extend(name.to_be_bytes());
             settings.extend(value.to_be_bytes());
         }
+
+        let mut output = Vec::new();
         frame::put(&mut output, frame::SETTINGS, 0, 0, &settings);
         let more = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
         frame::put(&mut output, frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
+
         Self {
             expected: Expected::Preface,
             streams: BTreeMap::new(),
@@ -223,7 +226,7 @@ impl Session {
         }
     }
 
-    /// Notes that the socket takes no more. Until it does, answers stay with their senders, which
+    /// Notes that the socket takes no more. Until it does, responses stay with their senders, which
     /// then produce no further ones.
     pub(super) fn on_socket_full(&mut self) {
         self.is_socket_full = true;
@@ -254,7 +257,7 @@ impl Session {
 
     /// Tells the client that later streams are not served, so that it may retry them elsewhere.
     pub(super) fn go_away(&mut self, code: Code, reason: &str) {
-        // A second one would name a later stream.
+        // A second GOAWAY would name a later stream.
         if !std::mem::replace(&mut self.is_going_away, true) {
             self.put_go_away(self.last_stream, code, reason);
         }
@@ -289,13 +292,13 @@ impl Session {
     fn cancel(&mut self, id: StreamId) {
         let Some(stream) = self.remove(id) else { return };
         // Also counts resets that a client provokes instead of sending them.
-        self.early_resets += usize::from(!stream.is_answered);
+        self.early_resets += usize::from(!stream.has_response);
         stream.task.inspect(AbortHandle::abort);
     }
 
     fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
-        self.memory.remove(stream.request_bytes + stream.answer_bytes);
+        self.memory.remove(stream.request_bytes + stream.response_bytes);
         wake(&mut stream.reader);
         if self.sendable.len() > 2 * self.streams.len() {
             self.sendable.retain(|id| self.streams.contains_key(id));
@@ -307,7 +310,7 @@ impl Session {
 // Frames of the client.
 impl Session {
     /// Handles the whole frames in `input`, and returns their size. Each of the new `requests`
-    /// needs an answer.
+    /// needs a response.
     pub(super) fn receive(
         &mut self,
         input: &[u8],
@@ -321,15 +324,18 @@ impl Session {
                 Some(_) => return Err(Violation(Code::ProtocolError, "this is not HTTP/2")),
             }
         }
+
         let mut settings = 0;
         while let Some(frame) = Frame::take(&mut rest)? {
             self.on_frame(frame, requests)?;
             settings += usize::from(frame.kind == frame::SETTINGS);
-            if self.early_resets > MAX_EARLY_RESETS + self.limits.streams || settings > MAX_SETTINGS
-            {
+
+            let max_early_resets = MAX_EARLY_RESETS + self.limits.streams;
+            if self.early_resets > max_early_resets || settings > MAX_SETTINGS {
                 return Err(Violation(Code::EnhanceYourCalm, "too many resets or settings"));
             }
         }
+
         self.send_waiting();
         Ok(input.len() - rest.len())
     }
@@ -356,6 +362,7 @@ impl Session {
             Expected::AnyFrame if kind != frame::CONTINUATION => {}
             _ => return Err(out_of_order),
         }
+
         // The server opens no streams, so those with even IDs stay idle.
         let is_idle = stream > self.last_stream || stream != 0 && stream.is_multiple_of(2);
         match kind {
@@ -396,8 +403,9 @@ impl Session {
         if is_complete {
             return self.on_fields(block, requests);
         }
+
         block.frames += 1;
-        // A flood of them would never end (section 10.5).
+        // Without a limit, a flood of CONTINUATION frames would never end (section 10.5).
         if block.frames >= MAX_BLOCK_FRAMES {
             return Err(Violation(Code::EnhanceYourCalm, "too many CONTINUATION frames"));
         }
@@ -405,6 +413,7 @@ impl Session {
         Ok(())
     }
 
+    /// Handles a complete field block: opens a stream for its request, or rejects the request.
     fn on_fields(&mut self, block: Block, requests: &mut Requests) -> Result<(), Violation> {
         let Block { stream: id, is_last, head, .. } = block;
         if id.is_multiple_of(2) {
@@ -415,6 +424,7 @@ impl Session {
             return self.on_trailers(id, &head, is_last);
         }
         self.last_stream = id;
+
         if self.is_going_away {
             // The GOAWAY has told the client that it may retry this stream elsewhere (section 6.8).
             self.last_abandoned = id;
@@ -426,27 +436,30 @@ impl Session {
             return Ok(());
         }
         if head.is_too_large {
-            self.refuse(id, &head.others, Exceeded::HeadBytes(MAX_HEAD_BYTES), is_last);
+            self.reject(id, &head.others, Exceeded::HeadBytes(MAX_HEAD_BYTES), is_last);
             return Ok(());
         }
-        let (request_bytes, missing_bytes) = (STREAM_BYTES + head.size_bytes, head.content_length);
+
+        let request_bytes = STREAM_BYTES + head.size_bytes;
+        let missing_bytes = head.content_length;
         let Limits { streams, memory_bytes, .. } = self.limits;
         let exceeded = if self.streams.len() >= streams {
             Some(Exceeded::Streams(streams))
         } else {
             self.memory.is_exhausted(memory_bytes).then_some(Exceeded::MemoryBytes(memory_bytes))
         };
+
         let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);
         match (head.finish().filter(|_| !lacks_content), exceeded) {
             // A malformed request costs only its stream (section 8.1.1).
             (None, _) => self.reset(id, Code::ProtocolError),
             (Some(request), Some(exceeded)) => {
-                self.refuse(id, &request.fields, exceeded, is_last);
+                self.reject(id, &request.fields, exceeded, is_last);
             }
             (Some(request), None) => {
                 let window_bytes = self.initial_window_bytes;
                 let stream = Stream {
-                    is_request_whole: is_last,
+                    is_request_complete: is_last,
                     missing_bytes,
                     request_bytes,
                     window_bytes,
@@ -460,17 +473,18 @@ impl Session {
         Ok(())
     }
 
-    /// Refuses a request without keeping anything of it.
-    fn refuse(&mut self, id: StreamId, request: &Fields, exceeded: Exceeded, is_whole: bool) {
+    /// Rejects a request without keeping anything of it.
+    fn reject(&mut self, id: StreamId, request: &Fields, exceeded: Exceeded, is_whole: bool) {
         // An explanation is longer than its request, so a client that fetches nothing gets none.
-        let has_room = self.takes_input();
-        let (status, fields) = match has_room.then(|| (self.limits.explain)(exceeded, request)) {
+        let has_space = self.takes_input();
+        let (status, fields) = match has_space.then(|| (self.limits.explain)(exceeded, request)) {
             Some(Some(fields)) => (StatusCode::OK, fields),
             Some(None) if matches!(exceeded, Exceeded::HeadBytes(_)) => {
                 (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, HeaderMap::new())
             }
             _ => return self.reset(id, Code::EnhanceYourCalm),
         };
+
         self.put_fields(id, Some(status), plain(&fields), true);
         if !is_whole {
             // The response is complete, so the client need not send the rest (section 8.1).
@@ -485,11 +499,11 @@ impl Session {
         is_last: bool,
     ) -> Result<(), Violation> {
         match self.streams.get_mut(&id) {
-            Some(stream) if stream.is_request_whole => self.reset(id, Code::StreamClosed),
+            Some(stream) if stream.is_request_complete => self.reset(id, Code::StreamClosed),
             Some(stream) => {
                 // Trailers must end the stream (section 8.1).
                 if is_last && head.is_valid_trailer() && stream.count_content(0, true) {
-                    stream.is_request_whole = true;
+                    stream.is_request_complete = true;
                     wake(&mut stream.reader);
                 } else {
                     self.reset(id, Code::ProtocolError);
@@ -502,21 +516,25 @@ impl Session {
     }
 
     fn on_data(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
-        let (id, content) = (frame.stream, frame.content()?);
+        let id = frame.stream;
+        let content = frame.content()?;
+
         // The client's window counts padding too (section 6.1), and frames for streams that are
         // closed here (section 6.9).
         self.arrived_bytes += frame.payload.len();
         if let Some(more) = extension(&mut self.arrived_bytes, CONNECTION_WINDOW_BYTES) {
             self.put(frame::WINDOW_UPDATE, 0, 0, &more);
         }
+
         let Some(stream) = self.streams.get_mut(&id) else {
             if id > self.last_abandoned {
                 self.reset(id, Code::StreamClosed);
             }
             return Ok(());
         };
+
         stream.arrived_bytes += frame.payload.len();
-        if stream.is_request_whole {
+        if stream.is_request_complete {
             self.reset(id, Code::StreamClosed);
         } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
             self.reset(id, Code::FlowControlError);
@@ -530,7 +548,7 @@ impl Session {
             stream.unread.extend_from_slice(content);
             stream.request_bytes += content.len();
             self.memory.add(content.len());
-            stream.is_request_whole = frame.has(frame::END_STREAM);
+            stream.is_request_complete = frame.has(frame::END_STREAM);
             wake(&mut stream.reader);
         }
         Ok(())
@@ -543,6 +561,7 @@ impl Session {
         if id == 0 {
             return extend(&mut self.window_bytes, more_bytes);
         }
+
         let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
         match extend(&mut stream.window_bytes, more_bytes) {
             Ok(()) => stream.queue(id, &mut self.sendable),
@@ -566,6 +585,7 @@ impl Session {
                 _ => {}
             }
         }
+
         if self.initial_window_bytes != before {
             // The difference applies to open streams too, and may leave a window negative (6.9.2).
             for (id, stream) in &mut self.streams {
@@ -573,6 +593,7 @@ impl Session {
                 stream.queue(*id, &mut self.sendable);
             }
         }
+
         self.put(frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(())
     }
@@ -588,14 +609,16 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
         };
+
         let next = if !stream.unread.is_empty() {
             Poll::Ready(Some(Ok(take(&mut stream.unread).into())))
-        } else if stream.is_request_whole {
+        } else if stream.is_request_complete {
             Poll::Ready(None)
         } else {
             stream.reader = Some(context.waker().clone());
             Poll::Pending
         };
+
         if let Some(more) = extension(&mut stream.arrived_bytes, STREAM_WINDOW_BYTES) {
             self.put(frame::WINDOW_UPDATE, 0, id, &more);
         }
@@ -604,23 +627,25 @@ impl Session {
 
     /// Returns the content of a complete request, as far as it was not read.
     pub(super) fn whole_content(&mut self, id: StreamId) -> Option<&mut Vec<u8>> {
-        self.streams.get_mut(&id).filter(|it| it.is_request_whole).map(|it| &mut it.unread)
+        self.streams.get_mut(&id).filter(|it| it.is_request_complete).map(|it| &mut it.unread)
     }
 
     pub(super) fn has_stream(&self, id: StreamId) -> bool {
         self.streams.contains_key(&id)
     }
 
-    /// Sends all of a successful answer of gRPC. Returns false, and sends nothing, if its message
+    /// Sends all of a successful response of gRPC. Returns false, and sends nothing, if its message
     /// would have to wait.
     pub(super) fn send_message(&mut self, id: StreamId, message: &[u8]) -> bool {
-        let room_bytes = self.room_bytes();
+        let available_bytes = self.available_bytes();
         let Some(stream) = self.streams.get_mut(&id) else { return true };
-        if message.len() > room_bytes.min(usable(stream.window_bytes)) {
+        if message.len() > available_bytes.min(usable(stream.window_bytes)) {
             return false;
         }
+
         spend([&mut self.window_bytes, &mut stream.window_bytes], message.len());
         self.early_resets = self.early_resets.saturating_sub(1);
+
         self.put_fields(id, Some(StatusCode::OK), [GRPC_TYPE], false);
         self.put(frame::DATA, 0, id, message);
         self.put_fields(id, None, [GRPC_OK], true);
@@ -634,6 +659,7 @@ impl Session {
             self.reset(id, Code::EnhanceYourCalm);
             return false;
         }
+
         stream.request_bytes += bytes;
         self.memory.add(bytes);
         true
@@ -646,7 +672,7 @@ impl Session {
         }
     }
 
-    /// Sends the head of an answer, or its trailers, which have no status.
+    /// Sends the head of a response, or its trailers, which have no status.
     pub(super) fn send_fields<'a>(
         &mut self,
         id: StreamId,
@@ -655,9 +681,10 @@ impl Session {
         is_last: bool,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        if !std::mem::replace(&mut stream.is_answered, true) {
+        if !std::mem::replace(&mut stream.has_response, true) {
             self.early_resets = self.early_resets.saturating_sub(1);
         }
+
         self.put_fields(id, status, fields, is_last);
         if is_last {
             self.finish(id);
@@ -673,39 +700,47 @@ impl Session {
     ) {
         let mut block = take(&mut self.block);
         self.encoder.encode(status, fields, &mut block);
-        let (mut kind, mut flags) = (frame::HEADERS, if is_last { frame::END_STREAM } else { 0 });
+
+        let mut kind = frame::HEADERS;
+        let mut flags = if is_last { frame::END_STREAM } else { 0 };
         let mut rest = block.as_slice();
         while let Some(part) = rest.split_off(..MAX_PAYLOAD_BYTES) {
             self.put(kind, flags, id, part);
-            (kind, flags) = (frame::CONTINUATION, 0);
+            kind = frame::CONTINUATION;
+            flags = 0;
         }
         self.put(kind, flags | frame::END_HEADERS, id, rest);
+
         block.clear();
         self.block = block;
     }
 
     /// Sends content. Returns false if the caller must wait for [`poll_sent`](Self::poll_sent).
     pub(super) fn send_data(&mut self, id: StreamId, content: Bytes) -> bool {
-        let room_bytes = self.room_bytes();
+        let available_bytes = self.available_bytes();
         let Some(stream) = self.streams.get_mut(&id) else { return false };
-        // Nearly all answers. Waiting streams are not overtaken: with any, there is no room.
-        if content.len() <= room_bytes.min(usable(stream.window_bytes)) {
+
+        // Nearly all responses fit. They overtake no waiting stream: with one, there is no space.
+        if content.len() <= available_bytes.min(usable(stream.window_bytes)) {
             spend([&mut self.window_bytes, &mut stream.window_bytes], content.len());
             self.put(frame::DATA, 0, id, &content);
             return true;
         }
+
         if self.memory.is_exhausted(self.limits.memory_bytes) {
             // The request was executed, so the code must not invite a retry (section 8.7).
             self.reset(id, Code::InternalError);
             return false;
         }
+
         // To grow frame by frame would copy the output several times.
         let frames_bytes =
             content.len() + content.len().div_ceil(MAX_PAYLOAD_BYTES) * frame::HEADER_BYTES;
-        if room_bytes > 0 {
+        if available_bytes > 0 {
             self.output.reserve(frames_bytes.min(FULL_OUTPUT_BYTES));
         }
-        stream.answer_bytes = content.len();
+
+        stream.response_bytes = content.len();
         self.memory.add(content.len());
         stream.unsent = content;
         stream.queue(id, &mut self.sendable);
@@ -731,14 +766,14 @@ impl Session {
     }
 
     fn finish(&mut self, id: StreamId) {
-        if self.remove(id).is_some_and(|stream| !stream.is_request_whole) {
+        if self.remove(id).is_some_and(|stream| !stream.is_request_complete) {
             // The response is complete, so the client need not send the rest (section 8.1).
             self.reset(id, Code::NoError);
         }
     }
 
     /// Returns how much content the next frame may have, as far as the connection decides.
-    fn room_bytes(&self) -> usize {
+    fn available_bytes(&self) -> usize {
         if self.is_socket_full || self.output.len() >= FULL_OUTPUT_BYTES {
             return 0;
         }
@@ -747,25 +782,27 @@ impl Session {
 
     /// Moves content to the output: one frame of each stream in turn, so that none starves.
     fn send_waiting(&mut self) {
-        while let room_bytes @ 1.. = self.room_bytes()
+        while let available_bytes @ 1.. = self.available_bytes()
             && let Some(id) = self.sendable.pop_front()
         {
             let Some(stream) = self.streams.get_mut(&id) else { continue };
             stream.is_in_sendable = false;
-            let count = room_bytes.min(usable(stream.window_bytes)).min(stream.unsent.len());
+            let count = available_bytes.min(usable(stream.window_bytes)).min(stream.unsent.len());
             if count == 0 {
                 // Settings have closed its window while it waited.
                 continue;
             }
+
             spend([&mut self.window_bytes, &mut stream.window_bytes], count);
             frame::put(&mut self.output, frame::DATA, 0, id, &stream.unsent[..count]);
             wake(&mut self.connection);
             stream.unsent.advance(count);
             stream.queue(id, &mut self.sendable);
+
             if stream.unsent.is_empty() {
                 // An empty rest would still hold all of the memory.
                 stream.unsent = Bytes::new();
-                self.memory.remove(take(&mut stream.answer_bytes));
+                self.memory.remove(take(&mut stream.response_bytes));
                 wake(&mut stream.writer);
             }
         }

@@ -14,7 +14,7 @@ use super::frame::{
 };
 use super::*;
 
-/// Answers with the fields and the content of the request.
+/// Responds with the fields and the content of the request.
 struct Echo;
 
 pub(super) const LIMITS: Limits =
@@ -28,7 +28,7 @@ impl Service for Echo {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
         let body = crate::incoming::Incoming::Http2(stream.clone());
         let (head, body) = head.into_request(body).into_parts();
-        stream.answer_later(async move {
+        stream.respond_later(async move {
             let content = body.collect().await.unwrap_or_default().to_bytes();
             let mut response = Response::new(Body::Whole(content));
             *response.headers_mut() = head.headers;
@@ -48,6 +48,7 @@ async fn connect(
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (socket, _) = listener.accept().await.unwrap();
     socket.set_nodelay(true).and(client.set_nodelay(true)).unwrap();
+
     let memory = memory.for_connection();
     tokio::spawn(serve(socket, Vec::new(), Arc::new(Echo), memory, head_timeout, stop));
     client
@@ -73,10 +74,13 @@ async fn echo(client: SendRequest<Bytes>, number: usize, content_bytes: usize) {
         request.headers_mut().insert(name, HeaderValue::from_maybe_shared(value).unwrap());
     }
     let fields = request.headers().clone();
-    let (answer, mut sender) = client.ready().await.unwrap().send_request(request, false).unwrap();
+
+    let (response, mut sender) =
+        client.ready().await.unwrap().send_request(request, false).unwrap();
     sender.send_data(text(content_bytes), true).unwrap();
-    let (head, mut body) = answer.await.unwrap().into_parts();
+    let (head, mut body) = response.await.unwrap().into_parts();
     assert_eq!(head.headers, fields);
+
     let mut content = Vec::new();
     while let Some(part) = body.data().await.transpose().unwrap() {
         body.flow_control().release_capacity(part.len()).unwrap();
@@ -92,11 +96,13 @@ async fn requests_of_any_size_share_a_connection_with_one_that_is_never_read() {
     let (stalled, mut sender) = client.send_request(post(), false).unwrap();
     sender.send_data(vec![0; 20 << 20].into(), true).unwrap();
     let stalled = stalled.await.unwrap();
+
     let sizes = [0, 1, 300, 16_384, 16_385, 70_000].into_iter().cycle().take(120);
     let start = |(number, size)| tokio::spawn(echo(client.clone(), number, size));
     for request in sizes.chain([1_200_000]).enumerate().map(start).collect::<Vec<_>>() {
         request.await.unwrap();
     }
+
     drop((stalled, sender));
     // The reset arrives before this request.
     echo(client, 0, 0).await;
@@ -110,6 +116,7 @@ async fn only_the_client_that_holds_the_memory_is_refused() {
     let (unread, mut sender) = greedy.send_request(post(), false).unwrap();
     sender.send_data(vec![0; 33 << 20].into(), true).unwrap();
     let _unread = unread.await.unwrap();
+
     let (refused, _) = greedy.send_request(post(), true).unwrap();
     assert_eq!(refused.await.unwrap_err().reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
     echo(client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await, 1, 200_000).await;
@@ -121,11 +128,13 @@ async fn a_stream_beyond_the_limit_is_refused_at_once() {
         client(connect(&Memory::default(), NEVER, pending::<()>()).await, 65_535).await;
     let open = |_| client.send_request(post(), false).unwrap();
     let mut streams: Vec<_> = (0..=LIMITS.streams).map(open).collect();
+
     let (refused, _) = streams.pop().unwrap();
     assert_eq!(refused.await.unwrap_err().reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
-    let (answer, mut sender) = streams.pop().unwrap();
+
+    let (response, mut sender) = streams.pop().unwrap();
     sender.send_data(Bytes::new(), true).unwrap();
-    answer.await.unwrap();
+    response.await.unwrap();
     echo(client, 1, 1).await;
 }
 
@@ -133,8 +142,9 @@ async fn a_stream_beyond_the_limit_is_refused_at_once() {
 async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let mut client = client(connect(&Memory::default(), NEVER, stopped).await, 65_535).await;
-    let (answer, mut sender) = client.send_request(post(), false).unwrap();
+    let (response, mut sender) = client.send_request(post(), false).unwrap();
     echo(client.clone(), 1, 1).await;
+
     drop(stop);
     let late = loop {
         let asked = async { client.clone().send_request(post(), true)?.0.await };
@@ -143,8 +153,9 @@ async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
         }
     };
     assert!(late.is_go_away(), "{late}");
+
     sender.send_data("last".into(), true).unwrap();
-    assert_eq!(answer.await.unwrap().into_body().data().await.unwrap().unwrap(), "last");
+    assert_eq!(response.await.unwrap().into_body().data().await.unwrap().unwrap(), "last");
 }
 
 /// `POST /` with `http`, from the static table.
@@ -152,12 +163,15 @@ pub(super) const POST: &[u8] = &[0x83, 0x84, 0x86];
 
 #[test]
 fn a_request_that_crosses_the_announcement_of_a_stop_is_served() {
-    let (mut session, mut requests) = (Session::new(Memory::default(), LIMITS), Vec::new());
+    let mut session = Session::new(Memory::default(), LIMITS);
+    let mut requests = Vec::new();
     session.announce_stop();
+
     let whole = END_HEADERS | END_STREAM;
     let acknowledged = (PING, frame::ACK, 0, [0; 8].as_slice());
     let input = frames([(HEADERS, whole, 1, POST), acknowledged, (HEADERS, whole, 3, POST)]);
     session.receive(&input, &mut requests).unwrap();
+
     assert_eq!(requests.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1]);
 }
 
@@ -203,6 +217,7 @@ async fn abuse_costs_its_connection_and_nothing_else() {
     let windows: [&[u8]; 2] = [&[0, 4, 0, 0, 0, 1], &[0, 4, 0, 0, 0, 2]];
     let settings = windows.into_iter().cycle().take(500).map(|it| (SETTINGS, 0, 0, it));
     let short = Duration::from_millis(20);
+
     let cases = [
         (opened_and_ended(RST_STREAM, &[0, 0, 0, 8]), NEVER, "too many resets"),
         (opened_and_ended(WINDOW_UPDATE, &[0x7f, 0xff, 0xff, 0xff]), NEVER, "too many resets"),
@@ -215,17 +230,21 @@ async fn abuse_costs_its_connection_and_nothing_else() {
         (endless(&[], 1), short, "timed out"),
         (PREFACE.to_vec(), short, "timed out"),
     ];
+
     let memory = Memory::default();
     let other = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;
     for (sent, head_timeout, reason) in cases {
         let mut socket = connect(&memory, head_timeout, pending::<()>()).await;
-        let ((mut reader, mut writer), mut answer) = (socket.split(), Vec::new());
+        let (mut reader, mut writer) = socket.split();
+        let mut response = Vec::new();
         // The server may close the connection before everything is sent.
-        let _ = tokio::join!(writer.write_all(&sent), reader.read_to_end(&mut answer));
-        let mut answer = answer.as_slice();
-        let last = std::iter::from_fn(|| Frame::take(&mut answer).unwrap()).last().unwrap();
+        let _ = tokio::join!(writer.write_all(&sent), reader.read_to_end(&mut response));
+
+        let mut response = response.as_slice();
+        let last = std::iter::from_fn(|| Frame::take(&mut response).unwrap()).last().unwrap();
         let said = String::from_utf8_lossy(last.payload);
         assert!(last.kind == GOAWAY && said.contains(reason), "{reason}: {last:?}");
+
         echo(other.clone(), 1, 100).await;
         assert_eq!(memory.all_bytes(), 0, "{reason}");
     }
@@ -233,8 +252,10 @@ async fn abuse_costs_its_connection_and_nothing_else() {
 
 /// Returns the streams of the requests in `input`, and the resets with their codes.
 fn requests_and_resets(input: &[u8]) -> (Vec<StreamId>, Vec<(StreamId, u32)>) {
-    let (mut session, mut requests) = (Session::new(Memory::default(), LIMITS), Vec::new());
+    let mut session = Session::new(Memory::default(), LIMITS);
+    let mut requests = Vec::new();
     session.receive(input, &mut requests).unwrap();
+
     let mut output = session.output();
     let sent = std::iter::from_fn(|| Frame::take(&mut output).unwrap());
     let resets = sent.filter(|it| it.kind == RST_STREAM).map(|it| (it.stream, it.number()));
@@ -247,6 +268,7 @@ fn an_oversized_head_costs_only_its_stream() {
     let repeated = [&[0x40, 1, b'x', 126][..], &[b'y'; 126], &[0xbe; 1000]].concat();
     // A value of 2 MiB and 127 bytes.
     let long = [vec![0x40, 1, b'x', 127, 0x80, 0x80, 0x80, 1], vec![b'y'; (2 << 20) + 127]];
+
     for fields in [repeated, long.concat()] {
         // The next request names the field that follows in the same block.
         let block = [POST, &fields, &[0x40, 1, b'z', 0]].concat();
@@ -262,9 +284,11 @@ fn an_oversized_head_costs_only_its_stream() {
 #[test]
 fn a_malformed_request_is_reset() {
     let [two_bytes, invalid] = b"2x".map(|digit| [POST, &[0x0f, 0x0d, 1, digit]].concat());
-    let (head, whole) = ((HEADERS, END_HEADERS, 1, &*two_bytes), END_HEADERS | END_STREAM);
+    let head = (HEADERS, END_HEADERS, 1, &*two_bytes);
+    let whole = END_HEADERS | END_STREAM;
     let resets = |sent: &[_]| requests_and_resets(&frames(sent.iter().copied())).1;
     assert_eq!(resets(&[head, (DATA, 0, 1, b"a"), (DATA, END_STREAM, 1, b"b")]), []);
+
     for sent in [
         [head, (DATA, 0, 1, b"abc")].as_slice(),
         &[head, (DATA, END_STREAM, 1, b"a")],
@@ -275,6 +299,7 @@ fn a_malformed_request_is_reset() {
     ] {
         assert_eq!(resets(sent), [(1, Code::ProtocolError as u32)], "{sent:?}");
     }
+
     let late = [head, (RST_STREAM, 0, 1, &[0; 4]), (DATA, 0, 1, b"a"), (DATA, 0, 1, b"b")];
     assert_eq!(resets(&late), [(1, Code::StreamClosed as u32)]);
 }
@@ -285,6 +310,7 @@ fn a_client_that_fetches_no_answers_is_not_read() {
     let pings = frames(std::iter::repeat_n((PING, 0, 0, [0; 8].as_slice()), 20_000));
     session.receive(&pings, &mut Vec::new()).unwrap();
     assert!(!session.takes_input());
+
     session.on_written(session.output().len());
     assert!(session.takes_input());
 }
@@ -296,8 +322,10 @@ fn explanations_that_are_not_fetched_give_way_to_resets() {
         Some([(hyper::header::WARNING, long)].into_iter().collect())
     };
     let mut session = Session::new(Memory::default(), Limits { streams: 0, explain, ..LIMITS });
+
     let opened = frames((1..10_000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
     session.receive(&opened, &mut Vec::new()).unwrap();
+
     assert!(!session.takes_input() && session.output().len() < 400 << 10);
     assert!(session.output().ends_with(&(Code::EnhanceYourCalm as u32).to_be_bytes()));
 }
@@ -305,13 +333,15 @@ fn explanations_that_are_not_fetched_give_way_to_resets() {
 #[test]
 fn answers_that_are_not_fetched_stay_within_the_limit() {
     let memory = Memory::default();
-    let (mut session, mut requests) = (Session::new(memory.for_connection(), LIMITS), Vec::new());
+    let mut session = Session::new(memory.for_connection(), LIMITS);
+    let mut requests = Vec::new();
     let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
     session.receive(&opened, &mut requests).unwrap();
-    let answer = Bytes::from(vec![0; 1 << 20]);
+
+    let response = Bytes::from(vec![0; 1 << 20]);
     for (id, _) in requests {
-        assert!(!session.send_data(id, answer.clone()));
-        assert!(memory.all_bytes() <= LIMITS.memory_bytes + answer.len());
+        assert!(!session.send_data(id, response.clone()));
+        assert!(memory.all_bytes() <= LIMITS.memory_bytes + response.len());
     }
     assert!(session.output().ends_with(&(Code::InternalError as u32).to_be_bytes()));
 }
@@ -327,10 +357,11 @@ fn no_wrong_byte_causes_a_panic_or_leaves_memory_behind() {
         (HEADERS, END_HEADERS, 3, &[0x83, 0x84, 0x86, 0xbe]),
         (RST_STREAM, 0, 3, &[0; 4]),
     ]);
+
     let memory = Memory::default();
     let serve = |input: &[u8]| {
-        let (mut session, mut requests) =
-            (Session::new(memory.for_connection(), LIMITS), Vec::new());
+        let mut session = Session::new(memory.for_connection(), LIMITS);
+        let mut requests = Vec::new();
         let taken = session.receive(input, &mut requests);
         for (id, _) in &requests {
             session.send_data(*id, Bytes::from_static(&[0; 20]));
@@ -339,6 +370,7 @@ fn no_wrong_byte_causes_a_panic_or_leaves_memory_behind() {
         assert_eq!(memory.all_bytes(), 0);
         (taken, requests.len())
     };
+
     assert_eq!(serve(&right), (Ok(right.len()), 2));
     for place in PREFACE.len()..right.len() {
         let mut input = right.clone();

@@ -93,13 +93,13 @@ enum Stage {
 }
 
 #[derive(Default)]
-struct State {
+struct Requests {
     stage: Stage,
     queued: FairQueue<Queued>,
     written: HashMap<u64, Written>,
 }
 
-impl State {
+impl Requests {
     fn may_write(&self, welcome: &Welcome) -> bool {
         // From this number of requests, the leader stops reading the connection.
         let max_in_flight = welcome.limits.max_in_flight.max(1) as usize;
@@ -117,7 +117,7 @@ impl State {
 
 #[derive(Default)]
 pub(crate) struct Backlog {
-    state: Mutex<State>,
+    state: Mutex<Requests>,
     has_changed: Notify,
     last_id: AtomicU64,
     /// Until this is set, no request was sent.
@@ -185,7 +185,7 @@ impl Backlog {
 
     /// Waits until a request can be written. Returns false if no request will follow.
     pub(super) async fn wait_for_batch(&self, welcome: &Welcome) -> bool {
-        let is_drained = |state: &State| state.stage != Stage::Open && state.queued.is_empty();
+        let is_drained = |state: &Requests| state.stage != Stage::Open && state.queued.is_empty();
         self.wait_until(|state| state.may_write(welcome) || is_drained(state)).await;
         !is_drained(&self.state())
     }
@@ -275,7 +275,7 @@ impl Backlog {
 
     /// Drops all waiters without a result, and rejects further requests.
     pub(super) fn discard(&self) {
-        let closed = State { stage: Stage::Closed, ..State::default() };
+        let closed = Requests { stage: Stage::Closed, ..Requests::default() };
         let discarded = std::mem::replace(&mut *self.state(), closed);
         drop(discarded);
     }
@@ -317,7 +317,7 @@ impl Backlog {
         }
     }
 
-    async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
+    async fn wait_until(&self, condition: impl Fn(&Requests) -> bool) {
         loop {
             let changed = self.has_changed.notified();
             if condition(&self.state()) {
@@ -327,7 +327,7 @@ impl Backlog {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Requests> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
