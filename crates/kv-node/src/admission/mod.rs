@@ -12,7 +12,7 @@
 //!
 //! Admission gives each request its [`Principal`], and decides what the request alone can tell.
 //! Leadership and the feature level are checked in `replica`. A user's rights are decided finally
-//! by [`Store::authorize`](kv_store::Store::authorize), on the state that answers a read or applies
+//! by [`Store::authorize`](kv_store::Store::authorize), on the state that serves a read or applies
 //! a write. Admission asks the same function first, so that a denied write costs no log entry.
 
 #[cfg(test)]
@@ -114,7 +114,9 @@ pub fn admit(
         }
         _ => caller,
     };
-    let (principal, source) = (caller.principal(), caller.source());
+
+    let principal = caller.principal();
+    let source = caller.source();
     admit_as(&Context { caller, principal, source, limits, auth, unix_millis }, operation)
 }
 
@@ -122,7 +124,7 @@ pub fn admit(
 #[derive(Clone, Copy)]
 struct Context<'a> {
     caller: Caller,
-    /// Those of the caller, unless a member forwards the request for someone else.
+    /// The caller's own principal and source, unless a member forwards for someone else.
     principal: Principal,
     source: Source,
     limits: &'a Limits,
@@ -145,12 +147,13 @@ fn admit_as(context: &Context<'_>, operation: Operation<'_>) -> Result<Admitted,
         debug!("denied {access:?} access to {caller:?}");
         return Err(RpcError::NotPermitted);
     }
+
     match operation {
         Operation::Rpc(connection, request) => route(context, connection, request),
         Operation::Inspect { inspector, is_linearizable, timeout } => {
             let query = Query::Inspect(inspector, None);
             let call = if is_linearizable { Call::Read(query) } else { Call::Local(query) };
-            // It belongs to no connection, so an error is dropped, and the inspector with it.
+            // An inspection has no connection, so an error is dropped, and the inspector with it.
             Ok(Admitted::Request(Request { waiter: RequestId::default(), timeout, call }))
         }
         Operation::Gateway(action) => {
@@ -174,6 +177,7 @@ pub fn inspect(
 ) {
     let inspector = Inspector(Arc::new(inspector));
     let operation = Operation::Inspect { inspector, is_linearizable, timeout };
+
     // An inspection has no size or date, and is open to everyone.
     let admitted = admit(caller, operation, &Limits::default(), &Auth::default(), &|| 0);
     if let Ok(Admitted::Request(request)) = admitted {
@@ -181,7 +185,7 @@ pub fn inspect(
     }
 }
 
-/// Returns the way on which the searches of watches reach the store.
+/// Returns the function through which the searches of watches reach the store.
 pub fn searcher(events: &Sender<Event>) -> Searcher {
     let events = events.clone();
     Box::new(move |search| {
@@ -201,6 +205,7 @@ fn access(operation: &Operation<'_>) -> Access {
         Operation::Inspect { .. } | Operation::Gateway(Action::Observe) => return Access::Monitor,
         Operation::Gateway(Action::Administer) => return Access::Administer,
     };
+
     match call {
         Rpc::Write(bytes) => match operator_command(bytes) {
             Some(ClusterCommand::Members(MemberCommand::Add { .. })) => Access::Join,
@@ -231,10 +236,12 @@ fn access(operation: &Operation<'_>) -> Access {
 /// cluster commands: from a caller, they fail to decode as a [`Write`].
 fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
     use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Settings};
+
     // Ordinary writes have no envelope, and need not be decoded twice.
     if LogCommand::feature_level(bytes) == 0 {
         return None;
     }
+
     match LogCommand::decode(bytes).ok()? {
         LogCommand::Cluster(
             command @ (Members(_)
@@ -270,6 +277,7 @@ fn route(
         most_copied_bytes = copying_puts(&write).saturating_mul(limits.max_value_bytes);
         write_call(context, id, &write, bytes)
     };
+
     let call = match call {
         Rpc::Write(bytes) => match operator_command(bytes) {
             Some(command) => operator_call(context, command)?,
@@ -311,7 +319,7 @@ fn route(
             context.for_root(Call::TransferLeadership(to.map(NodeId::new), Query::Admin(call)))
         }
         Rpc::Admin(AdminCall::Health) => Query::Health(Box::default()).into_call(),
-        // The handshake tells it to everyone too.
+        // The timeline needs no right: the handshake reveals it to everyone.
         Rpc::Admin(AdminCall::Timeline) => return Ok(Admitted::InPlace),
         Rpc::Admin(
             call @ (AdminCall::Settings
@@ -331,9 +339,10 @@ fn route(
         Rpc::WatchProgress => return Ok(Admitted::Watch(WatchCall::Progress)),
         Rpc::EndWatch => return Ok(Admitted::Watch(WatchCall::Cancel)),
         Rpc::Forward(forward) => {
-            return admit_forwarded(context, connection, (id, timeout_millis), forward);
+            return admit_forwarded(context, connection, id, timeout_millis, forward);
         }
     };
+
     let waiter = RequestId {
         connection,
         request: id,
@@ -358,6 +367,7 @@ fn copying_puts(write: &Write<'_>) -> u32 {
         let then: u32 = transaction.then.iter().map(of_operation).sum();
         then.max(transaction.otherwise.iter().map(of_operation).sum())
     }
+
     match write {
         Write::Command(Command::Put(put)) => put.value.is_none().into(),
         Write::Transaction(transaction) => of_transaction(transaction),
@@ -379,7 +389,7 @@ impl Context<'_> {
         Origin::new(self.principal, self.source, (self.unix_millis)())
     }
 
-    /// Returns the beginning of a log command, with room for a write of this size.
+    /// Returns the beginning of a log command, with space for a write of this size.
     #[inline]
     fn begin_command(&self, write_bytes: usize) -> Vec<u8> {
         let mut command = Vec::with_capacity(write_bytes + ENVELOPES_BYTES);
@@ -415,8 +425,9 @@ fn write_call(
     write: &Write<'_>,
     bytes: &[u8],
 ) -> Result<Call, RpcError> {
-    let limits = context.limits;
-    write.validate(&if id.is_some() { limits.for_long_writes() } else { *limits })?;
+    let limits = if id.is_some() { context.limits.for_long_writes() } else { *context.limits };
+    write.validate(&limits)?;
+
     match write {
         // Without changes, there is nothing to replicate.
         Write::Transaction(transaction) if transaction.is_read_only() => {
@@ -452,21 +463,25 @@ fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call,
     let mut bytes = context.begin_command(0);
     if let ClusterCommand::Auth(change) = &command {
         change.validate()?;
+
         // Also without authentication: a forged step could cut the members off from each other.
         if matches!(change, AuthCommand::Keyring(it) if it.is_for_nodes())
             && context.principal != Principal::Node
         {
             return Err(RpcError::NotPermitted);
         }
+
         // Below their feature level, replicas accept such a command.
         if context.auth.authorize(context.principal, Need::Root).is_ok() {
             context.auth.check_effect(change)?;
         }
+
         // The audit log begins with the command that adds the first user.
         if !context.logs_origins() {
             context.origin().enclose(&mut bytes);
         }
     }
+
     command.encode(&mut bytes)?;
     Ok(context.propose(Need::Command(&LogCommand::Cluster(command)), bytes))
 }
@@ -486,20 +501,25 @@ fn auth_query(call: Box<AuthCall>) -> Result<Query, RpcError> {
 fn admit_forwarded(
     context: &Context<'_>,
     connection: u64,
-    (id, timeout_millis): (u64, u32),
+    id: u64,
+    timeout_millis: u32,
     forward: Forward<'_>,
 ) -> Result<Admitted, RpcError> {
-    let (caller, body) = (context.caller, forward.request);
+    let caller = context.caller;
     let Origin { principal, source, .. } = match caller {
         // The leader takes a member's word for who has sent a request, and decides by itself.
         Caller::Member(_) => Origin::from_bytes(forward.caller),
         _ if forward.caller.is_empty() => Origin::new(context.principal, context.source, 0),
         _ => return Err(RpcError::NotPermitted),
     };
-    let (size_bytes, limit_bytes) = (body.len() as u64, context.limits.max_request_bytes.into());
+
+    let body = forward.request;
+    let size_bytes = body.len() as u64;
+    let limit_bytes = context.limits.max_request_bytes.into();
     if size_bytes > limit_bytes {
         return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
     }
+
     let request = RpcRequest::new(id, timeout_millis, RpcRequest::decode(body)?.call);
     let is_watch = matches!(request.call, Rpc::Watch(_));
     let unforwardable = || RpcError::invalid("this kind of request cannot be forwarded");
@@ -507,6 +527,7 @@ fn admit_forwarded(
     if matches!(request.call, Rpc::Backup(_) | Rpc::Log(_) | Rpc::Forward(_)) {
         return Err(unforwardable());
     }
+
     let operation = Operation::Rpc(connection, request);
     match (admit_as(&Context { principal, source, ..*context }, operation)?, caller) {
         _ if is_watch => Err(unforwardable()),

@@ -71,6 +71,7 @@ pub(crate) struct BackendParts {
     pub(crate) halt: Halt,
 }
 
+/// The threads and files to which the [`Applier`] delegates work.
 #[derive(Debug)]
 struct ServerHost {
     data_dir: PathBuf,
@@ -93,6 +94,7 @@ impl BackendParts {
     ) -> io::Result<KvBackend> {
         let Self { file, identity, shared, replies, watch_thread, .. } = self;
         let replies = shared.activity.sample_replies(replies);
+
         let host = ServerHost {
             data_dir: file.dir.clone(),
             passwords: PasswordThread::start(&shared, Arc::clone(&replies))?,
@@ -104,6 +106,7 @@ impl BackendParts {
             outbound: OutboundSnapshots::new(snapshots),
             sync_times,
         };
+
         let applier = Applier::new(Parts {
             store: self.store,
             identity,
@@ -120,8 +123,15 @@ impl BackendParts {
             replies,
             host,
         });
-        let (known_profiles, thread, halt) = (Vec::new(), Some(self.thread), self.halt);
-        Ok(KvBackend { _watch_thread: watch_thread, applier, file, known_profiles, thread, halt })
+
+        Ok(KvBackend {
+            _watch_thread: watch_thread,
+            applier,
+            file,
+            known_profiles: Vec::new(),
+            thread: Some(self.thread),
+            halt: self.halt,
+        })
     }
 }
 
@@ -240,6 +250,7 @@ impl Backend for KvBackend {
         if self.known_profiles == store.encoded_member_profiles() {
             return None;
         }
+
         self.known_profiles = store.encoded_member_profiles().to_vec();
         Some(member_names(store))
     }
@@ -255,13 +266,16 @@ impl Backend for KvBackend {
 
     fn snapshot(&mut self, request: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {
         let (snapshot, content) = self.applier.snapshot(request)?;
-        Ok((snapshot, self.applier.host_mut().outbound.pieces(request.to, content)))
+        let pieces = self.applier.host_mut().outbound.pieces(request.to, content);
+        Ok((snapshot, pieces))
     }
 
     fn install(&mut self, received: Received) -> Result<(), Problem> {
         let open = |members: Option<&[u8]>| {
             let mut store = Store::open(&self.file.dir, &self.file.options)?;
-            members.map_or(Ok(()), |members| store.adopt_members(members))?;
+            if let Some(members) = members {
+                store.adopt_members(members)?;
+            }
             Ok(store)
         };
         self.applier.install(received, open).map_err(|error| failed(&self.halt, error))
