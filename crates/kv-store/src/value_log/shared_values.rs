@@ -23,6 +23,14 @@ struct Values {
     sweep_at: usize,
 }
 
+impl Values {
+    fn remove_unused(&mut self) {
+        self.by_record.retain(|_, value| value.strong_count() > 0);
+        // Doubling makes the cost of the removal constant for each insert.
+        self.sweep_at = 2 * self.by_record.len();
+    }
+}
+
 impl SharedValues {
     /// Returns the value of the record `seq` if a reply holds it.
     pub(crate) fn get(&self, seq: u64) -> Option<Bytes> {
@@ -50,11 +58,15 @@ impl SharedValues {
 
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if values.by_record.len() >= values.sweep_at.max(MIN_SWEPT_ENTRIES) {
-            values.by_record.retain(|_, value| value.strong_count() > 0);
-            // Doubling makes the cost of the removal constant for each insert.
-            values.sweep_at = 2 * values.by_record.len();
+            values.remove_unused();
         }
         values.by_record.insert(seq, Arc::downgrade(value));
+    }
+
+    /// Frees the values that no reply holds. Call this regularly, because even a weak reference
+    /// keeps the memory of a value allocated, and the next insert may never come.
+    pub(super) fn remove_unused(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove_unused();
     }
 }
 
@@ -79,6 +91,18 @@ mod tests {
 
         drop(large);
         assert_eq!(shared_values.get(1), None);
+    }
+
+    #[test]
+    fn the_values_of_a_finished_list_are_freed_without_another_insert() {
+        let shared_values = SharedValues::default();
+        let mut list: Vec<_> =
+            (0..1000).map(|seq| shared_values.share(seq, value(LARGE_BYTES))).collect();
+
+        list.truncate(1);
+        shared_values.remove_unused();
+
+        assert!(shared_values.0.lock().expect("no panic").by_record.keys().eq([&0]));
     }
 
     #[test]
