@@ -155,7 +155,7 @@ impl AuditLog {
             Query::Backup(_) => ("backup", None),
             Query::Auth(_) => ("auth", None),
             Query::Status(_) | Query::Health(_) => ("status", None),
-            // `kv-cli status` requests the digests whoever runs it, and tolerates a denial.
+            // `kv-cli status` requests the digests for every user, and tolerates a denial.
             Query::Digests(_) => return,
             _ => ("administration", None),
         };

@@ -98,7 +98,7 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_micros(500);
 
 /// The ticket for the transfer of leadership by a server that stops. Tickets of requests count up
-/// from 0.
+/// from 1.
 const TRANSFER_OF_STOPPING: Ticket = Ticket::new(u64::MAX);
 
 /// The ticket for a transfer of leadership because the disk is full. Its outcome is ignored: a
