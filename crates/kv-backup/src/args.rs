@@ -252,13 +252,13 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
     let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
     let (mut args, found) = found.map_err(|error| match error {
         ConfigurationError::Flags(error) => error.exit(),
-        ConfigurationError::Elsewhere(why) => Failure::usage(why),
+        ConfigurationError::VariableOrFile(why) => Failure::usage(why),
     })?;
 
     for warning in &found.warnings {
         let _ = writeln!(io::stderr(), "kv-backup: {warning}");
     }
-    args.connect.weigh_origins(&found);
+    args.connect.apply_origins(&found);
 
     let out = &mut io::stdout();
     let printed = match args.configuration {

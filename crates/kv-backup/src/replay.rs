@@ -65,7 +65,7 @@ impl Replay {
         let name = series.parts(full.number, full.attempt);
         let failed = |error| match error {
             SnapshotError::Store(error) => local(&error),
-            SnapshotError::NoRoom { .. } => no_space(work_dir),
+            SnapshotError::NoSpace { .. } => no_space(work_dir),
             SnapshotError::TooNew { .. } | SnapshotError::NeedsLevel(_) => {
                 Failure::usage(format!("{name} needs a newer kv-backup: {error}"))
             }

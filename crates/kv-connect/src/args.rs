@@ -16,7 +16,7 @@ use std::time::Duration;
 use flags::{Configuration, Origin, whole};
 use kv_client::{Config, Credentials};
 
-use crate::context::{self, Context, Saved};
+use crate::context::{self, Context, SavedContexts};
 use crate::password::LoginArgs;
 use crate::tls::{ENDPOINTS_FILE, TlsArgs};
 use crate::{COMMON, endpoints, etcdctl, logins};
@@ -97,7 +97,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 impl ConnectArgs {
     /// Notes what names the cluster. Drops the credentials from variables and files if `--context`
     /// was typed.
-    pub fn weigh_origins(&mut self, found: &Configuration) {
+    pub fn apply_origins(&mut self, found: &Configuration) {
         let naming = ["cluster", "endpoints", "context", "credentials"];
         self.named_by = naming.iter().find_map(|name| found.origin(name)).cloned();
 
@@ -121,7 +121,7 @@ impl ConnectArgs {
     }
 
     /// Returns a warning if commands do not go to the context in use, although no flag says so.
-    pub fn overrides(&self, saved: &Saved) -> Option<String> {
+    pub fn overrides(&self, saved: &SavedContexts) -> Option<String> {
         let origin = self.inherited_from()?;
         let name = saved.current.as_ref()?;
 
@@ -167,7 +167,8 @@ impl ConnectArgs {
         // A damaged file must not stop a command that names its cluster.
         if fallbacks.current_context
             && self.inherited_from().is_some()
-            && let Some(warning) = Saved::read().ok().and_then(|saved| self.overrides(&saved))
+            && let Some(warning) =
+                SavedContexts::read().ok().and_then(|saved| self.overrides(&saved))
         {
             log::warn!("warning: {warning}");
         }
@@ -268,7 +269,7 @@ impl ConnectArgs {
     }
 
     /// Returns a short name for the cluster: that of its context, or its first address.
-    pub fn place(&self) -> Result<String, String> {
+    pub fn cluster_name(&self) -> Result<String, String> {
         let first = self.endpoints()?.into_iter().next();
         Ok(self.context.clone().or(first).unwrap_or_default())
     }

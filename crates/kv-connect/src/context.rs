@@ -26,13 +26,13 @@ pub struct Context {
 
 /// The file of all contexts.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedContexts {
     /// The name of the context in use.
     pub current: Option<String>,
     pub contexts: BTreeMap<String, Context>,
 }
 
-impl Saved {
+impl SavedContexts {
     /// Reads the file. A damaged one is an error: ignoring it would send commands to another
     /// cluster.
     pub fn read() -> Result<Self, String> {
@@ -66,7 +66,7 @@ fn file() -> Option<PathBuf> {
 
 /// Returns the context with this name, or else the one in use.
 pub(crate) fn find(name: Option<&str>) -> Result<Option<(String, Context)>, String> {
-    let saved = Saved::read()?;
+    let saved = SavedContexts::read()?;
     let Some(name) = name.or(saved.current.as_deref()) else { return Ok(None) };
 
     let context = saved.get(name)?.clone();

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// The health of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum Availability {
     Available,
     /// Reads and writes succeed, but not on every node, or with less redundancy.
     Degraded,
@@ -27,7 +27,7 @@ pub struct Finding {
     pub remedy: String,
     /// The state of a cluster that has only this problem.
     #[serde(skip)]
-    pub effect: State,
+    pub effect: Availability,
 }
 
 impl Finding {
@@ -36,10 +36,15 @@ impl Finding {
         problem: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { node, problem: problem.into(), remedy: remedy.into(), effect: State::Degraded }
+        Self {
+            node,
+            problem: problem.into(),
+            remedy: remedy.into(),
+            effect: Availability::Degraded,
+        }
     }
 
-    pub(crate) fn causing(self, effect: State) -> Self {
+    pub(crate) fn causing(self, effect: Availability) -> Self {
         Self { effect, ..self }
     }
 

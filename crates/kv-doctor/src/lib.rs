@@ -14,7 +14,7 @@ mod units;
 mod verdict;
 
 pub use checks::{diagnose, warnings};
-pub use finding::{Finding, State};
+pub use finding::{Availability, Finding};
 pub use flags::setting_text;
 pub use metrics::{Metrics, Offset};
 pub use observation::{Details, Leader, Observation};

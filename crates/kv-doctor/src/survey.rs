@@ -9,7 +9,7 @@ use kv_client::ClusterStatus;
 use kv_client::kv_proto::admin::Health;
 use kv_client::kv_proto::{NodeStatus, Role};
 
-use crate::finding::{Finding, State};
+use crate::finding::{Availability, Finding};
 
 pub(crate) const WAITING_REMEDY: &str =
     "the node starts by itself when that is resolved; a restart does not help";
@@ -120,7 +120,7 @@ impl Survey {
                 "correct the endpoints, or stop the nodes that do not belong here and keep their \
                  data directories: a client may write to either cluster",
             )
-            .causing(State::Split)
+            .causing(Availability::Split)
         })
     }
 
@@ -144,7 +144,7 @@ impl Survey {
                 "if this persists, the cluster has split: stop the nodes that were started on an \
                  empty or old data directory, and keep their directories",
             )
-            .causing(State::Split)
+            .causing(Availability::Split)
         })
     }
 
@@ -156,7 +156,7 @@ impl Survey {
                 "wait for it to finish; if it was interrupted, run the same 'kv-cli import' again, \
                  or give up with 'kv-cli import --abort'",
             )
-            .causing(State::RejectsWrites)
+            .causing(Availability::RejectsWrites)
         })
     }
 

@@ -38,7 +38,7 @@ struct Mailbox {
     // The queue needs no bound: the sender limits the number of connections.
     events: UnboundedSender<Event>,
     // The same is true for responses: the number of requests is limited.
-    answers: UnboundedSender<Responses>,
+    responses: UnboundedSender<Responses>,
     /// The number of the thread's open connections.
     open: Arc<AtomicUsize>,
 }
@@ -47,7 +47,7 @@ struct Mailbox {
 #[derive(Debug)]
 pub(crate) struct Inbox {
     pub(crate) events: UnboundedReceiver<Event>,
-    pub(crate) answers: UnboundedReceiver<Responses>,
+    pub(crate) responses: UnboundedReceiver<Responses>,
 }
 
 /// Work for a thread of the gateway.
@@ -103,9 +103,10 @@ pub fn connections(threads: usize) -> (Connections, Inboxes) {
 impl Mailbox {
     fn new() -> (Self, Inbox) {
         let (event_sender, events) = unbounded_channel();
-        let (response_sender, answers) = unbounded_channel();
-        let mailbox = Self { events: event_sender, answers: response_sender, open: Arc::default() };
-        (mailbox, Inbox { events, answers })
+        let (response_sender, responses) = unbounded_channel();
+        let mailbox =
+            Self { events: event_sender, responses: response_sender, open: Arc::default() };
+        (mailbox, Inbox { events, responses })
     }
 
     fn send(&self, event: Event) {
@@ -147,7 +148,7 @@ impl Connections {
 
     /// Responds to requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is
     /// dropped when all responses have arrived.
-    pub fn answer(
+    pub fn respond(
         &self,
         responses: impl IntoIterator<Item = RpcResponse>,
         held: impl Send + Sync + 'static,
@@ -169,7 +170,7 @@ impl Connections {
         for (thread, responses) in self.threads.iter().zip(batches) {
             if !responses.is_empty() {
                 // An error means that the gateway has stopped, and all connections are closed.
-                let _ = thread.answers.send(Responses { responses, held: held.clone() });
+                let _ = thread.responses.send(Responses { responses, held: held.clone() });
             }
         }
     }

@@ -7,7 +7,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use crate::body::Body;
 use crate::calls::Calls;
 use crate::incoming::Incoming;
-use crate::node::{Answer, Node};
+use crate::node::{Node, Responder};
 
 /// The beginning of the path of a call. Its name follows.
 const CALLS: &str = "/console/api/";
@@ -80,7 +80,9 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
 
     let name = name.to_owned();
     let body = body.to_bytes().into();
-    match Answer::to(|answer| calls.node().console_call(calls.caller, name, body, answer)).await {
+    match Responder::ask(|responder| calls.node().console_call(calls.caller, name, body, responder))
+        .await
+    {
         Some((status, json)) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             response(status, JSON, json)

@@ -21,8 +21,8 @@
 //!
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
 //! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
-//! MiB per message. At most [`MAX_QUESTIONS`] queries about the node are pending at a time, and
-//! `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
+//! MiB per message. At most [`MAX_PENDING_QUERIES`] queries about the node are pending at a time,
+//! and `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
 //!
 //! This crate is internal: its API may change in any release.
 
@@ -59,7 +59,7 @@ pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gateway::{Gateway, NO_ADDRESS};
 pub use metrics::own_metrics;
 pub use node::{
-    Answer, Audited, Credential, Defragmentation, MAX_QUESTIONS, MemberConnection, Node,
+    Audited, Credential, Defragmentation, MAX_PENDING_QUERIES, MemberConnection, Node, Responder,
 };
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
@@ -69,7 +69,7 @@ pub use report::{
 };
 pub use settings::{MemberRules, Settings};
 pub use waiting::Waiting;
-pub use watches::{Unfetched, WatchAnswer, WatchCall, WatchSender};
+pub use watches::{Unfetched, WatchCall, WatchSender, WatchUpdate};
 
 /// The configuration of property tests. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override it.
 #[cfg(test)]

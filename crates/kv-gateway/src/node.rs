@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node::admission::Action;
-use kv_node::known_timeline::Founding;
+use kv_node::known_timeline::BootstrapKind;
 use kv_node::memory::ResponseMemory;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{
@@ -21,11 +21,12 @@ use crate::report::Report;
 use crate::watches::WatchCall;
 
 /// The maximum number of pending queries about the node. Further ones wait.
-pub const MAX_QUESTIONS: usize = 16;
+pub const MAX_PENDING_QUERIES: usize = 16;
 
 /// The node behind the gateway. Every method that takes a [`Caller`] passes the node's admission.
 ///
-/// No method may block: results arrive later, from any thread. A dropped [`Answer`] is a rejection.
+/// No method may block: results arrive later, from any thread. Dropping a [`Responder`] rejects the
+/// query.
 pub trait Node: Send + Sync + 'static {
     /// A request that the node has admitted.
     type Request: Send;
@@ -45,7 +46,7 @@ pub trait Node: Send + Sync + 'static {
     }
 
     /// Executes requests. Their responses return through
-    /// [`Connections::answer`](crate::Connections::answer).
+    /// [`Connections::respond`](crate::Connections::respond).
     fn submit(&self, requests: Vec<Self::Request>);
 
     /// Creates, queries or cancels the watches of a stream.
@@ -53,32 +54,42 @@ pub trait Node: Send + Sync + 'static {
 
     /// Returns the node's metrics. The request must pass through the same threads as any other, so
     /// that a response also shows that they are running.
-    fn report(&self, caller: Caller, answer: Answer<Report>);
+    fn report(&self, caller: Caller, responder: Responder<Report>);
 
     /// Responds when this node could serve a linearizable read.
-    fn confirm_read(&self, caller: Caller, answer: Answer<()>);
+    fn confirm_read(&self, caller: Caller, responder: Responder<()>);
 
     /// Opens a connection to another member, and to no one else. `client_address` is where that
     /// member serves clients.
-    fn connect(&self, id: u64, client_address: Option<String>, answer: Answer<MemberConnection>) {
-        drop((id, client_address, answer));
+    fn connect(
+        &self,
+        id: u64,
+        client_address: Option<String>,
+        responder: Responder<MemberConnection>,
+    ) {
+        drop((id, client_address, responder));
     }
 
     /// Responds with the state of this node, once it could serve a read of this consistency.
-    fn snapshot(&self, caller: Caller, consistency: Consistency, answer: Answer<OpenSnapshot>) {
-        drop((caller, consistency, answer));
+    fn snapshot(
+        &self,
+        caller: Caller,
+        consistency: Consistency,
+        responder: Responder<OpenSnapshot>,
+    ) {
+        drop((caller, consistency, responder));
     }
 
     /// Responds with the leases in the state of this node, which may be stale. The one that expires
     /// first comes first.
-    fn own_leases(&self, caller: Caller, answer: Answer<Result<Vec<LeaseId>, RpcError>>) {
-        drop((caller, answer));
+    fn own_leases(&self, caller: Caller, responder: Responder<Result<Vec<LeaseId>, RpcError>>) {
+        drop((caller, responder));
     }
 
     /// Begins to remove all garbage from this node's files. Responds with `None` if it is too early
     /// for that, because a compaction is still being worked off.
-    fn defragment(&self, caller: Caller, answer: Answer<Option<Defragmentation>>) {
-        drop((caller, answer));
+    fn defragment(&self, caller: Caller, responder: Responder<Option<Defragmentation>>) {
+        drop((caller, responder));
     }
 
     /// Returns the content type and the text of the web console's file at this path.
@@ -92,15 +103,15 @@ pub trait Node: Send + Sync + 'static {
         caller: Caller,
         name: String,
         body: Vec<u8>,
-        answer: Answer<(u16, String)>,
+        responder: Responder<(u16, String)>,
     ) {
-        drop((caller, name, body, answer));
+        drop((caller, name, body, responder));
     }
 
     /// Responds with the keys of a lease that follow `after`, or with the first ones once this node
     /// could serve a linearizable read. The gateway must check the right to read them.
-    fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, answer: Answer<LeaseKeys>) {
-        drop((lease, after, answer));
+    fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, responder: Responder<LeaseKeys>) {
+        drop((lease, after, responder));
     }
 
     /// Keeps the revisions that are readable now, and all later ones, for
@@ -114,10 +125,10 @@ pub trait Node: Send + Sync + 'static {
         ResponseMemory::default()
     }
 
-    /// Returns how the cluster was founded, or `None` while the state of this node does not show
-    /// it. Cheap enough for every request.
-    fn founding(&self) -> Option<Founding> {
-        Some(Founding::Earlier)
+    /// Returns how the cluster was bootstrapped, or `None` while the state of this node does not
+    /// show it. Cheap enough for every request.
+    fn bootstrap(&self) -> Option<BootstrapKind> {
+        Some(BootstrapKind::WithoutTimeline)
     }
 
     /// Returns the value that a limit of the cluster has now. Cheap enough for every request.
@@ -131,8 +142,8 @@ pub trait Node: Send + Sync + 'static {
 #[cfg(test)]
 macro_rules! stub_other_methods {
     () => {
-        fn report(&self, _: Caller, _: Answer<Report>) {}
-        fn confirm_read(&self, _: Caller, _: Answer<()>) {}
+        fn report(&self, _: Caller, _: Responder<Report>) {}
+        fn confirm_read(&self, _: Caller, _: Responder<()>) {}
 
         fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
             Ok(())
@@ -187,32 +198,32 @@ pub struct MemberConnection {
 }
 
 /// The channel on which the node responds to a query. Only the first response counts.
-pub struct Answer<T>(Sender<T>);
+pub struct Responder<T>(Sender<T>);
 
-impl<T> Answer<T> {
+impl<T> Responder<T> {
     /// Runs a query, and waits for its response. Returns `None` if the node drops the channel.
-    pub(crate) async fn to(question: impl FnOnce(Self)) -> Option<T> {
-        let (sender, mut answer) = mpsc::channel(1);
-        question(Self(sender));
-        answer.recv().await
+    pub(crate) async fn to(query: impl FnOnce(Self)) -> Option<T> {
+        let (sender, mut receiver) = mpsc::channel(1);
+        query(Self(sender));
+        receiver.recv().await
     }
 
-    pub fn send(&self, answer: T) {
+    pub fn send(&self, response: T) {
         // The client may have left, or may have a response already.
-        let _ = self.0.try_send(answer);
+        let _ = self.0.try_send(response);
     }
 }
 
 // Derived implementations would require `T: Clone` and `T: Debug`.
-impl<T> Clone for Answer<T> {
+impl<T> Clone for Responder<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<T> fmt::Debug for Answer<T> {
+impl<T> fmt::Debug for Responder<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Answer")
+        f.write_str("Responder")
     }
 }
 
@@ -238,7 +249,7 @@ impl<N: Node> NodeQueries<N> {
         Self {
             node,
             caller: Caller::Local,
-            permits: Arc::new(Semaphore::new(MAX_QUESTIONS)),
+            permits: Arc::new(Semaphore::new(MAX_PENDING_QUERIES)),
             timeout,
         }
     }
@@ -248,26 +259,26 @@ impl<N: Node> NodeQueries<N> {
     }
 
     pub(crate) async fn report(&self) -> Result<Report, QueryError> {
-        self.ask(|answer| self.node.report(self.caller, answer)).await
+        self.ask(|responder| self.node.report(self.caller, responder)).await
     }
 
     pub(crate) async fn confirm_read(&self) -> Result<(), QueryError> {
-        self.ask(|answer| self.node.confirm_read(self.caller, answer)).await
+        self.ask(|responder| self.node.confirm_read(self.caller, responder)).await
     }
 
     pub(crate) async fn snapshot(
         &self,
         consistency: Consistency,
     ) -> Result<OpenSnapshot, QueryError> {
-        self.ask(|answer| self.node.snapshot(self.caller, consistency, answer)).await
+        self.ask(|responder| self.node.snapshot(self.caller, consistency, responder)).await
     }
 
     pub(crate) async fn own_leases(&self) -> Result<Result<Vec<LeaseId>, RpcError>, QueryError> {
-        self.ask(|answer| self.node.own_leases(self.caller, answer)).await
+        self.ask(|responder| self.node.own_leases(self.caller, responder)).await
     }
 
     pub(crate) async fn defragment(&self) -> Result<Option<Defragmentation>, QueryError> {
-        self.ask(|answer| self.node.defragment(self.caller, answer)).await
+        self.ask(|responder| self.node.defragment(self.caller, responder)).await
     }
 
     /// Returns false while the node knows no leader. etcd's tools for a cluster that has lost its
@@ -281,16 +292,16 @@ impl<N: Node> NodeQueries<N> {
         lease: LeaseId,
         after: Option<Bytes>,
     ) -> Result<LeaseKeys, QueryError> {
-        self.ask(|answer| self.node.lease_keys(lease, after, answer)).await
+        self.ask(|responder| self.node.lease_keys(lease, after, responder)).await
     }
 
-    async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, QueryError> {
-        let answered = async {
+    async fn ask<T>(&self, query: impl FnOnce(Responder<T>)) -> Result<T, QueryError> {
+        let pending = async {
             let _permit: Option<SemaphorePermit<'_>> = self.permits.acquire().await.ok();
-            Answer::to(question).await
+            Responder::ask(query).await
         };
-        match timeout(self.timeout, answered).await {
-            Ok(answer) => answer.ok_or(QueryError::Rejected),
+        match timeout(self.timeout, pending).await {
+            Ok(response) => response.ok_or(QueryError::Rejected),
             Err(_) => Err(QueryError::TimedOut),
         }
     }

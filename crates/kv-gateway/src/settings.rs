@@ -17,7 +17,7 @@ pub struct Settings {
     pub cluster_id: u64,
     pub node_id: u64,
     /// How long the node may take to respond.
-    pub answer_timeout: Duration,
+    pub response_timeout: Duration,
     /// The minimum election timeout.
     pub election_timeout: Duration,
     /// How long a client may take to send the head of a request. A connection that is idle

@@ -2,9 +2,9 @@
 //!
 //! The node never waits for a client. It holds back events as long as the client has not taken
 //! enough of the earlier ones, and reads them from its files later. So the queue of a stream needs
-//! no bound of its own, as long as each [`WatchAnswer`] lives until its client has it.
+//! no bound of its own, as long as each [`WatchUpdate`] lives until its client has it.
 
-pub use kv_node::watches::Answer as WatchAnswer;
+pub use kv_node::watches::WatchUpdate;
 use kv_proto::Watch;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -18,7 +18,7 @@ pub enum WatchCall {
         id: u64,
         /// The keys, and which of their changes are reported.
         watch: Watch,
-        answers: WatchSender,
+        responses: WatchSender,
     },
     /// Asks for `Progress` as soon as the watch with this number has reported
     /// everything up to the current revision.
@@ -34,12 +34,12 @@ pub type Unfetched = Option<Box<dyn Send>>;
 
 /// Takes the responses to the watches of one stream, from any thread.
 #[derive(Clone, Debug)]
-pub struct WatchSender(pub(crate) UnboundedSender<Box<WatchAnswer>>);
+pub struct WatchSender(pub(crate) UnboundedSender<Box<WatchUpdate>>);
 
 impl WatchSender {
     /// Sends a response. The client may have left.
-    pub fn send(&self, answer: WatchAnswer) {
-        let _ = self.0.send(Box::new(answer));
+    pub fn send(&self, response: WatchUpdate) {
+        let _ = self.0.send(Box::new(response));
     }
 
     /// Returns true if the client has left.

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_gateway::{
-    Answer, Connections, Gateway, HttpVersion, Node, RaftReport, Report, Settings, WatchCall,
+    Connections, Gateway, HttpVersion, Node, RaftReport, Report, Responder, Settings, WatchCall,
 };
 use kv_node::admission::Action;
 use kv_proto::{Caller, RpcError, RpcRequest};
@@ -34,13 +34,13 @@ impl Node for Fake {
 
     fn submit(&self, _: Vec<()>) {}
 
-    fn report(&self, _: Caller, answer: Answer<Report>) {
+    fn report(&self, _: Caller, answer: Responder<Report>) {
         if let Some(report) = (self.0)().0 {
             answer.send(report);
         }
     }
 
-    fn confirm_read(&self, _: Caller, answer: Answer<()>) {
+    fn confirm_read(&self, _: Caller, answer: Responder<()>) {
         if let Some(confirmed) = (self.0)().1 {
             answer.send(confirmed);
         }
@@ -80,7 +80,7 @@ pub(crate) fn serve_with(
         allowed_origins: vec!["https://admin.example".to_owned()],
         cluster_id: 7,
         node_id: 1,
-        answer_timeout: TIMEOUT,
+        response_timeout: TIMEOUT,
         election_timeout: Duration::from_secs(1),
         head_timeout,
         max_concurrent_streams: None,

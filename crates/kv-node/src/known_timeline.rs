@@ -7,11 +7,11 @@ use kv_store::{ClusterState, Timeline};
 
 /// How a cluster was bootstrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Founding {
+pub enum BootstrapKind {
     /// With this timeline, before its first response.
     WithTimeline(u64),
     /// Below feature level 4, or from a backup: clients may know it by its cluster ID alone.
-    Earlier,
+    WithoutTimeline,
 }
 
 /// The timeline as clients learn it. The apply thread records it before it sends any response from
@@ -22,7 +22,7 @@ pub struct KnownTimeline(Arc<Known>);
 #[derive(Debug, Default)]
 struct Known {
     id: OnceLock<u64>,
-    founding: OnceLock<Founding>,
+    bootstrap: OnceLock<BootstrapKind>,
 }
 
 impl KnownTimeline {
@@ -32,8 +32,8 @@ impl KnownTimeline {
     }
 
     /// Returns how the cluster was bootstrapped, once the state shows it.
-    pub fn founding(&self) -> Option<Founding> {
-        self.0.founding.get().copied()
+    pub fn bootstrap(&self) -> Option<BootstrapKind> {
+        self.0.bootstrap.get().copied()
     }
 
     /// Records what a state at this revision shows.
@@ -49,12 +49,14 @@ impl KnownTimeline {
         // At bootstrap, a leader raises the level and names the timeline before any other command.
         let has_past =
             revision > Revision::FRESH || (1..TIMELINE_LEVEL).contains(&cluster.feature_level);
-        let founding = match cluster.timeline {
-            Timeline::Founded(id) => Founding::WithTimeline(id),
+        let bootstrap = match cluster.timeline {
+            Timeline::Founded(id) => BootstrapKind::WithTimeline(id),
             Timeline::Original if !has_past => return,
-            Timeline::Original | Timeline::Awaited | Timeline::Named(_) => Founding::Earlier,
+            Timeline::Original | Timeline::Awaited | Timeline::Named(_) => {
+                BootstrapKind::WithoutTimeline
+            }
         };
-        self.0.founding.get_or_init(|| founding);
+        self.0.bootstrap.get_or_init(|| bootstrap);
     }
 }
 
@@ -64,21 +66,21 @@ mod tests {
 
     #[test]
     fn only_a_state_that_cannot_be_founded_later_has_an_earlier_founding() {
-        use Founding::{Earlier, WithTimeline};
-        for (timeline, feature_level, revision, id, founding) in [
+        use BootstrapKind::{WithTimeline, WithoutTimeline};
+        for (timeline, feature_level, revision, id, bootstrap) in [
             (Timeline::Original, 0, 1, None, None),
             (Timeline::Original, TIMELINE_LEVEL, 1, None, None),
             (Timeline::Founded(7), TIMELINE_LEVEL, 1, Some(7), Some(WithTimeline(7))),
-            (Timeline::Original, 0, 2, None, Some(Earlier)),
-            (Timeline::Original, 3, 1, None, Some(Earlier)),
-            (Timeline::Awaited, 0, 1, None, Some(Earlier)),
-            (Timeline::Named(7), 3, 1, None, Some(Earlier)),
-            (Timeline::Named(7), TIMELINE_LEVEL, 1, Some(7), Some(Earlier)),
+            (Timeline::Original, 0, 2, None, Some(WithoutTimeline)),
+            (Timeline::Original, 3, 1, None, Some(WithoutTimeline)),
+            (Timeline::Awaited, 0, 1, None, Some(WithoutTimeline)),
+            (Timeline::Named(7), 3, 1, None, Some(WithoutTimeline)),
+            (Timeline::Named(7), TIMELINE_LEVEL, 1, Some(7), Some(WithoutTimeline)),
         ] {
             let known = KnownTimeline::default();
             let cluster = ClusterState { feature_level, timeline, ..ClusterState::default() };
             known.follow(cluster, Revision::new(revision));
-            assert_eq!((known.id(), known.founding()), (id, founding), "{cluster:?}");
+            assert_eq!((known.id(), known.bootstrap()), (id, bootstrap), "{cluster:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! [`Shared`]: the state that all threads of a node can read.
+//! [`SharedState`]: the state that all threads of a node can read.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,7 +18,7 @@ use crate::settings::SettingsInForce;
 /// Clones share everything. The apply thread updates the users and the timeline before it sends a
 /// response from a state that has them.
 #[derive(Clone, Debug)]
-pub struct Shared {
+pub struct SharedState {
     pub clock: SharedClock,
     pub settings: SettingsInForce,
     pub memory: ResponseMemory,
@@ -32,7 +32,7 @@ pub struct Shared {
     pub running: RunningMembers,
 }
 
-impl Shared {
+impl SharedState {
     pub fn new(clock: SharedClock, settings: SettingsInForce, memory: ResponseMemory) -> Self {
         let auth = SharedAuth::default();
         Self {

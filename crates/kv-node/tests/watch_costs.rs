@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use kv_node::watches::{
-    Answer, ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner,
+    ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner, WatchUpdate,
 };
 use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::{
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Begins a watch of a new client, whose window has 4 KiB.
-    fn watch(&mut self, watch: Watch) -> Receiver<Answer> {
+    fn watch(&mut self, watch: Watch) -> Receiver<WatchUpdate> {
         let (outlet, answers) = channel();
         self.clients += 1;
         let call = WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default());
@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Fetches the events of a watch until no more come. Also returns why it has ended, if it has.
-    fn fetch(&mut self, answers: &Receiver<Answer>) -> (Vec<SharedEvent>, Option<WatchEnd>) {
+    fn fetch(&mut self, answers: &Receiver<WatchUpdate>) -> (Vec<SharedEvent>, Option<WatchEnd>) {
         let mut all = Vec::new();
         loop {
             self.settle();
@@ -132,7 +132,7 @@ impl Node {
         }
     }
 
-    fn revisions(&mut self, answers: &Receiver<Answer>) -> Vec<u64> {
+    fn revisions(&mut self, answers: &Receiver<WatchUpdate>) -> Vec<u64> {
         let (events, end) = self.fetch(answers);
         assert_eq!(end, None);
         events.iter().map(|event| event.kv.mod_revision.get()).collect()
@@ -331,7 +331,7 @@ fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
     let mut notifications = 0;
     loop {
         node.settle();
-        let Ok(Answer { header, reply, .. }) = answers.try_recv() else { break };
+        let Ok(WatchUpdate { header, reply, .. }) = answers.try_recv() else { break };
         if let SharedReply::Progress = reply {
             assert!(header.revision <= complete, "{} after {complete}", header.revision);
             notifications += 1;

@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     let (options, mut configuration) = match Options::load(arguments, env::vars_os()) {
         Ok(found) => found,
         Err(ConfigurationError::Flags(error)) => error.exit(),
-        Err(ConfigurationError::Elsewhere(why)) => {
+        Err(ConfigurationError::VariableOrFile(why)) => {
             print_error(&why);
             return ExitCode::from(USAGE);
         }

@@ -34,7 +34,7 @@ pub enum StoreError {
     },
     /// The disk is too small to [convert](crate::released::convert) the state of an earlier
     /// release.
-    NoRoomToConvert {
+    NoSpaceToConvert {
         /// The file of that state.
         file: PathBuf,
         /// The free space that is enough.
@@ -134,7 +134,7 @@ impl fmt::Display for StoreError {
                 "the state in {} is in use: stop the other process that has it open",
                 dir.display()
             ),
-            Self::NoRoomToConvert { file, needed_bytes } => write!(
+            Self::NoSpaceToConvert { file, needed_bytes } => write!(
                 f,
                 "converting {} to this release's format needs {} MiB of free disk space: free that \
                  much, or start the previous release again; nothing was changed",

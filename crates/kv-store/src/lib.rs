@@ -96,7 +96,7 @@ pub use mvcc::retention::Retention;
 pub use observer::SizeChange;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;
-pub use read::scan::{Begun, SLICE_KEYS, Scan, ScanStep};
+pub use read::scan::{SLICE_KEYS, Scan, ScanStep, StartedRead};
 pub use redaction::redact;
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;

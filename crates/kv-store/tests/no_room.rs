@@ -34,7 +34,7 @@ fn a_snapshot_is_installed_or_changes_nothing_for_every_amount_of_space() {
     let restored = loop {
         disk.set_quota(Some(refused * 40_000));
         match take_in(&disk, &sent) {
-            Err(SnapshotError::NoRoom { .. }) => refused += 1,
+            Err(SnapshotError::NoSpace { .. }) => refused += 1,
             taken => break taken.expect("nothing else goes wrong"),
         }
         remove_partial(disk.clone()).expect("it can be removed");
@@ -65,7 +65,7 @@ fn a_snapshot_that_cannot_fit_is_declined_at_its_first_piece() {
         Restore::begin_on(disk).unwrap().take(&header)
     };
     let declined = offer(2_900_000).unwrap_err();
-    assert!(matches!(declined, SnapshotError::NoRoom { .. }));
+    assert!(matches!(declined, SnapshotError::NoSpace { .. }));
     assert!(declined.to_string().contains("it needs 3 MiB, and 2 MiB are free"), "{declined}");
     offer(3_100_000).unwrap();
 }

@@ -6,7 +6,7 @@ use kv_proto::{
     Command, Compact, Direction, FEATURE_LEVEL, Filters, KeyValue, Limits, Range, RangeReply,
     Revision, RpcError, SortBy,
 };
-use kv_store::{Begun, Options, ScanStep, Store};
+use kv_store::{Options, ScanStep, StartedRead, Store};
 
 use crate::support::sim_disk::new_disk;
 use crate::support::{Fed, at, text};
@@ -76,8 +76,8 @@ fn read(
     mut between: impl FnMut(&mut Fed),
 ) -> Result<(RangeReply, u64), RpcError> {
     let mut scan = match fed.store.begin_read(range, filters, false)? {
-        Begun::Found(found) => return Ok((found.complete().unwrap(), 0)),
-        Begun::Scan(scan) => scan,
+        StartedRead::Found(found) => return Ok((found.complete().unwrap(), 0)),
+        StartedRead::Scan(scan) => scan,
     };
 
     let mut steps = 0;

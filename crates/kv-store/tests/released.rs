@@ -74,7 +74,7 @@ fn without_space_nothing_changes_and_the_error_names_an_amount_that_is_enough() 
             }
         };
         leave(10_000);
-        let Err(StoreError::NoRoomToConvert { needed_bytes, .. }) = open(&disk) else { panic!() };
+        let Err(StoreError::NoSpaceToConvert { needed_bytes, .. }) = open(&disk) else { panic!() };
         assert!(disk.content() == before);
         leave(needed_bytes.try_into().unwrap());
         assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));

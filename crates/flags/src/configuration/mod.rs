@@ -91,7 +91,7 @@ pub enum ConfigurationError {
     /// The flags are wrong, or ask for help. The error prints itself.
     Flags(clap::Error),
     /// An environment variable or a file is invalid. The message names which one.
-    Elsewhere(String),
+    VariableOrFile(String),
 }
 
 /// The options of a program, with their origins.
@@ -145,7 +145,7 @@ impl Configuration {
         let file = typed_file(&typed).or_else(|| path_in_variable(&variables, file_variable));
         let (from_variables, warnings) = read_variables(&program, variables, file_variable);
         let from_file = match file {
-            Some(path) => read_file(&program, &path).map_err(ConfigurationError::Elsewhere)?,
+            Some(path) => read_file(&program, &path).map_err(ConfigurationError::VariableOrFile)?,
             None => Vec::new(),
         };
 
@@ -160,7 +160,7 @@ impl Configuration {
 
                 // An invalid value is an error even if it is overridden.
                 let argument = to_argument(&program, option, value, &origin)
-                    .map_err(ConfigurationError::Elsewhere)?;
+                    .map_err(ConfigurationError::VariableOrFile)?;
                 if overriding.keys().any(|other| excludes(&program, option, other)) {
                     continue;
                 }
@@ -290,7 +290,7 @@ fn attribute_error(error: clap::Error, origins: &BTreeMap<String, Origin>) -> Co
     if explained == message {
         ConfigurationError::Flags(error)
     } else {
-        ConfigurationError::Elsewhere(explained)
+        ConfigurationError::VariableOrFile(explained)
     }
 }
 
@@ -583,7 +583,7 @@ mod tests {
         Configuration::load(Options::command(), "KV_CONFIG", words, variables).map_err(|error| {
             match error {
                 ConfigurationError::Flags(error) => error.to_string(),
-                ConfigurationError::Elsewhere(why) => why,
+                ConfigurationError::VariableOrFile(why) => why,
             }
         })
     }

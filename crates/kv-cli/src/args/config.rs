@@ -32,7 +32,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
             exit_with_help(&words, error)
         }
         Err(ConfigurationError::Flags(error)) => hints::exit_with(error, &line::definition()),
-        Err(ConfigurationError::Elsewhere(why)) => return Err(Failure::Usage(why)),
+        Err(ConfigurationError::VariableOrFile(why)) => return Err(Failure::Usage(why)),
     };
     for warning in &configuration.warnings {
         log::warn!("{warning}");
@@ -46,7 +46,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
     {
         args.connect.tls.cert_key = None;
     }
-    args.connect.weigh_origins(&configuration);
+    args.connect.apply_origins(&configuration);
 
     if args.configuration.print_config {
         print_config(&mut args, &configuration).map_err(Failure::Output)?;

@@ -6,7 +6,7 @@ use std::path;
 
 use clap::Subcommand;
 use kv_connect::ConnectArgs;
-use kv_connect::context::{Context, Saved};
+use kv_connect::context::{Context, SavedContexts};
 use serde_json::json;
 
 use crate::escape;
@@ -50,7 +50,7 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let mut saved = Saved::read().map_err(Failure::Usage)?;
+    let mut saved = SavedContexts::read().map_err(Failure::Usage)?;
 
     let message = match action {
         ContextAction::List => {
@@ -108,7 +108,7 @@ pub(crate) fn run(
     }
 }
 
-fn warn_if_overridden(given: &ConnectArgs, saved: &Saved) {
+fn warn_if_overridden(given: &ConnectArgs, saved: &SavedContexts) {
     if let Some(warning) = given.overrides(saved) {
         output::warn(&warning);
     }
@@ -136,7 +136,7 @@ fn show(given: &ConnectArgs, format: Format, out: &mut impl Write) -> Result<(),
     written(output::rows(out, format, ["field", "value"], rows))
 }
 
-fn list(saved: &Saved, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+fn list(saved: &SavedContexts, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     if format == Format::Json {
         return written(output::json(out, &json!(saved)));
     }

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use kv_client::Client;
-use kv_doctor::{Finding, State, Verdict, diagnose, warnings};
+use kv_doctor::{Availability, Finding, Verdict, diagnose, warnings};
 use serde::Serialize;
 
 use crate::cluster::health;
@@ -28,7 +28,7 @@ pub(crate) fn run(
 
     match findings.len() {
         0 => Ok(()),
-        _ if health == State::Unavailable => Err(Failure::NoQuorum),
+        _ if health == Availability::Unavailable => Err(Failure::NoQuorum),
         1 => Err(Failure::Unhealthy("found 1 problem".into())),
         count => Err(Failure::Unhealthy(format!("found {count} problems"))),
     }
@@ -60,7 +60,7 @@ fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<()
 #[derive(Serialize)]
 struct Report<'a> {
     nodes: usize,
-    health: State,
+    health: Availability,
     /// Problems, which fail the command.
     findings: &'a [Finding],
     /// Risks, which do not affect the exit code.

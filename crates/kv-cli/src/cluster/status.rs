@@ -7,7 +7,7 @@ use comfy_table::Table;
 use kv_client::kv_proto::admin::Health;
 use kv_client::kv_proto::{NodeStatus, Role, Sending};
 use kv_client::{Client, ClusterStatus, NodeRow};
-use kv_doctor::{Finding, Leader, Observation, State, Survey, Verdict};
+use kv_doctor::{Availability, Finding, Leader, Observation, Survey, Verdict};
 use serde::Serialize;
 
 use crate::args::commands::Required;
@@ -66,8 +66,8 @@ pub(crate) fn run(
     })?;
 
     match (verdict.state, verdict.findings.first()) {
-        (State::Unavailable, _) => Err(Failure::NoQuorum),
-        (State::RejectsWrites | State::Split, Some(worst)) => {
+        (Availability::Unavailable, _) => Err(Failure::NoQuorum),
+        (Availability::RejectsWrites | Availability::Split, Some(worst)) => {
             Err(Failure::Unhealthy(format!("{}: {}", worst.place(), worst.problem)))
         }
         _ => Ok(()),
@@ -191,7 +191,7 @@ pub(crate) fn leader(cluster: &ClusterStatus) -> Option<(u64, u64)> {
 struct JsonStatus<'a> {
     /// Hexadecimal, as the servers' flags and logs have it.
     cluster_id: String,
-    health: State,
+    health: Availability,
     nodes: Vec<JsonNode>,
     /// Hexadecimal too.
     #[serde(skip_serializing_if = "Option::is_none")]

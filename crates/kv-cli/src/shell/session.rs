@@ -96,7 +96,7 @@ impl Session {
             environment: connect.environment().map_err(Failure::Usage)?,
             tls: connect.tls.clone(),
             connect: connect.clone(),
-            cluster_name: Some(connect.place().map_err(Failure::Usage)?),
+            cluster_name: Some(connect.cluster_name().map_err(Failure::Usage)?),
             invocation,
             has_unfinished_line: false,
             is_offline: false,

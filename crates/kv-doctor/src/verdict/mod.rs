@@ -2,7 +2,8 @@
 //!
 //! `kv-cli status`, `doctor` and the console all show this verdict, and have no rules of their own.
 //!
-//! 1. Every state but [`Available`](State::Available) has a finding, with a reason and a remedy.
+//! 1. Every state but [`Available`](Availability::Available) has a finding, with a reason and a
+//!    remedy.
 //! 2. The verdict needs no request that is restricted to root.
 //!
 //! It does not cover risks for the future, which are in `checks`, or the limits that reject a
@@ -14,7 +15,7 @@ use kv_client::NodeRow;
 use kv_client::kv_proto::admin::Alarm;
 use kv_client::kv_proto::{DiskState, NodeStatus, Setting};
 
-use crate::finding::{Finding, State};
+use crate::finding::{Availability, Finding};
 use crate::observation::{Leader, Observation};
 use crate::survey::WAITING_REMEDY;
 use crate::units::size_text;
@@ -34,7 +35,7 @@ const LEADERLESS_REMEDY: &str = "wait for the leader's next heartbeat; if none a
 
 #[derive(Debug)]
 pub struct Verdict {
-    pub state: State,
+    pub state: Availability,
     /// `None` without a quorum.
     pub leader: Option<Leader>,
     /// The reasons for the state, the worst first.
@@ -70,7 +71,7 @@ impl Verdict {
         }
 
         findings.sort_by_key(|it| std::cmp::Reverse(it.effect));
-        let state = findings.first().map_or(State::Available, |worst| worst.effect);
+        let state = findings.first().map_or(Availability::Available, |worst| worst.effect);
         Self { state, leader, findings }
     }
 }
@@ -90,7 +91,7 @@ fn no_quorum(seen: &Observation) -> Finding {
     };
 
     let problem = "reads and writes are unavailable because there is no leader with a quorum";
-    Finding::new(None, problem, remedy).causing(State::Unavailable)
+    Finding::new(None, problem, remedy).causing(Availability::Unavailable)
 }
 
 /// Finds out whether full disks stop the writes of the whole cluster.
@@ -106,7 +107,7 @@ fn full_disks(seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
             "writes fail because the leader or a majority of nodes is out of disk space",
             "delete keys and compact, or free disk space: writes resume automatically",
         )
-        .causing(State::RejectsWrites)
+        .causing(Availability::RejectsWrites)
     })
 }
 
@@ -116,7 +117,7 @@ fn stalled_disks() -> Finding {
         "writes hang because the disks that a majority needs do not respond",
         "look for a frozen file system or a failing volume: writes resume automatically",
     )
-    .causing(State::RejectsWrites)
+    .causing(Availability::RejectsWrites)
 }
 
 fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {
@@ -130,7 +131,7 @@ fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Fin
     };
 
     let problem = format!("the alarm {} rejects writes that add data{cause}", alarm.name());
-    Finding::new(None, problem, remedy).causing(State::RejectsWrites)
+    Finding::new(None, problem, remedy).causing(Availability::RejectsWrites)
 }
 
 /// Returns the voter whose memory limit applies. A leader of version 0.2.0 does not report it.
@@ -236,7 +237,7 @@ fn divergence(row: &NodeRow, seen: &Observation, leader: Option<Leader>) -> Opti
         format!("{problem}, so it has stopped serving"),
         "stop it, move its data directory aside, and start it with --rejoin",
     );
-    Some(finding.causing(if leads { State::RejectsWrites } else { State::Degraded }))
+    Some(finding.causing(if leads { Availability::RejectsWrites } else { Availability::Degraded }))
 }
 
 fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Finding>) {

@@ -101,7 +101,7 @@ impl Cluster {
 
 /// Checks the state of three nodes after a change, and a part of the worst finding.
 #[track_caller]
-fn expect(state: State, text: &str, change: impl FnOnce(&mut Cluster)) {
+fn expect(state: Availability, text: &str, change: impl FnOnce(&mut Cluster)) {
     let mut cluster = Cluster::healthy(3);
     change(&mut cluster);
 
@@ -123,16 +123,16 @@ fn a_healthy_cluster_needs_no_read_and_no_settings() {
 
 #[test]
 fn nodes_that_are_only_behind_or_listed_twice_are_no_problem() {
-    expect(State::Available, "", |it| it.nodes.push(it.nodes[0].clone()));
-    expect(State::Available, "", |it| it.health(3).timeline = None);
-    expect(State::Available, "", |it| it.follow(3, Some(2), 1));
+    expect(Availability::Available, "", |it| it.nodes.push(it.nodes[0].clone()));
+    expect(Availability::Available, "", |it| it.health(3).timeline = None);
+    expect(Availability::Available, "", |it| it.follow(3, Some(2), 1));
     // The alarm was cleared.
-    expect(State::Available, "", |it| it.health(3).alarms = vec![Alarm::NoSpace]);
+    expect(Availability::Available, "", |it| it.health(3).alarms = vec![Alarm::NoSpace]);
 }
 
 #[test]
 fn trouble_on_a_minority_only_degrades() {
-    let degraded = |text, change: fn(&mut Cluster)| expect(State::Degraded, text, change);
+    let degraded = |text, change: fn(&mut Cluster)| expect(Availability::Degraded, text, change);
     degraded("unreachable: connection refused", |it| it.nodes.truncate(2));
     degraded("the disk is full", |it| it.status(3).disk = DiskState::Full);
     degraded("a disk write took longer", |it| it.status(3).disk = DiskState::Slow);
@@ -148,7 +148,8 @@ fn trouble_on_a_minority_only_degrades() {
 
 #[test]
 fn a_leader_without_a_quorum_is_no_leader() {
-    let unavailable = |text, change: fn(&mut Cluster)| expect(State::Unavailable, text, change);
+    let unavailable =
+        |text, change: fn(&mut Cluster)| expect(Availability::Unavailable, text, change);
     unavailable("a quorum needs 2 voters", |it| it.nodes.truncate(1));
     // The followers respond here, but have lost their leader.
     unavailable("wait for the election", |it| (2..=3).for_each(|id| it.follow(id, None, 2)));
@@ -167,7 +168,7 @@ fn a_leader_without_a_quorum_is_no_leader() {
 
 #[test]
 fn a_read_shows_that_nodes_are_unreachable_only_from_here() {
-    expect(State::Degraded, "unreachable", |it| {
+    expect(Availability::Degraded, "unreachable", |it| {
         it.nodes.truncate(1);
         it.serves_reads = true;
     });
@@ -175,12 +176,12 @@ fn a_read_shows_that_nodes_are_unreachable_only_from_here() {
 
 #[test]
 fn a_split_is_found_by_ids_timelines_or_leaders() {
-    expect(State::Split, "belong to different clusters", |it| it.nodes[2].cluster_id = 8);
+    expect(Availability::Split, "belong to different clusters", |it| it.nodes[2].cluster_id = 8);
     let third = "host:3 (cluster 0000000000000007, timeline 000000000000000b)";
-    expect(State::Split, third, |it| it.health(3).timeline = Some(11));
+    expect(Availability::Split, third, |it| it.health(3).timeline = Some(11));
     let two = "more than one leader: node 1 in term 2 and node 3 in term";
-    expect(State::Split, &format!("{two} 1"), |it| it.follow(3, Some(3), 1));
-    expect(State::Split, &format!("{two} 2"), |it| {
+    expect(Availability::Split, &format!("{two} 1"), |it| it.follow(3, Some(3), 1));
+    expect(Availability::Split, &format!("{two} 2"), |it| {
         it.follow(2, Some(3), 2);
         it.serves_reads = true;
     });
@@ -190,7 +191,7 @@ fn a_split_is_found_by_ids_timelines_or_leaders() {
 fn the_members_that_hold_the_feature_level_back_are_named() {
     let text = "held back at 3 of 4, so newer features are rejected: node 2 runs an earlier \
                 release, node 3 has not connected";
-    expect(State::Degraded, text, |it| {
+    expect(Availability::Degraded, text, |it| {
         it.nodes.truncate(2);
         it.nodes[1].health = None;
         it.health(1).feature_level = 3;
@@ -200,7 +201,8 @@ fn the_members_that_hold_the_feature_level_back_are_named() {
 
 #[test]
 fn imports_and_full_disks_reject_writes() {
-    let rejects = |text, change: fn(&mut Cluster)| expect(State::RejectsWrites, text, change);
+    let rejects =
+        |text, change: fn(&mut Cluster)| expect(Availability::RejectsWrites, text, change);
     rejects("an import is in progress", |it| it.health(1).is_importing = true);
     rejects("out of disk space", |it| it.status(1).disk = DiskState::Full);
     rejects("out of disk space", |it| (2..=3).for_each(|id| it.status(id).disk = DiskState::Full));
@@ -225,7 +227,7 @@ fn slow_disks_that_commit_have_not_stalled() {
         cluster.observe()
     };
 
-    for (commits, state) in [(0, State::RejectsWrites), (1, State::Degraded)] {
+    for (commits, state) in [(0, Availability::RejectsWrites), (1, Availability::Degraded)] {
         let seen = observe(0).recheck_stall(|_| Ok::<_, ()>(observe(commits))).unwrap();
         assert_eq!(Verdict::of(&seen).state, state);
     }
@@ -233,7 +235,8 @@ fn slow_disks_that_commit_have_not_stalled() {
 
 #[test]
 fn writes_hang_if_a_majority_needs_a_stalled_disk() {
-    let hangs = |change: fn(&mut Cluster)| expect(State::RejectsWrites, "writes hang", change);
+    let hangs =
+        |change: fn(&mut Cluster)| expect(Availability::RejectsWrites, "writes hang", change);
     hangs(|it| (2..=3).for_each(|id| it.status(id).disk = DiskState::Slow));
     hangs(|it| {
         *it = Cluster::healthy(1);
@@ -249,13 +252,13 @@ fn learners_that_are_down_are_not_missed() {
     let mut seen = cluster.observe();
     seen.learners = vec![4, 5];
 
-    assert_eq!(Verdict::of(&seen).state, State::Degraded);
+    assert_eq!(Verdict::of(&seen).state, Availability::Degraded);
 }
 
 #[test]
 fn an_alarm_is_explained_by_its_cause() {
     let no_space = |text, quota_bytes: u64, memory_bytes: u64| {
-        expect(State::RejectsWrites, text, |it| {
+        expect(Availability::RejectsWrites, text, |it| {
             it.health(1).alarms = vec![Alarm::NoSpace];
             let limit = "kv_store_memory_limit_bytes 1024";
             it.metrics(1, &format!("kv_store_memory_bytes {memory_bytes}\n{limit}"));
@@ -267,7 +270,7 @@ fn an_alarm_is_explained_by_its_cause() {
     no_space("take 2.0 KiB of memory, and the smallest voter allows 1.0 KiB", 1 << 30, 2048);
     no_space("within its quota and its memory limit; run 'etcdctl alarm disarm'", 1 << 30, 10);
     for (alarm, text) in [(Alarm::NoSpace, "raise the quota"), (Alarm::Corrupt, "alarm list")] {
-        expect(State::RejectsWrites, text, |it| it.health(1).alarms = vec![alarm]);
+        expect(Availability::RejectsWrites, text, |it| it.health(1).alarms = vec![alarm]);
     }
 }
 
@@ -276,8 +279,10 @@ fn a_divergence_is_found_without_roots_digests_and_stops_writes_on_the_leader() 
     let difference = |is_outvoted| Difference { index: 64, others: vec![1, 2], is_outvoted };
     let text = "nodes 1, 2 at index 64, so it has stopped serving";
 
-    expect(State::Degraded, text, |it| it.difference = Some((3, difference(true))));
-    expect(State::Degraded, "compare them", |it| it.difference = Some((3, difference(false))));
-    expect(State::Degraded, "--rejoin", |it| it.metrics(3, "kv_state_corrupt 1"));
-    expect(State::RejectsWrites, "--rejoin", |it| it.metrics(1, "kv_state_corrupt 1"));
+    expect(Availability::Degraded, text, |it| it.difference = Some((3, difference(true))));
+    expect(Availability::Degraded, "compare them", |it| {
+        it.difference = Some((3, difference(false)))
+    });
+    expect(Availability::Degraded, "--rejoin", |it| it.metrics(3, "kv_state_corrupt 1"));
+    expect(Availability::RejectsWrites, "--rejoin", |it| it.metrics(1, "kv_state_corrupt 1"));
 }

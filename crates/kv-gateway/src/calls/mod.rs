@@ -32,7 +32,7 @@ pub(crate) use self::first_attempt::{Continuation, FirstAttempt};
 use crate::dispatch::Dispatcher;
 use crate::leader::{Backlog, Leader, Target};
 use crate::message_limit::MessageLimit;
-use crate::node::{Answer, Audited, Node};
+use crate::node::{Audited, Node, Responder};
 
 /// Most writes fit in this size, so encoding them takes one allocation.
 const USUAL_WRITE_BYTES: usize = 512;
@@ -310,7 +310,8 @@ impl<N: Node> Calls<N> {
     }
 
     async fn catches_up_by(&self, deadline: Instant) -> bool {
-        let confirmed = Answer::to(|answer| self.node().confirm_read(Caller::Local, answer));
+        let confirmed =
+            Responder::ask(|responder| self.node().confirm_read(Caller::Local, responder));
         timeout_at(deadline, confirmed).await == Ok(Some(()))
     }
 

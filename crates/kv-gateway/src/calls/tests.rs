@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::node::stub_other_methods;
-use crate::{Answer, Connections, MemberConnection, Report, WatchCall};
+use crate::{Connections, MemberConnection, Report, Responder, WatchCall};
 
 /// A node that fails with these errors in turn, and from then on with the last one.
 struct Failing(Mutex<Vec<RpcError>>);
@@ -93,7 +93,7 @@ impl Node for Follower {
         Ok(RpcResponse::new(request.id, Ok((HEADER, reply))))
     }
 
-    fn connect(&self, id: u64, _: Option<String>, answer: Answer<MemberConnection>) {
+    fn connect(&self, id: u64, _: Option<String>, responder: Responder<MemberConnection>) {
         let (node_id, address) = self.1.lock().unwrap().clone();
         assert_eq!(id, node_id);
 
@@ -104,14 +104,14 @@ impl Node for Follower {
             limits: Limits::default(),
             server: String::new(),
         };
-        answer.send(MemberConnection {
+        responder.send(MemberConnection {
             stream: Arc::new(TcpStream::connect(address).unwrap()),
             welcome,
         });
     }
 
     fn submit(&self, responses: Vec<RpcResponse>) {
-        self.0.answer(responses, ());
+        self.0.respond(responses, ());
     }
 
     stub_other_methods!();
@@ -131,7 +131,7 @@ async fn at_node<N: Node, T>(
     tokio::select! {
         done = test(&calls) => done,
         () = calls.dispatcher().submit() => unreachable!(),
-        () = calls.dispatcher().deliver(arrivals.by_thread.remove(0).answers) => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.by_thread.remove(0).responses) => unreachable!(),
         () = sleep(Duration::from_secs(30)) => panic!("a request has no response"),
     }
 }
@@ -215,7 +215,7 @@ async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_
     use WriteOutcome::{Forgotten, NotApplied};
     const NOW_MILLIS: u64 = 10 * MAX_VALID_MILLIS;
 
-    for (too_late, mut loses_answer, right) in [
+    for (too_late, mut loses_response, right) in [
         (NotApplied, false, Ok(stored())),
         (NotApplied, true, Ok(stored())),
         (Forgotten, false, Ok(stored())),
@@ -226,7 +226,7 @@ async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_
         let leader = start_leader(move |call| {
             Some(match call {
                 Rpc::Time => Ok(RpcReply::Time(Some(NOW_MILLIS))),
-                _ if std::mem::take(&mut loses_answer) => Err(RpcError::LeadershipLost),
+                _ if std::mem::take(&mut loses_response) => Err(RpcError::LeadershipLost),
                 Rpc::WriteOnce(identity, _) if identity.until_millis < NOW_MILLIS => {
                     Ok(RpcReply::Outcome(too_late))
                 }
@@ -261,7 +261,7 @@ impl Node for Shaky {
     }
 
     fn submit(&self, responses: Vec<RpcResponse>) {
-        self.0.answer(responses, ());
+        self.0.respond(responses, ());
     }
 
     stub_other_methods!();
@@ -290,7 +290,7 @@ async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled
     tokio::select! {
         () = test => {}
         () = calls.dispatcher().submit() => unreachable!(),
-        () = calls.dispatcher().deliver(arrivals.by_thread.remove(2).answers) => unreachable!(),
+        () = calls.dispatcher().deliver(arrivals.by_thread.remove(2).responses) => unreachable!(),
     }
 
     assert_eq!(*node.1.lock().unwrap(), [1, 1, 2]);
@@ -324,12 +324,12 @@ impl Node for Lagging {
         Err(RpcError::NotLeader { leader: 2, client_address: None })
     }
 
-    fn confirm_read(&self, _: Caller, answer: Answer<()>) {
-        answer.send(());
+    fn confirm_read(&self, _: Caller, responder: Responder<()>) {
+        responder.send(());
     }
 
     fn submit(&self, _: Vec<()>) {}
-    fn report(&self, _: Caller, _: Answer<Report>) {}
+    fn report(&self, _: Caller, _: Responder<Report>) {}
 
     fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
         Ok(())

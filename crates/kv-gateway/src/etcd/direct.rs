@@ -50,7 +50,7 @@ impl<N: Node> Etcd<N> {
         let CallLimits { timeout, needs_leader } = *call.limits.as_ref().ok()?;
         if timeout.is_some_and(|timeout| timeout < MIN_TIMEOUT)
             || (needs_leader && !self.calls.had_leader())
-            || self.needs_founding(path)
+            || self.needs_cluster_id(path)
         {
             return None;
         }

@@ -352,7 +352,7 @@ mod tests {
 
     use super::*;
     use crate::node::stub_other_methods;
-    use crate::{Answer, MemberRules, Report, Settings, WatchCall};
+    use crate::{MemberRules, Report, Responder, Settings, WatchCall};
 
     /// A leader that reports each request, and commits none.
     struct Syncing(Notify);
@@ -380,7 +380,7 @@ mod tests {
             member_rules: MemberRules::default(),
             cluster_id: 7,
             node_id: 1,
-            answer_timeout: never,
+            response_timeout: never,
             election_timeout: never,
             head_timeout: never,
             max_concurrent_streams: None,

@@ -9,7 +9,7 @@
 //!    it. `direct` is a short cut for the most frequent calls.
 //! 2. Services, which add their handlers to `Etcd`: `kv` with `transaction` and `writes`; `watch`;
 //!    `lease`; `cluster` with `reconfiguration`; `maintenance` with `snapshot` and `alarms`;
-//!    `auth`; `locks`; and gRPC's own `health` and `reflection`. `founding` has the cluster id,
+//!    `auth`; `locks`; and gRPC's own `health` and `reflection`. `cluster_id` has the cluster id,
 //!    and `unary` the result of a handler.
 //! 3. `server` has `Etcd`, the state that the services share, with its queue of `renewals`.
 //! 4. Large responses. `ranges` and `watch_stream` read from the node, `lists` and `large_revision`
@@ -25,11 +25,11 @@ mod alarms;
 mod auth;
 mod blocking;
 pub(crate) mod cluster;
+mod cluster_id;
 mod convert;
 mod delivery;
 mod direct;
 mod format;
-mod founding;
 mod from_json;
 mod grpc;
 mod health;

@@ -12,7 +12,7 @@ use prost_types::{
 
 use super::messages::{
     ErrorResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
-    ServerReflectionRequestMessageRequest as Question, ServerReflectionResponse,
+    ServerReflectionRequestMessageRequest as Query, ServerReflectionResponse,
     ServerReflectionResponseMessageResponse as Found, ServiceResponse,
 };
 use super::schema::{Field, Kind, Method, SCHEMA};
@@ -57,18 +57,18 @@ fn package_of(full_name: &str) -> Option<&'static str> {
     packages().into_iter().find(|package| name_within(package, full_name).is_some())
 }
 
-fn find(question: &Question) -> Option<Found> {
-    let package = match question {
-        Question::ListServices(_) => {
+fn find(query: &Query) -> Option<Found> {
+    let package = match query {
+        Query::ListServices(_) => {
             let mut names: Vec<_> = SCHEMA.methods.iter().map(Method::full_service).collect();
             names.dedup();
             let service = names.into_iter().map(|name| ServiceResponse { name }).collect();
             return Some(Found::ListServicesResponse(ListServiceResponse { service }));
         }
-        Question::FileByFilename(name) => name.strip_suffix(".proto")?,
-        Question::FileContainingSymbol(symbol) => package_of(symbol)?,
+        Query::FileByFilename(name) => name.strip_suffix(".proto")?,
+        Query::FileContainingSymbol(symbol) => package_of(symbol)?,
         // The API extends no message.
-        Question::FileContainingExtension(_) | Question::AllExtensionNumbersOfType(_) => {
+        Query::FileContainingExtension(_) | Query::AllExtensionNumbersOfType(_) => {
             return None;
         }
     };
@@ -226,15 +226,15 @@ fn services(package: &str) -> Vec<ServiceDescriptorProto> {
 mod tests {
     use super::*;
 
-    fn files(question: &Question) -> Vec<FileDescriptorProto> {
-        let Some(Found::FileDescriptorResponse(found)) = find(question) else { panic!("no file") };
+    fn files(query: &Query) -> Vec<FileDescriptorProto> {
+        let Some(Found::FileDescriptorResponse(found)) = find(query) else { panic!("no file") };
         let decode = |file: &Bytes| FileDescriptorProto::decode(file.clone()).unwrap();
         found.file_descriptor_proto.iter().map(decode).collect()
     }
 
     #[test]
     fn a_symbol_comes_with_all_that_it_needs() {
-        let files = files(&Question::FileContainingSymbol("etcdserverpb.KV".to_owned()));
+        let files = files(&Query::FileContainingSymbol("etcdserverpb.KV".to_owned()));
         let names: Vec<_> = files.iter().filter_map(|file| file.name.as_deref()).collect();
         assert_eq!(names, ["etcdserverpb.proto", "authpb.proto", "mvccpb.proto"]);
 
@@ -249,8 +249,8 @@ mod tests {
     #[test]
     fn every_package_is_described() {
         for package in packages() {
-            assert!(!files(&Question::FileByFilename(format!("{package}.proto"))).is_empty());
+            assert!(!files(&Query::FileByFilename(format!("{package}.proto"))).is_empty());
         }
-        assert!(find(&Question::FileByFilename("other.proto".to_owned())).is_none());
+        assert!(find(&Query::FileByFilename("other.proto".to_owned())).is_none());
     }
 }

@@ -104,8 +104,8 @@ impl<N: Node> Etcd<N> {
     /// Executes a unary method. The request and the response are encoded.
     pub(super) async fn call(self: &Arc<Self>, path: &str, request: Bytes) -> Result<Unary> {
         self.meters().received_bytes.inc_by(request.len() as u64);
-        if self.needs_founding(path) {
-            Box::pin(self.await_founding()).await?;
+        if self.needs_cluster_id(path) {
+            Box::pin(self.await_cluster_id()).await?;
         }
 
         let message = match path {
@@ -205,8 +205,8 @@ impl<N: Node> Etcd<N> {
         mut requests: Requests,
         responder: &Responder,
     ) -> Result<()> {
-        if self.needs_founding(path) {
-            Box::pin(self.await_founding()).await?;
+        if self.needs_cluster_id(path) {
+            Box::pin(self.await_cluster_id()).await?;
         }
         if path == SNAPSHOT {
             Box::pin(self.administer("backup")).await?;

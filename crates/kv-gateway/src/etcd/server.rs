@@ -58,7 +58,7 @@ pub(crate) struct Etcd<N: Node> {
 pub(super) struct GlobalState {
     pub(super) settings: Settings,
     /// The cluster id in headers is final.
-    pub(super) is_founded: AtomicBool,
+    pub(super) has_final_cluster_id: AtomicBool,
     /// The highest term in any response. Some clients leave a node whose term goes down, which may
     /// happen because some responses come from other nodes.
     term: AtomicU64,
@@ -77,8 +77,8 @@ impl<N: Node> Etcd<N> {
     pub(crate) fn new(node: Arc<N>, settings: Settings) -> Self {
         let memory = node.response_memory();
         Self {
-            calls: Calls::new(Arc::clone(&node), settings.answer_timeout),
-            node: NodeQueries::new(node, settings.answer_timeout),
+            calls: Calls::new(Arc::clone(&node), settings.response_timeout),
+            node: NodeQueries::new(node, settings.response_timeout),
             member_id: settings.node_id,
             drain: Drain::default(),
             renewals: Arc::default(),
@@ -87,7 +87,7 @@ impl<N: Node> Etcd<N> {
             last_sender: Mutex::default(),
             shared: Arc::new(GlobalState {
                 settings,
-                is_founded: AtomicBool::new(false),
+                has_final_cluster_id: AtomicBool::new(false),
                 term: AtomicU64::new(0),
                 first_compaction: AtomicI64::new(-1),
                 memory,

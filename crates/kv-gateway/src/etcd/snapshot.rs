@@ -72,7 +72,7 @@ impl<N: Node> Etcd<N> {
     /// Asks the node for its state, and waits for an election if one is possible. Without one,
     /// the node's own state may be all that is left of the cluster.
     async fn open_snapshot(&self) -> Result<OpenSnapshot> {
-        let give_up_at = Instant::now() + self.shared.settings.answer_timeout;
+        let give_up_at = Instant::now() + self.shared.settings.response_timeout;
         let linearizable = async {
             loop {
                 match self.node.snapshot(Consistency::Linearizable).await {

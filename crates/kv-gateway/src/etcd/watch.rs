@@ -32,7 +32,7 @@ use super::stream::{Requests, Responder};
 use super::watch_events::Batch;
 use super::watch_stream::WatchStream;
 use crate::node::Node;
-use crate::watches::{Unfetched, WatchAnswer};
+use crate::watches::{Unfetched, WatchUpdate};
 
 /// The id in responses that are about no watch, or about all of them.
 const NO_WATCH: i64 = -1;
@@ -260,7 +260,7 @@ impl<N: Node> WatchSession<'_, N> {
     }
 
     /// Passes on a response of the node. As long as this runs, its events count as not fetched.
-    async fn on_update(&mut self, update: WatchAnswer) -> Result<()> {
+    async fn on_update(&mut self, update: WatchUpdate) -> Result<()> {
         let number = update.id;
         let header = update.header;
         let Some(watch) = self.watches.get_mut(&number) else { return Ok(()) };

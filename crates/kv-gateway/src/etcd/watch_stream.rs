@@ -8,7 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use crate::calls::Calls;
 use crate::node::Node;
-use crate::watches::{WatchAnswer, WatchCall, WatchSender};
+use crate::watches::{WatchCall, WatchSender, WatchUpdate};
 
 /// The number of the next stream. The numbers are unique in the process, so that several gateways
 /// can share a node.
@@ -22,7 +22,7 @@ pub(super) struct WatchStream<N: Node> {
     id: u64,
     sender: WatchSender,
     /// Boxed, because a channel reserves space for 32 items, and there are thousands of streams.
-    responses: UnboundedReceiver<Box<WatchAnswer>>,
+    responses: UnboundedReceiver<Box<WatchUpdate>>,
 }
 
 impl<N: Node> WatchStream<N> {
@@ -43,7 +43,7 @@ impl<N: Node> WatchStream<N> {
         self.node.watch(
             self.caller,
             self.id,
-            WatchCall::Create { id, watch, answers: self.sender.clone() },
+            WatchCall::Create { id, watch, responses: self.sender.clone() },
         )
     }
 
@@ -57,7 +57,7 @@ impl<N: Node> WatchStream<N> {
     }
 
     /// Waits for the next response to any of the watches. Loses none if it is cancelled.
-    pub(super) async fn next(&mut self) -> WatchAnswer {
+    pub(super) async fn next(&mut self) -> WatchUpdate {
         match self.responses.recv().await {
             Some(response) => *response,
             // The channel never closes, because the stream holds a sender itself.

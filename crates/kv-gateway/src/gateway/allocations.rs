@@ -20,7 +20,7 @@ use crate::etcd::messages::{
     Compare, PutRequest, RangeRequest, RequestOp, RequestOpRequest, TxnRequest,
 };
 use crate::node::stub_other_methods;
-use crate::{Answer, Report, WatchCall};
+use crate::{Report, Responder, WatchCall};
 
 const WARM_UP: u32 = 100;
 const MEASURED: u32 = 200;
@@ -56,7 +56,7 @@ impl Node for Leader {
     }
 
     fn submit(&self, responses: Vec<RpcResponse>) {
-        opt_out(|| self.0.answer(responses, ()));
+        opt_out(|| self.0.respond(responses, ()));
     }
 
     stub_other_methods!();
@@ -68,7 +68,7 @@ type Client = Box<dyn Fn(&mut TcpStream, u32) + Send>;
 /// Returns the allocations and their bytes for one request.
 fn count(version: HttpVersion, request: Client) -> [u64; 2] {
     let (connections, mut arrivals) = crate::connections(1);
-    let Inbox { events, answers } = arrivals.by_thread.remove(0);
+    let Inbox { events, responses } = arrivals.by_thread.remove(0);
     let head_timeout = Duration::from_mins(1);
     let settings = Settings {
         names: Vec::new(),
@@ -78,13 +78,13 @@ fn count(version: HttpVersion, request: Client) -> [u64; 2] {
         member_rules: crate::MemberRules::default(),
         cluster_id: 7,
         node_id: 1,
-        answer_timeout: head_timeout,
+        response_timeout: head_timeout,
         election_timeout: Duration::from_secs(1),
         head_timeout,
         max_concurrent_streams: None,
     };
     let routes = Routes::new(Arc::new(Leader(connections.clone())), settings);
-    let runtime = runtime(&routes, answers).unwrap();
+    let runtime = runtime(&routes, responses).unwrap();
     runtime.spawn(async move { serve(events, head_timeout, &routes, &Memory::default()).await });
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

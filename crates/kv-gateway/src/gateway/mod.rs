@@ -63,10 +63,10 @@ impl Gateway {
         let routes = Routes::new(Arc::new(node), settings);
         let memory = Memory::default();
 
-        let start = |(thread, Inbox { events, answers })| {
+        let start = |(thread, Inbox { events, responses })| {
             let routes = routes.for_thread(thread);
             let memory = memory.for_connection();
-            let runtime = runtime(&routes, answers)?;
+            let runtime = runtime(&routes, responses)?;
             // Only the first thread serves the relay.
             if let Some(relayed) = relayed.take() {
                 runtime.spawn(relay::serve(relayed, routes.etcd().calls().as_node()));
@@ -101,14 +101,14 @@ impl Gateway {
 /// Returns the runtime of one thread, with the tasks that all of its connections need.
 fn runtime<N: Node>(
     routes: &Routes<N>,
-    answers: UnboundedReceiver<Responses>,
+    responses: UnboundedReceiver<Responses>,
 ) -> io::Result<Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 
     let etcd = Arc::clone(routes.etcd());
     runtime.spawn(async move { etcd.calls().dispatcher().submit().await });
     let etcd = Arc::clone(routes.etcd());
-    runtime.spawn(async move { etcd.calls().dispatcher().deliver(answers).await });
+    runtime.spawn(async move { etcd.calls().dispatcher().deliver(responses).await });
     let etcd = Arc::clone(routes.etcd());
     runtime.spawn(async move { etcd.serve_renewals().await });
 

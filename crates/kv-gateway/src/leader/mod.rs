@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::backlog::{Backlog, Callback, Waiter, timed_out};
-use crate::node::{Answer, MemberConnection, Node};
+use crate::node::{MemberConnection, Node, Responder};
 use crate::socket::Socket;
 
 /// How long a connection may be silent while a response is overdue. It must exceed a round trip.
@@ -101,7 +101,7 @@ async fn serve(
 async fn exchange(node: Arc<impl Node>, leader: Target, backlog: &Backlog) {
     let Target { id, client_address } = leader;
     let client_address = client_address.as_deref().map(str::to_owned);
-    let connection = Answer::to(|answer| node.connect(id, client_address, answer)).await;
+    let connection = Responder::ask(|responder| node.connect(id, client_address, responder)).await;
     let Some(MemberConnection { stream, welcome }) = connection else { return };
     let Ok(stream) = Socket::new(stream) else { return };
     backlog.is_connected.store(true, Ordering::Relaxed);

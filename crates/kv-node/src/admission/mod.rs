@@ -269,12 +269,12 @@ fn route(
     let is_member = matches!(context.caller, Caller::Member(_));
     let reply_limits = if is_member { Limits::default() } else { *limits };
 
-    let mut most_reply_bytes = reply_size::of_call(&call, &reply_limits);
-    let mut most_copied_bytes = 0;
+    let mut max_reply_bytes = reply_size::of_call(&call, &reply_limits);
+    let mut max_copied_bytes = 0;
     let mut write = |id, bytes| {
         let write = Write::decode(bytes)?;
-        most_reply_bytes = reply_size::of_write(&write, &reply_limits);
-        most_copied_bytes = copying_puts(&write).saturating_mul(limits.max_value_bytes);
+        max_reply_bytes = reply_size::of_write(&write, &reply_limits);
+        max_copied_bytes = copying_puts(&write).saturating_mul(limits.max_value_bytes);
         write_call(context, id, &write, bytes)
     };
 
@@ -346,8 +346,8 @@ fn route(
     let waiter = RequestId {
         connection,
         request: id,
-        most_reply_bytes,
-        most_copied_bytes,
+        max_reply_bytes,
+        max_copied_bytes,
         arrived_nanos: 0,
         principal,
         source,

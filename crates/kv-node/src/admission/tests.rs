@@ -40,7 +40,7 @@ fn raised_limits_do_not_reduce_the_concurrency_of_forwarded_writes() {
     let reserved_bytes = |caller, call, limits: Limits| {
         let operation = Operation::Rpc(1, RpcRequest::new(1, 1000, call));
         match admit(caller, operation, &limits, &Auth::default(), &|| 0) {
-            Ok(Admitted::Request(request)) => request.waiter.most_reply_bytes,
+            Ok(Admitted::Request(request)) => request.waiter.max_reply_bytes,
             _ => panic!("the write was not admitted"),
         }
     };

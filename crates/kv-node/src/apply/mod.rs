@@ -47,7 +47,7 @@ use crate::reads::{ReadCounts, ReadLimits, Readers, Reads};
 use crate::replica::{Event, Notice, RequestId};
 use crate::reply::{Replies, Reply};
 use crate::settings::CacheSizes;
-use crate::shared::Shared;
+use crate::shared::SharedState;
 use crate::snapshots::{Received, offer, prepare, read_members};
 use crate::state_machine::{StateMachine, command};
 use crate::watches::Watches;
@@ -90,7 +90,7 @@ pub struct Parts<H> {
     pub logged: Index,
     pub policy: Policy,
     pub thresholds: Thresholds,
-    pub shared: Shared,
+    pub shared: SharedState,
     pub events: Sender<Event>,
     pub watches: Watches,
     pub peers: Peers,
@@ -109,7 +109,7 @@ pub struct Applier<H> {
     bootstrap_members: ClusterConfig,
     completeness: Completeness,
     thresholds: Thresholds,
-    shared: Shared,
+    shared: SharedState,
     /// The users and roles that `shared` has.
     published_auth: Arc<Auth>,
     notices: Notices,

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::{Bytes, Header, Query, Range, RpcError, RpcReply, Transaction};
-use kv_store::{Begun, PendingRange, Pin, StoreError};
+use kv_store::{PendingRange, Pin, StartedRead, StoreError};
 use raft_core::Time;
 
 use self::continuations::{Continuations, EndedBy};
@@ -36,7 +36,7 @@ use crate::memory::{ResponseMemory, SMALL_RESPONSE_BYTES};
 use crate::replica::{self, Deadline, RequestId, read_error};
 use crate::reply::size::range_reply_bytes;
 use crate::reply::{Replies, Reply, reply_bytes};
-use crate::shared::Shared;
+use crate::shared::SharedState;
 use crate::state_machine::StateMachine;
 
 /// The maximum number of reads in one job.
@@ -153,7 +153,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(crate) fn new(
-        shared: &Shared,
+        shared: &SharedState,
         replies: Replies,
         readers: Box<dyn Readers>,
         limits: ReadLimits,
@@ -354,9 +354,9 @@ impl Reads {
                 }
                 let Query { range, filters, is_pinned, .. } = query;
                 match in_time.and_then(|()| store.begin_read(range, filters, *is_pinned)) {
-                    Ok(Begun::Found(found)) => Read::of(*request_id, header, Ok(found)),
+                    Ok(StartedRead::Found(found)) => Read::of(*request_id, header, Ok(found)),
                     Err(error) => Read::of(*request_id, header, Err(error)),
-                    Ok(Begun::Scan(scan)) => {
+                    Ok(StartedRead::Scan(scan)) => {
                         if turn == Turn::Now && self.long.has_space() {
                             let pin = self.pin_for(range, state);
                             self.counts.sliced += 1;
@@ -560,7 +560,7 @@ mod tests {
     fn an_expired_read_is_not_executed() {
         let fixture = Arc::new(Fixture);
         let settings = SettingsInForce::new(&ClusterSettings::default());
-        let shared = Shared::new(fixture.clone(), settings, ResponseMemory::default());
+        let shared = SharedState::new(fixture.clone(), settings, ResponseMemory::default());
         let store = Store::new(Limits::default());
         let state = StateMachine::new(store, Header::default(), shared.audit.clone());
         let readers = Box::new(Fixture);

@@ -530,7 +530,7 @@ impl Application for KvApplication {
     }
 
     fn extra_bytes(&self, waiter: &RequestId) -> u64 {
-        waiter.most_copied_bytes.into()
+        waiter.max_copied_bytes.into()
     }
 
     fn complete(&self, query: &mut Query, status: &dyn Fn() -> NodeStatus) {

@@ -25,9 +25,9 @@ pub struct RequestId {
     pub connection: u64,
     pub request: u64,
     /// The maximum memory of the response, in bytes. It stays reserved until the response is sent.
-    pub most_reply_bytes: usize,
+    pub max_reply_bytes: usize,
     /// The maximum size of existing values that its puts without a value can store again.
-    pub most_copied_bytes: u32,
+    pub max_copied_bytes: u32,
     /// When the request arrived, in nanoseconds since the start of the thread that serves clients.
     pub arrived_nanos: u64,
     /// Whose rights it runs with.

@@ -33,7 +33,7 @@ pub enum WatchCall {
 
 /// A response of a watch, on its way to the client.
 #[derive(Debug)]
-pub struct Answer {
+pub struct WatchUpdate {
     /// The client's number for the watch.
     pub id: u64,
     /// Origin of the reply, and the revision up to which the watch has reported all changes.
@@ -46,7 +46,7 @@ pub struct Answer {
 }
 
 /// Takes the replies for one client. Must not block.
-pub type Outlet = Box<dyn Fn(Answer) + Send>;
+pub type Outlet = Box<dyn Fn(WatchUpdate) + Send>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchReport {
@@ -174,7 +174,7 @@ impl Watches {
     }
 
     /// Ends all watches with this error, and rejects new ones. `None` allows them again.
-    pub fn refuse_all(&self, why: Option<RpcError>) {
+    pub fn reject_all(&self, why: Option<RpcError>) {
         self.send(Message::RejectAll(why));
     }
 
@@ -193,7 +193,7 @@ impl Watches {
 pub(super) fn reject(message: Message, why: &RpcError) {
     if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
         let reply = SharedReply::Ended(WatchEnd::Failed(why.clone().into()));
-        outlet(Answer {
+        outlet(WatchUpdate {
             id,
             header: Header::default(),
             reply,

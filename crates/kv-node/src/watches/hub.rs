@@ -27,7 +27,9 @@ use kv_store::{
 
 use super::event_cache::{EventCache, Found};
 use super::excerpt::Excerpt;
-use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall, WatchReport, Watches};
+use super::handle::{
+    ClientId, Message, Outlet, Signal, WatchCall, WatchReport, WatchUpdate, Watches,
+};
 use super::history::{HistoryJobs, Job};
 use super::kept_history::KeptHistory;
 use super::key_index::{Keys, WatchId, keys};
@@ -179,7 +181,7 @@ impl Hub {
             unfetched_bytes: Arc::default(),
             messages,
             rejection: None,
-            import: ImportState::NotBegun,
+            import: ImportState::NotStarted,
             settings,
             stalled: 0,
             stalled_at: None,
@@ -306,7 +308,7 @@ impl Hub {
     /// a watch could not tell when it has reported all of one.
     fn follow_import(&mut self) {
         let before = std::mem::replace(&mut self.import, self.feed.import_state());
-        if before == ImportState::NotBegun && self.import != before {
+        if before == ImportState::NotStarted && self.import != before {
             self.end_all(&RpcError::Importing);
         }
     }
@@ -363,7 +365,7 @@ impl Hub {
 
         let admitted = match &self.rejection {
             Some(error) => Err(error.clone()),
-            None if self.import == ImportState::UnderWay => Err(RpcError::Importing),
+            None if self.import == ImportState::InProgress => Err(RpcError::Importing),
             None => may_create(client, id, self.watches.len(), &self.settings),
         };
         // A denial takes precedence over the other errors.
@@ -870,7 +872,7 @@ impl Hub {
             let reply = SharedReply::Events { events, continues };
             let header = Header { revision, ..header };
             let unfetched = client.window.add(bytes);
-            (client.outlet)(Answer { id: watch.id, header, reply, excerpt, unfetched });
+            (client.outlet)(WatchUpdate { id: watch.id, header, reply, excerpt, unfetched });
         }
 
         if watch.incomplete.is_some() {
@@ -946,7 +948,7 @@ impl Client {
     /// Sends a reply. Its events take `bytes`; replies without any are few.
     fn send(&self, id: u64, header: Header, reply: SharedReply, bytes: usize) {
         let unfetched = if bytes > 0 { self.window.add(bytes) } else { Unfetched::none() };
-        (self.outlet)(Answer { id, header, reply, excerpt: None, unfetched });
+        (self.outlet)(WatchUpdate { id, header, reply, excerpt: None, unfetched });
     }
 }
 

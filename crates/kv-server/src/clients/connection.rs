@@ -14,8 +14,8 @@ use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
 use kv_node::settings::SettingsInForce;
-use kv_node::watches::{Answer, WatchCall};
 use kv_node::watches::{SharedEvent, SharedReply};
+use kv_node::watches::{WatchCall, WatchUpdate};
 use kv_proto::auth::{AuthCall, AuthReply, CertifiedUser};
 use kv_proto::response::write_events;
 use kv_proto::{
@@ -365,12 +365,12 @@ impl Connection {
             match admitted {
                 Ok(Admitted::Request(request)) => {
                     self.in_flight += 1;
-                    self.promised_bytes += request.waiter.most_reply_bytes;
+                    self.promised_bytes += request.waiter.max_reply_bytes;
                     incoming.requests.push(request);
                 }
                 Ok(Admitted::Forward(forwarded)) => {
                     self.in_flight += 1;
-                    self.promised_bytes += forwarded.waiter.most_reply_bytes;
+                    self.promised_bytes += forwarded.waiter.max_reply_bytes;
                     incoming.forwarded.push(*forwarded);
                 }
                 Ok(Admitted::Watch(call)) => {
@@ -455,7 +455,7 @@ impl Connection {
         }
 
         self.in_flight = self.in_flight.saturating_sub(1);
-        self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.most_reply_bytes);
+        self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.max_reply_bytes);
 
         // A successful login changes the user of the connection.
         if let Ok((_, RpcReply::Admin(reply))) = &mut reply.result
@@ -499,7 +499,7 @@ impl Connection {
             && auth.get().certified(certified).is_some_and(|it| it != reply.request_id.principal)
     }
 
-    pub(super) fn respond_to_watch(&mut self, response: Answer) {
+    pub(super) fn respond_to_watch(&mut self, response: WatchUpdate) {
         self.watch_responses.get_or_insert_default().add(response);
     }
 
@@ -513,7 +513,7 @@ impl Connection {
             && let Some(response) =
                 self.watch_responses.as_mut().and_then(|responses| responses.next())
         {
-            let Answer { id, header, reply, unfetched, .. } = response;
+            let WatchUpdate { id, header, reply, unfetched, .. } = response;
             if self.oversized.has_ended(id) {
                 if let SharedReply::Ended(_) = reply {
                     self.oversized.forget(id);

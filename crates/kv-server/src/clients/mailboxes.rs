@@ -9,7 +9,7 @@ use kv_gateway::Connections;
 use kv_node::memory::InTransit;
 use kv_node::replica::RequestId;
 use kv_node::reply::{Reply, ReplySink, reply_bytes};
-use kv_node::watches::Answer;
+use kv_node::watches::WatchUpdate;
 use log::warn;
 use mio::Waker;
 
@@ -32,7 +32,7 @@ pub(super) struct Mailboxes {
 struct Mailbox {
     replies: Sender<Batch>,
     /// Responses to watches, each with its connection. The watches limit their size.
-    of_watches: Sender<(u64, Answer)>,
+    of_watches: Sender<(u64, WatchUpdate)>,
     waker: Waker,
     /// The thread was woken and has not read the queue yet, so another system call to wake it is
     /// not needed.
@@ -43,7 +43,7 @@ struct Mailbox {
 #[derive(Debug)]
 pub(super) struct ReplyQueue {
     receiver: Receiver<Batch>,
-    of_watches: Receiver<(u64, Answer)>,
+    of_watches: Receiver<(u64, WatchUpdate)>,
     is_woken: Arc<AtomicBool>,
 }
 
@@ -78,7 +78,7 @@ impl ReplySink for Mailboxes {
                 bytes += reply_bytes(&reply.result);
             }
             let http = replies.extract_if(.., |reply| is_http(reply)).map(Reply::into_response);
-            self.http.answer(http, self.http.response_memory().reserve(bytes));
+            self.http.respond(http, self.http.response_memory().reserve(bytes));
         }
 
         if self.threads.len() == 1 || replies.is_empty() {
@@ -113,7 +113,7 @@ impl Mailboxes {
     }
 
     /// Sends a response to a watch of this connection.
-    pub(super) fn send_to_watch(&self, connection: u64, response: Answer) {
+    pub(super) fn send_to_watch(&self, connection: u64, response: WatchUpdate) {
         let thread = self.thread_of(connection);
         if self.threads[thread].of_watches.send((connection, response)).is_ok() {
             self.wake(thread);
@@ -155,7 +155,7 @@ impl ReplyQueue {
 
     /// Returns the next response to a watch. Must be called after [`next_batch`](Self::next_batch),
     /// which clears the flag.
-    pub(super) fn next_of_watches(&self) -> Option<(u64, Answer)> {
+    pub(super) fn next_of_watches(&self) -> Option<(u64, WatchUpdate)> {
         self.of_watches.try_recv().ok()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kv_node::watches::{Answer, Unfetched};
+use kv_node::watches::{Unfetched, WatchUpdate};
 
 /// Further responses are encoded only while the connection has less to send. So a client that
 /// stalls keeps little memory, because clients share the keys and values that are not encoded.
@@ -15,18 +15,18 @@ const RESPONSE_BYTES: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct WatchResponses {
     /// Responses that are not encoded.
-    waiting: VecDeque<Answer>,
+    waiting: VecDeque<WatchUpdate>,
     /// Encoded responses that the client may not have, each with the number of the last byte of the
     /// output that belongs to it.
     encoded: VecDeque<(u64, Unfetched)>,
 }
 
 impl WatchResponses {
-    pub(super) fn add(&mut self, response: Answer) {
+    pub(super) fn add(&mut self, response: WatchUpdate) {
         self.waiting.push_back(response);
     }
 
-    pub(super) fn next(&mut self) -> Option<Answer> {
+    pub(super) fn next(&mut self) -> Option<WatchUpdate> {
         self.waiting.pop_front()
     }
 

@@ -225,7 +225,7 @@ pub(crate) fn flag_name(word: &str) -> Option<&str> {
 }
 
 fn rejected(why: &str) -> ConfigurationError {
-    ConfigurationError::Elsewhere(why.to_owned())
+    ConfigurationError::VariableOrFile(why.to_owned())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crossbeam_channel::bounded;
 use handoff::Sender;
 use kv_console::{DemoControl, Peer};
-use kv_gateway::Answer;
+use kv_gateway::Responder;
 use kv_node::audit::{AuditLog, Client};
 use kv_node::replica::Event;
 use kv_proto::{Caller, Consistency, Member, Principal, Rpc, RpcError, RpcResult};
@@ -51,17 +51,17 @@ struct Call {
 }
 
 impl Console {
-    /// Starts a call. Drops `answer` if there are too many.
+    /// Starts a call. Drops `responder` if there are too many.
     pub(crate) fn call(
         self: &Arc<Self>,
         caller: Caller,
         name: String,
         request: Vec<u8>,
-        answer: Answer<(u16, String)>,
+        responder: Responder<(u16, String)>,
     ) {
         let others = self.calls_in_flight.fetch_add(1, Ordering::Relaxed);
         let call = Call { console: Arc::clone(self), caller, is_denial_audited: false.into() };
-        let execute = move || answer.send(call.execute(&name, &request));
+        let execute = move || responder.send(call.execute(&name, &request));
         if others < MAX_CALLS
             && let Err(why) = thread::Builder::new().name("console".into()).spawn(execute)
         {

@@ -13,17 +13,17 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Answer, Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot,
-    Pin, Report, WatchCall,
+    Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin,
+    Report, Responder, WatchCall,
 };
 use kv_node::admission::Action;
 use kv_node::admission::{Admitted, Operation, admit};
 use kv_node::audit::Client;
-use kv_node::known_timeline::Founding;
+use kv_node::known_timeline::BootstrapKind;
 use kv_node::memory::ResponseMemory;
 use kv_node::replica::{Event, Request, RequestId};
 use kv_node::reply::Reply;
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_node::watches::{ClientId, Outlet};
 use kv_proto::{
     Bytes, Caller, Consistency, LeaseId, Limits, Principal, Rpc, RpcError, RpcRequest, Setting,
@@ -52,7 +52,7 @@ pub(crate) struct GatewayEntrance {
     pub(crate) timeout: Duration,
     pub(crate) events: Sender<Event>,
     pub(crate) calls: NodeCalls,
-    pub(crate) shared: Shared,
+    pub(crate) shared: SharedState,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) console: Arc<Console>,
     pub(crate) pins: Pins,
@@ -120,7 +120,7 @@ impl Node for GatewayEntrance {
             let responses = rejected
                 .iter()
                 .map(|it| Reply::failed(it.waiter, RpcError::ShuttingDown).into_response());
-            self.reporter.http.answer(responses, ());
+            self.reporter.http.respond(responses, ());
         }
     }
 
@@ -130,8 +130,8 @@ impl Node for GatewayEntrance {
 
         // The hub keeps the outlet of a client's first call.
         let (id, call, outlet): (_, _, Outlet) = match call {
-            WatchCall::Create { id, watch, answers } => {
-                let outlet = move |answer| answers.send(answer);
+            WatchCall::Create { id, watch, responses } => {
+                let outlet = move |response| responses.send(response);
                 (id, Rpc::Watch(watch), Box::new(outlet))
             }
             WatchCall::Progress(id) => (id, Rpc::WatchProgress, Box::new(drop)),
@@ -159,21 +159,26 @@ impl Node for GatewayEntrance {
         Ok(())
     }
 
-    fn report(&self, caller: Caller, answer: Answer<Report>) {
+    fn report(&self, caller: Caller, responder: Responder<Report>) {
         // The apply thread must not wait for the file system, so that part is collected here.
         let partial = self.reporter.collect(&self.calls.round_trips);
         inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
-            answer.send(report::complete(partial.clone(), node));
+            responder.send(report::complete(partial.clone(), node));
         });
     }
 
-    fn confirm_read(&self, caller: Caller, answer: Answer<()>) {
+    fn confirm_read(&self, caller: Caller, responder: Responder<()>) {
         inspect(caller, &self.events, Consistency::Linearizable, self.timeout, move |_| {
-            answer.send(());
+            responder.send(());
         });
     }
 
-    fn connect(&self, id: u64, client_address: Option<String>, answer: Answer<MemberConnection>) {
+    fn connect(
+        &self,
+        id: u64,
+        client_address: Option<String>,
+        responder: Responder<MemberConnection>,
+    ) {
         let calls = self.calls.clone();
         let connect = move || -> Result<MemberConnection, kv_client::ConnectionError> {
             let connection = calls.connect(id, client_address.as_deref(), calls.timeout)?;
@@ -186,7 +191,7 @@ impl Node for GatewayEntrance {
         // Connecting blocks, and each thread of the gateway opens one connection at a time.
         let thread = std::thread::Builder::new().name("connect".into());
         let spawned = thread.spawn(move || match connect() {
-            Ok(connection) => answer.send(connection),
+            Ok(connection) => responder.send(connection),
             Err(why) => debug!("cannot forward requests to node {id}: {why}"),
         });
         if let Err(why) = spawned {
@@ -194,17 +199,22 @@ impl Node for GatewayEntrance {
         }
     }
 
-    fn snapshot(&self, caller: Caller, consistency: Consistency, answer: Answer<OpenSnapshot>) {
+    fn snapshot(
+        &self,
+        caller: Caller,
+        consistency: Consistency,
+        responder: Responder<OpenSnapshot>,
+    ) {
         let timeout = self.timeout;
         inspect(caller, &self.events, consistency, timeout, move |node| {
             let may_serve = consistency != Consistency::Stale || node.may_serve_stale();
             if let Some(snapshots) = node.store.snapshots().filter(|_| may_serve) {
-                answer.send(snapshot::opener(snapshots, timeout));
+                responder.send(snapshot::opener(snapshots, timeout));
             }
         });
     }
 
-    fn own_leases(&self, caller: Caller, answer: Answer<Result<Vec<LeaseId>, RpcError>>) {
+    fn own_leases(&self, caller: Caller, responder: Responder<Result<Vec<LeaseId>, RpcError>>) {
         inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
             let list = || {
                 let mut all: Vec<_> =
@@ -212,13 +222,13 @@ impl Node for GatewayEntrance {
                 all.sort_by_key(|lease| lease.remaining_millis);
                 Ok(all.iter().map(|lease| lease.id).collect())
             };
-            answer.send(if node.may_serve_stale() { list() } else { Err(RpcError::NoLeader) });
+            responder.send(if node.may_serve_stale() { list() } else { Err(RpcError::NoLeader) });
         });
     }
 
-    fn defragment(&self, caller: Caller, answer: Answer<Option<Defragmentation>>) {
+    fn defragment(&self, caller: Caller, responder: Responder<Option<Defragmentation>>) {
         inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
-            answer.send(node.store.defragment().map(|work| -> Defragmentation {
+            responder.send(node.store.defragment().map(|work| -> Defragmentation {
                 Box::new(move || work.is_done().map_err(|why| format!("cannot defragment: {why}")))
             }));
         });
@@ -233,17 +243,17 @@ impl Node for GatewayEntrance {
         caller: Caller,
         name: String,
         body: Vec<u8>,
-        answer: Answer<(u16, String)>,
+        responder: Responder<(u16, String)>,
     ) {
-        self.console.call(caller, name, body, answer);
+        self.console.call(caller, name, body, responder);
     }
 
-    fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, answer: Answer<LeaseKeys>) {
+    fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, responder: Responder<LeaseKeys>) {
         // Only the first page needs a quorum. The later pages see at least the same state.
         let consistency =
             if after.is_none() { Consistency::Linearizable } else { Consistency::Stale };
         inspect(Caller::Local, &self.events, consistency, self.timeout, move |node| {
-            answer.send(node.store.lease_keys(lease, after.as_deref().unwrap_or_default()));
+            responder.send(node.store.lease_keys(lease, after.as_deref().unwrap_or_default()));
         });
     }
 
@@ -255,8 +265,8 @@ impl Node for GatewayEntrance {
         self.shared.memory.clone()
     }
 
-    fn founding(&self) -> Option<Founding> {
-        self.calls.timeline.founding()
+    fn bootstrap(&self) -> Option<BootstrapKind> {
+        self.calls.timeline.bootstrap()
     }
 
     fn limit(&self, setting: Setting) -> u64 {

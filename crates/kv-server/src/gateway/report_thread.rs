@@ -12,7 +12,7 @@ use kv_console::Steps;
 use kv_node::apply::ReportTask;
 use kv_node::replica::Event;
 use kv_node::reply::{Replies, Reply};
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_proto::admin::ReportTopic;
 use kv_proto::{AdminReply, Caller, Consistency, Principal, RpcError};
 
@@ -32,7 +32,7 @@ pub(crate) struct ReportThread {
     pub(crate) steps: Steps,
     pub(crate) sampler: Arc<Sampler>,
     pub(crate) events: Sender<Event>,
-    pub(crate) shared: Shared,
+    pub(crate) shared: SharedState,
 }
 
 impl ReportThread {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use handoff::Sender;
 use kv_console::{Moment, Replicated, Situation, Totals, Trends};
 use kv_node::replica::{Event, Inspection};
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_proto::{Caller, Consistency};
 use raft_core::{NodeId, PeerStatus};
 use raft_node::replica::DiskState;
@@ -24,14 +24,18 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Sampler {
     pub(super) trends: Trends,
     clients: Arc<ClientCounters>,
-    shared: Shared,
+    shared: SharedState,
     /// A member that has not responded for this long counts as silent.
     silence: Duration,
     started_at: Instant,
 }
 
 impl Sampler {
-    pub(crate) fn new(clients: &Arc<ClientCounters>, shared: &Shared, timing: &Timing) -> Self {
+    pub(crate) fn new(
+        clients: &Arc<ClientCounters>,
+        shared: &SharedState,
+        timing: &Timing,
+    ) -> Self {
         Self {
             trends: Trends::default(),
             clients: Arc::clone(clients),

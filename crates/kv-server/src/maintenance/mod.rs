@@ -28,7 +28,7 @@ use kv_client::{Answer, ConnectionError};
 use kv_node::maintenance::{Comparison, compare};
 use kv_node::peers::Peers;
 use kv_node::replica::Event;
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
@@ -61,7 +61,7 @@ pub(crate) struct Maintenance {
     pub(crate) calls: NodeCalls,
     /// The queue of the event loop, for inspecting this node's state.
     pub(crate) events: handoff::Sender<Event>,
-    pub(crate) shared: Shared,
+    pub(crate) shared: SharedState,
     /// The artificial delay of responses to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.

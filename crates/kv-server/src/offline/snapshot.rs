@@ -114,7 +114,7 @@ pub(crate) fn explain(file: &str, offset_bytes: u64, error: &SnapshotError) -> S
         },
         SnapshotError::TooNew { .. }
         | SnapshotError::NeedsLevel(_)
-        | SnapshotError::NoRoom { .. }
+        | SnapshotError::NoSpace { .. }
         | SnapshotError::Store(_) => format!("{file}: {error}"),
     }
 }

@@ -145,7 +145,7 @@ impl SignalHandler {
             Err(error) => {
                 let why = match error {
                     ConfigurationError::Flags(error) => error.to_string(),
-                    ConfigurationError::Elsewhere(why) => why,
+                    ConfigurationError::VariableOrFile(why) => why,
                 };
                 return print_error(&format_args!("SIGHUP: configuration not reloaded: {why}"));
             }

@@ -19,7 +19,7 @@ use kv_node::peers::Peers;
 use kv_node::replica::{Event, KvApplication, Notice, RequestId};
 use kv_node::reply::{Replies, Reply};
 use kv_node::settings::SettingsInForce;
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_node::watches::Watches;
 use kv_proto::{
     Caller, Consistency, Difference, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError,
@@ -60,7 +60,7 @@ pub(super) struct Wiring<'a> {
     settings: &'a Settings,
     /// The ids of the cluster and the node, as responses carry them.
     identity: Header,
-    pub(super) shared: Shared,
+    pub(super) shared: SharedState,
     bounds: Bounds,
     /// Passes HTTP connections to the gateway.
     pub(super) http: kv_gateway::Connections,
@@ -125,9 +125,9 @@ impl<'a> Wiring<'a> {
         };
 
         let clock = Arc::new(SystemClock(node.clock));
-        let shared = Shared {
+        let shared = SharedState {
             tokens: Tokens::with_max_age(settings.token_max_age),
-            ..Shared::new(clock, in_force, http.response_memory().clone())
+            ..SharedState::new(clock, in_force, http.response_memory().clone())
         };
 
         let identity =
@@ -465,7 +465,7 @@ fn difference_handler(
     move |difference| {
         // A node whose state is corrupt must not report that state's changes.
         let corrupt = difference.as_ref().filter(|it| it.is_outvoted);
-        watches.refuse_all(corrupt.map(|it| RpcError::Diverged { node, index: it.index }));
+        watches.reject_all(corrupt.map(|it| RpcError::Diverged { node, index: it.index }));
 
         // Sending fails only if the loop has stopped, which leaves no service to restrict.
         let _ = events.send(Event::Notice(Notice::Difference(difference)));
@@ -500,7 +500,7 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
         },
         cluster_id,
         node_id: settings.node_id,
-        answer_timeout: request_timeout(&settings.timing),
+        response_timeout: request_timeout(&settings.timing),
         election_timeout: settings.timing.election_timeout_min,
         max_concurrent_streams: settings.etcd.max_concurrent_streams,
         head_timeout: HELLO_TIMEOUT,

@@ -71,7 +71,7 @@ impl SnapshotFiles for StateFile {
 
 fn convert_error(error: snapshot::SnapshotError) -> SnapshotError {
     match error {
-        snapshot::SnapshotError::NoRoom { file, source } => SnapshotError::NoRoom { file, source },
+        snapshot::SnapshotError::NoSpace { file, source } => SnapshotError::NoRoom { file, source },
         other => SnapshotError::Refused(other.to_string()),
     }
 }

@@ -11,7 +11,7 @@ use kv_node::apply::AuditSearch;
 use kv_node::audit::AuditWriter;
 use kv_node::clock::Clock;
 use kv_node::reply::{Replies, Reply};
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_proto::AdminReply;
 use kv_proto::auth::AuthReply;
 
@@ -29,7 +29,7 @@ pub(super) struct AuditThread(Option<(Sender<AuditSearch>, JoinHandle<()>)>);
 
 impl AuditThread {
     pub(super) fn start(
-        shared: &Shared,
+        shared: &SharedState,
         replies: Replies,
         data_dir: &Path,
         node: u64,

@@ -16,7 +16,7 @@ use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
 use kv_node::replica::{Event, KvApplication, PendingQuery, RequestId};
 use kv_node::reply::Replies;
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_node::snapshots::Received;
 use kv_proto::auth::Secret;
 use kv_proto::certificates::IssuedCertificate;
@@ -62,7 +62,7 @@ pub(crate) struct BackendParts {
     /// The end of the log at the start.
     pub(crate) logged: Index,
     pub(crate) policy: Policy,
-    pub(crate) shared: Shared,
+    pub(crate) shared: SharedState,
     pub(crate) events: Sender<Event>,
     pub(crate) watch_thread: WatchThread,
     pub(crate) peers: Peers,

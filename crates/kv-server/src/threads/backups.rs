@@ -25,7 +25,7 @@ use kv_node::apply::BackupTask;
 use kv_node::clock::SharedClock;
 use kv_node::replica::{Deadline, read_error};
 use kv_node::reply::{Replies, Reply};
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_proto::{BackupPiece, Consistency, RpcError, RpcReply};
 use kv_store::snapshot::{Snapshot, Snapshots};
 use kv_store::{RevisionTime, StoreError};
@@ -47,7 +47,11 @@ const MAX_REST: Duration = Duration::from_millis(50);
 pub(super) struct Backups(Option<(Sender<BackupTask>, JoinHandle<()>)>);
 
 impl Backups {
-    pub(super) fn start(shared: &Shared, replies: Replies, data_dir: PathBuf) -> io::Result<Self> {
+    pub(super) fn start(
+        shared: &SharedState,
+        replies: Replies,
+        data_dir: PathBuf,
+    ) -> io::Result<Self> {
         let (queue, work) = unbounded();
         let clock = Arc::clone(&shared.clock);
         let worker =

@@ -7,7 +7,7 @@ use std::thread;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use kv_node::auth::{PasswordJob, Passwords};
 use kv_node::reply::Replies;
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 
 use crate::system::random_key;
 
@@ -19,7 +19,7 @@ const MAX_JOBS: usize = 4096;
 pub(super) struct PasswordThread(Sender<PasswordJob>);
 
 impl PasswordThread {
-    pub(super) fn start(shared: &Shared, replies: Replies) -> io::Result<Self> {
+    pub(super) fn start(shared: &SharedState, replies: Replies) -> io::Result<Self> {
         let (sender, jobs) = bounded(MAX_JOBS);
         let passwords =
             Passwords::new(Arc::clone(&shared.clock), shared.audit.clone(), random_key()?);

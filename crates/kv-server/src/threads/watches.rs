@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_node::watches::{Searcher, WatchOptions, WatchRunner, Watches};
 use kv_proto::Header;
 use kv_store::Store;
@@ -34,7 +34,7 @@ impl WatchThread {
         is_complete: bool,
         searcher: Searcher,
         stream_progress_interval: Option<Duration>,
-        shared: &Shared,
+        shared: &SharedState,
         halt: Halt,
     ) -> io::Result<Self> {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);

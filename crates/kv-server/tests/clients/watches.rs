@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_node::memory::ResponseMemory;
 use kv_node::settings::SettingsInForce;
-use kv_node::shared::Shared;
-use kv_node::watches::{Answer, ClientId, WatchCall, Watches};
+use kv_node::shared::SharedState;
+use kv_node::watches::{ClientId, WatchCall, WatchUpdate, Watches};
 use kv_proto::{
     Command, Compact, Delete, Event, EventKind, Header, KeyValue, Principal, Put, Revision,
     RpcReply, Setting, Watch, WatchEnd, WatchReply,
@@ -133,7 +133,7 @@ struct Listener {
 struct Listeners {
     watches: Watches,
     all: HashMap<u64, Listener>,
-    answers: HashMap<ClientId, (Sender<Answer>, Receiver<Answer>)>,
+    answers: HashMap<ClientId, (Sender<WatchUpdate>, Receiver<WatchUpdate>)>,
 }
 
 impl Listeners {
@@ -182,8 +182,8 @@ impl Listeners {
         most
     }
 
-    fn take(&mut self, answer: Answer) {
-        let Answer { id, header, reply, .. } = answer;
+    fn take(&mut self, answer: WatchUpdate) {
+        let WatchUpdate { id, header, reply, .. } = answer;
         assert_eq!((header.node_id, header.term), (7, 3));
 
         let listener = self.all.get_mut(&id).expect("the watch exists");
@@ -272,7 +272,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
         true,
         Box::new(move |search| _ = sender.send(search)),
         None,
-        &Shared::new(Arc::new(clock), settings, ResponseMemory::default()),
+        &SharedState::new(Arc::new(clock), settings, ResponseMemory::default()),
         Halt::default(),
     );
     let thread = thread.unwrap();

@@ -22,7 +22,7 @@ use kv_proto::{Direction, Filters, Range, RangeReply, Revision, RpcError, SortBy
 
 use self::page::Page;
 use self::pending::{PageLimits, PendingRange};
-use self::scan::{Begun, ScanStep};
+use self::scan::{ScanStep, StartedRead};
 use crate::error::Failure;
 use crate::mvcc::version::LiveVersion;
 use crate::store::Store;
@@ -78,10 +78,10 @@ impl Store {
 
     /// Runs all remaining steps of a read on this thread.
     #[inline]
-    fn finish_read(&self, begun: Begun) -> Result<PendingRange, RpcError> {
-        let mut scan = match begun {
-            Begun::Found(found) => return Ok(found),
-            Begun::Scan(scan) => scan,
+    fn finish_read(&self, started: StartedRead) -> Result<PendingRange, RpcError> {
+        let mut scan = match started {
+            StartedRead::Found(found) => return Ok(found),
+            StartedRead::Scan(scan) => scan,
         };
 
         loop {
@@ -101,7 +101,7 @@ impl Store {
         range: &Range,
         filters: &Filters,
         is_pinned: bool,
-    ) -> Result<Begun, RpcError> {
+    ) -> Result<StartedRead, RpcError> {
         let oldest = match range.options.revision {
             Some(asked) if is_pinned && asked >= self.links.intact() => asked,
             _ => self.compacted_revision(),
@@ -115,7 +115,7 @@ impl Store {
         range: &Range,
         filters: &Filters,
         oldest: Revision,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<StartedRead, Failure> {
         range.validate(&self.replicated.limits)?;
         let span = range.span()?;
         let options = &range.options;
@@ -129,16 +129,16 @@ impl Store {
         if let Span::One(_) = span {
             if revision < self.replicated.revision {
                 let found = self.pending_at(revision, range, filters, limits, |_| Ok(()))?;
-                return Ok(Begun::Found(found));
+                return Ok(StartedRead::Found(found));
             }
 
             let found = self.index.live(span).next();
             let count = u64::from(found.is_some());
             if options.count_only {
-                return Ok(Begun::Found(counted(count)));
+                return Ok(StartedRead::Found(counted(count)));
             }
             let found = found.filter(|found| filters.admit(found.live.created, found.modified));
-            return Ok(Begun::Found(page().fill(count, found.into_iter())));
+            return Ok(StartedRead::Found(page().fill(count, found.into_iter())));
         }
 
         // The index serves counts and unfiltered pages of the current revision in key order. Every
@@ -163,7 +163,7 @@ impl Store {
         if found.reply.more {
             self.local.counts.note(span, revision, found.reply.count);
         }
-        Ok(Begun::Found(found))
+        Ok(StartedRead::Found(found))
     }
 
     /// Returns `asked` if it can be read, with the same result on all replicas.

@@ -235,18 +235,18 @@ fn compare(one: &KeyValue, other: &KeyValue, sort_by: SortBy) -> Ordering {
     }
 }
 
-/// Returns the first `most` items in order, and one more if there is one, which shows that the
+/// Returns the first `limit` items in order, and one more if there is one, which shows that the
 /// reply is not complete.
 ///
 /// Does not sort the rest: with a million keys, that would take most of the time.
 pub(crate) fn first_of<T>(
     mut all: Vec<T>,
-    most: usize,
+    limit: usize,
     compare: impl Fn(&T, &T) -> Ordering,
 ) -> Vec<T> {
-    if all.len() > most {
-        all.select_nth_unstable_by(most, &compare);
-        all.truncate(most + 1);
+    if all.len() > limit {
+        all.select_nth_unstable_by(limit, &compare);
+        all.truncate(limit + 1);
     }
     all.sort_unstable_by(compare);
     all

@@ -37,7 +37,7 @@ const BYTES_PER_KEY: u64 = 512;
 #[derive(Debug)]
 #[must_use]
 #[expect(clippy::large_enum_variant, reason = "a box would cost every get an allocation")]
-pub enum Begun {
+pub enum StartedRead {
     /// Its result is fixed.
     Found(PendingRange),
     /// It needs further steps. If entries are applied before the last one, the caller must take a
@@ -102,7 +102,7 @@ impl Store {
         filters: &Filters,
         revision: Revision,
         count: Option<u64>,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<StartedRead, Failure> {
         let bounds = Bounds::of(range.span()?);
         let options = range.options;
         let limits = PageLimits::of(&options, &self.replicated.limits);
@@ -136,8 +136,8 @@ impl Store {
 
         scan.visit_slice(self)?;
         Ok(match scan.next_step() {
-            ScanStep::Conclude => Begun::Found(self.conclude(&scan)?),
-            ScanStep::Advance | ScanStep::Load => Begun::Scan(scan),
+            ScanStep::Conclude => StartedRead::Found(self.conclude(&scan)?),
+            ScanStep::Advance | ScanStep::Load => StartedRead::Scan(scan),
         })
     }
 

@@ -156,7 +156,7 @@ pub(crate) fn convert_files(files: &Files, progress: impl FnMut(u64)) -> Result<
 
     let free_bytes = files.free_bytes();
     let no_space =
-        |needed_bytes| StoreError::NoRoomToConvert { file: files.path(FILE), needed_bytes };
+        |needed_bytes| StoreError::NoSpaceToConvert { file: files.path(FILE), needed_bytes };
     // The exact amount takes another pass over the database.
     if free_bytes < 2 * database.size_bytes + SPARE_BYTES {
         let needed_bytes = converted_bytes(&database)?;

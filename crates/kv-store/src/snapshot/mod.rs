@@ -71,7 +71,7 @@ pub enum SnapshotError {
     NeedsLevel(u32),
     Source(io::Error),
     /// The disk has no space for the new state file. The old one is unchanged.
-    NoRoom {
+    NoSpace {
         file: PathBuf,
         source: Arc<io::Error>,
     },
@@ -83,7 +83,7 @@ impl From<StoreError> for SnapshotError {
     fn from(error: StoreError) -> Self {
         let is_full = error.is_full();
         match error {
-            StoreError::System { file, source } if is_full => Self::NoRoom { file, source },
+            StoreError::System { file, source } if is_full => Self::NoSpace { file, source },
             other => Self::Store(other),
         }
     }
@@ -120,7 +120,7 @@ impl fmt::Display for SnapshotError {
                  {FEATURE_LEVEL}: use the release that its cluster runs"
             ),
             Self::Source(error) => write!(f, "the snapshot cannot be read: {error}"),
-            Self::NoRoom { file, source } => write!(
+            Self::NoSpace { file, source } => write!(
                 f,
                 "not enough disk space for the snapshot in {}: {source}; free some and try again; \
                  nothing was replaced",
@@ -135,7 +135,7 @@ impl std::error::Error for SnapshotError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::Source(error) => Some(error),
-            Self::NoRoom { source, .. } => Some(&**source),
+            Self::NoSpace { source, .. } => Some(&**source),
             Self::Store(error) => Some(error),
             _ => None,
         }

@@ -25,9 +25,9 @@ pub struct ClusterState {
 #[non_exhaustive]
 pub enum ImportState {
     /// No import was in progress since the store was opened.
-    NotBegun,
+    NotStarted,
     /// The store is [importing](ClusterState::is_importing).
-    UnderWay,
+    InProgress,
     /// An import has completed since the store was opened.
     Ended,
 }

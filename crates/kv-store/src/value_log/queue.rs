@@ -174,7 +174,7 @@ impl Queue {
             ahead_bytes: 0,
             is_ahead_stopped: false,
             written_seq: durable.next_seq,
-            import: ImportState::NotBegun,
+            import: ImportState::NotStarted,
             oldest_changes: durable.compacted,
             complete: Revision::ZERO,
             garbage: Vec::new(),
@@ -655,8 +655,8 @@ impl QueueState {
     fn follow(&mut self, tables: &Tables) {
         self.complete = tables.incomplete_revision().next();
         if tables.cluster().is_some_and(|cluster| cluster.is_importing) {
-            self.import = ImportState::UnderWay;
-        } else if self.import == ImportState::UnderWay {
+            self.import = ImportState::InProgress;
+        } else if self.import == ImportState::InProgress {
             self.import = ImportState::Ended;
         }
     }

@@ -28,11 +28,11 @@ pub(super) struct Step {
 pub(super) struct TestDisk {
     root: TempDir,
     test_thread: ThreadId,
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DiskState {
     /// The model's inode and the first path for each real inode.
     inodes: BTreeMap<u64, (Inode, String)>,
     steps: Vec<Step>,
@@ -48,7 +48,7 @@ impl TestDisk {
         let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         write_image(&model.visible(), root.path());
 
-        let mut state = State::default();
+        let mut state = DiskState::default();
         for (path, inode) in model.paths(|_| false).into_iter().chain([(".".to_owned(), ROOT)]) {
             let real = root.path().join(&path).metadata().unwrap().ino();
             state.inodes.insert(real, (inode, path));
@@ -76,7 +76,7 @@ impl TestDisk {
         self.state().was_full
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap()
     }
 

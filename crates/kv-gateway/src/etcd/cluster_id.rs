@@ -1,21 +1,21 @@
 //! The cluster id in the headers of responses.
 //!
-//! A *founding* is the bootstrap of a cluster. Two foundings with the same flags have the same
-//! native cluster id, but clients of etcd have only this number to tell clusters apart. So the id
-//! includes the timeline of a cluster that was founded with one. Clients never see the id change:
-//! no call begins before the node knows the founding.
+//! Two clusters that were bootstrapped with the same flags have the same native cluster id, but
+//! clients of etcd have only this number to tell clusters apart. So the id includes the timeline of
+//! a cluster that was bootstrapped with one. Clients never see the id change: no call begins before
+//! the node knows how its cluster was bootstrapped.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_node::known_timeline::Founding;
+use kv_node::known_timeline::BootstrapKind;
 use tokio::time::sleep;
 
 use super::server::Etcd;
 use super::status::Result;
 use crate::node::Node;
 
-/// The interval at which a waiting call checks whether the founding is known.
+/// The interval at which a waiting call checks whether the cluster id is final.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a cluster that serves reads may take to commit its timeline.
@@ -24,30 +24,30 @@ const TIMELINE_TIMEOUT: Duration = Duration::from_secs(2);
 impl<N: Node> Etcd<N> {
     /// Returns the cluster id as clients of etcd see it.
     pub(super) fn visible_cluster_id(&self) -> u64 {
-        match self.calls.node().founding() {
+        match self.calls.node().bootstrap() {
             // Clients take 0 for a missing id.
-            Some(Founding::WithTimeline(timeline)) => {
+            Some(BootstrapKind::WithTimeline(timeline)) => {
                 (self.shared.settings.cluster_id ^ timeline).max(1)
             }
-            Some(Founding::Earlier) | None => self.shared.settings.cluster_id,
+            Some(BootstrapKind::WithoutTimeline) | None => self.shared.settings.cluster_id,
         }
     }
 
-    /// Returns true if a call of this method must [wait](Self::await_founding) first.
-    pub(super) fn needs_founding(&self, path: &str) -> bool {
+    /// Returns true if a call of this method must [wait](Self::await_cluster_id) first.
+    pub(super) fn needs_cluster_id(&self, path: &str) -> bool {
         // The services of gRPC itself have no headers.
-        !self.shared.is_founded.load(Ordering::Relaxed) && !path.starts_with("/grpc.")
+        !self.shared.has_final_cluster_id.load(Ordering::Relaxed) && !path.starts_with("/grpc.")
     }
 
     /// Waits until the cluster id is final. Fails like a read if the cluster has no leader.
-    pub(super) async fn await_founding(&self) -> Result<()> {
+    pub(super) async fn await_cluster_id(&self) -> Result<()> {
         let known = async {
-            while self.calls.node().founding().is_none() {
+            while self.calls.node().bootstrap().is_none() {
                 sleep(POLL_INTERVAL).await;
             }
         };
 
-        // With a member of the first release, nothing enters the log before the first write.
+        // While a member runs version 0.1.0, nothing enters the log before the first write.
         let is_absent = async {
             self.calls.confirm().await?;
             sleep(TIMELINE_TIMEOUT).await;
@@ -59,7 +59,7 @@ impl<N: Node> Etcd<N> {
             () = known => {}
             confirmed = is_absent => confirmed?,
         }
-        self.shared.is_founded.store(true, Ordering::Relaxed);
+        self.shared.has_final_cluster_id.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
