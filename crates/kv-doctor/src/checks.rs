@@ -154,7 +154,8 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
         let all = details.iter().filter_map(|it| it.settings.as_ref());
         let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
 
-        // These defaults follow each machine's memory, and older nodes lack the two settings.
+        // These defaults follow each machine's memory, and versions before 0.1.2 lack the two
+        // settings.
         let may_differ = matches!(setting, Setting::KeepMemory | Setting::CacheSize);
         if values.len() > 1 && !may_differ {
             let values: Vec<_> = values.iter().map(|it| setting_text(setting, *it)).collect();

@@ -1,7 +1,7 @@
 //! [`Peers`]: tells the event loop to which nodes it must connect.
 //!
 //! A node learns of new members from its log, and its network finds those that have joined or moved
-//! while it was down. Members of an earlier release do not announce themselves, so a node without a
+//! while it was down. Members before version 0.1.2 do not announce themselves, so a node without a
 //! leader also asks the others for the members, and the latest knowledge counts.
 //!
 //! This only decides about connections. Votes and majorities follow the log alone.

@@ -32,8 +32,8 @@ pub enum StoreError {
     InUse {
         dir: PathBuf,
     },
-    /// The disk is too small to [convert](crate::released::convert) the state of an earlier
-    /// release.
+    /// The disk is too small to [convert](crate::released::convert) the state of a release before
+    /// 0.1.2.
     NoSpaceToConvert {
         /// The file of that state.
         file: PathBuf,
@@ -45,7 +45,7 @@ pub enum StoreError {
         /// The file of that state.
         file: PathBuf,
     },
-    /// Earlier releases do not know this feature level, so the state is not
+    /// Releases before 0.1.2 do not know this feature level, so the state is not
     /// [downgraded](crate::released::downgrade).
     CannotDowngrade(u32),
     /// The state ends before the [log begins](crate::Options::log_start).

@@ -236,7 +236,7 @@ impl<N: Node> Etcd<N> {
             .map_err(RpcError::from)?;
 
         match self.calls.call(&Rpc::Write(&bytes)).await {
-            // While an older release is a member, only the first URL is listed.
+            // While a member runs a release before 0.1.2, only the first URL is listed.
             Ok(_) | Err(RpcError::LevelMissing(_)) => Ok(self.calls.confirm().await.map(drop)?),
             Err(error) => Err(error.into()),
         }

@@ -234,8 +234,8 @@ impl<N: Node> Etcd<N> {
         Ok(LeaseLeasesResponse { header: Some(self.header(&header)), leases })
     }
 
-    /// Returns whether every member knows [`LeaseQuery::Expiries`]. A read may be forwarded, and an
-    /// older leader would close the connection.
+    /// Returns whether every member knows [`LeaseQuery::Expiries`]. A read may be forwarded, and a
+    /// leader before version 0.1.2 would close the connection.
     async fn knows_expiries(&self) -> Result<bool> {
         self.calls.catch_up().await;
         let own = self.calls.for_caller(Caller::Local);

@@ -32,7 +32,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) id: u64,
-    /// Needed only if it runs an earlier release.
+    /// Needed only if the member runs a release before 0.1.2.
     pub(crate) client_address: Option<Arc<str>>,
 }
 

@@ -320,7 +320,7 @@ impl Reads {
             Size::Small => transit_bytes < max_transit_bytes + self.limits.small_headroom_bytes,
             Size::Large => {
                 let all_bytes = transit_bytes + self.memory.used_bytes();
-                // An older release may have stored a limit of 0.
+                // Version 0.1.1 may have stored a limit of 0.
                 all_bytes == 0 || transit_bytes < max_transit_bytes && all_bytes < limit_bytes
             }
         }

@@ -6,7 +6,7 @@
 //! in the data directory has the values of the last start, one per line: `snapshot-rate 1024`.
 //!
 //! A new default is no wish of the operator. That of `keep-time` has changed, so its value is
-//! recorded with a unit: a line without one is from an earlier release, and such a release ignores
+//! recorded with a unit: a line without one is from version 0.1.1, which in turn ignores
 //! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
 
 use std::collections::BTreeMap;

@@ -16,7 +16,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long a node that serves already waits for its announcement before it says that it is ready.
-/// While an older release is a member, the cluster accepts none.
+/// While a member runs a release before 0.1.2, the cluster accepts no member profile.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Announcer {
@@ -83,7 +83,8 @@ impl Announcer {
         let mut is_ready = false;
 
         loop {
-            // A leader of an earlier release may reject either command, and accept the other.
+            // A leader may reject one command, and accept the other. Version 0.1.1, for example,
+            // has settings but no member profiles.
             commands.retain(|command| {
                 propose(command, &self.calls)
                     .inspect_err(|why| debug!("cannot announce a name or settings yet: {why}"))

@@ -168,7 +168,8 @@ impl Maintenance {
     }
 
     fn interval(&self) -> Duration {
-        // Until a move is recorded, member lists are wrong, and earlier releases cannot connect.
+        // Until a move is recorded, member lists are wrong, and releases before 0.1.2 cannot
+        // connect.
         if self.news.own_address.is_some() { MOVED_INTERVAL } else { INTERVAL }
     }
 
@@ -250,7 +251,7 @@ impl Maintenance {
         };
 
         // The state of this node may be far behind. Without a leader it is all there is: members
-        // of an earlier release do not reach this node before its address is recorded.
+        // before version 0.1.2 do not reach this node before its address is recorded.
         let leader = members.iter().find(|member| Some(member.id) == node.leader);
         let mut source = leader.unwrap_or(&node.member);
         // Unchanged flags must not replace a record that this node has missed, so it catches up

@@ -96,7 +96,7 @@ impl Holder {
         Some(Self { id, series: auth.series_of(id) })
     }
 
-    /// The first series is left out, because earlier releases know no other.
+    /// The first series is left out, because version 0.1.2 knows no other.
     fn to_text(self) -> String {
         let Self { id, series } = self;
         if series == 0 { id.to_string() } else { format!("{id}.{series}") }

@@ -231,7 +231,7 @@ impl Store {
                 self.end_leases(&[id]);
             }
         } else {
-            // Older members, and the first application of older entries, share one revision.
+            // Releases before 0.1.2 end all these leases in one revision, and replicas must agree.
             self.end_leases(&ended);
         }
 

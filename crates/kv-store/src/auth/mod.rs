@@ -143,7 +143,7 @@ impl Auth {
     }
 
     /// Returns the next command that gives a secure cluster its root back, without a password.
-    /// Earlier releases let anyone remove root while authentication was disabled.
+    /// Version 0.1.2 let anyone remove root while authentication was disabled.
     pub fn restoration_of_root(&self) -> Option<AuthCommand> {
         match self.table.users.get(ROOT) {
             _ if !self.is_secure() => None,

@@ -127,7 +127,7 @@ impl Tables {
         mut take: impl FnMut(u64, &[u8], u64) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let table = match self.transaction.open_table(table) {
-            // The first release has no lists, and a state without leases has no journal.
+            // Version 0.1.0 has no lists, and a state without leases has no journal.
             Err(TableError::TableDoesNotExist(_)) => return Ok(()),
             opened => opened.map_err(|error| fault(&self.path, error))?,
         };

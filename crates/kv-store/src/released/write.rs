@@ -114,7 +114,7 @@ impl Block {
     fn takes(&self, seq: u64, record_bytes: usize) -> bool {
         // The checksum, the count, and the entry of this record in the directory.
         let size_bytes = 14 + self.directory.len() + self.records.len() + record_bytes;
-        // The first release allows no block across two bitmaps.
+        // Version 0.1.0 allows no block across two bitmaps.
         self.count == 0
             || size_bytes <= BLOCK_BYTES && seq / BITMAP_RECORDS == self.first / BITMAP_RECORDS
     }

@@ -82,8 +82,8 @@ pub(crate) const CERTIFICATES: TableId = TableId(11);
 
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
-/// The index of a snapshot, and the size of its state. Earlier releases store it like any table,
-/// and pass it on in their own snapshots, so it counts only at that index.
+/// The index of a snapshot, and the size of its state. Versions 0.1.1 and 0.1.2 store it like any
+/// table, and pass it on in their own snapshots, so it counts only at that index.
 pub(crate) const SNAPSHOT_SIZE: TableId = TableId(65);
 
 /// In a backup: the ids of the authorities whose keys are left out, with spaces between them.
@@ -132,8 +132,8 @@ impl Tables {
     }
 
     /// Makes this the state of a new cluster: without members, and with a timeline that has yet to
-    /// be named. Raises the feature level to that of the entry which names it, so no older node can
-    /// become a member.
+    /// be named. Raises the feature level to that of the entry which names it, so no node of
+    /// version 0.1.0 can become a member.
     pub(crate) fn begin_cluster(&mut self) {
         self.set(MEMBERS, Vec::new());
         self.set(MEMBER_RECORDS, Vec::new());

@@ -75,8 +75,8 @@ impl StateRow {
         self.encode_as(SNAPSHOT_WITHOUT_TABLES)
     }
 
-    /// Uses the oldest format that can hold the tables, so that earlier releases can read it while
-    /// one of their nodes is a member.
+    /// Uses the oldest format that can hold the tables, so that version 0.1.0 can read it while one
+    /// of its nodes is a member.
     fn encode_as(&self, without_tables: u16) -> Vec<u8> {
         let has_tables = !self.tables.has_only_members();
         let format = if has_tables { FORMAT } else { without_tables };

@@ -29,7 +29,7 @@ impl ClusterOrigin {
     /// cluster with the same state and members.
     pub(crate) fn cluster_id(&self, members: &Members, token: &str) -> u64 {
         let Self { at, state_digest, .. } = self;
-        // The initial feature level is part of the id. An earlier release may restore other nodes
+        // The initial feature level is part of the id. Version 0.1.0 may restore other nodes
         // from the same backup, and those could not decode the first entry of this cluster.
         let origin = format!(
             "{members} after {}/{} {state_digest:x} {token} at level {RESTORED_FEATURE_LEVEL}",

@@ -51,7 +51,7 @@ pub(crate) fn has_etcd_data(dir: &Path) -> bool {
     let is_there =
         |error: io::Error| !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
 
-    // A crash of an earlier release may have cut the placeholder short.
+    // A crash of version 0.1.2 may have cut the placeholder short.
     let has_database = start_of_database(dir)
         .map_or_else(is_there, |start| !PLACEHOLDER.as_bytes().starts_with(&start));
     let has_wal = fs::read_dir(dir.join(WAL)).map_or_else(is_there, |mut it| it.next().is_some());
@@ -210,7 +210,7 @@ pub(in crate::startup) fn prepare_on(tree: &Tree, options: EtcdOptions) -> Resul
         // The member that has converted its database was lost before it could pass that on.
         set_aside::move_node(tree).map_err(|why| why.to_string())?;
     } else if has_data && has_log && !dir.join(ETCD_INDEX).exists() {
-        // Earlier releases did start here, and may have stored data since.
+        // Releases before 0.1.2 started beside etcd's data, and may have stored data since.
         warn!("this node does not serve etcd's data in {}", database.display());
     }
     Ok(())
