@@ -3,7 +3,6 @@
 //! A thread prints the line, so the line also appears while the work waits for the storage.
 
 use std::fmt;
-use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use kv_doctor::size_text;
 use log::info;
+use platform::ProgressLine;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
@@ -31,7 +31,8 @@ pub(crate) struct Progress {
 struct Line {
     step: String,
     amount: Option<Amount>,
-    is_drawn: bool,
+    /// `None` if the line goes to the log.
+    terminal: Option<ProgressLine>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,26 +43,27 @@ enum Amount {
 
 impl Progress {
     pub(crate) fn new(step: impl Into<String>) -> Self {
-        if io::stderr().is_terminal() {
-            Self::start(step.into(), TERMINAL_INTERVAL, TERMINAL_INTERVAL, Line::draw)
-        } else {
-            Self::start(step.into(), FIRST_LOG_DELAY, LOG_INTERVAL, |line| info!("{line}"))
+        match ProgressLine::on_terminal() {
+            None => Self::start(step.into(), FIRST_LOG_DELAY, None),
+            terminal => Self::start(step.into(), TERMINAL_INTERVAL, terminal),
         }
     }
 
     /// For the background work of a service, which nobody waits for.
     pub(crate) fn logged(step: impl Into<String>) -> Self {
-        Self::start(step.into(), LOG_INTERVAL, LOG_INTERVAL, |line| info!("{line}"))
+        Self::start(step.into(), LOG_INTERVAL, None)
     }
 
-    fn start(step: String, mut delay: Duration, interval: Duration, print: fn(&mut Line)) -> Self {
-        let line = Arc::new(Mutex::new(Line { step, amount: None, is_drawn: false }));
+    /// Starts the thread, which prints the line for the first time after `delay`.
+    fn start(step: String, mut delay: Duration, terminal: Option<ProgressLine>) -> Self {
+        let interval = if terminal.is_some() { TERMINAL_INTERVAL } else { LOG_INTERVAL };
+        let line = Arc::new(Mutex::new(Line { step, amount: None, terminal }));
         let (finish, finished) = bounded(1);
 
         let shared = Arc::clone(&line);
         let printer = thread::Builder::new().spawn(move || {
             while finished.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
-                print(&mut lock(&shared));
+                lock(&shared).print();
                 delay = interval;
             }
         });
@@ -105,15 +107,17 @@ fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
 }
 
 impl Line {
-    /// Leaves the cursor in the first column, so that a warning overwrites the line.
-    fn draw(&mut self) {
-        self.is_drawn = true;
-        let _ = write!(io::stderr(), "{self}\x1b[K\r");
+    fn print(&mut self) {
+        let text = self.to_string();
+        match &mut self.terminal {
+            Some(terminal) => terminal.draw_and_rewind(text),
+            None => info!("{text}"),
+        }
     }
 
     fn erase(&mut self) {
-        if std::mem::take(&mut self.is_drawn) {
-            let _ = write!(io::stderr(), "\x1b[K");
+        if let Some(terminal) = &mut self.terminal {
+            terminal.erase();
         }
     }
 }

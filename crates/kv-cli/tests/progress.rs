@@ -94,7 +94,7 @@ fn a_bench_shows_how_far_it_is_in_a_line_which_is_gone_at_the_end() {
     let bench = ["bench", "--connections=1", "--in-flight=1", "--total=300", "--keys=20"];
     let text = shown(&server, &bench);
     assert!(text.contains(" done of 300, ") && text.contains(" per second, 0 errors"), "{text:?}");
-    assert!(text.ends_with("\r\x1b[2K"), "{text:?}");
+    assert!(text.ends_with("\r\x1b[K"), "{text:?}");
 
     let for_programs = shown(&server, &[&bench[..], &["--workload=get", "-o=json"]].concat());
     assert_eq!(for_programs, "");

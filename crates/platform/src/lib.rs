@@ -1,4 +1,4 @@
-//! What both `kv-server` and `kv-cli` ask of the operating system, on Linux and on macOS.
+//! What several of the binaries ask of the operating system and the terminal, on Linux and macOS.
 //!
 //! Nothing here is compiled conditionally, so the tests run the fallbacks for macOS on Linux too.
 //!
@@ -6,9 +6,11 @@
 
 mod hangup;
 mod open_files;
+mod progress_line;
 
 pub use hangup::ignores_hangup;
 pub use open_files::{open_file_limit, raise_open_file_limit};
+pub use progress_line::ProgressLine;
 
 /// Returns the name that `hostname` prints.
 pub fn host_name() -> String {

@@ -1,9 +1,10 @@
 //! Shows the progress of a run on the terminal.
 
-use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use platform::ProgressLine;
 
 use crate::bench::plan::Plan;
 use crate::bench::schedule::RunLength;
@@ -42,13 +43,13 @@ impl Counters {
     }
 }
 
-/// A progress line on standard error, which is overwritten in place. It is shown only on a terminal
-/// and with text output.
+/// Shows the [`Counters`] in a progress line.
 pub(crate) struct Progress<'a> {
     counters: &'a Counters,
     length: RunLength,
     began: Instant,
-    is_shown: bool,
+    /// `None` without a terminal, and with JSON output.
+    line: Option<ProgressLine>,
     pauses: u64,
     /// The number of successful requests at the last update.
     shown_done: u64,
@@ -60,7 +61,7 @@ impl<'a> Progress<'a> {
             counters,
             length: plan.length,
             began: Instant::now(),
-            is_shown: format != Format::Json && io::stderr().is_terminal(),
+            line: if format == Format::Json { None } else { ProgressLine::on_terminal() },
             pauses: 0,
             shown_done: 0,
         }
@@ -70,7 +71,9 @@ impl<'a> Progress<'a> {
     pub(crate) fn wait_and_show(&mut self) {
         thread::sleep(Duration::from_millis(PAUSE_MILLIS));
         self.pauses += 1;
-        if !self.is_shown || !self.pauses.is_multiple_of(PAUSES_PER_LINE) {
+
+        let Some(line) = &mut self.line else { return };
+        if !self.pauses.is_multiple_of(PAUSES_PER_LINE) {
             return;
         }
 
@@ -89,18 +92,12 @@ impl<'a> Progress<'a> {
             0 => String::new(),
             lost => format!(", {lost} connections waiting for a leader"),
         };
-        write(&format!("{done} done {goal}, {per_second} per second, {failed} errors{lost}"));
+        line.draw(format!("{done} done {goal}, {per_second} per second, {failed} errors{lost}"));
     }
 
-    pub(crate) fn clear(&self) {
-        if self.is_shown {
-            write("");
+    pub(crate) fn clear(&mut self) {
+        if let Some(line) = &mut self.line {
+            line.erase();
         }
     }
-}
-
-/// Overwrites the line. The progress line is optional, so errors are ignored.
-fn write(line: &str) {
-    let mut terminal = io::stderr().lock();
-    let _ = write!(terminal, "\r\x1b[2K{line}").and_then(|()| terminal.flush());
 }

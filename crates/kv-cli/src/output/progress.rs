@@ -1,10 +1,8 @@
-//! Shows the progress of long commands on standard error.
-//!
-//! [`ProgressLine`] overwrites one line of the terminal with any text. [`ProgressBar`] fills that
-//! line for the commands that transfer data. Progress is optional, so write errors are ignored.
+//! [`ProgressBar`]: the content of the progress line for the commands that transfer data.
 
-use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
+
+use platform::ProgressLine;
 
 use crate::output::size;
 
@@ -14,61 +12,31 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of `=` in a full bar.
 const BAR_WIDTH: u8 = 30;
 
-/// The control sequence that erases from the cursor to the end of the line.
-const ERASE_TO_END: &str = "\x1b[K";
-
-/// A line on the terminal that is overwritten in place, and erased on drop.
-pub(crate) struct ProgressLine {
-    drawn_at: Option<Instant>,
-}
-
-impl ProgressLine {
-    /// Returns `None` if standard error is not a terminal.
-    pub(crate) fn on_terminal() -> Option<Self> {
-        io::stderr().is_terminal().then(|| Self { drawn_at: None })
-    }
-
-    pub(crate) fn draw(&mut self, text: &str) {
-        self.drawn_at = Some(Instant::now());
-        let _ = write!(io::stderr(), "\r{text}{ERASE_TO_END}");
-    }
-
-    fn is_due(&self) -> bool {
-        self.drawn_at.is_none_or(|drawn_at| drawn_at.elapsed() >= REDRAW_INTERVAL)
-    }
-}
-
-impl Drop for ProgressLine {
-    fn drop(&mut self) {
-        if self.drawn_at.is_some() {
-            let _ = write!(io::stderr(), "\r{ERASE_TO_END}");
-        }
-    }
-}
-
 /// The progress of a transfer: `[=====>      ]  42%  12.3 MiB  40.1 MiB/s`.
 pub(crate) struct ProgressBar {
     /// `None` if the bar is hidden.
     line: Option<ProgressLine>,
     began: Instant,
+    drawn_at: Option<Instant>,
 }
 
 impl ProgressBar {
     /// Returns a bar that is visible if standard error is a terminal.
     pub(crate) fn on_terminal() -> Self {
-        Self { line: ProgressLine::on_terminal(), began: Instant::now() }
+        Self { line: ProgressLine::on_terminal(), began: Instant::now(), drawn_at: None }
     }
 
     pub(crate) fn hidden() -> Self {
-        Self { line: None, began: Instant::now() }
+        Self { line: None, began: Instant::now(), drawn_at: None }
     }
 
     /// Reports that `size_bytes` have been transferred. `done` and `total` can have any one unit.
     pub(crate) fn show(&mut self, size_bytes: u64, done: u64, total: u64) {
-        if let Some(line) = &mut self.line
-            && line.is_due()
-        {
-            line.draw(&bar_text(size_bytes, done, total, self.began.elapsed()));
+        let Some(line) = &mut self.line else { return };
+
+        if self.drawn_at.is_none_or(|drawn_at| drawn_at.elapsed() >= REDRAW_INTERVAL) {
+            self.drawn_at = Some(Instant::now());
+            line.draw(bar_text(size_bytes, done, total, self.began.elapsed()));
         }
     }
 }

@@ -29,6 +29,7 @@ use kv_client::Client;
 use kv_client::kv_proto::{
     Import, ImportedChange, LeaseCommand, LeaseId, Limits, Range, Revision, Setting, lease,
 };
+use platform::ProgressLine;
 use serde::Serialize;
 
 use self::etcd::Etcd;
@@ -240,7 +241,7 @@ impl<'a> Migration<'a> {
 
     /// Repeats rounds until the operator switches the clients over.
     fn follow(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
-        let is_shown = io::stderr().is_terminal();
+        let mut progress = ProgressLine::on_terminal();
         let switched = listen_for_enter().map_err(Failure::Input)?;
 
         eprintln!(
@@ -252,8 +253,8 @@ impl<'a> Migration<'a> {
         loop {
             let started = Instant::now();
             self.round(source)?;
-            if is_shown {
-                eprint!("\rat revision {} with {} keys ", self.revision, self.keys.len());
+            if let Some(line) = &mut progress {
+                line.draw(format!("at revision {} with {} keys ", self.revision, self.keys.len()));
             }
 
             let pause = MIN_PAUSE.max(started.elapsed() * 10);
@@ -273,9 +274,10 @@ impl<'a> Migration<'a> {
             }
         }
 
-        if is_shown {
-            eprintln!();
+        if let Some(line) = progress {
+            line.keep();
         }
+
         // The applications have stopped by now, so this round copies their last writes.
         self.round(source)
     }
