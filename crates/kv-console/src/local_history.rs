@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kv_proto::{Event, EventKind, KeyValue, LeaseId, Range, Revision, Span};
+use kv_proto::{Event, KeyValue, LeaseId, Range, Revision, Span};
 use kv_undo::{Difference, Events, History, Spans};
 
 use crate::failure::{Failure, Result};
@@ -97,11 +97,7 @@ impl<N: Node> History for LocalHistory<'_, N> {
             span,
             || self.check_time(),
             |id, change| {
-                let is_wanted = match events {
-                    Events::Puts => change.kind() == EventKind::Put,
-                    Events::Deletions => change.kind() == EventKind::Delete,
-                    Events::All | Events::WithPrevious => true,
-                };
+                let is_wanted = events.only_kind().is_none_or(|kind| kind == change.kind());
                 if !is_wanted || !revisions.contains(id.revision) || !keys.contains(change.key()) {
                     return Ok(());
                 }

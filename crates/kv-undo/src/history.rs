@@ -1,6 +1,6 @@
 //! [`History`]: what the planner reads.
 
-use kv_proto::{Event, KeyValue, LeaseId, Range, Revision};
+use kv_proto::{Event, EventKind, KeyValue, LeaseId, Range, Revision};
 
 use crate::{Difference, Spans};
 
@@ -13,6 +13,17 @@ pub enum Events {
     /// All events, each with the pair that it has replaced. The scan fails if a compaction has
     /// discarded such a pair, because the key would look new.
     WithPrevious,
+}
+
+impl Events {
+    /// Returns the one kind of event that the scan needs, or `None` if it needs both kinds.
+    pub fn only_kind(self) -> Option<EventKind> {
+        match self {
+            Self::Puts => Some(EventKind::Put),
+            Self::Deletions => Some(EventKind::Delete),
+            Self::All | Self::WithPrevious => None,
+        }
+    }
 }
 
 /// The store and its retained changes, as far as the user may read them.

@@ -2,7 +2,7 @@
 
 use kv_client::Kv;
 use kv_client::kv_proto::{
-    Event, EventKind, KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Watch,
+    Event, KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Watch,
 };
 use kv_undo::{Difference, Events, History, Spans};
 
@@ -33,12 +33,8 @@ impl History for RemoteHistory<'_> {
         let Some((first, last)) = revisions.bounds() else { return Ok(()) };
 
         let mut watch = Watch::new(&*keys.key, &*keys.range_end);
-        match events {
-            Events::Puts => watch.options.only = Some(EventKind::Put),
-            Events::Deletions => watch.options.only = Some(EventKind::Delete),
-            Events::All => {}
-            Events::WithPrevious => watch.options.prev = true,
-        }
+        watch.options.only = events.only_kind();
+        watch.options.prev = events == Events::WithPrevious;
 
         for event in self.0.changes(watch.from_revision(first))? {
             let event = event?;
