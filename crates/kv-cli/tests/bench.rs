@@ -21,17 +21,20 @@ const SMALL_BENCH: [&str; 7] =
 #[test]
 fn a_bench_counts_everything_and_reads_its_writes_back() {
     let server = Fake::store();
+
     for workload in ["put", "get", "get-stale", "mixed"] {
         for distribution in ["uniform", "zipf", "sequential"] {
             let what = ["--workload", workload, "--distribution", distribution];
             let sizes = ["--key-size=24", "--value-size=100"];
             let run = at(&server, &[&SMALL_BENCH[..], &what, &sizes].concat());
             assert_eq!(run.code, 0, "{run:?}");
+
             let report = parsed(&run);
             assert_eq!((&report["done"], &report["errors"]), (&json!(500), &json!(0)));
             assert_eq!((&report["workload"], &report["missing"]), (&json!(workload), &json!(0)));
             let writes = ["put", "mixed"].contains(&workload);
             assert_eq!(report["verified"].as_u64() > Some(0), writes, "{report}");
+
             for (name, size) in [("connections", 3), ("in_flight", 4), ("keys", 50)] {
                 assert_eq!(report[name], size, "{name} of {report}");
             }
@@ -88,7 +91,8 @@ fn each_workload_reads_as_consistently_as_it_says() {
         ("get-stale", &[Consistency::Stale]),
         ("mixed", &[Consistency::Linearizable]),
     ] {
-        let (store, asked) = (Mutex::new(Store::default()), Arc::new(Mutex::new(Vec::new())));
+        let store = Mutex::new(Store::default());
+        let asked = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&asked);
         let server = Fake::single(move |call| {
             if let Rpc::Range(range) = call {
@@ -121,14 +125,17 @@ fn an_open_loop_counts_the_time_in_which_nobody_could_be_asked() {
         }
         _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
+
     let flags = ["--connections=1", "--in-flight=1", "--rate=1000", "--total=200", "-o=json"];
     let report = parsed(&at(&slow_once, &[&["bench"][..], &flags].concat()));
     assert_eq!(report["done"], 200);
     assert!(report["p50_us"].as_u64() > Some(100_000), "{report}");
+
     let slowest = report["slowest_us_each_tenth"].as_array().expect("there is one");
     let slowest: Vec<u64> = slowest.iter().filter_map(Value::as_u64).collect();
     assert_eq!(slowest[..3], [0, 0, 0], "nothing was done for {pause:?}: {report}");
     assert!(slowest.iter().max() >= Some(&290_000), "{report}");
+
     let from = Duration::from_micros(report["measured_from_unix_us"].as_u64().expect("a time"));
     let since = (SystemTime::UNIX_EPOCH + from).elapsed().expect("it is over");
     assert!((pause..Duration::from_mins(1)).contains(&since), "{report}");
@@ -323,7 +330,9 @@ fn a_bench_goes_on_at_the_next_leader() {
         let pair = Pair::start(fate, 250);
         let run = pair.run(&[&SMALL_BENCH[..], &["--workload", workload]].concat());
         let report = parsed(&run);
-        let (done, errors) = (report["done"].as_u64(), report["errors"].as_u64());
+
+        let done = report["done"].as_u64();
+        let errors = report["errors"].as_u64();
         assert_eq!(done.zip(errors).map(|(done, errors)| done + errors), Some(500), "{report}");
         assert!((1..=IN_FLIGHT).contains(&errors.expect("a number")), "{fate:?}: {report}");
         assert_eq!(report["reconnects"], 3, "{report}");

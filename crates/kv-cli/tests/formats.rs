@@ -6,41 +6,49 @@ use kv_testkit::Cluster;
 use serde_json::json;
 use tempfile::TempDir;
 
+use self::Prints::{List, Other};
 use crate::runs::{parsed, run};
 
 /// These characters would clear a terminal in two ways, and reverse the rest of the line.
 const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
 
+#[derive(PartialEq)]
+enum Prints {
+    /// Rows, which `-o table` must draw as a table.
+    List,
+    Other,
+}
+
 /// Commands in which `@` stands for [`CONTROLS`], and whether they print a list.
-const COMMANDS: [(&str, bool); 28] = [
-    ("lease grant 1h --id 7", false),
-    ("put @ @ --lease 7", false),
-    ("get k --prefix", true),
-    ("list", true),
-    ("history @", true),
-    ("diff --from 1", true),
-    ("diff --since 1h", true),
-    ("tree", false),
-    ("du", true),
-    ("lease list", true),
-    ("lease ttl 7 --keys", false),
-    ("lease keep-alive 7 --once", false),
-    ("delete @ --prev", false),
-    ("undo @", false),
-    ("lease revoke 7", false),
-    ("put @ @", false),
-    ("cp @ copy@", false),
-    ("mv copy@ @ --prefix --force", false),
-    ("export", false),
-    ("txn then get k --prefix", false),
-    ("trace put @ @", true),
-    ("status", true),
-    ("doctor", true),
-    ("member list", true),
-    ("member add", false),
-    ("config list", true),
-    ("config set keep-time unlimited", false),
-    ("config get keep-size", false),
+const COMMANDS: [(&str, Prints); 28] = [
+    ("lease grant 1h --id 7", Other),
+    ("put @ @ --lease 7", Other),
+    ("get k --prefix", List),
+    ("list", List),
+    ("history @", List),
+    ("diff --from 1", List),
+    ("diff --since 1h", List),
+    ("tree", Other),
+    ("du", List),
+    ("lease list", List),
+    ("lease ttl 7 --keys", Other),
+    ("lease keep-alive 7 --once", Other),
+    ("delete @ --prev", Other),
+    ("undo @", Other),
+    ("lease revoke 7", Other),
+    ("put @ @", Other),
+    ("cp @ copy@", Other),
+    ("mv copy@ @ --prefix --force", Other),
+    ("export", Other),
+    ("txn then get k --prefix", Other),
+    ("trace put @ @", List),
+    ("status", List),
+    ("doctor", List),
+    ("member list", List),
+    ("member add", Other),
+    ("config list", List),
+    ("config set keep-time unlimited", Other),
+    ("config get keep-size", Other),
 ];
 
 #[test]
@@ -48,7 +56,7 @@ fn commands_print_every_format_and_no_control_characters() {
     let server = Cluster::in_process(1);
 
     for format in ["text", "json", "table"] {
-        for (command, is_list) in COMMANDS {
+        for (command, prints) in COMMANDS {
             let line = format!("-o {format} {}", command.replace('@', CONTROLS));
             let run = run(&server, &line.split(' ').collect::<Vec<_>>());
 
@@ -58,7 +66,7 @@ fn commands_print_every_format_and_no_control_characters() {
             assert!(!run.out.contains(controls), "{line:?}: {run:?}");
             match format {
                 "json" => _ = parsed(&run),
-                "table" if is_list => assert!(run.out.starts_with('┌'), "{line:?}: {run:?}"),
+                "table" if prints == List => assert!(run.out.starts_with('┌'), "{line:?}: {run:?}"),
                 _ => {}
             }
         }

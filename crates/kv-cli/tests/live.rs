@@ -264,15 +264,14 @@ fn a_program_ends_with_the_command_that_holds_its_lock() {
     // A process has no command line while the shell turns into `sleep`, and after its end.
     let command_line = format!("/proc/{}/cmdline", id.trim());
     let runs = || std::fs::read(&command_line).is_ok_and(|words| words.starts_with(b"sleep"));
-    let wait_until = |expected| {
-        while runs() != expected {
-            thread::sleep(Duration::from_millis(10));
-        }
-    };
-    wait_until(true);
+    while !runs() {
+        thread::sleep(Duration::from_millis(10));
+    }
 
     lock.end(Signal::KILL);
-    wait_until(false);
+    while runs() {
+        thread::sleep(Duration::from_millis(10));
+    }
 }
 
 #[test]

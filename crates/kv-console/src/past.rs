@@ -3,7 +3,7 @@
 //! They come from the store's feed, as for a watch, so the apply thread does not read them.
 
 use kv_proto::{KeyValue, Principal, Revision, RpcError};
-use kv_store::{Change, Feed, FeedError, FeedPosition, Need, Previous};
+use kv_store::{Change, Feed, FeedError, FeedPosition, Lookup, Need, Previous};
 
 use crate::failure::{Failure, Result};
 use crate::node::Node;
@@ -86,7 +86,11 @@ impl Past {
 
     /// Returns the pair that a change has replaced.
     pub(crate) fn before(&self, id: ChangeId) -> Result<Option<KeyValue>> {
-        let pair = self.feed.previous_pairs(true).get(id.number).map_err(FeedError::from)?;
+        let pair = self
+            .feed
+            .previous_pairs(Lookup::MemoryAndFile)
+            .get(id.number)
+            .map_err(FeedError::from)?;
 
         // A compacted pair looks like a key that did not exist, which an undo would delete.
         let oldest = self.oldest();

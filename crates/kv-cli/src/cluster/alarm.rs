@@ -5,7 +5,7 @@
 use kv_client::Client;
 use kv_client::kv_proto::RpcError;
 use kv_client::kv_proto::admin::Alarm;
-use kv_doctor::{State, Verdict};
+use kv_doctor::{Availability, Verdict};
 
 use super::health;
 use crate::failure::Failure;
@@ -19,7 +19,8 @@ pub(crate) fn explain(failure: Failure, client: &mut Client) -> Failure {
 
     let Ok(observation) = health::observe(client) else { return failure };
     let findings = Verdict::of(&observation).findings;
-    let Some(cause) = findings.iter().find(|finding| finding.effect == State::RejectsWrites) else {
+    let Some(cause) = findings.iter().find(|finding| finding.effect == Availability::RejectsWrites)
+    else {
         return failure;
     };
 

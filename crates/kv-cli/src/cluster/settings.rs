@@ -79,7 +79,7 @@ fn set(
     };
 
     let change: SettingsChange = [(setting, number)].into_iter().collect();
-    // The client checks the range too, because an older server would store any value.
+    // The client checks the range too, because a server before 0.1.2 would store any value.
     change.check().map_err(Failure::Usage)?;
     client.change_settings(change).map_err(Failure::Write)?;
 
