@@ -50,7 +50,9 @@ fn find_package(given: &str) -> Result<String, Failure> {
     let names: Vec<_> = output.lines().filter_map(|line| line.split_whitespace().next()).collect();
 
     // A shell completes the name of a crate to its path, as in `crates/kv-store/`.
-    let wanted = given.trim_end_matches('/').rsplit('/').next().unwrap_or(given).replace('_', "-");
+    let last_component = given.trim_end_matches('/').rsplit('/').next().unwrap_or(given);
+    let wanted = last_component.replace('_', "-");
+
     let candidates = [format!("xtask-{wanted}"), wanted];
     let found = candidates.into_iter().find(|name| names.contains(&name.as_str()));
     found.ok_or_else(|| {

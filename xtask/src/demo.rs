@@ -19,7 +19,7 @@ const SERVER: &str = "kv-server";
 pub(crate) const PROMPT: &str = "kv-cli";
 
 /// A build that has nothing to compile takes less than this, and needs no explanation.
-const NOTICEABLE: Duration = Duration::from_secs(1);
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Builds the server, and becomes `kv-server demo`.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
@@ -38,7 +38,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
 pub(crate) fn run_prompt(arguments: ArgsOs) -> Result<(), Failure> {
     let (building, finished) = mpsc::channel::<()>();
     thread::spawn(move || {
-        if finished.recv_timeout(NOTICEABLE) == Err(RecvTimeoutError::Timeout) {
+        if finished.recv_timeout(NOTICE_DELAY) == Err(RecvTimeoutError::Timeout) {
             eprintln!("\nThe console is ready. The prompt appears when kv-cli has been built...");
         }
     });

@@ -14,7 +14,7 @@ use xtask::failure::{Failure, NOT_RUN};
 
 /// A concurrent job that takes longer than this shows its output as it appears. If it hangs, the
 /// log then names it and its last test.
-const SUSPICIOUS: Duration = Duration::from_mins(10);
+const MAX_OUTPUT_DELAY: Duration = Duration::from_mins(10);
 
 /// The last lines of a failed job are repeated above the summary, since a long log is often cut.
 const REPEATED_LINES: usize = 50;
@@ -39,9 +39,9 @@ struct Outcome {
     name: String,
     time: Duration,
     has_passed: bool,
-    /// Its lines that contain [`NOT_RUN`].
+    /// The lines of the job's output that contain [`NOT_RUN`].
     not_run: Vec<String>,
-    /// Its last [`REPEATED_LINES`].
+    /// The [`excerpt`] of the job's output.
     tail: String,
 }
 
@@ -70,10 +70,13 @@ impl Report {
         let queues: Vec<_> =
             queues.into_iter().map(|it| (it.width, Mutex::new(it.jobs.into_iter()))).collect();
         let outcomes = Mutex::new(&mut self.outcomes);
+
+        // Each queue gets `width` threads, which take its jobs until none is left.
         let work = |jobs: &Mutex<std::vec::IntoIter<Job>>| {
+            // The closure releases the lock before the job runs.
             let next = || jobs.lock().unwrap_or_else(PoisonError::into_inner).next();
             while let Some(job) = next() {
-                let outcome = job.run(SUSPICIOUS);
+                let outcome = job.run(MAX_OUTPUT_DELAY);
                 outcomes.lock().unwrap_or_else(PoisonError::into_inner).push(outcome);
             }
         };
@@ -156,7 +159,7 @@ impl Job {
         let mut output = format!("\n=== {}\n", self.name).into_bytes();
         let mut shown = 0;
         loop {
-            // Before the read, so that the last read has everything.
+            // The status is checked before the read, so that the last read has all output.
             let status = process.try_wait()?;
             reader.read_to_end(&mut output)?;
             // A process that a signal ends cannot say so itself.

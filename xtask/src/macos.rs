@@ -31,7 +31,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         )));
     }
 
-    // The launcher is no default member.
+    // The launcher is not a default member, so the second check omits it.
     check(&["--package", "xtask"])?;
     check(&["--all-targets"])
 }

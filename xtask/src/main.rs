@@ -55,6 +55,8 @@ const COMMANDS: [(&str, Handler, &str); 22] = [
 
 fn main() -> ExitCode {
     let mut words = env::args_os();
+
+    // The demo installs this binary under the name of its prompt: see `demo`.
     if words.next().is_some_and(|program| Path::new(&program).ends_with(demo::PROMPT)) {
         return failure::exit_code(demo::run_prompt(words));
     }
@@ -74,14 +76,21 @@ fn run(words: &[String]) -> Result<(), Failure> {
             print!("Development tasks for Quorate\n\n{}", usage());
             Ok(())
         }
-        [name, arguments @ ..] => match COMMANDS.iter().find(|(known, ..)| known == name) {
-            Some((_, BuiltIn(run), _)) => run(arguments),
-            Some((_, Tool(tool), _)) => {
-                let directory = workspace::build(Profile::Test, &[tool])?;
-                Err(workspace::exec(Command::new(directory.join(tool)).args(words)))
-            }
-            None => Err(Failure::new(format!("there is no command {name:?}\n\n{}", usage()))),
-        },
+        [name, arguments @ ..] => dispatch(name, arguments),
+    }
+}
+
+fn dispatch(name: &str, arguments: &[String]) -> Result<(), Failure> {
+    let Some((_, handler, _)) = COMMANDS.iter().find(|(known, ..)| *known == name) else {
+        return Err(Failure::new(format!("there is no command {name:?}\n\n{}", usage())));
+    };
+
+    match handler {
+        BuiltIn(run) => run(arguments),
+        Tool(tool) => {
+            let directory = workspace::build(Profile::Test, &[tool])?;
+            Err(workspace::exec(Command::new(directory.join(tool)).arg(name).args(arguments)))
+        }
     }
 }
 

@@ -16,7 +16,8 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
 
     let inherited = env::var_os("PATH").unwrap_or_default();
-    if let Ok(path) = env::join_paths(directory().into_iter().chain(env::split_paths(&inherited))) {
+    let directories = directory().into_iter().chain(env::split_paths(&inherited));
+    if let Ok(path) = env::join_paths(directories) {
         command.env("PATH", path);
     }
     command

@@ -27,7 +27,7 @@ impl Profile {
     pub fn build_command(self, binaries: &[&str]) -> Command {
         let selection: &[&str] = match self {
             Self::Quickstart => &["--profile", "quickstart", "-p", "kv-server", "-p", "kv-cli"],
-            // Apart, or the features that its S3 client enables would be compiled into the server.
+            // Built alone, or the features of its S3 client would be compiled into the server.
             Self::Release if binaries == ["kv-backup"] => &["--release", "-p", "kv-backup"],
             Self::Release => &["--release", "-p", "kv-server", "-p", "kv-cli"],
             // With an example, cargo includes the features that dev-dependencies enable.
@@ -51,6 +51,7 @@ impl Profile {
     }
 }
 
+/// The paths of `kv-server` and `kv-cli` from one build.
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub server: PathBuf,
@@ -93,6 +94,8 @@ pub fn source_path(relative: &str) -> PathBuf {
 /// Returns cargo's target directory. However that is configured, this process runs from it.
 pub fn target_directory() -> Result<PathBuf, Failure> {
     let mut path = env::current_exe().context(|| "cannot find the target directory".into())?;
+
+    // The path of this binary is TARGET/PROFILE/NAME.
     path.pop();
     path.pop();
     Ok(path)
@@ -179,8 +182,10 @@ mod tests {
     #[test]
     fn a_command_that_fails_is_shown_with_its_status() {
         assert_eq!(succeed(&mut Command::new("true")), Ok(()));
+
         let failure = succeed(&mut Command::new("false")).expect_err("it ends with 1");
         assert_eq!(failure.to_string(), "\"false\" failed with exit status: 1");
+
         let failure = succeed(&mut Command::new("no-such-program")).expect_err("nothing to run");
         assert!(failure.to_string().starts_with("cannot run \"no-such-program\""));
     }

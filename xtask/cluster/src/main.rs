@@ -25,7 +25,7 @@ use crate::output::say;
 /// The default offset between the Raft port and the client port of `kv-server`.
 const CLIENT_PORT_OFFSET: u16 = 1000;
 
-/// Interval between checks for signals and for nodes that ended.
+/// Interval between checks for signals and for nodes that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time for the nodes to finish their requests and stop, before they are killed.
@@ -99,7 +99,7 @@ fn run(options: &Options) -> Result<(), Failure> {
     let cluster = configure(options)?;
     check_ports_are_free(&cluster)?;
 
-    // This binary has needed most of the tests' build, so any other would take longer.
+    // Building this binary has compiled most of the test profile, so that profile is the fastest.
     let profile = if options.release { Profile::Release } else { Profile::Test };
     let programs = workspace::build_programs(profile)?;
     let mut cluster = cluster.with_program(&programs.server);
@@ -162,8 +162,8 @@ fn check_ports_are_free(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sets the flags of a secure node. A new one gets a token from the first node, once the node
-/// before it has joined: the order decides their IDs.
+/// Sets the flags of a secure node. A new node gets a token from the first node, but only after
+/// its predecessor has joined: the order of joining decides the IDs.
 fn secure(cluster: &mut Cluster, node: usize, cli: &Path) {
     let id = node.to_string();
     let contact = cluster.raft_address(1);
@@ -205,7 +205,7 @@ fn start(cluster: &mut Cluster, node: usize) -> io::Result<JoinHandle<()>> {
     let template = cluster.command(node);
     let mut command = Command::new(template.get_program());
     command.args(template.get_args());
-    // Ctrl-C must not reach it, so that this process decides when it stops.
+    // Ctrl-C must not reach the node, so that this process decides when the node stops.
     command.process_group(0);
 
     let (reader, writer) = io::pipe()?;
@@ -290,6 +290,7 @@ fn introduction(options: &Options, cluster: &Cluster, programs: &Programs) -> St
     let data_dir = options.data_dir.display();
     let mode = options.timing_mode.name();
     let mut text = format!("{} nodes, {mode} timing, data in {data_dir}\n\n", cluster.size());
+
     let _ = writeln!(text, "  {:<5} {:<16} {:<16} process", "node", "raft", "clients");
     for node in cluster.numbers() {
         let raft = cluster.raft_address(node);
@@ -323,7 +324,7 @@ fn examples(cluster: &Cluster, cli: &Path) -> String {
     )
 }
 
-/// Returns the same for a secure cluster, with the credentials in `dir`.
+/// Like [`examples`], for a secure cluster whose credentials are in `dir`.
 fn secure_examples(cluster: &Cluster, cli: &Path, dir: &Path) -> String {
     let cli = shortened(cli);
     let dir = dir.display();

@@ -9,17 +9,20 @@ use raft_core::{
 
 use crate::samples;
 
-/// Proposes this number of puts at once. The step ends when all nodes have committed and applied
-/// them.
+/// Proposes a batch of `depth` puts in each step. The step ends when all nodes have committed and
+/// applied them.
 pub(crate) fn commit(depth: usize) -> Box<dyn FnMut()> {
     let mut cluster = Cluster::start();
     let command = Command::from(samples::put(1));
+
     Box::new(move || {
-        let (ticket, command) = (Ticket::new(7), command.clone());
+        let ticket = Ticket::new(7);
+        let command = command.clone();
         cluster.nodes[0].step(match depth {
             1 => Input::ProposeOne(ticket, command),
             _ => Input::Propose(vec![(ticket, command); depth]),
         });
+
         cluster.settle();
         assert_eq!(mem::take(&mut cluster.applied), depth, "the leader has applied them");
     })
@@ -27,6 +30,7 @@ pub(crate) fn commit(depth: usize) -> Box<dyn FnMut()> {
 
 struct Cluster {
     nodes: [Node; 3],
+    /// An empty queue, which [`Cluster::settle`] swaps with the queue of a node.
     actions: Vec<Action>,
     /// Number of entries that the leader has applied since the last check.
     applied: usize,
@@ -53,10 +57,12 @@ impl Cluster {
             Node { core: core.expect("the configuration fits"), actions: Vec::new() }
         });
         let mut cluster = Self { nodes, actions: Vec::new(), applied: 0 };
+
         cluster.nodes.iter_mut().for_each(|node| node.step(Input::Wake));
         cluster.nodes[0].step(Input::Campaign);
         cluster.settle();
         assert_eq!(cluster.nodes[0].core.status().role, RoleKind::Leader);
+
         cluster.applied = 0;
         cluster
     }
@@ -68,13 +74,13 @@ impl Cluster {
             // Swapping with the empty queue avoids an allocation.
             mem::swap(&mut self.nodes[node].actions, &mut actions);
             for action in actions.drain(..) {
-                self.carry_out(node, action);
+                self.execute(node, action);
             }
         }
         self.actions = actions;
     }
 
-    fn carry_out(&mut self, node: usize, action: Action) {
+    fn execute(&mut self, node: usize, action: Action) {
         match action {
             Action::Send(message) => {
                 let to = usize::try_from(message.to.get() - 1).expect("nodes are few");

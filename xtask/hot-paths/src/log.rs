@@ -1,5 +1,5 @@
-//! raft-storage: a record staged, sealed, written and synced, in a file of its own directory. What
-//! the system does for it does not count.
+//! raft-storage: stages, seals, writes and syncs a record in a temporary directory. The kernel's
+//! instructions are not counted.
 
 use std::slice;
 
@@ -20,9 +20,13 @@ pub(crate) fn append(entries: u64, steps: u32) -> Box<dyn FnMut()> {
         ..Options::new(NodeId::new(1), 1, "hot-paths")
     };
     let (mut log, _) = Log::open(disk, &options).expect("an empty directory");
+
+    // The writes are prepared here, so that creating them is not measured.
     let mut writes = (0..u64::from(steps)).map(|step| write(step, entries)).collect::<Vec<_>>();
     writes.reverse();
+
     Box::new(move || {
+        // Moves the directory into the closure. Otherwise it would be removed too early.
         let _ = &directory;
         let write = writes.pop().expect("there is one for each step");
         log.append(slice::from_ref(&write)).expect("the disk works");

@@ -36,6 +36,8 @@ fn main() -> ExitCode {
         eprintln!("hot-paths: there is no path `{name}`: without an argument, all are listed");
         return ExitCode::from(2);
     };
+
+    // The first half of the steps warms up, and the second half is measured.
     let mut step = (path.start)(2 * path.steps);
     for _ in 0..path.steps {
         step();

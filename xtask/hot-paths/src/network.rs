@@ -14,6 +14,7 @@ const ENTRIES: u64 = 16;
 pub(crate) fn write_append() -> Box<dyn FnMut()> {
     let messages = [append()];
     let mut unsent = Vec::new();
+
     Box::new(move || {
         unsent.clear();
         encode_messages(&mut unsent, &messages).expect("it keeps to the limits");
@@ -26,6 +27,7 @@ pub(crate) fn read_append() -> Box<dyn FnMut()> {
     let mut frame = Vec::new();
     encode_messages(&mut frame, &[append()]).expect("it keeps to the limits");
     let mut stream = Stream::of(frame);
+
     Box::new(move || {
         let packet = decode(stream.next_body()).expect("it was encoded");
         let Packet::Messages(messages) = &packet else { panic!("{packet:?} came back") };

@@ -21,7 +21,7 @@ pub(crate) const PATHS: [Path; 18] = [
         name: "request-put",
         meaning: "a put taken off a client's stream, and checked",
         steps: 2000,
-        start: |_| protocol::take_put(),
+        start: |_| protocol::decode_put(),
     },
     Path {
         name: "core-1",
@@ -87,13 +87,13 @@ pub(crate) const PATHS: [Path; 18] = [
         name: "reply-put",
         meaning: "the answer to a put as a frame",
         steps: 2000,
-        start: |_| protocol::answer_put(),
+        start: |_| protocol::encode_put_response(),
     },
     Path {
         name: "request-get",
         meaning: "a get taken off a client's stream, and checked",
         steps: 2000,
-        start: |_| protocol::take_get(),
+        start: |_| protocol::decode_get(),
     },
     Path {
         name: "store-get",
@@ -105,7 +105,7 @@ pub(crate) const PATHS: [Path; 18] = [
         name: "reply-get",
         meaning: "the answer to a get as a frame",
         steps: 2000,
-        start: |_| protocol::answer_get(),
+        start: |_| protocol::encode_get_response(),
     },
     Path {
         name: "store-renew",

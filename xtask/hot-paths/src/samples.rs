@@ -23,7 +23,9 @@ pub(crate) fn value(number: u64) -> [u8; VALUE_BYTES] {
 
 /// Returns a put, encoded as in the log.
 pub(crate) fn put(number: u64) -> Vec<u8> {
-    let (key, value) = (key(number), value(number));
+    let key = key(number);
+    let value = value(number);
+
     let mut bytes = Vec::new();
     let encoded = Command::Put(Put::new(&key, &value)).encode(&mut bytes);
     encoded.expect("a put within the limits");

@@ -19,9 +19,9 @@ impl Stream {
 
     /// Reads the next copy of the frame and returns its body.
     pub(crate) fn next_body(&mut self) -> &[u8] {
-        let mut arriving = self.frame.as_slice();
-        while !arriving.is_empty() {
-            self.reader.fill(&mut arriving).expect("it is in memory");
+        let mut unread = self.frame.as_slice();
+        while !unread.is_empty() {
+            self.reader.fill(&mut unread).expect("it is in memory");
         }
         self.reader.next_frame().expect("it is a frame").expect("all of it has arrived")
     }

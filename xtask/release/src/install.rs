@@ -35,26 +35,32 @@ const INTERNAL: &str = "raft-lifecycle";
 pub(crate) fn run() -> Result<(), Failure> {
     let metadata = metadata()?;
     let folder = metadata.target_directory.join("install").into();
-    let ways = Ways { root: metadata.workspace_root.clone().into(), folder };
+    let installer = Installer { root: metadata.workspace_root.clone().into(), folder };
+
     // Starts from nothing: cargo does not detect changes in files from a git address or in
     // packages, where all files have the same time. It would install the programs of the last run.
-    make_empty(&ways.folder)?;
-    let address = ways.make_repository()?;
-    ways.install_from_git(&line_of(&ways.root.join("README.md"), "cargo install ")?, &address)?;
-    ways.install_from_git(&backup_command(&ways.root)?, &address)?;
-    let installed = ways.folder.join("from-git/bin");
-    try_out(&installed.join(SERVER), &installed)?;
-    succeed(Command::new(installed.join(BACKUP)).arg("--version"))?;
-    ways.depend_on_libraries(&metadata, &address)?;
-    ways.install_package(&metadata)?;
-    try_out(&ways.folder.join("from-package/bin").join(SERVER), &installed)
+    make_empty(&installer.folder)?;
+    let address = installer.make_repository()?;
+
+    let readme_command = line_of(&installer.root.join("README.md"), "cargo install ")?;
+    installer.install_from_git(&readme_command, &address)?;
+    installer.install_from_git(&backup_command(&installer.root)?, &address)?;
+    let binaries = installer.folder.join("from-git/bin");
+    smoke_test(&binaries.join(SERVER), &binaries)?;
+    succeed(Command::new(binaries.join(BACKUP)).arg("--version"))?;
+
+    installer.depend_on_libraries(&metadata, &address)?;
+
+    installer.install_package(&metadata)?;
+    smoke_test(&installer.folder.join("from-package/bin").join(SERVER), &binaries)
 }
 
 /// Runs the `cargo package` command of `docs/internals/hacking.md`, which compiles each package.
 pub(crate) fn package_libraries() -> Result<(), Failure> {
     let root = metadata()?.workspace_root;
     let line = package_command(root.as_std_path())?;
-    // The command makes a temporary directory, and leaves it to its user.
+
+    // The documented command creates a temporary directory, and does not remove it.
     let folder = tempfile::tempdir().context(|| "cannot make a temporary folder".into())?;
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("{line} --allow-dirty")]).env("TMPDIR", folder.path());
@@ -78,13 +84,14 @@ fn backup_command(root: &Path) -> Result<String, Failure> {
     line_of(&root.join("docs/start/install.md"), &start)
 }
 
-struct Ways {
+struct Installer {
+    /// The root of the workspace.
     root: PathBuf,
     /// The folder for everything that this step creates.
     folder: PathBuf,
 }
 
-impl Ways {
+impl Installer {
     /// Returns a cargo command that optimises nothing, which would take longer than the short use
     /// of the programs. All such builds have the same folder and settings, and share dependencies.
     fn cargo(&self, args: &[&str]) -> Command {
@@ -112,6 +119,7 @@ impl Ways {
         let mut git = Command::new("git");
         git.current_dir(&self.root);
         git.arg("--git-dir").arg(repository).arg("--work-tree").arg(&self.root);
+
         git.args(["-c", "init.defaultBranch=main"]);
         git.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         // Git sets this variable for hooks, and a hook may have started this step.
@@ -139,8 +147,9 @@ impl Ways {
         for line in dependency_lines(metadata)? {
             let _ = writeln!(manifest, "{}", line.replace(ADDRESS, address));
         }
+
         let project = self.folder.join("dependent");
-        make(&project.join("src"))?;
+        make_directory(&project.join("src"))?;
         write(&project.join("src/main.rs"), "fn main() {}\n")?;
         self.write_manifest(&project, &manifest)?;
         succeed(self.cargo(&["tree", "--depth", "1"]).current_dir(&project))
@@ -149,13 +158,16 @@ impl Ways {
     /// Installs the server from its package. The crates that it expects on crates.io come from
     /// their packages, too.
     fn install_package(&self, metadata: &Metadata) -> Result<(), Failure> {
-        let packages = with_neighbours(metadata, SERVER);
+        let packages = with_dependencies(metadata, SERVER);
         let mut package = self.cargo(&["package", "--no-verify", "--allow-dirty", "--offline"]);
         package.args(packages.iter().flat_map(|it| ["--package", &it.name]));
         // A lock file would contain the checksums that those crates have on crates.io.
         succeed(package.args(["--exclude-lockfile", "--quiet"]))?;
+
+        // The unpacked packages form a workspace, where they replace their versions on crates.io.
         let folder = self.folder.join("packages");
-        make(&folder)?;
+        make_directory(&folder)?;
+
         let mut manifest = "[workspace]\nresolver = \"3\"\nmembers = [\"*\"]\n\n\
                             [patch.crates-io]\n"
             .to_owned();
@@ -167,9 +179,11 @@ impl Ways {
             }
         }
         self.write_manifest(&folder, &manifest)?;
+
         // Updates the lock file to the crates that exist here.
         let mut update = self.cargo(&["update", "--workspace", "--offline", "--quiet"]);
         succeed(update.current_dir(&folder))?;
+
         let mut install = self.cargo(&["install", "--debug", "--offline", "--locked"]);
         install.arg("--path").arg(folder.join(format!("{SERVER}-{}", packages[0].version)));
         succeed(install.arg("--root").arg(self.folder.join("from-package")))
@@ -195,17 +209,20 @@ fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
     libraries.map(line).collect()
 }
 
-/// Returns this crate and every crate of the workspace that it needs.
-fn with_neighbours<'a>(metadata: &'a Metadata, name: &str) -> Vec<&'a Package> {
+/// Returns the crate `name`, followed by every crate of the workspace that it needs.
+fn with_dependencies<'a>(metadata: &'a Metadata, name: &str) -> Vec<&'a Package> {
     let members = metadata.workspace_packages();
     let find = |name: &str| members.iter().copied().find(|member| member.name.as_str() == name);
+
+    // A breadth-first search, in which `found` is also the queue.
     let mut found: Vec<&Package> = find(name).into_iter().collect();
     let mut next = 0;
     while let Some(package) = found.get(next) {
-        let neighbours = package.dependencies.iter().filter(|it| it.path.is_some());
-        for neighbour in neighbours.filter_map(|it| find(&it.name)).collect::<Vec<_>>() {
-            if !found.iter().any(|it| it.name == neighbour.name) {
-                found.push(neighbour);
+        let local = package.dependencies.iter().filter(|it| it.path.is_some());
+        let dependencies: Vec<_> = local.filter_map(|it| find(&it.name)).collect();
+        for dependency in dependencies {
+            if !found.iter().any(|it| it.name == dependency.name) {
+                found.push(dependency);
             }
         }
         next += 1;
@@ -214,7 +231,7 @@ fn with_neighbours<'a>(metadata: &'a Metadata, name: &str) -> Vec<&'a Package> {
 }
 
 /// Runs the demo of a server, and writes and reads a key with the `kv-cli` in `cli_directory`.
-fn try_out(server: &Path, cli_directory: &Path) -> Result<(), Failure> {
+fn smoke_test(server: &Path, cli_directory: &Path) -> Result<(), Failure> {
     let directory = tempfile::tempdir().context(|| "cannot create a temporary directory".into())?;
     let script = directory.path().join("script");
     write(&script, "put colour green\nget colour\n")?;
@@ -247,10 +264,10 @@ fn make_empty(folder: &Path) -> Result<(), Failure> {
     if folder.exists() {
         fs::remove_dir_all(folder).context(|| format!("cannot remove {}", folder.display()))?;
     }
-    make(folder)
+    make_directory(folder)
 }
 
-fn make(folder: &Path) -> Result<(), Failure> {
+fn make_directory(folder: &Path) -> Result<(), Failure> {
     fs::create_dir_all(folder).context(|| format!("cannot make {}", folder.display()))
 }
 
@@ -265,7 +282,7 @@ mod tests {
     #[test]
     fn the_package_of_the_server_is_built_on_every_library() {
         let metadata = metadata().expect("cargo describes the workspace");
-        let packed = with_neighbours(&metadata, SERVER);
+        let packed = with_dependencies(&metadata, SERVER);
         assert_eq!(packed[0].name.as_str(), SERVER);
         for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
             assert!(packed.iter().any(|it| it.name == library.name), "{} is missing", library.name);
@@ -299,8 +316,10 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let readme = folder.path().join("README.md");
         write(&readme, "# wire\n\nwire = { git = \"REPOSITORY\" }\n").expect("it is written");
+
         let line = line_of(&readme, "wire = ");
         assert_eq!(line.as_deref(), Ok("wire = { git = \"REPOSITORY\" }"));
+
         let failure = line_of(&readme, "handoff = ").expect_err("there is no such line");
         assert!(failure.to_string().contains("README.md has no line"), "{failure}");
     }

@@ -1,5 +1,5 @@
-//! A copy of the sources that makes mistakes on purpose. The patches in `crates/raft-sim/mutations`
-//! put them there; the sources themselves have none.
+//! Mutation campaigns: inject bugs into a copy of the sources, and check that tests find them.
+//! The bugs are the patches in `crates/raft-sim/mutations`; the sources themselves have none.
 //!
 //! The copy is in the target directory, and cargo builds it there. It shares only the external
 //! dependencies with the workspace.
@@ -30,13 +30,15 @@ const CAMPAIGNS: [&str; 4] =
 ///
 /// # Errors
 ///
-/// If a patch no longer applies, the copy does not compile, or a mistake is not found.
+/// If a patch does not apply, the copy does not compile, or an injected bug is not found.
 pub(crate) fn run_all() -> Result<(), Failure> {
     let xtask = std::env::current_exe().context(|| "cannot find xtask".into())?;
     let mut failed = Vec::new();
+
     if succeed(test("product_mutations")?.args(["--", "--skip", ETCD_TEST])).is_err() {
         failed.push("the tests of the patches");
     }
+
     for (name, program, filter) in FOUND_BY_TESTS {
         match find_by_test(name, program, filter) {
             Ok(()) => println!("{name}: the test {filter} fails"),
@@ -46,19 +48,22 @@ pub(crate) fn run_all() -> Result<(), Failure> {
             }
         }
     }
+
     for campaign in CAMPAIGNS {
         println!("\n--- cargo xtask {campaign}");
         if succeed(Command::new(&xtask).args(campaign.split(' '))).is_err() {
             failed.push(campaign);
         }
     }
+
     if failed.is_empty() { Ok(()) } else { Err(Failure::new(format!("failed: {failed:?}"))) }
 }
 
-/// Makes the mistakes that stand for the bugs of etcd, and shows what finds each.
+/// Injects the mutations that imitate known bugs of etcd, and shows what finds each.
 pub(crate) fn find_etcd_bugs() -> Result<(), Failure> {
     let mut simulations = test("product_mutations")?;
     succeed(simulations.args(["--", ETCD_TEST, "--nocapture"]))?;
+
     for (bug, name, finder) in BUGS {
         let Finder::Test(program, filter) = finder else { continue };
         find_by_test(name, program, filter)?;
@@ -67,11 +72,12 @@ pub(crate) fn find_etcd_bugs() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks that a test fails with the mistake of this name.
+/// Checks that a test fails when the mutation `name` is switched on.
 fn find_by_test(name: &str, program: &str, filter: &str) -> Result<(), Failure> {
     let mut test = test(program)?;
-    // A failure proves something only if the test passes without the mistake.
+    // A failure proves something only if the test passes without the mutation.
     succeed(test.arg(filter))?;
+
     let output = test.env(mutations::VARIABLE, name).output();
     if output.context(|| "cannot run cargo".into())?.status.success() {
         return Err(Failure::new(format!("the test {filter} does not find the mistake {name}")));
@@ -94,7 +100,7 @@ fn test(program: &str) -> Result<Command, Failure> {
 pub(crate) fn cargo(args: &[&str]) -> Result<Command, Failure> {
     let target = workspace::target_directory()?;
     let copy = target.join("mutations");
-    make(workspace::root(), &copy)?;
+    make_copy(workspace::root(), &copy)?;
 
     let mut cargo = workspace::cargo(args);
     workspace::share_dependencies(&mut cargo, &target, &copy, "")?;
@@ -103,13 +109,14 @@ pub(crate) fn cargo(args: &[&str]) -> Result<Command, Failure> {
 
 /// Copies the sources to `copy`, and applies the patches there.
 ///
-/// A file that has not changed since the last copy gets the same time again, because cargo builds
-/// again what is newer than its last result.
-fn make(sources: &Path, copy: &Path) -> Result<(), Failure> {
+/// An unchanged file gets the same modification time in every copy, because cargo rebuilds whatever
+/// is newer than its last result.
+fn make_copy(sources: &Path, copy: &Path) -> Result<(), Failure> {
     let cannot_write = || format!("cannot write to {}", copy.display());
     if copy.exists() {
         fs::remove_dir_all(copy).context(cannot_write)?;
     }
+
     let originals = files(sources)?;
     for (path, time) in &originals {
         let from = sources.join(path);
@@ -118,10 +125,13 @@ fn make(sources: &Path, copy: &Path) -> Result<(), Failure> {
         fs::copy(&from, &to).context(|| format!("cannot copy {}", from.display()))?;
         set_time(&to, *time).context(cannot_write)?;
     }
+
     for patch in [&SETUP].into_iter().chain(&PATCHES) {
         apply(patch, copy)?;
     }
-    // What git has written depends on the original and on the patches.
+
+    // A patched file has the current time. It gets the time of its newest input instead: the
+    // original, or any patch.
     let patches = originals.iter().filter(|(path, _)| path.extension() == Some("patch".as_ref()));
     let latest_patch = patches.map(|(_, time)| *time).max();
     for (path, time) in files(copy)? {
@@ -138,20 +148,20 @@ fn set_time(path: &Path, time: SystemTime) -> io::Result<()> {
     File::options().write(true).open(path)?.set_modified(time)
 }
 
-/// Returns the files that cargo needs, as paths relative to `root`, with the times of their last
-/// change.
+/// Returns the files that cargo needs, as paths relative to `root`, with their modification times.
 fn files(root: &Path) -> Result<BTreeMap<PathBuf, SystemTime>, Failure> {
     let mut found = BTreeMap::new();
-    let mut places = COPIED.map(PathBuf::from).to_vec();
-    while let Some(path) = places.pop() {
-        let place = root.join(&path);
-        let cannot_read = || format!("cannot read {}", place.display());
-        let metadata = fs::metadata(&place).context(cannot_read)?;
+    let mut pending = COPIED.map(PathBuf::from).to_vec();
+
+    while let Some(path) = pending.pop() {
+        let full_path = root.join(&path);
+        let cannot_read = || format!("cannot read {}", full_path.display());
+        let metadata = fs::metadata(&full_path).context(cannot_read)?;
         if metadata.is_file() {
             found.insert(path, metadata.modified().context(cannot_read)?);
         } else if !path.ends_with("target") && !path.ends_with("node_modules") {
-            for entry in fs::read_dir(&place).context(cannot_read)? {
-                places.push(path.join(entry.context(cannot_read)?.file_name()));
+            for entry in fs::read_dir(&full_path).context(cannot_read)? {
+                pending.push(path.join(entry.context(cannot_read)?.file_name()));
             }
         }
     }
@@ -160,18 +170,20 @@ fn files(root: &Path) -> Result<BTreeMap<PathBuf, SystemTime>, Failure> {
 
 fn apply(patch: &Patch, folder: &Path) -> Result<(), Failure> {
     let mut git = Command::new("git");
-    // People edit patches by hand, so the counts in them need not be right. And of the lines round
-    // a change, only the nearest ones have to be as they were.
+    // People edit patches by hand, so the line counts may be wrong (`--recount`). Only the nearest
+    // line of context has to match (`-C1`).
     git.args(["apply", "--recount", "-C1", "--whitespace=nowarn", "-"]).current_dir(folder);
-    // Inside of a repository, git would look for the files at its top.
+    // Inside a repository, git would resolve the paths from the repository's root.
     git.env("GIT_CEILING_DIRECTORIES", folder.parent().unwrap_or(folder));
     git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE");
     git.stdin(Stdio::piped()).stderr(Stdio::piped());
+
     let mut git = git.spawn().context(|| "cannot run git".into())?;
     if let Some(mut input) = git.stdin.take() {
-        // If git ends early, its status says so.
+        // If git exits early, its exit status reports the failure.
         let _ = input.write_all(patch.text.as_bytes());
     }
+
     let output = git.wait_with_output().context(|| "cannot wait for git".into())?;
     if output.status.success() {
         return Ok(());
@@ -179,7 +191,7 @@ fn apply(patch: &Patch, folder: &Path) -> Result<(), Failure> {
     Err(Failure::new(does_not_apply(patch, &String::from_utf8_lossy(&output.stderr))))
 }
 
-/// Describes the hunk that git names in `errors`, and how to mend it.
+/// Describes the hunk that git names in `errors`, and how to fix it.
 fn does_not_apply(patch: &Patch, errors: &str) -> String {
     let Patch { name, text, .. } = patch;
     let file = format!("crates/raft-sim/mutations/{name}.patch");
@@ -187,6 +199,7 @@ fn does_not_apply(patch: &Patch, errors: &str) -> String {
         let (source, line) = line.strip_prefix("error: patch failed: ")?.rsplit_once(':')?;
         Some((source, hunk(text, source, line)?))
     });
+
     let Some((source, hunk)) = failed else {
         return format!("git cannot apply {file}:\n{}", errors.trim_end());
     };
@@ -199,10 +212,11 @@ fn does_not_apply(patch: &Patch, errors: &str) -> String {
     )
 }
 
-/// Returns the hunk of this file that begins at this line before the change.
+/// Returns the hunk for the file `source` whose header names `line` as its first original line.
 fn hunk<'t>(patch: &'t str, source: &str, line: &str) -> Option<&'t str> {
     let (_, of_file) = patch.split_once(&format!("\n+++ b/{source}\n"))?;
     let of_file = of_file.split("\ndiff ").next()?;
+
     let start = of_file.find(&format!("@@ -{line},"))?;
     let hunk = &of_file[start..];
     let end = hunk.find("\n@@ ").unwrap_or(hunk.trim_end().len());
@@ -227,7 +241,9 @@ mod tests {
         fs::create_dir(folder.path().join("x")).expect("a folder");
         let file = folder.path().join("x/a.rs");
         fs::write(&file, "zero\none\ntwo\nthree\neight\nnine\nten\nend\n").expect("a file");
+
         assert_eq!(apply(&patch(TEXT), folder.path()), Ok(()));
+
         let patched = fs::read_to_string(&file).expect("the file");
         assert_eq!(patched, "zero\none\n2\nthree\neight\n9\nten\nend\n");
     }
@@ -242,8 +258,10 @@ mod tests {
             fs::write(copy.join("Cargo.toml"), manifest).expect("a file");
             let source = format!("fn main() {{ print!(\"{word}\") }}");
             fs::write(copy.join("src/main.rs"), source).expect("a file");
+
             let mut run = workspace::cargo(&["run", "--offline"]);
             workspace::share_dependencies(&mut run, target.path(), &copy, "").expect("a wrapper");
+
             let output = run.output().expect("cargo runs");
             assert_eq!(String::from_utf8_lossy(&output.stdout), word, "{output:?}");
         }
@@ -255,6 +273,7 @@ mod tests {
         fs::create_dir(folder.path().join("x")).expect("a folder");
         fs::write(folder.path().join("x/a.rs"), "zero\none\ntwo\nthree\neight\n9\nten\n")
             .expect("a file");
+
         let failure = apply(&patch(TEXT), folder.path()).expect_err("nine is not there");
         let shown = failure.to_string();
         assert!(shown.contains("some.patch no longer applies to x/a.rs."), "{shown}");
@@ -265,10 +284,13 @@ mod tests {
     fn every_patch_applies_and_unchanged_files_keep_their_times() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let copy = folder.path();
-        make(workspace::root(), &copy.join("first")).expect("every patch applies");
-        make(workspace::root(), &copy.join("second")).expect("every patch applies");
+
+        make_copy(workspace::root(), &copy.join("first")).expect("every patch applies");
+        make_copy(workspace::root(), &copy.join("second")).expect("every patch applies");
+
         let first = files(&copy.join("first")).expect("the files");
         assert_eq!(files(&copy.join("second")), Ok(first));
+
         let election = copy.join("first/crates/raft-core/src/election.rs");
         let election = fs::read_to_string(election).expect("a file");
         assert!(election.contains("mutations::is_on(\"double-vote\")"));

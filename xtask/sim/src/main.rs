@@ -34,6 +34,7 @@ fn simulate(arguments: &[&str]) -> Result<(), Failure> {
     let run = ["run", "--profile", "sim", "--package", "raft-sim", "--"];
     let injects_bugs =
         arguments.iter().any(|it| it.starts_with("--mutation") || it.starts_with("--plant"));
+
     let mut sim = if injects_bugs { campaigns::cargo(&run)? } else { workspace::cargo(&run) };
     succeed(sim.args(arguments))
 }
@@ -53,6 +54,8 @@ fn check_mutated_models() -> Result<(), Failure> {
 fn run_fresh_seeds() -> Result<(), Failure> {
     // Far beyond the seeds of the tests, and still short enough to type.
     let from = 1_000_000_000 + RandomState::new().hash_one(()) % 1_000_000_000_000;
+
+    // The second simulation runs even if the first one fails.
     let outcomes = ["", "--server "].map(|kind| {
         let arguments = format!("{kind}--from {from} --minutes {FRESH_MINUTES}");
         println!("cargo xtask sim {arguments}");

@@ -78,6 +78,7 @@ fn select(arguments: &[String]) -> Result<Vec<Row>, Failure> {
             _ => named.push(known_step(word)?),
         }
     }
+
     if is_release && !named.is_empty() {
         return Err(Failure::new("--release runs every step: leave it out to run only some"));
     }
@@ -92,6 +93,7 @@ fn select(arguments: &[String]) -> Result<Vec<Row>, Failure> {
     Ok(rows)
 }
 
+/// Returns the step that a job belongs to, which is the first word of the job's name.
 fn step((_, name, _): &Row) -> &'static str {
     name.split(' ').next().unwrap_or(name)
 }
@@ -101,6 +103,7 @@ fn known_step(name: &str) -> Result<&'static str, Failure> {
     found.ok_or_else(|| Failure::new(format!("there is no step {name:?}, only {}", list(JOBS))))
 }
 
+/// Formats the steps of these jobs, sorted and without duplicates.
 fn list<'a>(rows: impl IntoIterator<Item = &'a Row>) -> String {
     let steps: BTreeSet<_> = rows.into_iter().map(step).collect();
     Vec::from_iter(steps).join(", ")
@@ -110,11 +113,13 @@ fn list<'a>(rows: impl IntoIterator<Item = &'a Row>) -> String {
 fn binaries(rows: &[Row]) -> Vec<&'static str> {
     let mut binaries = BTreeSet::new();
     for (stage, _, line) in rows {
-        binaries.extend(line.split(' ').find(|word| !word.contains('=')));
+        let program = line.split(' ').find(|word| !word.contains('='));
+        binaries.extend(program);
         if matches!(stage, Stage::Clusters | Stage::System) {
             binaries.extend(["kv-server", "kv-cli"]);
         }
     }
+
     binaries.remove("cargo");
     Vec::from_iter(binaries)
 }

@@ -6,6 +6,7 @@
 
 use self::Stage::{Analysis, Clusters, Compiler, Release, System, Tests};
 
+/// When a job runs, and what runs concurrently with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// First, and alone.

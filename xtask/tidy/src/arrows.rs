@@ -1,4 +1,6 @@
-//! Allowed dependencies between the crates, and restrictions on a few others.
+//! Allowed dependencies between the crates, and restrictions on a few external libraries.
+//!
+//! An *arrow* is one edge of the dependency graph, from a crate to a crate that it uses.
 
 use cargo_metadata::{DependencyKind, Metadata, Package};
 
@@ -195,17 +197,22 @@ struct Arrow<'a> {
 pub(crate) fn check(metadata: &Metadata) -> Vec<Finding> {
     let packages = metadata.workspace_packages();
     let members: Vec<&str> = packages.iter().map(|package| package.name.as_str()).collect();
+
     let mut findings = Vec::new();
     for package in &packages {
         let manifest = package.manifest_path.strip_prefix(&metadata.workspace_root);
         let manifest = manifest.unwrap_or(&package.manifest_path).as_str();
         let mut report = |what| findings.push(Finding::new(manifest, 1, what));
-        if let Err(what) = listed(&package.name) {
+
+        if let Err(what) = allowed_dependencies(&package.name) {
             report(what);
             continue;
         }
-        let broken = arrows(package).filter_map(|arrow| broken_rule(arrow, &members));
-        broken.for_each(&mut report);
+        for arrow in arrows(package) {
+            if let Some(what) = broken_rule(arrow, &members) {
+                report(what);
+            }
+        }
     }
     findings
 }
@@ -220,7 +227,7 @@ fn arrows(package: &Package) -> impl Iterator<Item = Arrow<'_>> {
 }
 
 /// Returns the crates that `name` may depend on.
-fn listed(name: &str) -> Result<&'static [&'static str], String> {
+fn allowed_dependencies(name: &str) -> Result<&'static [&'static str], String> {
     let row = ARROWS.iter().find(|(from, _)| *from == name);
     row.map(|(_, to)| *to).ok_or_else(|| {
         format!("`{name}` is a new crate: say in xtask/tidy/src/arrows.rs whom it may know")
@@ -230,15 +237,19 @@ fn listed(name: &str) -> Result<&'static [&'static str], String> {
 /// Returns the message if this dependency violates a rule.
 fn broken_rule(arrow: Arrow<'_>, members: &[&str]) -> Option<String> {
     let Arrow { from, to, .. } = arrow;
+
     if to == "bincode" && from != BINCODE_HOME {
         return Some(format!("`{from}` names bincode, which only `{BINCODE_HOME}` may"));
     }
     if from == "xtask" {
         return Some(format!("the launcher depends on `{to}`, which every command would wait for"));
     }
+
+    // The remaining rules do not apply to dev-dependencies.
     if arrow.is_for_tests {
         return None;
     }
+
     if from == NODE && SOCKETS.contains(&to) {
         return Some(format!("`{from}` depends on `{to}`: its host must do the I/O"));
     }
@@ -250,7 +261,8 @@ fn broken_rule(arrow: Arrow<'_>, members: &[&str]) -> Option<String> {
     if from == "raft-core" && !(arrow.is_optional && to == "serde") {
         return Some(format!("`raft-core` depends on `{to}`, and may depend on nothing"));
     }
-    let allowed = listed(from).unwrap_or_default();
+
+    let allowed = allowed_dependencies(from).unwrap_or_default();
     let is_broken = members.contains(&to) && !allowed.contains(&to);
     is_broken.then(|| format!("`{from}` must not know `{to}`"))
 }
@@ -316,8 +328,8 @@ mod tests {
 
     #[test]
     fn a_crate_that_nobody_placed_is_an_error() {
-        assert_eq!(listed("kv-proto"), Ok(["wire"].as_slice()));
-        assert!(listed("kv-new").is_err());
+        assert_eq!(allowed_dependencies("kv-proto"), Ok(["wire"].as_slice()));
+        assert!(allowed_dependencies("kv-new").is_err());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Finds circles in the imports between the modules of a crate. Modules in a circle cannot be read,
-//! tested or taken out one after the other.
+//! Finds import cycles between the modules of a crate. The modules of a cycle cannot be read,
+//! tested or extracted one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use super::Finding;
 use super::mask::{is_word, mask};
 use super::outline::Outline;
 
-/// The sources of the crates whose modules must lie on each other.
+/// The source directories of the crates whose top-level modules must form layers.
 const LAYERED: [&str; 6] = [
     "crates/kv-cli/src/",
     "crates/kv-client/src/",
@@ -20,8 +20,15 @@ const LAYERED: [&str; 6] = [
 /// The imports between the top-level modules of the layered crates.
 #[derive(Debug, Default)]
 pub(crate) struct Imports {
-    /// By module, with its folder: the imported modules, and the place of one import each.
-    by_module: BTreeMap<String, BTreeMap<String, (String, usize)>>,
+    /// For each module, the modules that it imports. A name includes the crate's source directory.
+    by_module: BTreeMap<String, BTreeMap<String, Location>>,
+}
+
+/// Where a module first imports another one.
+#[derive(Debug)]
+struct Location {
+    path: String,
+    line: usize,
 }
 
 impl Imports {
@@ -32,16 +39,22 @@ impl Imports {
         else {
             return;
         };
+
         let module = file.split('/').next().unwrap_or(file).trim_end_matches(".rs");
         let outline = Outline::of(source);
         let imports = self.by_module.entry(format!("{folder}{module}")).or_default();
+
         for (line, text) in (1..).zip(mask(source).lines()) {
-            for (at, start) in text.match_indices("crate::").filter(|_| !outline.is_test(line)) {
+            if outline.is_test(line) {
+                continue;
+            }
+
+            for (at, start) in text.match_indices("crate::") {
                 let rest = &text[at + start.len()..];
                 let name = rest.split(|c| !is_word(c)).next().unwrap_or_default();
                 if name != module {
-                    let place = (path.to_owned(), line);
-                    imports.entry(format!("{folder}{name}")).or_insert(place);
+                    let location = Location { path: path.to_owned(), line };
+                    imports.entry(format!("{folder}{name}")).or_insert(location);
                 }
             }
         }
@@ -51,7 +64,7 @@ impl Imports {
     pub(crate) fn circles(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (module, imports) in &self.by_module {
-            for (imported, (path, line)) in imports {
+            for (imported, Location { path, line }) in imports {
                 if self.reaches(imported, module) {
                     let what = format!(
                         "a circle: `{module}` imports `{imported}`, which imports it again, \
@@ -66,19 +79,17 @@ impl Imports {
 
     /// Returns whether `from` imports `to`, directly or through others.
     fn reaches(&self, from: &str, to: &str) -> bool {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
-        while let Some(module) = next.pop() {
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![from];
+
+        while let Some(module) = pending.pop() {
             if module == to {
                 return true;
             }
-            if seen.insert(module) {
-                next.extend(
-                    self.by_module
-                        .get(module)
-                        .into_iter()
-                        .flat_map(BTreeMap::keys)
-                        .map(String::as_str),
-                );
+            if seen.insert(module)
+                && let Some(imports) = self.by_module.get(module)
+            {
+                pending.extend(imports.keys().map(String::as_str));
             }
         }
         false
@@ -108,6 +119,7 @@ mod tests {
         let to_a = ("c.rs", "use crate::a::A;\n");
         let expected = ["a/mod.rs:1", "b.rs:2", "c.rs:1"];
         assert_eq!(circles(&[a, b, to_a]), expected.map(|it| format!("crates/kv-server/src/{it}")));
+
         let only_in_tests = ("c.rs", "// crate::a\n#[cfg(test)]\nuse crate::a::A;\n");
         assert_eq!(circles(&[a, b, only_in_tests]), [""; 0]);
     }

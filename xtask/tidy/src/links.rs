@@ -1,4 +1,4 @@
-//! Finds broken relative links in Markdown.
+//! Rules for a Markdown file: no broken relative links, and none of the leftovers in [`marks`].
 
 use std::fs;
 use std::path::Path;
@@ -11,6 +11,7 @@ pub(crate) fn check(root: &Path, path: &str, text: &str) -> Vec<Finding> {
     let folder = root.join(path);
     let folder = folder.parent().unwrap_or(root);
     let mut findings = Vec::new();
+
     for (line, text) in text.lines().enumerate() {
         if let Some(mark) = marks::leftover(text) {
             findings.push(Finding::new(path, line + 1, format!("`{mark}` is left over")));
@@ -20,26 +21,44 @@ pub(crate) fn check(root: &Path, path: &str, text: &str) -> Vec<Finding> {
             findings.push(Finding::new(path, line + 1, what));
         }
     }
+
     for (line, target) in relative_links(text) {
-        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-        let has_anchor = |page: &str| anchors(page).any(|it| it == anchor);
-        let what = match file {
-            "" if has_anchor(text) => continue,
-            _ if !folder.join(file).exists() => format!("no file at the link `{file}`"),
-            _ if anchor.is_empty() => continue,
-            _ if fs::read_to_string(folder.join(file)).is_ok_and(|it| has_anchor(&it)) => continue,
-            _ => format!("no heading at the link `{target}`"),
-        };
-        findings.push(Finding::new(path, line, what));
+        if let Some(what) = broken_link(folder, text, target) {
+            findings.push(Finding::new(path, line, what));
+        }
     }
     findings
+}
+
+/// Returns what is wrong with a link to `target` from the document `text`, which is in `folder`.
+fn broken_link(folder: &Path, text: &str, target: &str) -> Option<String> {
+    let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+    if file.is_empty() && has_anchor(text, anchor) {
+        return None;
+    }
+
+    let path = folder.join(file);
+    if !path.exists() {
+        return Some(format!("no file at the link `{file}`"));
+    }
+
+    if anchor.is_empty() || fs::read_to_string(path).is_ok_and(|page| has_anchor(&page, anchor)) {
+        return None;
+    }
+    Some(format!("no heading at the link `{target}`"))
+}
+
+fn has_anchor(page: &str, wanted: &str) -> bool {
+    anchors(page).any(|anchor| anchor == wanted)
 }
 
 /// Returns the lines outside code blocks, with their numbers.
 fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut in_fence = false;
     (1..).zip(text.lines()).filter(move |(_, line)| {
-        in_fence ^= line.trim_start().starts_with("```");
+        if line.trim_start().starts_with("```") {
+            in_fence = !in_fence;
+        }
         !in_fence
     })
 }
@@ -63,13 +82,15 @@ fn relative_links(text: &str) -> Vec<(usize, &str)> {
 fn targets(line: &str) -> impl Iterator<Item = &str> {
     let inline = line.match_indices("](").filter_map(move |(at, open)| {
         let is_code = line[..at].matches('`').count() % 2 == 1;
-        let target = &line[at + open.len()..];
-        let end = target.find(')').filter(|_| !is_code)?;
-        Some(&target[..end])
+        let (target, _) = line[at + open.len()..].split_once(')')?;
+        (!is_code).then_some(target)
     });
+
     let named = line.strip_prefix('[').and_then(|rest| rest.split_once("]: "));
     let named = named.map(|(_, target)| target);
+
     inline.chain(named).filter_map(|target| {
+        // A title may follow the target.
         let target = target.split_whitespace().next()?;
         let is_elsewhere = target.contains("://") || target.starts_with("mailto:");
         (!is_elsewhere).then_some(target)
@@ -87,6 +108,7 @@ mod tests {
             .expect("a file is written");
         let text = "[a](there.md)\n[b](../x.md#y), [c](there.md#z)\n\n[d]: nowhere.md\n\
                     # Top\n[e](there.md#a-nodes-kv-cli), [f](#top), [g](#bottom)\n";
+
         let found = check(folder.path(), "README.md", text);
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(

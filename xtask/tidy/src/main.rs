@@ -33,8 +33,11 @@ use clap::Parser;
 use xtask::failure::{self, Context, Failure};
 use xtask::workspace;
 
+use crate::source::FileKind;
+
 const SKIPPED_FOLDERS: [&str; 3] = ["target", "kv-data", "node_modules"];
 
+/// A violation of a rule, and its location.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Finding {
     /// Path relative to the root of the workspace.
@@ -83,10 +86,11 @@ fn run() -> Result<(), Failure> {
     for path in &paths {
         let text = fs::read_to_string(root.join(path)).context(|| format!("cannot read {path}"))?;
         if is_rust(path) {
-            findings.extend(source::check(path, &text, is_test(path)));
+            let kind = if is_test(path) { FileKind::Test } else { FileKind::Product };
+            findings.extend(source::check(path, &text, kind));
             findings.extend(test_files::check(root, path, is_crate_root(path, &metadata)));
             findings.extend(pure::check(path, &text));
-            if !is_test(path) {
+            if kind == FileKind::Product {
                 imports.add(path, &text);
             }
         } else {
@@ -99,6 +103,7 @@ fn run() -> Result<(), Failure> {
     for finding in &findings {
         println!("{finding}");
     }
+
     match findings.len() {
         0 => {
             println!("tidy: {} files, nothing to complain about", paths.len());
@@ -120,6 +125,7 @@ fn metadata() -> Result<Metadata, Failure> {
 fn files(root: &Path) -> Result<Vec<String>, Failure> {
     let mut files = Vec::new();
     let mut folders = vec![root.to_path_buf()];
+
     while let Some(folder) = folders.pop() {
         let cannot_list = || format!("cannot list {}", folder.display());
         for entry in fs::read_dir(&folder).context(cannot_list)? {
@@ -128,6 +134,7 @@ fn files(root: &Path) -> Result<Vec<String>, Failure> {
             let kind = entry.file_type().context(cannot_list)?;
             let is_hidden = name.starts_with('.');
             let path = entry.path();
+
             if kind.is_dir() && !is_hidden && !SKIPPED_FOLDERS.contains(&name.as_str()) {
                 folders.push(path);
             } else if kind.is_file() && (is_rust(&name) || is_markdown(&name)) {
@@ -136,6 +143,7 @@ fn files(root: &Path) -> Result<Vec<String>, Failure> {
             }
         }
     }
+
     files.sort();
     Ok(files)
 }
@@ -173,6 +181,7 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a parent")).expect("a folder is made");
             fs::write(path, "").expect("a file is written");
         }
+
         assert_eq!(files(root.path()), Ok(vec!["a/src/lib.rs".into(), "b.md".into()]));
     }
 

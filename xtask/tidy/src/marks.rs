@@ -19,26 +19,29 @@ pub(crate) fn leftover(line: &str) -> Option<&'static str> {
 /// Returns the first folder of an absolute path that exists only on its author's machine.
 pub(crate) fn machine_path(line: &str) -> Option<&'static str> {
     const FOLDERS: [&str; 4] = ["home", "root", "tmp", "Users"];
-    FOLDERS.into_iter().find(|folder| {
-        line.match_indices(folder).any(|(at, _)| {
-            let before = line[..at].strip_suffix('/');
-            let is_absolute = before.is_some_and(|before| {
-                // In `a/home/b`, `./tmp` and `https://home.org`, the slash does not begin an
-                // absolute path.
-                !before.ends_with(|c| is_word(c) || matches!(c, '.' | '/' | '-' | '}' | ')'))
-            });
-            is_absolute && !line[at + folder.len()..].starts_with(|c| is_word(c) || c == '-')
-        })
+    FOLDERS.into_iter().find(|folder| has_top_level_folder(line, folder))
+}
+
+/// Returns whether `line` contains an absolute path whose first component is `folder`.
+fn has_top_level_folder(line: &str, folder: &str) -> bool {
+    line.match_indices(folder).any(|(at, _)| {
+        let Some(before) = line[..at].strip_suffix('/') else { return false };
+        let after = &line[at + folder.len()..];
+
+        // In `a/home/b`, `./tmp` and `https://home.org`, the slash does not begin an absolute path.
+        let is_absolute =
+            !before.ends_with(|c| is_word(c) || matches!(c, '.' | '/' | '-' | '}' | ')'));
+        let is_longer_name = after.starts_with(|c| is_word(c) || c == '-');
+        is_absolute && !is_longer_name
     })
 }
 
 /// Returns whether `line` contains `word` outside of a longer word.
 pub(crate) fn has_word(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
-        let ends_as_word = word.ends_with(is_word);
         let joined_before = word.starts_with(is_word) && line[..at].ends_with(is_word);
-        let joined_behind = ends_as_word && line[at + word.len()..].starts_with(is_word);
-        !joined_before && !joined_behind
+        let joined_after = word.ends_with(is_word) && line[at + word.len()..].starts_with(is_word);
+        !joined_before && !joined_after
     })
 }
 
@@ -59,6 +62,7 @@ mod tests {
         for line in bad {
             assert!(leftover(line).is_some(), "{line}");
         }
+
         let good = [concat!("let XX", "XL = 1;"), "fn ignore() {}"];
         for line in good {
             assert_eq!(leftover(line), None, "{line}");
@@ -70,6 +74,7 @@ mod tests {
         for line in ["see /root", "\"/home/me\"", "(/tmp/x)", "`/Users/me`", "a=/tmp"] {
             assert!(machine_path(line).is_some(), "{line}");
         }
+
         let good = [
             "src/root/mod.rs",
             "./tmp/x",

@@ -12,14 +12,19 @@
 /// 1. The result has the same number of characters and the same line breaks as `source`.
 /// 2. Every brace, bracket, parenthesis and semicolon in the result is code.
 pub(crate) fn mask(source: &str) -> String {
-    let mut masker =
-        Masker { rest: source.chars().collect(), at: 0, out: String::with_capacity(source.len()) };
+    let mut masker = Masker {
+        source: source.chars().collect(),
+        at: 0,
+        out: String::with_capacity(source.len()),
+    };
     masker.run();
     masker.out
 }
 
+/// A cursor that copies the source to `out`, and either keeps or blanks each character.
 struct Masker {
-    rest: Vec<char>,
+    source: Vec<char>,
+    /// The index of the next character in `source`.
     at: usize,
     out: String,
 }
@@ -43,25 +48,25 @@ impl Masker {
     }
 
     fn peek(&self, ahead: usize) -> Option<char> {
-        self.rest.get(self.at + ahead).copied()
+        self.source.get(self.at + ahead).copied()
     }
 
     /// Returns whether the previous character belongs to a word. An `r` or `b` is then a letter of
     /// that word, not the prefix of a literal.
     fn follows_word(&self) -> bool {
-        let before = self.at.checked_sub(1).and_then(|at| self.rest.get(at));
+        let before = self.at.checked_sub(1).and_then(|at| self.source.get(at));
         before.is_some_and(|c| is_word(*c))
     }
 
     fn keep(&mut self, count: usize) {
-        for c in self.rest.iter().skip(self.at).take(count) {
+        for c in self.source.iter().skip(self.at).take(count) {
             self.out.push(*c);
         }
         self.at += count;
     }
 
     fn blank(&mut self, count: usize) {
-        for c in self.rest.iter().skip(self.at).take(count) {
+        for c in self.source.iter().skip(self.at).take(count) {
             self.out.push(if *c == '\n' { '\n' } else { ' ' });
         }
         self.at += count;
@@ -85,6 +90,7 @@ impl Masker {
                     continue;
                 }
             }
+
             self.blank(2);
             if depth == 0 {
                 return;
@@ -106,7 +112,9 @@ impl Masker {
     /// Handles a quote, which begins a character literal or a lifetime: `'a'` or `'a`.
     fn quote(&mut self) {
         self.keep(1);
+
         if self.peek(0) == Some('\\') {
+            // An escape has any length, as in `'\u{7d}'`.
             self.blank(2);
             while self.peek(0).is_some_and(|c| c != '\'' && c != '\n') {
                 self.blank(1);
@@ -121,6 +129,7 @@ impl Masker {
     /// Handles an `r`: `r"..."` and `r##"..."##` are strings, `r#type` is an identifier.
     fn raw_string_or_word(&mut self) {
         self.keep(1);
+
         let mut hashes = 0;
         while self.peek(hashes) == Some('#') {
             hashes += 1;
@@ -128,6 +137,7 @@ impl Masker {
         if self.peek(hashes) != Some('"') {
             return;
         }
+
         self.keep(hashes + 1);
         while self.peek(0).is_some() {
             let closes = self.peek(0) == Some('"')

@@ -17,7 +17,7 @@ impl Outline {
         Self { tests: text.items_with("#[cfg(test)]") }
     }
 
-    /// Whether this line lies behind `#[cfg(test)]`.
+    /// Returns whether this line belongs to an item with `#[cfg(test)]`.
     pub(crate) fn is_test(&self, line: usize) -> bool {
         self.tests.iter().any(|lines| lines.contains(&line))
     }
@@ -31,13 +31,15 @@ struct Text {
 
 impl Text {
     fn new(chars: Vec<char>) -> Self {
+        let mut lines = Vec::with_capacity(chars.len());
         let mut line = 1;
-        let lines = chars.iter().map(|c| {
-            let here = line;
-            line += usize::from(*c == '\n');
-            here
-        });
-        let lines = lines.collect();
+        for c in &chars {
+            lines.push(line);
+            if *c == '\n' {
+                line += 1;
+            }
+        }
+
         Self { chars, lines }
     }
 

@@ -1,11 +1,11 @@
-//! Keeps files, sockets, threads, clocks and chance out of the code that a simulation runs.
+//! Keeps files, sockets, threads, clocks and randomness out of the code that a simulation runs.
 
 use super::Finding;
 use super::marks::has_word;
 use super::mask::mask;
 use super::outline::Outline;
 
-/// Folders whose code must do the same for the same inputs.
+/// Directories whose code must be deterministic.
 const PURE: [&str; 4] = [
     "crates/raft-core/src/",
     "crates/raft-lifecycle/src/",
@@ -40,17 +40,33 @@ pub(crate) fn check(path: &str, source: &str) -> Vec<Finding> {
     } else {
         return Vec::new();
     };
+
     let outline = Outline::of(source);
     let code = mask(source);
-    let lines = (1..).zip(code.lines()).filter(|(line, _)| !outline.is_test(*line));
-    let impure = lines.filter_map(|(line, text)| {
-        let list = text.strip_prefix("use std::{").map(|list| list.replace(", ", " std::"));
-        let text = &list.map_or_else(|| text.to_owned(), |list| format!("std::{list}"));
-        let name = IMPURE.iter().find(|name| has_word(text, name) && !allowed.contains(name))?;
-        let what = format!("`{name}` in code that must be pure: pass its result in as an input");
-        Some(Finding::new(path, line, what))
-    });
-    impure.collect()
+
+    let mut findings = Vec::new();
+    for (line, text) in (1..).zip(code.lines()) {
+        if outline.is_test(line) {
+            continue;
+        }
+
+        let text = expand_std_imports(text);
+        let impure = IMPURE.iter().find(|name| has_word(&text, name) && !allowed.contains(name));
+        if let Some(name) = impure {
+            let what =
+                format!("`{name}` in code that must be pure: pass its result in as an input");
+            findings.push(Finding::new(path, line, what));
+        }
+    }
+    findings
+}
+
+/// Rewrites `use std::{fs, io};` so that a search finds `std::fs` and `std::io`.
+fn expand_std_imports(line: &str) -> String {
+    match line.strip_prefix("use std::{") {
+        Some(list) => format!("std::{}", list.replace(", ", " std::")),
+        None => line.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -12,24 +12,38 @@ use xtask::workspace;
 
 use super::Finding;
 
+/// Whether a package is among the `default-members` of the workspace.
+#[derive(Clone, Copy)]
+enum Membership {
+    Default,
+    WorkspaceOnly,
+}
+
 pub(crate) fn check(metadata: &Metadata) -> Result<Vec<Finding>, Failure> {
     let mut problems = differing_features(&tree(&[])?, &tree(&["--workspace"])?);
+
     for package in metadata.workspace_packages() {
         let is_default = metadata.workspace_default_members.contains(&package.id);
-        problems.extend(misplaced(&package.name, is_default));
+        let membership = if is_default { Membership::Default } else { Membership::WorkspaceOnly };
+        problems.extend(misplaced(&package.name, membership));
     }
+
     Ok(problems.into_iter().map(|what| Finding::new("Cargo.toml", 1, what)).collect())
 }
 
-fn misplaced(package: &str, is_default: bool) -> Option<String> {
+/// Returns the message if a tool is a default member, or if any other package is not.
+fn misplaced(package: &str, membership: Membership) -> Option<String> {
     // The step `tools` of CI selects the same names.
     let is_tool =
         package.starts_with("xtask-") || ["xtask", "hot-paths", "system-tests"].contains(&package);
-    match (is_tool, is_default) {
-        (false, false) => {
+
+    match membership {
+        Membership::WorkspaceOnly if !is_tool => {
             Some(format!("`cargo test` omits `{package}`: add it to default-members"))
         }
-        (true, true) => Some(format!("`{package}` is a tool: remove it from default-members")),
+        Membership::Default if is_tool => {
+            Some(format!("`{package}` is a tool: remove it from default-members"))
+        }
         _ => None,
     }
 }
@@ -49,7 +63,12 @@ fn tree(selection: &[&str]) -> Result<String, Failure> {
 /// Returns the packages of a [`tree`] with their features. One that build scripts or macros use too
 /// can appear twice, with different features.
 fn parse(tree: &str) -> BTreeSet<(&str, &str)> {
-    tree.lines().filter_map(|line| line.rsplit_once('|')?.0.rsplit_once('|')).collect()
+    let packages = tree.lines().filter_map(|line| {
+        // After the last bar, cargo marks a repeated package with `(*)`.
+        let (fields, _mark) = line.rsplit_once('|')?;
+        fields.rsplit_once('|')
+    });
+    packages.collect()
 }
 
 fn differing_features(default_tree: &str, workspace_tree: &str) -> Vec<String> {
@@ -75,10 +94,10 @@ mod tests {
 
     #[test]
     fn a_forgotten_crate_and_a_tool_among_the_default_members_are_found() {
-        assert!(misplaced("kv-new", false).is_some());
-        assert!(misplaced("xtask-bench", true).is_some());
-        assert_eq!(misplaced("kv-new", true), None);
-        assert_eq!(misplaced("system-tests", false), None);
+        assert!(misplaced("kv-new", Membership::WorkspaceOnly).is_some());
+        assert!(misplaced("xtask-bench", Membership::Default).is_some());
+        assert_eq!(misplaced("kv-new", Membership::Default), None);
+        assert_eq!(misplaced("system-tests", Membership::WorkspaceOnly), None);
     }
 
     #[test]

@@ -15,12 +15,14 @@ pub(crate) fn check(root: &Path, path: &str, is_crate_root: bool) -> Vec<Finding
     if is_crate_root || !folder.ends_with("tests") {
         return Vec::new();
     }
+
     // Without `main.rs`, every file is a program of its own, and the crate roots include this one.
     let program = fs::read_to_string(root.join(folder).join("main.rs")).unwrap_or_default();
     let module = format!("mod {};", name.display());
     if program.lines().any(|line| line == module) {
         return Vec::new();
     }
+
     let what = format!("its tests never run: add `{module}` to {}/main.rs", folder.display());
     vec![Finding::new(path, 1, what)]
 }
@@ -39,6 +41,7 @@ mod tests {
             let findings = check(root.path(), path, is_crate_root);
             findings.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
+
         for (path, is_crate_root) in [
             ("a/tests/main.rs", true),
             ("a/tests/alone.rs", true),
@@ -48,6 +51,7 @@ mod tests {
         ] {
             assert_eq!(found(path, is_crate_root), [""; 0], "{path}");
         }
+
         let expected = "a/tests/new.rs:1: its tests never run: add `mod new;` to a/tests/main.rs";
         assert_eq!(found("a/tests/new.rs", false), [expected]);
     }

@@ -12,7 +12,7 @@
 //! The settings make both libraries do the same work. Pre-vote and check-quorum are on, as always
 //! in `raft-core`. Messages may be as large as in the example. Followers learn of a commit with the
 //! next append (`skip_bcast_commit`): with the default, each commit would cost two more messages
-//! and two answers, which takes 1.4 times as long at depth 1. The clock never ticks.
+//! and two responses, which takes 1.4 times as long at depth 1. The clock never ticks.
 
 use std::fmt;
 
@@ -50,6 +50,7 @@ impl Cluster for Documented {
         let node = |id: &u64| raft_rs::node(*id, MAX_MESSAGE_BYTES, storage());
         let nodes = voters.iter().map(node).collect();
         let mut cluster = Self { nodes, command: vec![7; command_bytes], applied: 0 };
+
         cluster.nodes[0].campaign().expect("a voter may campaign");
         cluster.settle();
         assert_eq!(cluster.nodes[0].raft.state, StateRole::Leader);
@@ -62,6 +63,7 @@ impl Cluster for Documented {
             let proposed = self.nodes[0].propose(vec![], self.command.clone());
             proposed.expect("the leader takes proposals");
         }
+
         self.settle();
         assert_eq!(self.applied, depth);
     }
@@ -84,12 +86,14 @@ impl Documented {
         let mut ready = self.nodes[node].ready();
         raft_rs::deliver(&mut self.nodes, ready.take_messages());
         self.apply(node, ready.take_committed_entries());
+
         let storage = self.nodes[node].store().clone();
         storage.wl().append(ready.entries()).expect("entries follow each other");
         if let Some(hard_state) = ready.hs() {
             storage.wl().set_hardstate(hard_state.clone());
         }
         raft_rs::deliver(&mut self.nodes, ready.take_persisted_messages());
+
         let mut light = self.nodes[node].advance(ready);
         if let Some(commit) = light.commit_index() {
             storage.wl().mut_hard_state().set_commit(commit);

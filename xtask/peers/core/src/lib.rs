@@ -1,15 +1,15 @@
 //! Compares `raft-core` with `raft-rs` (the `raft` crate).
 //!
 //! Whole clusters run on one thread, with only the protocol: the clock does not tick, messages move
-//! from one queue to another, writes are durable at once, and applying only counts. The figures
+//! from one queue to another, writes are durable immediately, and applying only counts. The figures
 //! show the cost of the protocol, which dominates when the network and the disk are fast or shared
 //! by many.
 //!
 //! Both clusters have the same two functions ([`Cluster`]). A batch of commands is proposed to the
-//! leader at once. Then everything is delivered, written, acknowledged, committed and applied on
+//! leader. Then everything is delivered, written, acknowledged, committed and applied on
 //! the leader, until no node has anything left to do. Followers learn of the commit with the next
 //! batch. The number of commands in a batch is the *depth*. Depth 1 is a single client that waits
-//! for every answer.
+//! for every response.
 //!
 //! [`ours`] drives `raft-core`. `raft-rs` is driven in two ways: [`documented`] follows its manual
 //! and uses its own log, and [`peer`] uses a log and a loop that are optimised for it. [`rounds`]
@@ -32,7 +32,7 @@ pub trait Cluster {
     /// Starts a cluster of this number of voters, for commands of this size.
     fn start(nodes: u64, command_bytes: usize) -> Self;
 
-    /// Proposes `depth` commands at once, and continues until no node has anything left to do.
+    /// Proposes a batch of `depth` commands, and continues until no node has anything left to do.
     ///
     /// # Panics
     ///
@@ -40,11 +40,12 @@ pub trait Cluster {
     fn commit(&mut self, depth: usize);
 }
 
+/// The parameters of one measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Case {
     /// Number of nodes, all of them voters.
     pub nodes: u64,
-    /// Number of commands proposed at once.
+    /// Number of commands in a batch.
     pub depth: usize,
     /// Size of a command.
     pub command_bytes: usize,

@@ -32,6 +32,7 @@ impl Options {
     pub fn from_args(args: impl IntoIterator<Item = String>) -> Result<Self, String> {
         let mut options = Self::default();
         let mut args = args.into_iter();
+
         while let Some(name) = args.next() {
             let mut value = || args.next().ok_or(format!("{name} needs a value"));
             match name.as_str() {
@@ -71,6 +72,7 @@ mod tests {
         let options = read(&["--rounds", "3", "--slice-ms", "20", "--json", "out"]).unwrap();
         assert_eq!((options.rounds, options.slice), (3, Duration::from_millis(20)));
         assert_eq!(options.json, Some("out".into()));
+
         assert_eq!(
             read(&["--rounds", "0"]).unwrap_err(),
             "--rounds is 0: give it a number from 1 on"

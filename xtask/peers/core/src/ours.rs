@@ -13,6 +13,7 @@ use crate::Cluster;
 #[derive(Debug)]
 pub struct RaftCore {
     nodes: Vec<Node>,
+    /// An empty queue, which `settle` swaps with the queue of a node.
     actions: Vec<Action>,
     command: Command,
     committed: usize,
@@ -45,8 +46,10 @@ impl Cluster for RaftCore {
         let command = vec![7_u8; command_bytes].into();
         let nodes = ids.iter().map(|id| Node::start(*id, &ids)).collect();
         let mut cluster = Self { nodes, actions: Vec::new(), command, committed: 0, applied: 0 };
+
         cluster.nodes.iter_mut().for_each(|node| node.step(Input::Wake));
         cluster.settle();
+
         cluster.nodes[0].step(Input::Campaign);
         cluster.settle();
         assert_eq!(cluster.nodes[0].core.status().role, RoleKind::Leader);
@@ -54,12 +57,16 @@ impl Cluster for RaftCore {
     }
 
     fn commit(&mut self, depth: usize) {
-        (self.committed, self.applied) = (0, 0);
-        let (ticket, command) = (Ticket::new(7), self.command.clone());
+        self.committed = 0;
+        self.applied = 0;
+
+        let ticket = Ticket::new(7);
+        let command = self.command.clone();
         self.nodes[0].step(match depth {
             1 => Input::ProposeOne(ticket, command),
             _ => Input::Propose(vec![(ticket, command); depth]),
         });
+
         self.settle();
         assert_eq!((self.committed, self.applied), (depth, depth));
     }

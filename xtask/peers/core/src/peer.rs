@@ -4,13 +4,13 @@
 //!
 //! * A batch of commands is one `MsgPropose` with many entries, not a call for each.
 //! * The bytes of a command are a shared `Bytes`, so they are never copied.
-//! * The answers of all followers are delivered before the leader is asked for a `Ready`, so that
+//! * The responses of all followers are delivered before the leader is asked for a `Ready`, so that
 //!   one `Ready` handles all of them.
-//! * `advance_append` reports a write as durable at once. The asynchronous way
+//! * `advance_append` reports a write as durable immediately. The asynchronous way
 //!   (`advance_append_async` and `on_persist_ready`) makes no difference if a write takes no time:
 //!   in a test it took 0.9 to 1.05 times as long.
 //! * `skip_bcast_commit`: followers learn of a commit with the next append, as in `raft-core`.
-//!   Without it, each commit costs another message to every follower, and its answer.
+//!   Without it, each commit costs another message to every follower, and its response.
 //! * The size of a message is unlimited, so that sizes need not be computed.
 //! * The log is a deque behind an `Rc`: there is no lock, and only its end is kept.
 //! * Committed entries are only counted. A real user has to find the waiting client of each entry,
@@ -49,6 +49,7 @@ impl Cluster for RaftRs {
         let node = |id: &u64| raft_rs::node(*id, u64::MAX, Tail::founded_by(&voters));
         let nodes = voters.iter().map(node).collect();
         let mut cluster = Self { nodes, command: vec![7_u8; command_bytes].into(), applied: 0 };
+
         cluster.nodes[0].campaign().expect("a voter may campaign");
         cluster.settle();
         assert_eq!(cluster.nodes[0].raft.state, StateRole::Leader);
@@ -57,11 +58,13 @@ impl Cluster for RaftRs {
 
     fn commit(&mut self, depth: usize) {
         self.applied = 0;
+
         let entry = Entry { data: self.command.clone(), ..Entry::default() };
         let mut proposal = Message { from: 1, to: 1, ..Message::default() };
         proposal.set_msg_type(MessageType::MsgPropose);
         proposal.entries = vec![entry; depth].into();
         self.nodes[0].step(proposal).expect("the leader takes proposals");
+
         self.settle();
         assert_eq!(self.applied, depth);
     }
@@ -86,6 +89,7 @@ impl RaftRs {
         let mut ready = self.nodes[node].ready();
         raft_rs::deliver(&mut self.nodes, ready.take_messages());
         self.apply(node, &ready.take_committed_entries());
+
         let mut log = self.nodes[node].store().0.borrow_mut();
         log.append(ready.take_entries());
         if let Some(hard_state) = ready.hs() {
@@ -93,6 +97,7 @@ impl RaftRs {
         }
         drop(log);
         raft_rs::deliver(&mut self.nodes, ready.take_persisted_messages());
+
         let mut light = self.nodes[node].advance_append(ready);
         raft_rs::deliver(&mut self.nodes, light.take_messages());
         self.apply(node, &light.take_committed_entries());
@@ -144,8 +149,10 @@ impl TailOfLog {
         if entries.is_empty() {
             return;
         }
+
         assert_eq!(entries[0].index, self.last_index() + 1, "entries follow each other");
         self.entries.extend(entries);
+
         let surplus = self.entries.len().saturating_sub(KEPT_ENTRIES);
         if let Some(last) = self.entries.drain(..surplus).next_back() {
             self.before = (last.index, last.term);

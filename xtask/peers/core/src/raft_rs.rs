@@ -24,7 +24,7 @@ pub(crate) fn node<S: Storage>(id: u64, max_message_bytes: u64, storage: S) -> R
 
 /// Calls `turn` for one node after the other until no node has anything left to do. `turn` returns
 /// whether its node did something. Before it is the leader's turn again, all followers have
-/// answered.
+/// responded.
 #[inline]
 pub(crate) fn go_round(nodes: usize, mut turn: impl FnMut(usize) -> bool) {
     let mut idle = 0;

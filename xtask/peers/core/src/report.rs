@@ -17,7 +17,9 @@ pub struct Row {
 
 impl From<&Pair> for Row {
     fn from(pair: &Pair) -> Self {
-        let (ours, peer) = (median(pair.ours.iter().copied()), median(pair.peer.iter().copied()));
+        let ours = median(pair.ours.iter().copied());
+        let peer = median(pair.peer.iter().copied());
+
         let figures = vec![
             ("raft_core_ns", ours),
             ("raft_core_per_s", 1e9 / ours),
@@ -35,6 +37,7 @@ pub fn print(title: &str, differs: (&str, fn(&Case) -> String), rows: &[Row]) {
     let names = rows.first().map_or(&[][..], |row| &row.figures);
     let heads = names.iter().map(|(name, _)| (*name).into()).collect();
     println!("\n{title}\n\n{}", line(label, heads));
+
     for row in rows {
         let figures = row.figures.iter().map(|(_, figure)| readable(*figure)).collect();
         println!("{}", line(&value(&row.case), figures));
@@ -74,6 +77,7 @@ fn json(section: &str, row: &Row) -> String {
         "{{\"section\":\"{section}\",\"nodes\":{nodes},\"depth\":{depth},\
          \"command_bytes\":{command_bytes},\"log_entries\":{log_entries}"
     );
+
     let add = |line, (name, figure): &(_, f64)| format!("{line},\"{name}\":{figure:.3}");
     row.figures.iter().fold(start, add) + "}"
 }

@@ -41,6 +41,7 @@ impl Pair {
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values: Vec<_> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
+
     let middle = values.len() / 2;
     if values.len() % 2 == 1 {
         values[middle]
@@ -54,6 +55,7 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
 pub fn compare<P: Cluster>(cases: &[Case], options: &Options) -> Vec<Pair> {
     let mut clusters: Vec<_> = cases.iter().map(|case| Both::<P>::start(*case)).collect();
     let mut pairs: Vec<_> = cases.iter().copied().map(Pair::new).collect();
+
     for round in 0..=options.rounds {
         for (both, pair) in clusters.iter_mut().zip(&mut pairs) {
             let (ours, peer) = both.measure(round, pair.case.depth, Extent::Time(options.slice));
@@ -71,12 +73,16 @@ pub fn compare<P: Cluster>(cases: &[Case], options: &Options) -> Vec<Pair> {
 pub fn compare_along_the_log<P: Cluster>(depths: &[usize], options: &Options) -> Vec<Pair> {
     /// Depth of the batches that fill the log between the measurements.
     const FILL_DEPTH: usize = 256;
+
     let mut both = Both::<P>::start(Case::at_depth(FILL_DEPTH));
-    let (mut pairs, mut entries) = (Vec::new(), 0);
+    let mut pairs = Vec::new();
+    let mut entries = 0;
+
     let lengths = (3..).map(|power| 10_u64.pow(power)).take_while(|n| *n <= options.longest_log);
     for log_entries in lengths {
         both.measure(0, FILL_DEPTH, Extent::Commands(log_entries.saturating_sub(entries)));
         entries = log_entries;
+
         for depth in depths {
             let mut pair = Pair::new(Case { log_entries, ..Case::at_depth(*depth) });
             // Measuring also extends the log, so it must not add more than the log already
@@ -95,11 +101,13 @@ pub fn compare_along_the_log<P: Cluster>(depths: &[usize], options: &Options) ->
     pairs
 }
 
+/// A cluster of each library, with the same parameters.
 struct Both<P> {
     ours: RaftCore,
     peer: P,
 }
 
+/// How long one measurement lasts.
 #[derive(Clone, Copy)]
 enum Extent {
     Time(Duration),
@@ -109,8 +117,8 @@ enum Extent {
 impl<P: Cluster> Both<P> {
     fn start(case: Case) -> Self {
         let Case { nodes, command_bytes, .. } = case;
-        let (ours, peer) =
-            (Cluster::start(nodes, command_bytes), Cluster::start(nodes, command_bytes));
+        let ours = Cluster::start(nodes, command_bytes);
+        let peer = Cluster::start(nodes, command_bytes);
         Self { ours, peer }
     }
 
@@ -130,6 +138,7 @@ impl<P: Cluster> Both<P> {
 fn nanos_a_command(cluster: &mut impl Cluster, depth: usize, extent: Extent) -> f64 {
     /// Number of batches between two readings of the clock, which cost time as well.
     const BETWEEN_LOOKS: u64 = 32;
+
     let start = processor_time();
     let mut batches = 0_u64;
     loop {
@@ -141,6 +150,7 @@ fn nanos_a_command(cluster: &mut impl Cluster, depth: usize, extent: Extent) -> 
             let commands = batches * depth as u64;
             return processor_time().saturating_sub(start).as_nanos() as f64 / commands as f64;
         }
+
         for _ in 0..BETWEEN_LOOKS {
             cluster.commit(depth);
         }

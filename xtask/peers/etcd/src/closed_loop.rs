@@ -27,6 +27,7 @@ pub trait Worker: 'static {
     async fn step(&mut self) -> Result<()>;
 }
 
+/// The limits and the results of a run, which all workers share.
 struct Tally {
     starts: Instant,
     /// `None` if the number of requests ends the run.
@@ -34,13 +35,15 @@ struct Tally {
     /// The number of requests that may still begin.
     left: u64,
     latencies: Histogram<u64>,
+    /// The number of requests that were completed in each second.
     each_second: Vec<u64>,
 }
 
 /// Runs the workers, and returns the figures.
 pub async fn measure(flags: &Flags, workers: Vec<impl Worker>) -> Result<Value> {
     let warm_up = if flags.total.is_some() { Duration::ZERO } else { WARM_UP };
-    let (starts, from) = (Instant::now() + warm_up, SystemTime::now() + warm_up);
+    let starts = Instant::now() + warm_up;
+    let from = SystemTime::now() + warm_up;
     let ends = flags.total.is_none().then(|| starts + Duration::from_secs(flags.seconds));
     let tally = Rc::new(RefCell::new(Tally {
         starts,
@@ -49,10 +52,13 @@ pub async fn measure(flags: &Flags, workers: Vec<impl Worker>) -> Result<Value> 
         latencies: Histogram::new_with_bounds(1, 600_000_000, 3).map_err(|it| it.to_string())?,
         each_second: Vec::new(),
     }));
+
     let mut running = JoinSet::new();
     for worker in workers {
         running.spawn_local(work(worker, Rc::clone(&tally)));
     }
+
+    // The run has stalled if no request has begun between two timeouts.
     let mut left = u64::MAX;
     loop {
         match tokio::time::timeout(SILENCE, running.join_next()).await {
@@ -62,6 +68,7 @@ pub async fn measure(flags: &Flags, workers: Vec<impl Worker>) -> Result<Value> 
             Err(_) => return Err(format!("a response or an event took over {SILENCE:?}").into()),
         }
     }
+
     let seconds = (ends.unwrap_or_else(Instant::now) - starts).as_secs_f64();
     let Tally { latencies, each_second, .. } = &*tally.borrow();
     #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
@@ -69,6 +76,7 @@ pub async fn measure(flags: &Flags, workers: Vec<impl Worker>) -> Result<Value> 
     // Only a run of a fixed length has a whole last second.
     let whole = each_second.iter().rev().skip(usize::from(ends.is_none()));
     let from_us = u64::try_from(from.duration_since(SystemTime::UNIX_EPOCH)?.as_micros())?;
+
     Ok(json!({
         "done": latencies.len(), "seconds": seconds, "ops_per_s": ops_per_s,
         "measured_from_unix_us": from_us,
@@ -100,8 +108,10 @@ impl Tally {
         if ended < self.starts || self.ends.is_some_and(|ends| ended >= ends) {
             return;
         }
+
         let micros = u64::try_from((ended - began).as_micros()).unwrap_or(u64::MAX);
         self.latencies.saturating_record(micros.max(1));
+
         let second = usize::try_from((ended - self.starts).as_secs()).unwrap_or(usize::MAX);
         if self.each_second.len() <= second {
             self.each_second.resize(second + 1, 0);
@@ -115,7 +125,11 @@ pub async fn prepare<T: 'static>(
     count: usize,
     write: impl AsyncFn(usize) -> Result<T> + 'static,
 ) -> Result<Vec<T>> {
-    let (write, mut running, mut done) = (Rc::new(write), JoinSet::new(), Vec::new());
+    let write = Rc::new(write);
+    let mut running = JoinSet::new();
+    let mut done = Vec::new();
+
+    // The first iterations only start writes, and the last ones only collect results.
     for number in 0..count + PREPARERS {
         if number >= PREPARERS
             && let Some(ended) = running.join_next().await
@@ -127,6 +141,7 @@ pub async fn prepare<T: 'static>(
             running.spawn_local(async move { (number, write(number).await) });
         }
     }
+
     done.sort_unstable_by_key(|(number, _)| *number);
     done.into_iter().map(|(_, result)| result).collect()
 }

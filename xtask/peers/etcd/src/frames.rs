@@ -54,12 +54,13 @@ struct Call {
     caller: Caller,
 }
 
-/// Takes responses, with their prefix.
+/// The receiver of a call's responses, which include their prefix.
 enum Caller {
     Unary(oneshot::Sender<Result<Vec<u8>>>),
     Stream(mpsc::UnboundedSender<Vec<u8>>),
 }
 
+/// The responses of a streaming call.
 pub struct Responses {
     messages: mpsc::UnboundedReceiver<Vec<u8>>,
     /// Keeps the connection open.
@@ -78,6 +79,7 @@ impl Client {
         let socket = TcpStream::connect(address).await;
         let socket = socket.map_err(|error| format!("cannot connect to {address}: {error}"))?;
         socket.set_nodelay(true)?;
+
         let (sender, calls) = mpsc::unbounded_channel();
         // An error drops the calls, which then fail.
         tokio::task::spawn_local(Connection::new().serve(socket, calls));
@@ -111,9 +113,16 @@ impl Client {
         request.extend(four_bytes(length));
         // Writing to a vector cannot fail.
         let _ = message.encode(&mut request);
-        let (sent_bytes, granted_bytes, received_bytes, response) = (0, 0, 0, Vec::new());
-        let call =
-            Call { path, request, sent_bytes, granted_bytes, response, received_bytes, caller };
+
+        let call = Call {
+            path,
+            request,
+            sent_bytes: 0,
+            granted_bytes: 0,
+            response: Vec::new(),
+            received_bytes: 0,
+            caller,
+        };
         // If the connection has ended, the caller notices that the call is dropped.
         let _ = self.0.send(call);
     }
@@ -136,6 +145,8 @@ impl Call {
         let _ = caller.send(result);
     }
 
+    /// Reassembles messages from the payload of a DATA frame. A stream's caller gets each complete
+    /// message immediately, but a unary response waits for [`Self::finish`].
     fn receive(&mut self, mut content: &[u8]) {
         while !content.is_empty() {
             let length = self.response.get(1..PREFIX_BYTES).or_else(|| {
@@ -144,10 +155,12 @@ impl Call {
             });
             let missing = PREFIX_BYTES + length.map_or(0, number) - self.response.len();
             let is_known = length.is_some();
+
             let (part, rest) = content.split_at(missing.min(content.len()));
             self.response.reserve_exact(missing);
             self.response.extend_from_slice(part);
             content = rest;
+
             if is_known && part.len() == missing {
                 let Caller::Stream(caller) = &self.caller else { return };
                 // The caller may have left.
@@ -166,8 +179,11 @@ struct Connection {
     next_stream: usize,
     /// The path of the last call, whose fields are the latest in the server's table.
     last_path: &'static str,
+    /// How much the server's window for the whole connection still allows to be sent.
     window_bytes: usize,
+    /// The window that the server gives each new stream.
     initial_window_bytes: usize,
+    /// What has been received since the window of the connection was last extended.
     received_bytes: usize,
 }
 
@@ -177,6 +193,7 @@ impl Connection {
         let window = four_bytes(WINDOW_BYTES);
         put(&mut output, SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &window].concat());
         put(&mut output, WINDOW_UPDATE, 0, 0, &window);
+
         Self {
             output,
             decoder: Decoder::default(),
@@ -195,11 +212,14 @@ impl Connection {
         mut socket: TcpStream,
         mut calls: mpsc::UnboundedReceiver<Call>,
     ) -> io::Result<()> {
-        let (mut input, mut new) = (Vec::with_capacity(16 * MAX_PAYLOAD_BYTES), Vec::new());
+        let mut input = Vec::with_capacity(16 * MAX_PAYLOAD_BYTES);
+        let mut new = Vec::new();
+
         loop {
             self.send_requests();
             socket.write_all(&self.output).await?;
             self.output.clear();
+
             let count = tokio::select! {
                 count = calls.recv_many(&mut new, usize::MAX) => count,
                 count = socket.read_buf(&mut input) => count?,
@@ -207,9 +227,12 @@ impl Connection {
             if count == 0 {
                 return Ok(());
             }
+
             for call in new.drain(..) {
                 self.open(call);
             }
+
+            // A frame header has a length (3 bytes), a type, flags and a stream (4 bytes).
             let mut rest = input.as_slice();
             while let Some((header, behind)) = rest.split_first_chunk::<9>()
                 && let Some((payload, behind)) = behind.split_at_checked(number(&header[..3]))
@@ -221,7 +244,8 @@ impl Connection {
         }
     }
 
-    /// Sends the head of a call. Like Go's gRPC, it names fields that the server has by their rows.
+    /// Sends the headers of a call. Like Go's gRPC, it refers to repeated fields by their rows in
+    /// the server's HPACK table.
     fn open(&mut self, call: Call) {
         // POST, http, and the four latest rows.
         let mut block = vec![0x83, 0x86, 0xc1, 0xc0, 0xbf, 0xbe];
@@ -233,6 +257,7 @@ impl Connection {
                 ["content-type", "application/grpc"],
                 ["te", "trailers"],
             ] {
+                // A literal field, which the server adds to its table.
                 block.push(0x40);
                 for text in field {
                     block.push(four_bytes(text.len())[3]);
@@ -240,10 +265,12 @@ impl Connection {
                 }
             }
         }
+
         put(&mut self.output, HEADERS, END_HEADERS, self.next_stream, &block);
         self.calls.insert(self.next_stream, call);
         self.unsent.push_back(self.next_stream);
         self.next_stream += 2;
+
         self.send_requests();
     }
 
@@ -259,6 +286,7 @@ impl Connection {
                 if count == 0 {
                     return !rest.is_empty();
                 }
+
                 let is_last = count == rest.len() && matches!(call.caller, Caller::Unary(_));
                 let flags = if is_last { END_STREAM } else { 0 };
                 put(&mut self.output, DATA, flags, *stream, &rest[..count]);
@@ -300,6 +328,8 @@ impl Connection {
         match (kind, self.calls.get_mut(&stream)) {
             (DATA, Some(call)) => {
                 call.receive(payload);
+
+                // The payload uses up the windows of the connection (stream 0) and of the stream.
                 for (stream, bytes) in
                     [(0, &mut self.received_bytes), (stream, &mut call.received_bytes)]
                 {
@@ -329,6 +359,7 @@ impl Connection {
     }
 }
 
+/// Appends a frame to `output`.
 fn put(output: &mut Vec<u8>, kind: u8, flags: u8, stream: usize, payload: &[u8]) {
     output.extend(&four_bytes(payload.len())[1..]);
     output.extend([kind, flags]);
@@ -340,6 +371,7 @@ fn four_bytes(number: usize) -> [u8; 4] {
     u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes()
 }
 
+/// Decodes a big-endian number.
 fn number(bytes: &[u8]) -> usize {
     bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
 }

@@ -24,17 +24,21 @@ impl Client {
 
     /// Returns the response with its head, if it reports success.
     pub async fn post(&mut self, path: &str, body: &str) -> Result<&str> {
-        let (buffer, length) = (&mut self.buffer, body.len());
+        let buffer = &mut self.buffer;
+        let length = body.len();
+
         buffer.clear();
         write!(buffer, "POST {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n")?;
         write!(buffer, "Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}")?;
         self.socket.write_all(buffer).await?;
+
         buffer.clear();
         while !is_complete(str::from_utf8(buffer)?) {
             if self.socket.read_buf(buffer).await? == 0 {
                 return Err("the server has closed a connection".into());
             }
         }
+
         let response = str::from_utf8(buffer)?;
         if response.starts_with("HTTP/1.1 200") { Ok(response) } else { Err(response.into()) }
     }

@@ -23,11 +23,14 @@ struct Caller<C> {
 
 pub async fn run(flags: &Flags, member: &str) -> Result<Value> {
     let value_size = flags.value_size;
+
+    // Gets need keys that exist.
     if flags.workload != Workload::Put {
         let client = Client::connect(member).await?;
         let write = async move |key| client.call::<()>(PUT, &put(key, value_size)).await;
         prepare(flags.keys, write).await?;
     }
+
     if flags.json {
         let mut callers = Vec::new();
         for number in 0..flags.connections * flags.in_flight {
@@ -36,6 +39,7 @@ pub async fn run(flags: &Flags, member: &str) -> Result<Value> {
         }
         return measure(flags, callers).await;
     }
+
     let mut callers = Vec::new();
     for _ in 0..flags.connections {
         let client = Client::connect(member).await?;
@@ -64,6 +68,7 @@ impl Worker for Caller<Client> {
         if self.workload == Workload::Put {
             return self.client.call::<()>(PUT, &put(key, self.value_size)).await.map(drop);
         }
+
         let serializable = self.workload == Workload::GetStale;
         let get = RangeRequest { key: name(key).into(), serializable, ..RangeRequest::default() };
         match self.client.call::<RangeResponse>(RANGE, &get).await?.kvs.first() {
@@ -82,6 +87,7 @@ impl Worker for Caller<json::Client> {
             let put = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
             return self.client.post("/v3/kv/put", &put).await.map(drop);
         }
+
         let is_stale = self.workload == Workload::GetStale;
         let get = format!(r#"{{"key":"{key}","serializable":{is_stale}}}"#);
         let is_found = self.client.post("/v3/kv/range", &get).await?.contains(r#""value":"#);

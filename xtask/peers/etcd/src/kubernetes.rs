@@ -47,9 +47,12 @@ impl Objects {
             "{PREFIX}team-{namespace:03}-production-workloads/checkout-service-backend-7c9d5b6f48-\
              {number:010}"
         );
-        let (key, draw) = (Bytes::from(key), scattered(number << 32 | usize::try_from(revision)?));
+        let key = Bytes::from(key);
+
+        let draw = scattered(number << 32 | usize::try_from(revision)?);
         let length = MIN_VALUE_BYTES + draw % (MAX_VALUE_BYTES - MIN_VALUE_BYTES);
         let value = values::generate(length);
+
         let put = PutRequest { key: key.clone(), value, ..Default::default() };
         // After a conflict, an update wants the current object.
         let get = (revision > 0).then(|| RangeRequest { key: key.clone(), ..Default::default() });
@@ -59,12 +62,14 @@ impl Objects {
             target_union: Some(CompareTargetUnion::ModRevision(revision)),
             ..Default::default()
         };
+
         let operation = |request| RequestOp { request: Some(request) };
         let request = TxnRequest {
             compare: vec![compare],
             success: vec![operation(RequestPut(put))],
             failure: get.map(RequestRange).map(operation).into_iter().collect(),
         };
+
         match self.client.call(TXN, &request).await? {
             TxnResponse { header: Some(header), succeeded: true, .. } => Ok(header.revision),
             _ => Err(format!("object {number} does not have revision {revision}").into()),
@@ -81,15 +86,18 @@ impl Objects {
 pub async fn write(flags: &Flags, members: &[String]) -> Result<Value> {
     let count = flags.connections * flags.in_flight;
     let is_update = flags.workload == Workload::Update;
+
     // No two writers share an object, so there are no conflicts.
     let existing = if is_update { flags.keys.max(count) } else { 0 };
     let revisions = Objects::fill(&members[0], existing).await?;
+
     let deliveries = Rc::new(Deliveries { watchers: flags.watchers, pending: RefCell::default() });
     let mut watchers = JoinSet::new();
     for member in members.iter().cycle().take(flags.watchers) {
         let responses = watch(member, revisions.iter().max().map_or(0, |last| last + 1)).await?;
         watchers.spawn_local(Rc::clone(&deliveries).follow(responses, is_update));
     }
+
     let mut writers = Vec::new();
     for member in members.iter().cycle().take(flags.connections) {
         let objects = Objects { client: Client::connect(member).await? };
@@ -105,17 +113,19 @@ pub async fn write(flags: &Flags, members: &[String]) -> Result<Value> {
             });
         }
     }
+
+    // A watcher returns only with an error, which ends the run.
     tokio::select! {
         figures = measure(flags, writers) => figures,
         Some(ended) = watchers.join_next() => ended?.map(|never| match never {}),
     }
 }
 
-/// Writes every object whose number leaves the remainder `first`, one after the other.
+/// Writes the objects `first`, `first + writers`, and so on, one after the other.
 struct Writer {
     objects: Objects,
     deliveries: Rc<Deliveries>,
-    /// Those of its objects. Empty if it creates new ones.
+    /// The current revisions of this writer's objects. Empty if the writer creates new objects.
     revisions: Vec<i64>,
     first: usize,
     writers: usize,
@@ -126,6 +136,7 @@ impl Worker for Writer {
     async fn step(&mut self) -> Result<()> {
         let place = self.writes.checked_rem(self.revisions.len()).unwrap_or(self.writes);
         self.writes += 1;
+
         let mut absent = 0;
         let revision = self.revisions.get_mut(place).unwrap_or(&mut absent);
         *revision = self.objects.store(self.first + place * self.writers, *revision).await?;
@@ -134,11 +145,14 @@ impl Worker for Writer {
 }
 
 async fn watch(member: &str, start_revision: i64) -> Result<Responses> {
-    let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
+    let key = PREFIX.into();
+    let range_end = PREFIX_END.into();
     let create =
         WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(CreateRequest(create)) };
+
     let mut responses = Client::connect(member).await?.open(WATCH, &request);
+    // The first response confirms the creation of the watch.
     responses.next::<WatchResponse>().await?;
     Ok(responses)
 }
@@ -168,6 +182,7 @@ impl Deliveries {
             if response.canceled {
                 return Err("a watch was cancelled".into());
             }
+
             for event in response.events {
                 let revision = event.kv.map_or(0, |pair| pair.mod_revision);
                 let previous_bytes = event.prev_kv.map_or(0, |pair| pair.value.len());
@@ -187,11 +202,13 @@ impl Deliveries {
         Ok(delivered.await?)
     }
 
+    /// Counts that a watcher or the writer has seen a revision. The last one wakes the writer.
     fn arrive(&self, revision: i64, writer: Option<oneshot::Sender<()>>) {
         let mut pending = self.pending.borrow_mut();
         let delivery = pending.entry(revision).or_default();
         delivery.arrivals += 1;
         delivery.writer = delivery.writer.take().or(writer);
+
         if delivery.arrivals > self.watchers
             && let Some(writer) = pending.remove(&revision).and_then(|it| it.writer)
         {
@@ -204,6 +221,7 @@ impl Deliveries {
 /// Measures lists of all objects. One list is one operation, whatever its number of pages.
 pub async fn list(flags: &Flags, leader: &str) -> Result<Value> {
     Objects::fill(leader, flags.keys).await?;
+
     let limit = if flags.workload == Workload::ListPaged { PAGE_OBJECTS } else { 0 };
     let mut listers = Vec::new();
     for _ in 0..flags.connections {
@@ -220,18 +238,23 @@ struct Lister {
 
 impl Worker for Lister {
     async fn step(&mut self) -> Result<()> {
-        let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
+        let key = PREFIX.into();
+        let range_end = PREFIX_END.into();
         let mut request = RangeRequest { key, range_end, limit: self.limit, ..Default::default() };
+
         let mut listed = 0;
         loop {
             let page: RangeResponse = self.client.call(RANGE, &request).await?;
             listed += page.kvs.len();
+
+            // The next page starts after the last key, at the revision of the first page.
             let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
             request.key = [&last.key[..], &[0]].concat().into();
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
             }
         }
+
         if listed != self.objects {
             return Err(format!("a list has {listed} objects instead of {}", self.objects).into());
         }

@@ -78,6 +78,7 @@ enum Workload {
 
 fn main() -> ExitCode {
     let flags = Flags::parse();
+
     // One thread, like `kv-cli bench`.
     let runtime = Builder::new_current_thread().enable_all().build().map_err(Into::into);
     match runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, run(&flags))) {
@@ -109,6 +110,7 @@ async fn run(flags: &Flags) -> Result<serde_json::Value> {
 async fn leader_first(endpoints: &[String]) -> Result<Vec<String>> {
     let began = Instant::now();
     let mut members = Vec::new();
+
     for address in endpoints {
         let is_leader = loop {
             match leads(address).await {

@@ -39,6 +39,7 @@ pub(super) fn run(dist: &Path, work: &Path) -> Result<(), Failure> {
             site.emulate(&image, architecture)?;
         }
     }
+
     run_cluster(&mut site)
 }
 
@@ -69,6 +70,7 @@ fn check_packages(dist: &Path, architecture: Architecture, work: &Path) -> Resul
             return Err(Failure::new(format!("the package lacks '{expected}':\n{fields}")));
         }
     }
+
     println!("the package, the archive and the image for {name} have the same binaries");
     Ok(())
 }
@@ -97,22 +99,24 @@ fn run_cluster(site: &mut Site) -> Result<(), Failure> {
         let pod = &pods[usize::from(follower) - 1];
         site.stop(pod, Signal::KILL)?;
         site.empty_volume(pod)?;
-        let earlier_log = site.said(&pod.name).len();
+        let earlier_log = site.log_text(&pod.name).len();
         site.start(pod, follower)?;
 
         let digest = compare(site, &pods, round)?;
-        if !site.said(&pod.name)[earlier_log..].contains("installed a snapshot") {
+        if !site.log_text(&pod.name)[earlier_log..].contains("installed a snapshot") {
             return Err(site.failure(&format!("{} has caught up without a snapshot", pod.name)));
         }
         println!("{digest} on all nodes after a snapshot for {}", pod.name);
     }
 
+    // Two pods swap architectures, and keep their volumes.
     for pod in &pods {
         site.stop(pod, Signal::KILL)?;
     }
     pods[0].cpu = Cpu::Native;
     pods[1].cpu = Cpu::Emulated;
     start_all(site, &pods)?;
+
     let digest = compare(site, &pods, 2)?;
     println!("{digest} on all nodes after each architecture has opened the other's data directory");
 

@@ -23,9 +23,10 @@ use clap::{Args, ValueEnum};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
 
+use self::render::Transport;
 use crate::dist::{self, Packages, output_of, temporary_directory};
 
-/// Is set for the process that runs one part in its namespaces.
+/// The environment variable that marks the process which runs one part in its namespaces.
 const ISOLATED: &str = "XTASK_ISOLATED";
 
 const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
@@ -59,9 +60,12 @@ enum Part {
 
 /// Runs the wanted parts, or the default ones.
 pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
-    // The variable alone must not be enough to change this machine's mounts and network.
-    if let (Some(_), 1, [part], Some(dist)) =
-        (std::env::var_os(ISOLATED), std::process::id(), &parts[..], dist)
+    // The variable alone must not be enough to change this machine's mounts and network, so the
+    // process must also be the first one of a PID namespace.
+    let is_isolated = std::env::var_os(ISOLATED).is_some() && std::process::id() == 1;
+    if is_isolated
+        && let [part] = &parts[..]
+        && let Some(dist) = dist
     {
         return run_isolated(*part, dist);
     }
@@ -85,6 +89,8 @@ pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
             monitoring::check()?;
             continue;
         }
+
+        // This binary runs again in new namespaces, where it calls `run_isolated`.
         let program = std::env::current_exe().context(|| "cannot find xtask".into())?;
         let mut isolated = Command::new("unshare");
         isolated.args(NAMESPACES).arg(program).env(ISOLATED, "1").args(["deploy", &name, "--dist"]);
@@ -131,9 +137,11 @@ fn run_isolated(part: Part, dist: &Path) -> Result<(), Failure> {
     // Hides the sockets of this machine's services, and holds the names of network namespaces.
     succeed(Command::new("mount").args(["-t", "tmpfs", "run", "/run"]))?;
     succeed(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+
     let work = temporary_directory()?;
     let packages = Packages::in_directory(dist)?;
     let site = |work: &Path| site::Site::new(&packages.image, work);
+
     match part {
         Part::Monitoring => monitoring::check(),
         Part::Image => scenario::as_etcd(&mut site(work.path())?),
@@ -142,7 +150,10 @@ fn run_isolated(part: Part, dist: &Path) -> Result<(), Failure> {
         Part::Chart | Part::ChartTls => {
             render::check_backup_values()?;
             render::check_update_strategy()?;
-            let (pods, archiver) = render::chart(part == Part::ChartTls, 5)?;
+
+            let transport =
+                if part == Part::ChartTls { Transport::Tls } else { Transport::Plaintext };
+            let (pods, archiver) = render::chart(transport, 5)?;
             scenario::chart(&mut site(work.path())?, &pods, &archiver, render::restore()?)
         }
     }

@@ -17,6 +17,7 @@ pub(super) fn check() -> Result<(), Failure> {
         promtool.current_dir(&dir).args(arguments);
         promtool
     };
+
     succeed(promtool(["check", "rules"]).arg("alerts.yaml"))?;
     succeed(promtool(["test", "rules"]).arg("alerts-test.yaml"))?;
 
@@ -24,6 +25,7 @@ pub(super) fn check() -> Result<(), Failure> {
     let dashboard = fs::read_to_string(dir.join("dashboard.json")).context(cannot_read)?;
     let dashboard = dashboard.replace("$__rate_interval", "1m");
     let dashboard: Value = serde_json::from_str(&dashboard).context(cannot_read)?;
+
     let panels = dashboard["panels"].as_array().into_iter().flatten();
     let queries = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
     // promtool reads queries only as rules, and JSON is YAML.
@@ -32,6 +34,7 @@ pub(super) fn check() -> Result<(), Failure> {
     if rules.is_empty() {
         return Err(Failure::new("dashboard.json has no queries"));
     }
+
     let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
     let file = work.path().join("dashboard.yaml");
     write(&file, json!({ "groups": [{ "name": "dashboard", "rules": rules }] }).to_string())?;

@@ -14,6 +14,21 @@ use crate::dist::{VERSION, output_of};
 
 const NAMESPACE: &str = "storage";
 
+/// The chart's value `tls.enabled`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Transport {
+    Plaintext,
+    Tls,
+}
+
+/// What `helm template` does with a set of values.
+#[derive(PartialEq, Eq)]
+enum Templating {
+    Renders,
+    Fails,
+}
+
+/// Returns a pod for each service of the Compose file.
 pub(super) fn compose() -> Result<Vec<Pod>, Failure> {
     let render = |command: &mut Command| {
         let command = command.env_remove("QUORATE_IMAGE").arg("--file");
@@ -22,6 +37,7 @@ pub(super) fn compose() -> Result<Vec<Pod>, Failure> {
     let rendered = render(&mut Command::new("docker-compose"))
         .or_else(|_| render(Command::new("docker").arg("compose")))?;
     let documents = YamlLoader::load_from_str(&rendered).context(|| "Compose's output".into())?;
+
     let pod = |(name, service): (String, &Yaml)| {
         check_image(service)?;
         let variables = entries(&service["environment"]);
@@ -40,31 +56,38 @@ pub(super) fn compose() -> Result<Vec<Pod>, Failure> {
 }
 
 /// Returns the pods of the nodes, and that of the archiver, which writes to a directory.
-pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<(Vec<Pod>, Pod), Failure> {
+pub(super) fn chart(transport: Transport, replicas: usize) -> Result<(Vec<Pod>, Pod), Failure> {
+    let has_tls = transport == Transport::Tls;
     let values = format!(
         "tls.enabled={has_tls},replicas={replicas},podMonitor.enabled=true,backup.enabled=true,\
          backup.url=/backup/kv,backup.existingClaim=backups,backup.keep=7d"
     );
     succeed(&mut helm(&["lint", "--strict"], &values))?;
     let objects = template(&values)?;
-    let find = |kind, name| find(&objects, kind, name);
-    let set = find("StatefulSet", None)?;
-    let (service, spec) = (&set["spec"]["serviceName"], &set["spec"]["template"]["spec"]);
+
+    let set = find(&objects, "StatefulSet", None)?;
+    let service = &set["spec"]["serviceName"];
+    let spec = &set["spec"]["template"]["spec"];
+
     // The site starts and publishes pods that are not ready. Kubernetes does so only on request.
-    if find("Service", Some(service))?["spec"]["publishNotReadyAddresses"].as_bool() != Some(true)
-        || text(&set["spec"]["podManagementPolicy"]) != "Parallel"
-    {
+    let service_spec = &find(&objects, "Service", Some(service))?["spec"];
+    let publishes_unready = service_spec["publishNotReadyAddresses"].as_bool() == Some(true);
+    let starts_in_parallel = text(&set["spec"]["podManagementPolicy"]) == "Parallel";
+    if !publishes_unready || !starts_in_parallel {
         return Err(Failure::new("the pods of the chart would wait for each other"));
     }
+
     let container = &spec["containers"][0];
     check_image(container)?;
     let (volume, files) = mounts(&objects, spec)?;
+
     let probe = |kind: &str| {
         let request = &container[kind]["httpGet"];
         let port = items(&container["ports"]).find(|port| port["name"] == request["port"]);
         let port = port.and_then(|port| number(&port["containerPort"]));
         Probe::Http { port: port.unwrap_or(0), path: text(&request["path"]) }
     };
+
     let pod = |ordinal: usize| {
         let name = format!("{}-{ordinal}", text(&set["metadata"]["name"]));
         let expand = |value: &Yaml| text(value).replace("$(POD_NAME)", &name);
@@ -83,13 +106,16 @@ pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<(Vec<Pod>, Pod), F
             ..Pod::default()
         }
     };
+
     Ok(((0..replicas).map(pod).collect(), archiver(&objects)?))
 }
 
 fn archiver(objects: &[Yaml]) -> Result<Pod, Failure> {
     let deployment = find(objects, "Deployment", None)?;
     let template = &deployment["spec"]["template"];
-    // A service would send clients to it, and the disruption budget would count it as a node.
+
+    // No other object may select the archiver's pod. A service would send clients to the pod, and
+    // the disruption budget would count the pod as a node.
     for object in objects.iter().filter(|it| *it != deployment) {
         let selector = &object["spec"]["selector"];
         let has_label =
@@ -100,10 +126,13 @@ fn archiver(objects: &[Yaml]) -> Result<Pod, Failure> {
             return Err(Failure::new(format!("a {kind} of the chart selects the archiver's pod")));
         }
     }
-    let (name, spec) = (text(&deployment["metadata"]["name"]), &template["spec"]);
+
+    let name = text(&deployment["metadata"]["name"]);
+    let spec = &template["spec"];
     let container = &spec["containers"][0];
     check_image(container)?;
     let (volume, files) = mounts(objects, spec)?;
+
     let variable = |it: &Yaml| (text(&it["name"]), text(&it["value"]));
     Ok(Pod {
         host: name.clone(),
@@ -120,35 +149,42 @@ fn archiver(objects: &[Yaml]) -> Result<Pod, Failure> {
 /// Checks that the archiver is optional, that S3 can be configured, and that values with which it
 /// would lose its backups or could not start are rejected.
 pub(super) fn check_backup_values() -> Result<(), Failure> {
-    // The second is what `helm upgrade --reuse-values` makes of a release without these values.
+    use Templating::{Fails, Renders};
+
+    // `null` is what `helm upgrade --reuse-values` makes of a release without these values.
     for values in ["backup.enabled=false", "backup=null"] {
         if find(&template(values)?, "Deployment", None).is_ok() {
             return Err(Failure::new(format!("the chart has an archiver with {values}")));
         }
     }
-    let (s3, secret) = ("backup.url=s3://bucket/kv", "backup.s3Secret=keys");
-    let (role, claim) = ("backup.instanceCredentials=true", "backup.existingClaim=backups");
+
+    let s3 = "backup.url=s3://bucket/kv";
+    let secret = "backup.s3Secret=keys";
+    let role = "backup.instanceCredentials=true";
+    let claim = "backup.existingClaim=backups";
     let own_tls = "tls.enabled=true,tls.serverSecret=server";
-    for (values, is_valid, expected) in [
-        (&[s3, secret][..], true, "secretRef"),
-        (&[s3, secret, "backup.s3CaSecret=ca"], true, "SSL_CERT_FILE"),
-        (&[s3, secret, "backup.passwordSecret=root"], true, "KV_PASSWORD"),
-        (&[s3, secret, own_tls, "backup.clientSecret=own"], true, "secretName: \"own\""),
-        (&[s3, role], true, "KV_BACKUP_INSTANCE_CREDENTIALS"),
-        (&[secret], false, "backup.url must be"),
-        (&["backup.url=/elsewhere", claim], false, "backup.url must be"),
-        (&["backup.url=/backup"], false, "set backup.existingClaim"),
-        (&[s3, secret, claim], false, "backup.existingClaim is only"),
-        (&[s3], false, "either backup.s3Secret or"),
-        (&[s3, secret, role], false, "either backup.s3Secret or"),
-        (&[s3, secret, own_tls], false, "set backup.clientSecret"),
-        (&[s3, secret, "backup.recipient=AGE-SECRET-KEY-1"], false, "public keys"),
+
+    for (values, expected_outcome, expected) in [
+        (&[s3, secret][..], Renders, "secretRef"),
+        (&[s3, secret, "backup.s3CaSecret=ca"], Renders, "SSL_CERT_FILE"),
+        (&[s3, secret, "backup.passwordSecret=root"], Renders, "KV_PASSWORD"),
+        (&[s3, secret, own_tls, "backup.clientSecret=own"], Renders, "secretName: \"own\""),
+        (&[s3, role], Renders, "KV_BACKUP_INSTANCE_CREDENTIALS"),
+        (&[secret], Fails, "backup.url must be"),
+        (&["backup.url=/elsewhere", claim], Fails, "backup.url must be"),
+        (&["backup.url=/backup"], Fails, "set backup.existingClaim"),
+        (&[s3, secret, claim], Fails, "backup.existingClaim is only"),
+        (&[s3], Fails, "either backup.s3Secret or"),
+        (&[s3, secret, role], Fails, "either backup.s3Secret or"),
+        (&[s3, secret, own_tls], Fails, "set backup.clientSecret"),
+        (&[s3, secret, "backup.recipient=AGE-SECRET-KEY-1"], Fails, "public keys"),
     ] {
         let values = format!("backup.enabled=true,{}", values.join(","));
         let result = output_of(&mut helm(&["template", "kv"], &values));
-        let is_rendered = result.is_ok();
+
+        let outcome = if result.is_ok() { Renders } else { Fails };
         let output = result.unwrap_or_else(|failure| failure.to_string());
-        if is_rendered != is_valid || !output.contains(expected) {
+        if outcome != expected_outcome || !output.contains(expected) {
             return Err(Failure::new(format!("expected '{expected}' with {values}: {output}")));
         }
     }
@@ -160,8 +196,8 @@ pub(super) fn check_update_strategy() -> Result<(), Failure> {
     // `null` is what `helm upgrade --reuse-values` makes of a release without this value.
     for (value, expected) in [("null", ""), ("RollingUpdate", ""), ("OnDelete", "OnDelete")] {
         let objects = template(&format!("updateStrategy={value}"))?;
-        let rendered =
-            text(&find(&objects, "StatefulSet", None)?["spec"]["updateStrategy"]["type"]);
+        let set = find(&objects, "StatefulSet", None)?;
+        let rendered = text(&set["spec"]["updateStrategy"]["type"]);
         if rendered != expected {
             return Err(Failure::new(format!("updateStrategy={value} renders '{rendered}'")));
         }
@@ -180,6 +216,7 @@ fn helm(arguments: &[&str], values: &str) -> Command {
     helm
 }
 
+/// Returns the Kubernetes objects that the chart renders with these values.
 fn template(values: &str) -> Result<Vec<Yaml>, Failure> {
     let rendered = output_of(&mut helm(&["template", "kv"], values))?;
     YamlLoader::load_from_str(&rendered).context(|| "Helm's output".into())
@@ -196,7 +233,9 @@ type Files = Vec<(String, Vec<u8>)>;
 
 /// Returns where a pod mounts its persistent volume, and the files of its secrets.
 fn mounts(objects: &[Yaml], spec: &Yaml) -> Result<(String, Files), Failure> {
-    let (mut volume, mut files) = (String::new(), Vec::new());
+    let mut volume = String::new();
+    let mut files = Vec::new();
+
     for mount in items(&spec["containers"][0]["volumeMounts"]) {
         let dir = text(&mount["mountPath"]);
         let source = items(&spec["volumes"]).find(|it| it["name"] == mount["name"]);
@@ -204,6 +243,7 @@ fn mounts(objects: &[Yaml], spec: &Yaml) -> Result<(String, Files), Failure> {
             volume = dir;
             continue;
         };
+
         let secret = find(objects, "Secret", Some(&source["secret"]["secretName"]))?;
         for (name, contents) in entries(&secret["data"]) {
             let contents = BASE64_STANDARD.decode(text(contents)).context(|| name.clone())?;
@@ -217,8 +257,10 @@ fn mounts(objects: &[Yaml], spec: &Yaml) -> Result<(String, Files), Failure> {
 pub(super) fn restore() -> Result<Pod, Failure> {
     let file = source_path("packaging/restore.yaml");
     let cannot_read = || format!("cannot read {}", file.display());
-    let objects = YamlLoader::load_from_str(&fs::read_to_string(&file).context(cannot_read)?);
-    let spec = &objects.context(cannot_read)?[1]["spec"];
+    let yaml = fs::read_to_string(&file).context(cannot_read)?;
+    let objects = YamlLoader::load_from_str(&yaml).context(cannot_read)?;
+    let spec = &objects[1]["spec"];
+
     let container = &spec["containers"][0];
     check_image(container)?;
     let claim = text(&spec["volumes"][0]["persistentVolumeClaim"]["claimName"]);

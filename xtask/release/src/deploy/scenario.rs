@@ -1,4 +1,6 @@
-//! What happens to the pods. They are only stopped and started, always with the same command line.
+//! The disruptions that the pods must survive.
+//!
+//! Pods are only stopped and started, always with the same command line.
 //! The only repairs are the removal of a member when two have lost their volumes, and a restore.
 
 use std::fs;
@@ -20,6 +22,7 @@ pub(super) fn as_etcd(site: &mut Site) -> Result<(), Failure> {
         readiness: Probe::Command(words(check)),
         ..Pod::default()
     };
+
     let mut run = Run { site, keys: 0, address: 0 };
     for command in [Vec::new(), words("etcd --data-dir=/var/lib/etcd/default.etcd")] {
         pod.command = command;
@@ -29,6 +32,7 @@ pub(super) fn as_etcd(site: &mut Site) -> Result<(), Failure> {
         run.site.stop(&pod, Signal::TERM)?;
     }
     println!("the image serves with its own command and with 'etcd FLAGS', and passes '{check}'");
+
     exceed_memory(&mut run, &pod)
 }
 
@@ -39,6 +43,7 @@ fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
     if !settings.contains(&format!("cache-size\t{}MiB", MEMORY_MIB / 64)) {
         return Err(Failure::new(format!("the node ignores the memory limit:\n{settings}")));
     }
+
     let stored_mib = MEMORY_MIB * 5 / 4;
     let keys = stored_mib * 16;
     let fill = format!(
@@ -46,6 +51,7 @@ fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
          --distribution sequential --keep-keys --keys {keys} --total {keys}"
     );
     run.site.exec(pod, &fill)?;
+
     run.site.stop(pod, Signal::KILL)?;
     run.start(pod)?;
     let listed = run.site.wait("the restart", |site| site.exec(pod, "kv-cli list bench/"))?;
@@ -53,6 +59,7 @@ fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
         return Err(run.site.failure("keys are missing after the restart"));
     }
     println!("with {MEMORY_MIB} MiB of memory, it stores {stored_mib} MiB and restarts with them");
+
     run.site.stop(pod, Signal::TERM)
 }
 
@@ -60,12 +67,14 @@ fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
 /// still depend on a quorum.
 pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
     let mut run = Run { site, keys: 0, address: 0 };
-    heal(&mut run, pods, pods.len())?;
+    disrupt_and_grow(&mut run, pods, pods.len())?;
+
     run.site.exec(&pods[0], "kv-cli user add root --no-password")?;
     run.site.exec(&pods[0], "kv-cli auth enable")?;
     for pod in pods {
         run.site.wait("the health check with users", |site| site.probe(pod, &pod.readiness))?;
     }
+
     run.kill_all(&pods[1..])?;
     run.site.wait("a failing health check", |site| {
         let outcome = site.probe(&pods[0], &pods[0].readiness);
@@ -83,12 +92,14 @@ pub(super) fn chart(
     archiver: &Pod,
     mut restore: Pod,
 ) -> Result<(), Failure> {
-    // Beyond the addresses that the other pods go through.
+    // The other pods take a new address at each start, but never reach this one.
     site.start(archiver, 200)?;
     let mut run = Run { site, keys: 0, address: 0 };
-    heal(&mut run, pods, 3)?;
-    // Every write has made a revision.
-    let (revision, dir) = (run.keys, &archiver.volume);
+    disrupt_and_grow(&mut run, pods, 3)?;
+
+    // Every write has created a revision.
+    let revision = run.keys;
+    let dir = &archiver.volume;
     for line in [
         format!("kv-backup restore --revision {revision} --output {dir}/restored"),
         format!("kv-backup verify --work-dir {dir}"),
@@ -97,28 +108,35 @@ pub(super) fn chart(
     }
     run.site.stop(archiver, Signal::TERM)?;
     println!("the archiver has followed all of that, and its archive restores revision {revision}");
+
     run.step("all volumes are replaced by a backup", pods, |run| {
         let source = &pods[1];
         run.site.exec(source, &format!("kv-cli snapshot save {}/backup", source.volume))?;
         let backup = fs::read(run.site.volume(source).join("backup"));
         restore.files.push(("/backup/snapshot".into(), backup.context(|| "the backup".into())?));
+
         // `verify` would find this key if any of the old data remained.
         run.site.exec(source, "kv-cli put key/after-the-backup lost")?;
+
         for pod in pods {
             run.site.stop(pod, Signal::TERM)?;
             run.site.empty_volume(pod)?;
         }
+
         run.address += 1;
         run.site.complete(&restore, run.address)?;
-        // The restored pod comes last, so the empty ones have the chance to found a cluster.
+
+        // The restored pod starts last, so the empty ones have the chance to bootstrap a cluster.
         pods.iter().rev().try_for_each(|pod| run.start(pod))
     })
 }
 
-/// Disrupts the first pods, the `founders`, and then adds the others.
-fn heal(run: &mut Run<'_>, all: &[Pod], founders: usize) -> Result<(), Failure> {
-    let (pods, further) = all.split_at(founders);
+/// Bootstraps a cluster from the first `initial_size` pods and disrupts it. Then adds the other
+/// pods, and disrupts the larger cluster.
+fn disrupt_and_grow(run: &mut Run<'_>, all: &[Pod], initial_size: usize) -> Result<(), Failure> {
+    let (pods, further) = all.split_at(initial_size);
     run.step("the pods found a cluster", pods, |run| run.start_all(pods))?;
+
     for (is_emptied, signal) in [(false, Signal::TERM), (true, Signal::KILL)] {
         for (at, pod) in pods.iter().enumerate() {
             let volume = if is_emptied { " and an empty volume" } else { "" };
@@ -128,25 +146,30 @@ fn heal(run: &mut Run<'_>, all: &[Pod], founders: usize) -> Result<(), Failure> 
                     run.site.empty_volume(pod)?;
                 }
                 // This needs the vote of the pod that returned last.
-                run.write(&pods[(at + 1) % founders])?;
+                run.write(&pods[(at + 1) % initial_size])?;
                 run.start(pod)
             })?;
         }
     }
+
     run.step("all return with new addresses", pods, |run| {
         run.kill_all(pods)?;
         run.start_all(pods)
     })?;
+
     run.step("all return with each other's addresses", pods, |run| {
         run.kill_all(pods)?;
-        run.address -= u8::try_from(founders).unwrap_or(0);
-        pods.iter().cycle().skip(1).take(founders).try_for_each(|pod| run.start(pod))
+        run.address -= u8::try_from(initial_size).unwrap_or(0);
+        pods.iter().cycle().skip(1).take(initial_size).try_for_each(|pod| run.start(pod))
     })?;
+
     run.step("the first pod returns empty, and before the others", pods, |run| {
         emptied_first(run, pods)
     })?;
+
     let Some(last) = further.last() else { return Ok(()) };
     run.step("further pods join", all, |run| run.start_all(further))?;
+
     for pod in [last, &pods[0]] {
         run.step(&format!("{} returns to them with an empty volume", pod.name), all, |run| {
             run.site.stop(pod, Signal::KILL)?;
@@ -154,48 +177,56 @@ fn heal(run: &mut Run<'_>, all: &[Pod], founders: usize) -> Result<(), Failure> 
             run.start(pod)
         })?;
     }
+
     run.step("two lose their volumes, and one of their members is removed", all, |run| {
         run.kill_all(&pods[..2])?;
         pods[..2].iter().try_for_each(|pod| run.site.empty_volume(pod))?;
         run.site.wait("the removal", |site| site.exec(last, "kv-cli member remove 1"))?;
         run.start_all(&pods[..2])
     })?;
+
     run.step("all of them return with new addresses", all, |run| {
         run.kill_all(all)?;
         run.start_all(all)
     })
 }
 
-/// The first pod loses a write that only it and the second one have. It must neither found a second
-/// cluster, nor form a majority with the third pod, which lacks that write.
+/// The first pod loses a write that only it and the second one have. It must neither bootstrap a
+/// second cluster, nor form a majority with the third pod, which lacks that write.
 fn emptied_first(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
     let [first, second, third] = pods else { return Err(Failure::new("expected three pods")) };
+
     run.site.stop(third, Signal::KILL)?;
     run.write(first)?;
     run.kill_all(pods)?;
     run.site.empty_volume(first)?;
-    let waits = |site: &Site| site.said(&first.name).matches("is waiting to rejoin").count();
+
+    let waits = |site: &Site| site.log_text(&first.name).matches("is waiting to rejoin").count();
     let waits_before = waits(run.site);
     let rejects_writes = |site: &Site, pod| match site.exec(pod, "kv-cli --timeout 5s put no no") {
         Ok(_) => Err(site.failure("a write has succeeded without the data of a majority")),
         Err(_) => Ok(()),
     };
+
     run.start(first)?;
     run.site.wait("a probe without a quorum", |site| site.probe(first, &first.liveness))?;
     rejects_writes(run.site, first)?;
+
     run.start(third)?;
     run.site.wait("detecting the empty volume", |site| {
-        (waits(site) > waits_before).then_some(()).ok_or_else(|| Failure::new("it does not wait"))
+        if waits(site) > waits_before { Ok(()) } else { Err(Failure::new("it does not wait")) }
     })?;
     rejects_writes(run.site, third)?;
+
     run.start(second)
 }
 
+/// A scenario in progress.
 struct Run<'a> {
     site: &'a mut Site,
     /// The number of acknowledged writes.
     keys: usize,
-    /// The last part of the latest address.
+    /// The last byte of the IP address that was assigned most recently.
     address: u8,
 }
 
@@ -211,6 +242,7 @@ impl Run<'_> {
         disrupt(self)?;
         self.write(&pods[0])?;
         self.verify(pods)?;
+
         println!("{:>5.1} s  {what}", began.elapsed().as_secs_f64());
         Ok(())
     }
@@ -240,8 +272,9 @@ impl Run<'_> {
     fn verify(&mut self, pods: &[Pod]) -> Result<(), Failure> {
         let expect = |text: String, word, count| {
             let is_right = text.lines().count() == count && text.matches(word).count() == count;
-            is_right.then_some(()).ok_or_else(|| Failure::new(format!("not {count} lines: {text}")))
+            if is_right { Ok(()) } else { Err(Failure::new(format!("not {count} lines: {text}"))) }
         };
+
         for pod in pods {
             self.site.wait(&format!("the recovery of {}", pod.name), |site| {
                 site.probe(pod, &pod.readiness)?;

@@ -38,11 +38,13 @@ const EMULATOR: &str = "qemu";
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pod {
     pub(super) name: String,
+    /// The name under which the name server publishes the pod's address.
     pub(super) host: String,
-    /// Empty for that of the image.
+    /// If this is empty, the image's own command runs.
     pub(super) command: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
     pub(super) user: u32,
+    /// The mount point of the persistent volume.
     pub(super) volume: String,
     /// The paths and contents of its secrets.
     pub(super) files: Vec<(String, Vec<u8>)>,
@@ -87,6 +89,7 @@ impl Cpu {
     }
 }
 
+/// A health check, as an orchestrator runs it.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Probe {
     #[default]
@@ -104,7 +107,9 @@ pub(super) struct Site {
     /// What the image says about how to run it.
     config: Value,
     names: NameServer,
+    /// The `runc` process and the address of each running pod, by name.
     running: BTreeMap<String, (Child, Ipv4Addr)>,
+    /// The number of pod starts so far, which gives each network link a unique name.
     starts: u32,
 }
 
@@ -142,45 +147,71 @@ impl Site {
 
     /// Starts a pod in a new network namespace, at the address that ends in `number`.
     pub(super) fn start(&mut self, pod: &Pod, number: u8) -> Result<(), Failure> {
-        let (name, address) = (&pod.name, Ipv4Addr::new(10, 0, 0, number));
+        let address = self.connect(pod, number)?;
+        self.prepare_files(pod)?;
+
+        let child = self.spawn(pod)?;
+        self.running.insert(pod.name.clone(), (child, address));
+        Ok(())
+    }
+
+    /// Creates a pod's network namespace, links it to the bridge, and publishes its address.
+    fn connect(&mut self, pod: &Pod, number: u8) -> Result<Ipv4Addr, Failure> {
+        let name = &pod.name;
+        let address = Ipv4Addr::new(10, 0, 0, number);
         self.starts += 1;
         let link = format!("pod{}", self.starts);
+
         ip(&format!("netns add {name}"))?;
         ip(&format!("link add name {link} master site up type veth peer name eth0 netns {name}"))?;
         // With a hardware address that follows from the IP address, no ARP cache is ever outdated.
         ip(&format!("-n {name} link set eth0 address 02:00:0a:00:00:{number:02x} up"))?;
         ip(&format!("-n {name} address add {address}/24 dev eth0"))?;
         ip(&format!("-n {name} link set lo up"))?;
-        self.names.publish(&pod.host, address);
 
-        let inside = |path: &str| pod.cpu.root(&self.work).join(path.trim_start_matches('/'));
+        self.names.publish(&pod.host, address);
+        Ok(address)
+    }
+
+    /// Creates a pod's volume and secrets, unless they exist from an earlier start.
+    fn prepare_files(&self, pod: &Pod) -> Result<(), Failure> {
         let volume = self.volume(pod);
-        // As on a new ext4 volume.
+        // A new ext4 volume is not empty either.
         make_directory(&volume.join("lost+found"))?;
         chown(&volume, Some(pod.user), Some(pod.user)).context(|| "cannot own a volume".into())?;
+
+        let inside = |path: &str| pod.cpu.root(&self.work).join(path.trim_start_matches('/'));
         for (path, contents) in pod.files.iter().filter(|(path, _)| !inside(path).exists()) {
             write(&inside(path), contents)?;
         }
-        let log = File::options().create(true).append(true).open(self.log(name));
-        let log = log.context(|| format!("cannot open the log of {name}"))?;
-        let bundle = self.work.join("bundles").join(name);
-        write(&bundle.join("config.json"), self.specification(pod).to_string())?;
-        let mut command = Command::new("runc");
-        command.args(["run", "--bundle"]).arg(bundle).arg(self.container(name));
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-        let child = child.context(|| format!("cannot start {name}"))?;
-        self.running.insert(name.clone(), (child, address));
         Ok(())
     }
 
-    /// Signals a pod, waits for its end, and removes its address.
+    /// Starts a pod's container, whose standard error is appended to the pod's log.
+    fn spawn(&self, pod: &Pod) -> Result<Child, Failure> {
+        let name = &pod.name;
+        let log = File::options().create(true).append(true).open(self.log_path(name));
+        let log = log.context(|| format!("cannot open the log of {name}"))?;
+
+        let bundle = self.work.join("bundles").join(name);
+        write(&bundle.join("config.json"), self.specification(pod).to_string())?;
+
+        let mut command = Command::new("runc");
+        command.args(["run", "--bundle"]).arg(bundle).arg(self.container(name));
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
+        child.context(|| format!("cannot start {name}"))
+    }
+
+    /// Signals a pod, waits for its exit, and removes its address.
     pub(super) fn stop(&mut self, pod: &Pod, signal: Signal) -> Result<(), Failure> {
         if !self.running.contains_key(&pod.name) {
             return Ok(());
         }
+
         let arguments = ["kill", &self.container(&pod.name), &signal.as_raw().to_string()];
         // The container may not exist yet.
         self.wait("a signal", |_| output_of(Command::new("runc").args(arguments)))?;
+
         let status = self.reap(&pod.name)?;
         if signal == Signal::TERM { self.expect_success(&pod.name, status) } else { Ok(()) }
     }
@@ -192,11 +223,13 @@ impl Site {
         self.expect_success(&pod.name, status)
     }
 
+    /// Waits until a pod has exited, and removes its network namespace.
     fn reap(&mut self, name: &str) -> Result<ExitStatus, Failure> {
         let (mut child, _) = self.running.remove(name).ok_or_else(|| Failure::new("no pod"))?;
         let status = self.wait(&format!("the end of {name}"), |_| {
             child.try_wait().ok().flatten().ok_or_else(|| Failure::new("it still runs"))
         })?;
+
         ip(&format!("-n {name} link delete eth0"))?;
         ip(&format!("netns delete {name}"))?;
         Ok(status)
@@ -206,7 +239,7 @@ impl Site {
         if status.success() {
             return Ok(());
         }
-        Err(self.failure(&format!("{name} ended with {status}:\n{}", self.last_words(name))))
+        Err(self.failure(&format!("{name} ended with {status}:\n{}", self.log_tail(name))))
     }
 
     pub(super) fn empty_volume(&self, pod: &Pod) -> Result<(), Failure> {
@@ -227,6 +260,7 @@ impl Site {
             Probe::Command(words) => return self.exec(pod, &words.join(" ")).map(drop),
             Probe::Http { port, path } => (*port, path),
         };
+
         let (_, address) = self.running[&pod.name];
         let mut response = String::new();
         let asked = TcpStream::connect((address, port)).and_then(|mut stream| {
@@ -235,6 +269,7 @@ impl Site {
             stream.read_to_string(&mut response)
         });
         asked.context(|| format!("{path} of {}", pod.name))?;
+
         if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(Failure::new(response)) }
     }
 
@@ -247,11 +282,10 @@ impl Site {
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let mut pods = self.running.iter_mut();
-            let ended = pods.find_map(|(name, it)| Some((name.clone(), it.0.try_wait().ok()??)));
-            if let Some((name, status)) = ended {
+            if let Some((name, status)) = self.find_exited() {
                 return Err(self.failure(&format!("{name} ended with {status}")));
             }
+
             match attempt(self) {
                 Ok(result) => return Ok(result),
                 Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(200)),
@@ -260,22 +294,31 @@ impl Site {
         }
     }
 
+    fn find_exited(&mut self) -> Option<(String, ExitStatus)> {
+        for (name, (child, _)) in &mut self.running {
+            if let Ok(Some(status)) = child.try_wait() {
+                return Some((name.clone(), status));
+            }
+        }
+        None
+    }
+
     /// Returns everything that the pod with this name has logged.
-    pub(super) fn said(&self, name: &str) -> String {
-        fs::read_to_string(self.log(name)).unwrap_or_default()
+    pub(super) fn log_text(&self, name: &str) -> String {
+        fs::read_to_string(self.log_path(name)).unwrap_or_default()
     }
 
     /// Prints the end of each log, and returns a failure.
     pub(super) fn failure(&self, why: &str) -> Failure {
         for name in self.running.keys() {
-            eprintln!("--- {name}\n{}", self.last_words(name));
+            eprintln!("--- {name}\n{}", self.log_tail(name));
         }
         Failure::new(why)
     }
 
-    fn last_words(&self, name: &str) -> String {
-        let said = self.said(name);
-        let lines: Vec<_> = said.lines().collect();
+    fn log_tail(&self, name: &str) -> String {
+        let log_text = self.log_text(name);
+        let lines: Vec<_> = log_text.lines().collect();
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
@@ -285,6 +328,7 @@ impl Site {
         variables.extend(pod.variables.iter().map(|(name, value)| format!("{name}={value}")));
         let command =
             if pod.command.is_empty() { &strings(&self.config["Cmd"]) } else { &pod.command };
+
         json!({
             "ociVersion": "1.0.2",
             "root": { "path": pod.cpu.root(&self.work), "readonly": true },
@@ -324,7 +368,7 @@ impl Site {
         self.work.join("volumes").join(&pod.name)
     }
 
-    fn log(&self, name: &str) -> PathBuf {
+    fn log_path(&self, name: &str) -> PathBuf {
         self.work.join(format!("{name}.log"))
     }
 }

@@ -82,7 +82,7 @@ impl CrossToolchain {
         let suffix = triple.replace('-', "_");
         let gcc = tool_name(self.architecture, "gcc");
 
-        // kv-backup is apart, or the features of its S3 client would be compiled into the server.
+        // kv-backup is built alone, or the server would get the features of its S3 client.
         let [server, cli, backup] = BINARIES;
         for names in [&[server, cli][..], &[backup]] {
             let mut cargo = toolchain::cargo(&["build", "--release", "--target", &triple]);

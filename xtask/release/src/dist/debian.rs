@@ -20,7 +20,8 @@ pub(super) fn build(
     packer: Packer,
     file: &Path,
 ) -> Result<(), Failure> {
-    let (data, control) = (work.join("data"), work.join("control"));
+    // The files that the package installs.
+    let data = work.join("data");
     let usr = data.join("usr");
     copy(&prefix.join("."), &usr)?;
     rename(&usr.join("share/quorate/kv-server.toml"), &data.join("etc/kv-server.toml"))?;
@@ -29,6 +30,7 @@ pub(super) fn build(
     write(&usr.join("share/doc/quorate/copyright"), COPYRIGHT)?;
     succeed(Command::new("gzip").arg("-9nr").arg(usr.join("share/man")))?;
 
+    // The package's metadata and maintainer scripts.
     let libc = glibc::newest_version(&BINARIES.map(|name| usr.join("bin").join(name)))?;
     // Debian 10 has GCC's runtime library under the second name.
     let libc = libc.map(|version| format!("libc6 (>= {version}), libgcc-s1 | libgcc1, "));
@@ -50,6 +52,8 @@ pub(super) fn build(
         size.split_whitespace().next().unwrap_or("0"),
         libc.unwrap_or_default(),
     );
+
+    let control = work.join("control");
     copy(&source_path("packaging/debian/."), &control)?;
     write(&control.join("control"), fields)?;
     // Any change to the packaged file makes dpkg stop an upgrade with a question, on every machine
@@ -59,7 +63,8 @@ pub(super) fn build(
     write(&work.join("debian-binary"), "2.0\n")?;
     packer.compressed(&control, &["."], &work.join("control.tar.gz"))?;
     packer.compressed(&data, &["."], &work.join("data.tar.gz"))?;
-    // `ar` adds to a file that exists.
+
+    // `ar` appends to an existing file, so an empty archive first replaces any earlier package.
     write(file, "!<arch>\n")?;
     let members = ["debian-binary", "control.tar.gz", "data.tar.gz"];
     succeed(Command::new("ar").current_dir(work).arg("qDS").arg(file).args(members))

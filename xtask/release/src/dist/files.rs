@@ -63,6 +63,7 @@ fn tar_without_mode(dir: &Path, file: &Path) -> Command {
     /// The start of 2026. Some tools take a time of 0 for a damaged file.
     const DEFAULT_TIME: &str = "1767225600";
     let time = std::env::var("SOURCE_DATE_EPOCH").unwrap_or_else(|_| DEFAULT_TIME.into());
+
     let mut tar = Command::new("tar");
     tar.args(["--force-local", "--format=gnu", "--sort=name", "--numeric-owner"]);
     tar.args(["--owner=0", "--group=0", &format!("--mtime=@{time}")]);
@@ -84,18 +85,22 @@ pub(super) fn copy(source: &Path, dir: &Path) -> Result<(), Failure> {
 
 /// Copies an ELF file without its debug information. The symbols stay, for backtraces and profiles.
 pub(super) fn strip(mut strip: Command, from: &Path, to: &Path) -> Result<(), Failure> {
-    to.parent().map_or(Ok(()), make_directory)?;
+    make_parents(to)?;
     succeed(strip.arg("--strip-debug").arg(from).arg("-o").arg(to))
 }
 
 /// Moves a file or a directory, and creates the parents of its new path.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Failure> {
-    to.parent().map_or(Ok(()), make_directory)?;
+    make_parents(to)?;
     fs::rename(from, to).context(|| format!("cannot move {}", from.display()))
 }
 
 pub(crate) fn make_directory(dir: &Path) -> Result<(), Failure> {
     fs::create_dir_all(dir).context(|| format!("cannot create {}", dir.display()))
+}
+
+fn make_parents(path: &Path) -> Result<(), Failure> {
+    path.parent().map_or(Ok(()), make_directory)
 }
 
 pub(crate) fn temporary_directory() -> Result<TempDir, Failure> {
@@ -104,7 +109,7 @@ pub(crate) fn temporary_directory() -> Result<TempDir, Failure> {
 
 /// Writes a file, and creates its parents.
 pub(crate) fn write(file: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
-    file.parent().map_or(Ok(()), make_directory)?;
+    make_parents(file)?;
     fs::write(file, contents).context(|| format!("cannot write {}", file.display()))
 }
 
@@ -113,10 +118,14 @@ pub(crate) fn output_of(command: &mut Command) -> Result<String, Failure> {
     let program = command.get_program().to_owned();
     let output = command.stdin(Stdio::null()).output();
     let output = output.context(|| format!("cannot run {}", program.display()))?;
-    let [out, error] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+
+    let out = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
         return Ok(out.into_owned());
     }
-    let (program, status) = (program.display(), output.status);
+
+    let program = program.display();
+    let status = output.status;
+    let error = String::from_utf8_lossy(&output.stderr);
     Err(Failure::new(format!("{program} ended with {status}: {}{out}", error.trim())))
 }

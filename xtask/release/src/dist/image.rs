@@ -117,6 +117,7 @@ pub(crate) fn unpack(
     let blob = |descriptor: &Value| layout.path().join(blob_path(descriptor));
     extract(file, layout.path())?;
 
+    // The tag of a combined image names a second index, which lists the architectures.
     let mut index = read_json(&layout.path().join("index.json"))?;
     if index["manifests"][0]["mediaType"] == INDEX_TYPE {
         index = read_json(&blob(&index["manifests"][0]))?;
@@ -187,6 +188,7 @@ fn add_blob(layout: &Path, file: &Path, kind: &str) -> Result<Value, Failure> {
     let size = fs::metadata(file).context(|| format!("cannot read {}", file.display()))?.len();
     let digest = sha256(file)?;
     rename(file, &layout.join("blobs/sha256").join(&digest))?;
+
     let kind = format!("application/vnd.oci.image.{kind}");
     Ok(json!({ "mediaType": kind, "digest": format!("sha256:{digest}"), "size": size }))
 }
@@ -239,7 +241,9 @@ mod tests {
     #[test]
     fn the_image_has_the_resolver_and_every_library_beside_the_c_library() {
         let work = tempfile::tempdir().unwrap();
-        let (host, root) = (work.path().join("host"), work.path().join("root"));
+        let host = work.path().join("host");
+        let root = work.path().join("root");
+
         let libraries = ["libc.so.6", "libnss_files.so.2", "libnss_dns.so.2", "libresolv.so.2"];
         let files = libraries.map(|name| format!("lib/{name}"));
         for file in files.iter().map(String::as_str).chain(BINARIES) {
@@ -247,6 +251,7 @@ mod tests {
         }
         write(&host.join("gcc/libgcc_s.so.1"), "").unwrap();
         write(&host.join("ld.so"), "").unwrap();
+
         let ldd = r#"#!/bin/sh
             found() { printf '\t%s => %s (0x1)\n' "${1##*/}" "$HOST/$1"; }
             printf '\tlinux-vdso.so.1 (0x1)\n\t%s (0x1)\n' "$HOST/ld.so"

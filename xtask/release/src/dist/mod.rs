@@ -60,6 +60,7 @@ pub(crate) struct Options {
     output: Option<PathBuf>,
 }
 
+/// The paths of the three packages for one architecture.
 #[derive(Debug)]
 pub(crate) struct Packages {
     pub(crate) archive: PathBuf,
@@ -137,7 +138,7 @@ fn build(
     host_profile: Profile,
     packer: Packer,
 ) -> Result<Vec<PathBuf>, Failure> {
-    // First, because a missing tool should not be found after minutes of compiling.
+    // The tools are checked first, so that a missing one is reported before minutes of compiling.
     let targets = prepare_targets(options)?;
     let output = options.output.clone().unwrap_or(workspace::target_directory()?.join("dist"));
     make_directory(&output)?;

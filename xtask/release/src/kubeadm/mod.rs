@@ -12,7 +12,7 @@ mod restore;
 use std::env;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, Profile, succeed};
@@ -44,22 +44,17 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let find = |path: &Path| path.canonicalize().context(|| format!("no {}", path.display()));
-    let (server, backup) = match (&options.server, &options.binaries) {
-        (Some(server), _) => (find(server)?, options.backup.as_deref().map(find).transpose()?),
-        (None, Some(dir)) => (find(&dir.join("kv-server"))?, Some(find(&dir.join("kv-backup"))?)),
-        (None, None) => (
-            workspace::build_programs(Profile::Test)?.server,
-            Some(workspace::build_backup(Profile::Test)?),
-        ),
-    };
+    let (server, backup) = find_binaries(options)?;
+
     if options.isolated {
         let work = tempfile::tempdir().context(|| "cannot create a directory".into())?;
         return check(&server, backup.as_deref(), work.path()).map_err(|failure| {
             Failure::new(format!("{failure}\nthe logs are in {}", work.keep().display()))
         });
     }
-    // The end of the first process ends all others in its namespace.
+
+    // This binary runs again in new namespaces. When that process exits, the kernel kills all
+    // others in its PID namespace.
     let mut unshare = Command::new("unshare");
     unshare.args(["--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]);
     unshare.arg(env::current_exe().context(|| "cannot find xtask".into())?);
@@ -72,39 +67,43 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     succeed(&mut unshare)
 }
 
+/// Returns the paths of the server and, if the restore is to be tested, of `kv-backup`.
+fn find_binaries(options: &Options) -> Result<(PathBuf, Option<PathBuf>), Failure> {
+    let find = |path: &Path| path.canonicalize().context(|| format!("no {}", path.display()));
+
+    if let Some(server) = &options.server {
+        let server = find(server)?;
+        let backup = options.backup.as_deref().map(find).transpose()?;
+        return Ok((server, backup));
+    }
+
+    if let Some(dir) = &options.binaries {
+        let server = find(&dir.join("kv-server"))?;
+        let backup = find(&dir.join("kv-backup"))?;
+        return Ok((server, Some(backup)));
+    }
+
+    let server = workspace::build_programs(Profile::Test)?.server;
+    let backup = workspace::build_backup(Profile::Test)?;
+    Ok((server, Some(backup)))
+}
+
+/// Takes a control plane through its life: init, join, member loss, upgrade, restore and reset.
 fn check(server: &Path, backup: Option<&Path>, work: &Path) -> Result<(), Failure> {
     symlink(server, work.join("etcd")).context(|| "cannot link the server".into())?;
     output_of(Command::new("sh").args(["-ec", "ip link add hub type bridge; ip link set hub up"]))?;
     let [first, second, third] = [1, 2, 3].map(|number| Node::create(number, work));
     let [first, second, third] = [first?, second?, third?];
-    let version = first.sh("kubeadm version -o short")?;
-    let version = version.split(['+', '-']).next().unwrap_or_default().trim();
-    first.write_config(&format!(
-        "kind: InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: 10.77.0.1}}\n\
-         nodeRegistration: {{name: cp1}}\n---\napiVersion: kubeadm.k8s.io/v1beta4\n\
-         kind: ClusterConfiguration\nkubernetesVersion: {version}\n\
-         controlPlaneEndpoint: {ENDPOINT}\n"
-    ))?;
-    let init = |phase: &str| first.sh(&format!("kubeadm init phase {phase} --config /etc/kubeadm"));
-    for phase in ["certs all", "kubeconfig all", "etcd local", "control-plane apiserver"] {
-        init(phase)?;
-    }
-    let mut first_member = first.start_pod("etcd")?;
-    let api_server = first.start_pod("kube-apiserver")?;
-    first.until(&format!("{KUBECTL} get --raw /readyz"))?;
-    first.until(&format!("{KUBECTL} -n kube-system create serviceaccount default"))?;
-    first.register("etcd")?;
-    init("upload-config all")?;
-    init("bootstrap-token")?;
-    first.sh(&format!("{KUBECTL} create configmap before --from-literal=members=1"))?;
-    println!("kubeadm {version}: the first member carries an API server");
 
-    let [second_member, third_member] = [second.join(&first)?, third.join(&first)?];
-    // Only a majority of three real voters can commit this.
+    let (mut first_member, api_server) = init_control_plane(&first)?;
+    let second_member = second.join(&first)?;
+    let third_member = third.join(&first)?;
+
+    // Without the first member, the second is ready only if both new members really vote.
     first_member.kill().and_then(|()| first_member.wait()).context(|| "cannot stop cp1".into())?;
-    second.until("curl -fsS http://127.0.0.1:2381/readyz")?;
+    second.retry("curl -fsS http://127.0.0.1:2381/readyz")?;
     let first_member = first.start_pod("etcd")?;
-    first.until(&format!("{KUBECTL} create configmap after --from-literal=members=3"))?;
+    first.retry(&format!("{KUBECTL} create configmap after --from-literal=members=3"))?;
     println!("the cluster has survived the loss and the return of its first member");
 
     third.identify()?;
@@ -117,20 +116,57 @@ fn check(server: &Path, backup: Option<&Path>, work: &Path) -> Result<(), Failur
         restore::deleted_namespace(members, api_server, &work.join("snapshot.db"))?;
     }
 
+    reset_third_node(&first, &third)
+}
+
+/// Runs the phases of `kubeadm init`. Returns the processes of the member and of the API server.
+fn init_control_plane(first: &Node) -> Result<(Child, Child), Failure> {
+    let version = first.sh("kubeadm version -o short")?;
+    let version = version.split(['+', '-']).next().unwrap_or_default().trim();
+    first.write_config(&format!(
+        "kind: InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: 10.77.0.1}}\n\
+         nodeRegistration: {{name: cp1}}\n---\napiVersion: kubeadm.k8s.io/v1beta4\n\
+         kind: ClusterConfiguration\nkubernetesVersion: {version}\n\
+         controlPlaneEndpoint: {ENDPOINT}\n"
+    ))?;
+
+    let init = |phase: &str| first.sh(&format!("kubeadm init phase {phase} --config /etc/kubeadm"));
+    for phase in ["certs all", "kubeconfig all", "etcd local", "control-plane apiserver"] {
+        init(phase)?;
+    }
+
+    let member = first.start_pod("etcd")?;
+    let api_server = first.start_pod("kube-apiserver")?;
+    first.retry(&format!("{KUBECTL} get --raw /readyz"))?;
+
+    first.retry(&format!("{KUBECTL} -n kube-system create serviceaccount default"))?;
+    first.register("etcd")?;
+    init("upload-config all")?;
+    init("bootstrap-token")?;
+
+    first.sh(&format!("{KUBECTL} create configmap before --from-literal=members=1"))?;
+    println!("kubeadm {version}: the first member carries an API server");
+    Ok((member, api_server))
+}
+
+/// Lets kubeadm remove the third member, and checks that two voters and the objects remain.
+fn reset_third_node(first: &Node, third: &Node) -> Result<(), Failure> {
     let reset = third.sh("kubeadm reset phase remove-etcd-member 2>&1")?;
+
     let members = first.sh(
         "cd /etc/kubernetes/pki/etcd; curl -fsS --cacert ca.crt --cert healthcheck-client.crt \
          --key healthcheck-client.key https://127.0.0.1:2379/v3/cluster/member/list \
          -d '{\"linearizable\": true}'",
     )?;
     let is_listed = |name| members.contains(&format!("\"name\":\"{name}\""));
-    if ["cp1", "cp2", "cp3"].map(is_listed) != [true, true, false] || members.contains("isLearner")
-    {
+    let is_only_third_removed = is_listed("cp1") && is_listed("cp2") && !is_listed("cp3");
+    if !is_only_third_removed || members.contains("isLearner") {
         return Err(Failure::new(format!(
             "after the reset of cp3, the members are {members}: {reset}"
         )));
     }
-    first.until(&format!("{KUBECTL} get configmap before after"))?;
+
+    first.retry(&format!("{KUBECTL} get configmap before after"))?;
     println!("kubeadm reset has removed cp3, and no object is lost");
     Ok(())
 }

@@ -15,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(super) const KUBECTL: &str = "kubectl --kubeconfig /etc/kubernetes/super-admin.conf";
 
+/// The patch that marks a pod as running.
 const RUNNING: &str = r#"{"status": {"phase": "Running"}}"#;
 
 /// A machine of the control plane.
@@ -27,24 +28,30 @@ pub(super) struct Node {
 }
 
 impl Node {
+    /// Creates the namespaces of node `cpNUMBER`, and connects the node to the bridge `hub`.
     pub(super) fn create(number: u8, work: &Path) -> Result<Self, Failure> {
         let dir = work.join(format!("cp{number}"));
-        let created =
-            ["etc/kubernetes", "lib"].iter().try_for_each(|it| fs::create_dir_all(dir.join(it)));
-        created.context(|| format!("cannot create {}", dir.display()))?;
+        for subdirectory in ["etc/kubernetes", "lib"] {
+            fs::create_dir_all(dir.join(subdirectory))
+                .context(|| format!("cannot create {}", dir.display()))?;
+        }
+
         let mut keeper = Command::new("unshare");
         keeper.args(["--net", "--mount", "--uts", "sh", "-ec"]).current_dir(&dir).arg(format!(
             "cp /etc/passwd /etc/hosts etc; mount --bind etc /etc; mount --bind lib /var/lib; \
              hostname cp{number}; touch /etc/ready; exec sleep infinity"
         ));
         let keeper = keeper.spawn().context(|| "cannot run unshare".into())?;
+
         let node = Self { number, dir, keeper };
-        node.until("test -e /etc/ready")?;
+        node.retry("test -e /etc/ready")?;
+
         output_of(Command::new("sh").arg("-ec").arg(format!(
             "ip link add cp{number} type veth peer name eth0 netns {}; \
              ip link set cp{number} master hub up",
             node.keeper.id()
         )))?;
+
         // kubeadm looks for a default route, even if it is given an address.
         node.sh(&format!(
             "ip link set lo up; ip address add 10.77.0.{number}/24 dev eth0; ip link set eth0 up; \
@@ -57,19 +64,21 @@ impl Node {
     fn command(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--net", "--mount", "--uts", "--target", &self.keeper.id().to_string()]);
+
         let path = env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}/..:{path}", self.dir.display())).env("HOME", &self.dir);
         command.env("NO_PROXY", "*").env("no_proxy", "*").stdin(Stdio::null());
         command
     }
 
+    /// Runs a shell script on this node, and returns its output.
     pub(super) fn sh(&self, script: &str) -> Result<String, Failure> {
         output_of(self.command().args(["sh", "-ec", script]))
             .context(|| format!("cp{}: {script}", self.number))
     }
 
     /// Retries a script until it succeeds.
-    pub(super) fn until(&self, script: &str) -> Result<String, Failure> {
+    pub(super) fn retry(&self, script: &str) -> Result<String, Failure> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.sh(script) {
@@ -106,7 +115,8 @@ impl Node {
 
     /// Waits for the manifest of a static pod, and runs its command.
     pub(super) fn start_pod(&self, name: &str) -> Result<Child, Failure> {
-        let manifest = self.until(&format!("grep '' /etc/kubernetes/manifests/{name}.yaml"))?;
+        // Unlike `cat`, `grep` fails while the file is still empty.
+        let manifest = self.retry(&format!("grep '' /etc/kubernetes/manifests/{name}.yaml"))?;
         let command = manifest.lines().skip_while(|line| *line != "  - command:").skip(1);
         self.start(name, command.map_while(|line| line.strip_prefix("    - ")))
     }
@@ -116,15 +126,17 @@ impl Node {
         let node = format!("cp{}", self.number);
         let rename = format!("s/^  name: {name}$/&-{node}/; s/^spec:$/&\\n  nodeName: {node}/");
         let manifest = format!("/etc/kubernetes/manifests/{name}.yaml");
-        let (kubectl, pod) = (format!("{KUBECTL} -n kube-system"), format!("pod/{name}-{node}"));
-        // kubeadm takes a new hash for a restart of the pod.
+        let kubectl = format!("{KUBECTL} -n kube-system");
+        let pod = format!("pod/{name}-{node}");
+
+        // kubeadm interprets a new hash as a restart of the pod.
         let script = format!(
             "{kubectl} delete {pod} --force --ignore-not-found; \
              sed '{rename}' {manifest} | {kubectl} create -f -; \
              {kubectl} annotate {pod} kubernetes.io/config.hash=$(date +%s%N); \
              {kubectl} patch {pod} --subresource status -p '{RUNNING}'"
         );
-        self.until(&script).map(drop)
+        self.retry(&script).map(drop)
     }
 
     /// Creates what kubeadm knows a node by: the kubelet's certificate, its object and its pods.
@@ -135,11 +147,13 @@ impl Node {
             "annotations": { "kubeadm.alpha.kubernetes.io/cri-socket": "unix:///none" },
         });
         let node = serde_json::json!({ "apiVersion": "v1", "kind": "Node", "metadata": metadata });
+
         self.sh(&format!(
             "kubeadm init phase kubeconfig kubelet --node-name {name}; \
              kubeadm join phase control-plane-prepare control-plane --config /etc/kubeadm; \
              echo '{node}' | {KUBECTL} create -f -"
         ))?;
+
         let pods = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
         pods.into_iter().try_for_each(|pod| self.register(pod))
     }
@@ -149,42 +163,50 @@ impl Node {
         let command = "kubeadm upgrade node phase control-plane \
                        --kubeconfig /etc/kubernetes/super-admin.conf";
         let mut kubeadm = self.start("upgrade", command.split(' '))?;
+
         // The version stays, but the new manifest lacks the flags for joining.
-        self.until("grep -L initial-cluster-state /etc/kubernetes/manifests/etcd.yaml | grep .")?;
+        self.retry("grep -L initial-cluster-state /etc/kubernetes/manifests/etcd.yaml | grep .")?;
         self.stop(&mut member)?;
         let member = self.start_pod("etcd")?;
         self.register("etcd")?;
+
         if !kubeadm.wait().is_ok_and(|status| status.success()) {
             return Err(Failure::new(format!("kubeadm could not upgrade cp{}", self.number)));
         }
-        self.until("curl -fsS http://127.0.0.1:2381/readyz")?;
+        self.retry("curl -fsS http://127.0.0.1:2381/readyz")?;
         Ok(member)
     }
 
     /// Lets kubeadm add this node as a learner, and promote it. Returns the member's process.
     pub(super) fn join(&self, first: &Self) -> Result<Child, Failure> {
         let number = self.number;
+
         // These are the files that `--upload-certs` would carry.
         self.sh(&format!(
             "cd {}/etc/kubernetes; cp --parents super-admin.conf pki/ca.* pki/sa.* \
              pki/front-proxy-ca.* pki/etcd/ca.* /etc/kubernetes",
             first.dir.display()
         ))?;
+
         self.write_config(&format!(
             "kind: JoinConfiguration\nnodeRegistration: {{name: cp{number}}}\n\
              controlPlane: {{localAPIEndpoint: {{advertiseAddress: 10.77.0.{number}}}}}\n\
              discovery: {{file: {{kubeConfigPath: /etc/kubernetes/super-admin.conf}}}}\n"
         ))?;
+
         let phase = |name| format!("kubeadm join phase {name} --config /etc/kubeadm");
         self.sh(&phase("control-plane-prepare certs"))?;
         self.sh(&phase("control-plane-prepare kubeconfig"))?;
+
+        // kubeadm runs in the background, because this process must start the member meanwhile.
         let mut kubeadm = self.start("join", phase("etcd-join").split(' '))?;
         let member = self.start_pod("etcd")?;
         if !kubeadm.wait().is_ok_and(|status| status.success()) {
             return Err(Failure::new(format!("kubeadm could not join cp{number}")));
         }
+
         self.register("etcd")?;
-        self.until("curl -fsS http://127.0.0.1:2381/readyz")?;
+        self.retry("curl -fsS http://127.0.0.1:2381/readyz")?;
         println!("cp{number} has joined as a learner, and was promoted");
         Ok(member)
     }

@@ -29,30 +29,36 @@ pub(super) fn deleted_namespace(
     mut api_server: Child,
     snapshot: &Path,
 ) -> Result<(), Failure> {
-    let (first, snapshot) = (members[0].0, snapshot.display());
+    let first = members[0].0;
+    let snapshot = snapshot.display();
     let kubectl = format!("{KUBECTL} --namespace shop");
+
     let recipient = first.sh(&format!("kv-backup keygen {KEY} | grep -o 'age1[a-z0-9]*'"))?;
     let run = format!("kv-backup run {ARCHIVE} --recipient {recipient} {CONNECTION}");
     let mut archiver = first.start("kv-backup", run.split_whitespace())?;
+
     // The namespace comes after the full backup, so that only the archived log has it.
-    first.until(&format!("kv-backup restore {ARCHIVE} -i {KEY} -o /var/lib/first.snap"))?;
-    first.until(&format!("{KUBECTL} create namespace shop"))?;
+    first.retry(&format!("kv-backup restore {ARCHIVE} -i {KEY} -o /var/lib/first.snap"))?;
+    first.retry(&format!("{KUBECTL} create namespace shop"))?;
     first.sh(&format!(
         "{kubectl} create configmap prices --from-literal=tea=3; \
          {kubectl} create secret generic token --from-literal=token=sesame; \
          {kubectl} create deployment web --image=web"
     ))?;
-    // With the UIDs, the resource versions and the contents.
+
+    // The YAML includes the UIDs, the resource versions and the contents.
     let describe = format!("{kubectl} get namespace/shop {OBJECTS} --output yaml");
     let before = first.sh(&describe)?;
+
     // The time is rounded down to a second, which must lie after the last write.
     let time = first.sh("sleep 1; date -u +%FT%TZ; sleep 1")?;
     let time = time.trim();
 
     delete_namespace(first)?;
     first.sh(&format!("{KUBECTL} create configmap too-late"))?;
-    // This fails until the archive has reached that time.
-    let restored = first.until(&format!(
+
+    // The restore fails until the archive has reached that time.
+    let restored = first.retry(&format!(
         "kv-backup restore {ARCHIVE} --identity {KEY} --at {time} --format etcd -o {snapshot}"
     ))?;
     print!("the namespace shop is deleted\n{restored}");
@@ -62,6 +68,7 @@ pub(super) fn deleted_namespace(
     for (node, member) in &mut members {
         node.stop(member)?;
     }
+
     for (node, _) in &members {
         let number = node.number;
         node.sh(&format!(
@@ -73,10 +80,12 @@ pub(super) fn deleted_namespace(
         node.start_pod("etcd")?;
     }
     for (node, _) in &members {
-        node.until("curl -fsS http://127.0.0.1:2381/readyz")?;
+        node.retry("curl -fsS http://127.0.0.1:2381/readyz")?;
     }
+
     first.start_pod("kube-apiserver")?;
-    first.until(&format!("{KUBECTL} get --raw /readyz"))?;
+    first.retry(&format!("{KUBECTL} get --raw /readyz"))?;
+
     let after = first.sh(&describe)?;
     if after != before {
         return Err(Failure::new(format!("the objects were\n{before}\nbut are now\n{after}")));
@@ -88,8 +97,9 @@ pub(super) fn deleted_namespace(
     // The archiver was left running, and must have noticed that the cluster is a new one.
     let now = first.sh("date -u +%FT%TZ")?;
     first
-        .until(&format!("kv-backup restore {ARCHIVE} -i {KEY} -o /var/lib/new.snap --at {now}"))?;
+        .retry(&format!("kv-backup restore {ARCHIVE} -i {KEY} -o /var/lib/new.snap --at {now}"))?;
     first.sh(&format!("kv-backup verify {ARCHIVE} --identity {KEY}"))?;
+
     let status = first.stop(&mut archiver)?;
     if !status.success() {
         return Err(Failure::new(format!("kv-backup ended with {status}")));

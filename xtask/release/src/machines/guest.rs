@@ -98,11 +98,9 @@ impl Guest {
 
             // An interrupted build can leave this machine's /dev mounted in the tree.
             let mut remove = Command::new("rm");
-            succeed(remove.args(["-rf", "--one-file-system"]).args([
-                &stamp,
-                &guest.tree,
-                &guest.image,
-            ]))?;
+            remove.args(["-rf", "--one-file-system"]).args([&stamp, &guest.tree, &guest.image]);
+            succeed(&mut remove)?;
+
             guest.build()?;
             write(&stamp, recipe)?;
         }

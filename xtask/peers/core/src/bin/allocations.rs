@@ -26,9 +26,11 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     let rows = [1, 16, 256].map(|depth| row(Case::at_depth(depth)));
     let differs: (_, fn(&Case) -> String) = ("depth", |case| case.depth.to_string());
     report::print("Allocations a command, three nodes, 16 bytes", differs, &rows);
+
     let Some(path) = &options.json else {
         return ExitCode::SUCCESS;
     };
@@ -42,12 +44,14 @@ fn main() -> ExitCode {
 }
 
 fn row(case: Case) -> Row {
-    let (ours, peer) = (count::<RaftCore>(case), count::<RaftRs>(case));
+    let (our_allocations, our_bytes) = count::<RaftCore>(case);
+    let (peer_allocations, peer_bytes) = count::<RaftRs>(case);
+
     let figures = vec![
-        ("raft_core_allocs", ours.0),
-        ("raft_core_bytes", ours.1),
-        ("raft_rs_allocs", peer.0),
-        ("raft_rs_bytes", peer.1),
+        ("raft_core_allocs", our_allocations),
+        ("raft_core_bytes", our_bytes),
+        ("raft_rs_allocs", peer_allocations),
+        ("raft_rs_bytes", peer_bytes),
     ];
     Row { case, figures }
 }
@@ -56,12 +60,15 @@ fn row(case: Case) -> Row {
 #[expect(clippy::cast_precision_loss, reason = "a rounded figure is what is wanted")]
 fn count<C: Cluster>(case: Case) -> (f64, f64) {
     const COMMANDS: usize = 1 << 20;
+
     let mut cluster = C::start(case.nodes, case.command_bytes);
     let batches = COMMANDS / case.depth;
     (0..batches).for_each(|_| cluster.commit(case.depth));
+
     let region = Region::new(COUNTING);
     (0..batches).for_each(|_| cluster.commit(case.depth));
     let change = region.change();
+
     let per_command = |count: usize| count as f64 / (batches * case.depth) as f64;
     let bytes = change.bytes_allocated;
     (per_command(change.allocations + change.reallocations), per_command(bytes))

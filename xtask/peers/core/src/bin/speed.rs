@@ -10,7 +10,7 @@ use bench_core::peer::RaftRs;
 use bench_core::report::{self, Row};
 use bench_core::rounds::{self, Pair};
 
-/// Name and contents of a column.
+/// The first column of a table: the name of the parameter that varies, and its value in a case.
 type Differs = (&'static str, fn(&Case) -> String);
 
 fn main() -> ExitCode {
@@ -21,6 +21,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     match run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
@@ -35,11 +36,13 @@ fn run(options: &Options) -> io::Result<()> {
         "Medians of {} interleaved rounds of {:?} each; the ratio is the median of the rounds'.",
         options.rounds, options.slice
     );
+
     let depths = [1, 16, 256].map(Case::at_depth);
     let differs: Differs = ("depth", |case| case.depth.to_string());
     let title = "Three nodes, 16 bytes, raft-rs driven as its documentation does";
     let pairs = rounds::compare::<Documented>(&depths, options);
     show("depth-documented", title, differs, &pairs, options)?;
+
     let title = "Three nodes, 16 bytes, raft-rs driven as fast as we know how, here and below";
     let pairs = rounds::compare::<RaftRs>(&depths, options);
     show("depth", title, differs, &pairs, options)?;

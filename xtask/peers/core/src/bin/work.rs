@@ -11,6 +11,7 @@ use bench_core::peer::RaftRs;
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args().skip(1).collect();
     let numbers: Option<Vec<usize>> = args.iter().skip(1).map(|arg| arg.parse().ok()).collect();
+
     match (args.first().map(String::as_str), numbers.as_deref()) {
         (Some("raft-core"), Some(&[depth, batches])) => work::<RaftCore>(depth, batches),
         (Some("raft-rs"), Some(&[depth, batches])) => work::<RaftRs>(depth, batches),

@@ -128,6 +128,8 @@ impl Container<'_> {
         let console = self.directory.path().join("console");
         make_directory(&self.cgroup)?;
 
+        // Each command executes the next: join the cgroup, enter the site's network, create the
+        // other namespaces, and run `BOOT`.
         let mut nspawn = tethered("sh");
         nspawn.args(["-ec", r#"echo $$ >"$0/cgroup.procs"; exec "$@""#]).arg(&self.cgroup);
         nspawn.args(["nsenter", "--net", "--target", &self.site.network.id().to_string()]);
@@ -135,16 +137,14 @@ impl Container<'_> {
         nspawn.args(["sh", "-ec", BOOT]).current_dir(&self.directory);
         nspawn.env("NAME", &self.name).env("TREE", &self.site.tree);
         nspawn.env("PACKAGES", &self.site.packages).env("SHARED", self.site.shared.path());
+
         redirect(&mut nspawn, &console)?;
         self.nspawn = Some(nspawn.spawn().context(|| "cannot run setpriv".into())?);
 
         wait_for("systemd to start", || self.has_exited() || self.systemd_pid().is_some())?;
         if self.has_exited() {
-            return Err(Failure::new(format!(
-                "cannot boot {}:\n{}",
-                self.name,
-                read_text(&console)?
-            )));
+            let output = read_text(&console)?;
+            return Err(Failure::new(format!("cannot boot {}:\n{output}", self.name)));
         }
         self.wait_until("systemctl is-active basic.target")
     }

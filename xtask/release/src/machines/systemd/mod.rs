@@ -53,6 +53,7 @@ pub(crate) struct Options {
 /// Runs the selected scenarios, or all of them.
 pub(crate) fn run(Options { scenarios, source }: &Options) -> Result<(), Failure> {
     require("cargo xtask systemd", &["systemd-nspawn", "ip"])?;
+
     let work = temporary_directory()?;
     let packages = source.stage(work.path())?;
     copy_file(&previous_package(work.path())?, &packages.join("previous.deb"))?;
@@ -82,12 +83,14 @@ fn previous_package(work: &Path) -> Result<PathBuf, Failure> {
     let mut dist = Command::new(binaries.join("xtask"));
     dist.args(["dist", "--no-etcd-tools", "--binaries"]).arg(&binaries);
     let printed = output_of(dist.arg("--output").arg(work.join("previous")))?;
+
     let package = printed
         .lines()
         .map(Path::new)
         .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
         .ok_or_else(|| Failure::new(format!("the release built no Debian package: {printed}")))?;
 
+    // With the rename, an interrupted run cannot leave half a package in the cache.
     let partial = cached.with_extension("partial");
     copy_file(package, &partial)?;
     std::fs::rename(partial, &cached).context(|| format!("cannot create {}", cached.display()))?;

@@ -68,6 +68,7 @@ pub(super) fn upgrade(site: &Site) -> Result<(), Failure> {
     cluster.check("a restore from the archive that both releases wrote")
 }
 
+/// Returns a command that fails while a service still runs a binary that has been replaced.
 fn runs_installed_binary(service: &str) -> String {
     format!("test /proc/$(systemctl show {service} -P MainPID)/exe -ef /usr/bin/{service}")
 }
@@ -75,6 +76,7 @@ fn runs_installed_binary(service: &str) -> String {
 #[derive(Clone, Copy, Debug)]
 enum Package {
     Current,
+    /// The package of [`xtask::releases::LATEST`].
     Previous,
 }
 
@@ -91,8 +93,8 @@ struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     fn set_up(site: &'a Site, package: Package) -> Result<Self, Failure> {
         let nodes = (1..=3).map(|number| prepare_machine(site, number, package));
-        let cluster =
-            Self { nodes: nodes.collect::<Result<_, _>>()?, package, written: Vec::new() };
+        let nodes = nodes.collect::<Result<_, _>>()?;
+        let cluster = Self { nodes, package, written: Vec::new() };
 
         let first = &cluster.nodes[0];
         cluster.configure(1, "")?;
@@ -104,6 +106,7 @@ impl<'a> Cluster<'a> {
         first.expect(&format!("{CLI} auth status"), "authentication is enabled; you are root")?;
         cluster.add_other_nodes()?;
 
+        // The application gets a certificate, and access to one prefix.
         first.run(&format!(
             "{CLI} role add app
             {CLI} role grant app readwrite app/ --prefix
@@ -111,6 +114,7 @@ impl<'a> Cluster<'a> {
             {CLI} cert client app --out /shared/app"
         ))?;
 
+        // The archiver gets a user of its own, and encrypts the archive.
         first.run(&format!(
             "{CLI} user add backup --role root --no-password
             mkdir -p /etc/kv-backup

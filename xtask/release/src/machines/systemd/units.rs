@@ -11,6 +11,7 @@ const DROP_IN: &str = "/etc/systemd/system/kv-server.service.d/override.conf";
 const PUT: &str = "kv-cli --timeout 60s put colour green";
 const GET: &str = "kv-cli --timeout 60s get colour";
 
+/// Boots a machine, installs the package, and writes `options` to the configuration file.
 fn install<'a>(site: &'a Site, options: &str) -> Result<Container<'a>, Failure> {
     let node = site.boot("node")?;
     node.run("dpkg -i /packages/quorate.deb")?;
@@ -64,6 +65,7 @@ fn survive_failed_mounts(node: &mut Container<'_>, mount_point: &str) -> Result<
     let options = "none bind,nofail,_netdev,x-systemd.requires=attach.service";
     node.write("/etc/fstab", &format!("/disk {mount_point} {options}\n/share /mnt {options}"))?;
     node.write("/etc/kv-backup.env", "KV_BACKUP_URL=/mnt/archive")?;
+
     node.run(&format!(
         "install -d -o kv-backup /mnt /share
         touch /run/attached

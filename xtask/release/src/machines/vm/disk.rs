@@ -118,6 +118,7 @@ impl Disk {
                 }
                 COMMAND_FLUSH => {
                     if self.flush() == OnFlush::Stall {
+                        // The flush gets no reply, and later requests are discarded.
                         return io::copy(&mut reader, &mut io::sink()).map(drop);
                     }
                 }

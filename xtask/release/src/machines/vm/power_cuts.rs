@@ -118,7 +118,8 @@ impl PowerCutTest<'_> {
         let minimum_writes = 10 + random_below(20);
         for cluster in &self.clusters {
             wait_for(&vm, "the writes", || {
-                Ok(count_acknowledged(&self.hardware.reports()?, cluster.name)? >= minimum_writes)
+                let reports = self.hardware.reports()?;
+                Ok(count_acknowledged(&reports, cluster.name)? >= minimum_writes)
             })?;
         }
 
@@ -132,11 +133,15 @@ impl PowerCutTest<'_> {
         let reports = self.hardware.reports()?;
         for cluster in &mut self.clusters {
             let numbers = 1..=count_acknowledged(&reports, cluster.name)?;
-            cluster
-                .acknowledged
-                .extend(numbers.map(|number| format!("{prefix}{number}\t{number}")));
+            let writes = numbers.map(|number| format!("{prefix}{number}\t{number}"));
+            cluster.acknowledged.extend(writes);
         }
-        Ok(self.disks.iter().map(|disk| disk.lose_power(|| random_below(100) < loss_percent)).sum())
+
+        let mut lost_sectors = 0;
+        for disk in &self.disks {
+            lost_sectors += disk.lose_power(|| random_below(100) < loss_percent);
+        }
+        Ok(lost_sectors)
     }
 
     /// Returns a message for each node that lacks acknowledged writes.

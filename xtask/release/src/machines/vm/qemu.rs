@@ -52,9 +52,8 @@ pub(super) fn package_disk(staged: &Path) -> Result<PathBuf, Failure> {
 
     let image = staged.with_extension("img");
     let mut pack = Command::new("mke2fs");
-    output_of(
-        pack.args(["-t", "ext4", "-O", "^has_journal", "-d"]).args([staged, &image]).arg("2G"),
-    )?;
+    pack.args(["-t", "ext4", "-O", "^has_journal", "-d"]).args([staged, &image]).arg("2G");
+    output_of(&mut pack)?;
     Ok(image)
 }
 
@@ -106,14 +105,9 @@ impl Hardware {
 
         let (agent, port) = UnixStream::pair().context(|| "cannot create a socket".into())?;
         qemu.stdin(OwnedFd::from(port)).args(["-chardev", "socket,id=agent,fd=0"]);
-        qemu.args([
-            "-serial",
-            "file:console",
-            "-serial",
-            "chardev:agent",
-            "-serial",
-            "file:reports",
-        ]);
+        for serial_port in ["file:console", "chardev:agent", "file:reports"] {
+            qemu.args(["-serial", serial_port]);
+        }
 
         let process = qemu.spawn().context(|| "cannot run QEMU".into())?;
         // The command's copy of the socket would hide an exit of QEMU.
@@ -148,6 +142,7 @@ impl Vm {
         drop(self);
     }
 
+    /// Reads a response of the agent: the output, a NUL byte, and a line with the exit code.
     fn receive(&self) -> io::Result<Outcome> {
         self.agent.set_read_timeout(Some(TIMEOUT))?;
         let mut reader = BufReader::new(&self.agent);
