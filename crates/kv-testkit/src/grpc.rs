@@ -12,8 +12,15 @@ use prost::bytes::{Buf, Bytes, BytesMut};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-/// How much may arrive before it is read.
+/// The flow control window: how many unread bytes the server may have sent.
 const WINDOW_BYTES: u32 = 16 << 20;
+
+/// Each message is preceded by a compression flag, and by its length in four bytes.
+const PREFIX_BYTES: usize = 5;
+
+// gRPC status codes.
+const DEADLINE_EXCEEDED: u16 = 4;
+const UNAVAILABLE: u16 = 14;
 
 #[derive(Debug)]
 pub struct Client {
@@ -22,21 +29,15 @@ pub struct Client {
     address: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The status of a failed call.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message} (code {code})")]
 pub struct Failure {
-    /// The code of gRPC.
+    /// The gRPC status code.
     pub code: u16,
     /// The text, as it is on the wire.
     pub message: String,
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (code {})", self.message, self.code)
-    }
-}
-
-impl std::error::Error for Failure {}
 
 impl Client {
     pub fn connect(address: &str) -> io::Result<Self> {
@@ -53,6 +54,7 @@ impl Client {
             tokio::spawn(connection);
             Ok::<_, io::Error>(requests)
         };
+
         let requests = runtime.block_on(connected)?;
         Ok(Self { runtime, requests, address: address.to_owned() })
     }
@@ -66,8 +68,9 @@ impl Client {
         let mut stream = self.open(method, &[])?;
         stream.send(request);
         stream.finish();
+
         let response = stream.receive()?;
-        // The status comes after it.
+        // The status is in the trailers, which follow the response.
         let end = stream.receive::<A>()?;
         match (response, end) {
             (Some(response), None) => Ok(response),
@@ -90,7 +93,10 @@ impl Client {
 
         let mut receive = || {
             let received = stream.receive_within(time.saturating_sub(started.elapsed()));
-            received.ok_or_else(|| Failure { code: 4, message: "deadline exceeded".into() })?
+            received.ok_or_else(|| Failure {
+                code: DEADLINE_EXCEEDED,
+                message: "deadline exceeded".into(),
+            })?
         };
         match (receive()?, receive()?) {
             (Some(response), None) => Ok(response),
@@ -134,13 +140,14 @@ impl Client {
                 request.headers_mut().insert(*name, value.parse().map_err(broken)?);
             }
         }
+
         let mut requests = self.runtime.block_on(self.requests.clone().ready()).map_err(broken)?;
         let (response, sender) = requests.send_request(request, false).map_err(broken)?;
         Ok(Stream {
             runtime: &self.runtime,
             sender,
             responses: Responses::Awaited(response),
-            arrived: BytesMut::new(),
+            buffer: BytesMut::new(),
         })
     }
 }
@@ -151,7 +158,8 @@ pub struct Stream<'c> {
     runtime: &'c Runtime,
     sender: SendStream<Bytes>,
     responses: Responses,
-    arrived: BytesMut,
+    /// Received bytes that have not been returned as a message yet.
+    buffer: BytesMut,
 }
 
 #[derive(Debug)]
@@ -177,19 +185,17 @@ impl Stream<'_> {
 
     /// Waits for the next response. Returns `None` if the stream has closed without an error.
     pub fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
-        let message = self.runtime.block_on(next(&mut self.responses, &mut self.arrived))?;
+        let message = self.runtime.block_on(next(&mut self.responses, &mut self.buffer))?;
         message.map(|message| A::decode(message).map_err(broken)).transpose()
     }
 
-    /// As [`receive`](Self::receive), but gives up after some time. `None` means that nothing has
-    /// come.
+    /// As [`receive`](Self::receive), but returns `None` if nothing is received within `time`.
     pub fn receive_within<A: Message + Default>(
         &mut self,
         time: Duration,
     ) -> Option<Result<Option<A>, Failure>> {
-        let next = async {
-            tokio::time::timeout(time, next(&mut self.responses, &mut self.arrived)).await
-        };
+        let next =
+            async { tokio::time::timeout(time, next(&mut self.responses, &mut self.buffer)).await };
         let message = self.runtime.block_on(next).ok()?;
         Some(message.and_then(|message| {
             message.map(|message| A::decode(message).map_err(broken)).transpose()
@@ -197,7 +203,8 @@ impl Stream<'_> {
     }
 }
 
-async fn next(responses: &mut Responses, arrived: &mut BytesMut) -> Result<Option<Bytes>, Failure> {
+/// Returns the next encoded message, or `None` if the stream has closed without an error.
+async fn next(responses: &mut Responses, buffer: &mut BytesMut) -> Result<Option<Bytes>, Failure> {
     if let Responses::Awaited(response) = responses {
         let (head, body) = response.await.map(Response::into_parts).map_err(broken)?;
         if head.headers.contains_key("grpc-status") {
@@ -206,19 +213,23 @@ async fn next(responses: &mut Responses, arrived: &mut BytesMut) -> Result<Optio
         *responses = Responses::Begun(body);
     }
     let Responses::Begun(body) = responses else { return Ok(None) };
+
     loop {
-        // A message follows a compression flag and its length.
-        let length = arrived.get(1..5).map(|mut length| length.get_u32() as usize);
-        if let Some(length) = length.filter(|length| arrived.len() >= 5 + length) {
-            return Ok(Some(arrived.split_to(5 + length).split_off(5).freeze()));
+        let length = buffer.get(1..PREFIX_BYTES).map(|mut length| length.get_u32() as usize);
+        if let Some(length) = length
+            && buffer.len() >= PREFIX_BYTES + length
+        {
+            buffer.advance(PREFIX_BYTES);
+            return Ok(Some(buffer.split_to(length).freeze()));
         }
+
         let Some(data) = body.data().await else {
             let trailers = body.trailers().await.map_err(broken)?;
             return status(&trailers.unwrap_or_default());
         };
         let data = data.map_err(broken)?;
         body.flow_control().release_capacity(data.len()).map_err(broken)?;
-        arrived.extend_from_slice(&data);
+        buffer.extend_from_slice(&data);
     }
 }
 
@@ -234,10 +245,12 @@ fn status(headers: &HeaderMap) -> Result<Option<Bytes>, Failure> {
     }
 }
 
-fn broken(why: impl fmt::Display) -> Failure {
-    Failure { code: 14, message: why.to_string() }
+/// Returns the failure for a transport or protocol error.
+fn broken(reason: impl fmt::Display) -> Failure {
+    Failure { code: UNAVAILABLE, message: reason.to_string() }
 }
 
+/// Encodes a message with its gRPC prefix.
 pub fn encode(message: &impl Message) -> Bytes {
     let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
     [&[0], &length[..], &message.encode_to_vec()].concat().into()

@@ -31,6 +31,7 @@ impl RawClient {
         let mut hello = Vec::new();
         ClientHello::default().write(&mut hello).unwrap();
         client.send(&hello);
+
         let welcome = ServerHello::decode(&client.receive().expect("a welcome")).unwrap();
         assert!(matches!(welcome, ServerHello::Welcome(_)));
         client
@@ -64,10 +65,9 @@ impl RawClient {
         let mut frame = Vec::new();
         RpcRequest::new(1, 30_000, call).write(&mut frame).unwrap();
         client.send(&frame);
-        RpcResponse::decode(&client.receive().expect("a response"))
-            .unwrap()
-            .into_result()
-            .map_err(Error::from)
+
+        let response = RpcResponse::decode(&client.receive().expect("a response")).unwrap();
+        response.into_result().map_err(Error::from)
     }
 
     pub fn assert_closed(mut self, context: &str) {

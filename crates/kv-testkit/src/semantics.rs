@@ -68,6 +68,7 @@ impl Servers {
         WriteId::new(self.clients.get(), 1, 1, until_millis)
     }
 
+    /// Sends a write, with a new identity if this kind of write can have one.
     pub fn write(&self, write: &Write<'_>) -> Response {
         if write.can_have_id() {
             return self.ask(&Rpc::WriteOnce(self.identity(), &encoded(write)));
@@ -127,7 +128,7 @@ impl Servers {
         self.range(Range::key(key)).unwrap().1.kvs.pop()
     }
 
-    /// Returns the current revision, which every node has applied then.
+    /// Returns the current revision, once every node has applied it.
     pub fn revision(&self) -> Revision {
         self.range(Range::key("any")).unwrap().0
     }

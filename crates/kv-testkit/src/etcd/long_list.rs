@@ -27,6 +27,7 @@ pub fn pairs() -> Pairs {
 pub fn filled(cluster: Cluster) -> Served {
     let served = Served::new(cluster);
     served.cluster.set(Setting::MaxAnswerMemory, 4 << 20);
+
     let mut client = served.cluster.client();
     for (key, value) in pairs() {
         client.put(&key, &value).unwrap();
@@ -34,6 +35,7 @@ pub fn filled(cluster: Cluster) -> Served {
     served
 }
 
+/// Returns a request for all [`pairs`].
 pub fn all() -> RangeRequest {
     range("key/", "key0")
 }
@@ -47,6 +49,7 @@ pub fn begin_json(cluster: &Cluster) -> BufReader<TcpStream> {
     begin_json_of(cluster, r#"{"key":"a2V5Lw==","range_end":"a2V5MA=="}"#)
 }
 
+/// Like [`begin_json`], with another request body.
 pub fn begin_json_of(cluster: &Cluster, body: &str) -> BufReader<TcpStream> {
     let address = cluster.client_address(1);
     // With HTTP/1.0, the body has no chunks.
@@ -62,11 +65,13 @@ pub fn begin_json_of(cluster: &Cluster, body: &str) -> BufReader<TcpStream> {
     stream
 }
 
+/// Reads the rest of the response to [`begin_json`], and returns its pairs.
 pub fn finish_json(mut stream: impl Read) -> Pairs {
     let mut body = Vec::new();
     stream.read_to_end(&mut body).unwrap();
     let response: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(response["count"], KEYS.to_string());
+
     let bytes = |text: &serde_json::Value| BASE64_STANDARD.decode(text.as_str().unwrap()).unwrap();
     let pairs = response["kvs"].as_array().unwrap().iter();
     pairs.map(|pair| (bytes(&pair["key"]), bytes(&pair["value"]))).collect()

@@ -99,9 +99,9 @@ impl Served {
     pub fn add_member(&mut self, is_learner: bool) -> Member {
         let peer_urls = urls(&free_address());
         let request = MemberAddRequest { peer_urls, is_learner };
-        let done: MemberAddResponse =
+        let response: MemberAddResponse =
             self.client.call("/etcdserverpb.Cluster/MemberAdd", &request).unwrap();
-        done.member.unwrap()
+        response.member.unwrap()
     }
 
     pub fn remove_member(&mut self, id: u64) -> Result<MemberRemoveResponse, Failure> {

@@ -2,7 +2,7 @@
 
 use kv_gateway::etcd::messages::{
     EventType, PutRequest, PutResponse, WatchCreateRequest, WatchRequest,
-    WatchRequestRequestUnion as Asked, WatchResponse,
+    WatchRequestRequestUnion as Request, WatchResponse,
 };
 
 use crate::etcd::{PUT, Served, put};
@@ -11,12 +11,13 @@ use crate::grpc::{Client, Stream};
 /// The number of keys that [`write_huge_revision`] deletes.
 pub const HUGE_KEYS: usize = 24;
 
-pub fn ask(stream: &mut Stream<'_>, request: Asked) {
+/// Sends a request without waiting for its response.
+pub fn ask(stream: &mut Stream<'_>, request: Request) {
     stream.send(&WatchRequest { request_union: Some(request) });
 }
 
 pub fn create(stream: &mut Stream<'_>, options: WatchCreateRequest) -> WatchResponse {
-    ask(stream, Asked::CreateRequest(options));
+    ask(stream, Request::CreateRequest(options));
     next(stream)
 }
 
@@ -50,16 +51,15 @@ pub fn write_huge_revision(served: &mut Served) -> WatchCreateRequest {
         let put = PutRequest { key, value, ..put("", "") };
         served.client.call::<PutResponse>(PUT, &put).unwrap();
     }
+
     served.delete("a", "z");
     let start_revision = served.put("last", "").header.unwrap().revision - 1;
     WatchCreateRequest { start_revision, prev_kv: true, ..keys("a", "z") }
 }
 
-/// Begins to watch all keys from now on. Returns the stream, and the revision that it has.
+/// Watches all keys from now on. Returns the stream, and the revision at the watch's creation.
 pub fn watch_all(client: &mut Client) -> (Stream<'_>, i64) {
-    let all = WatchCreateRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     let mut stream = client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
-    stream.send(&WatchRequest { request_union: Some(Asked::CreateRequest(all)) });
-    let created: WatchResponse = stream.receive().unwrap().unwrap();
+    let created = create(&mut stream, keys("\0", "\0"));
     (stream, created.header.unwrap().revision)
 }

@@ -25,8 +25,9 @@ pub fn flip_log_bit(data: &Path, percent: usize) {
 pub fn damage_log(data: &Path, percent: usize, how: Damage) {
     let segment = data.join("00000001.log");
     let mut bytes = fs::read(&segment).unwrap();
-    let used = bytes.chunks(SECTOR_BYTES).rposition(|it| it != [0; SECTOR_BYTES]);
-    let sector = used.unwrap() * percent / 100 * SECTOR_BYTES;
+
+    let last_used = bytes.chunks(SECTOR_BYTES).rposition(|it| it != [0; SECTOR_BYTES]).unwrap();
+    let sector = last_used * percent / 100 * SECTOR_BYTES;
     let earlier = sector / 2 / SECTOR_BYTES * SECTOR_BYTES;
     let range = sector..sector + SECTOR_BYTES;
 

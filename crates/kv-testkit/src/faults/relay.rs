@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kv_proto::FrameReader;
 
-/// A port that leads to another one. It closes when it is dropped.
+/// Forwards the connections of a local port to another address. Dropping it closes the port.
 #[derive(Debug)]
 pub(super) struct Relay {
     pub(super) port: u16,
