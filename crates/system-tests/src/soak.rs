@@ -53,8 +53,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let mut soak = Command::new("unshare");
     soak.args(NAMESPACES).arg(work.join("soak")).arg("--dir").arg(&work);
     for name in ["server", "cli", "backup"] {
-        // A build during the run must not replace them.
-        let [from, to] = [&binaries, &work].map(|dir| dir.join(format!("kv-{name}")));
+        // The soak runs copies, because a concurrent build could replace the binaries.
+        let file = format!("kv-{name}");
+        let from = binaries.join(&file);
+        let to = work.join(&file);
         fs::copy(&from, &to).context(|| format!("cannot copy {}", from.display()))?;
         soak.arg(format!("--{name}")).arg(to);
     }

@@ -16,7 +16,7 @@ pub(super) struct History {
     pub(super) writes: Vec<Write>,
     /// The events that each watcher has received.
     pub(super) events: BTreeMap<String, Vec<KeyValue>>,
-    /// The wrong results that were recognised on arrival.
+    /// The wrong results that a client has recognised immediately.
     pub(super) violations: Vec<String>,
 }
 

@@ -16,13 +16,14 @@ pub(super) const LEVEL: u32 = 3;
 /// The version of the client protocol from which a node can read all of their requests.
 const PROTOCOL_VERSION: u16 = 5;
 
-pub(super) type Tried = Result<(), Box<dyn Error>>;
+pub(super) type Attempt = Result<(), Box<dyn Error>>;
 
-/// The word by which a cluster of level 0 rejects a feature, or `None` if it works; and its use.
-type Feature<T> = (Option<&'static str>, fn(&T) -> Tried);
+/// The name that a cluster of level 0 gives in its rejection, or `None` if the feature works at
+/// every level; and a function that uses the feature.
+type Feature<T> = (Option<&'static str>, fn(&T) -> Attempt);
 
 /// Features of the client library, which may begin at a node of either version.
-const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
+const LIBRARY_FEATURES: [Feature<Kv>; 7] = [
     (Some("transactions"), |kv| {
         Ok(kv.txn().if_missing("new").put("new", "").commit().map(drop)?)
     }),
@@ -40,7 +41,7 @@ const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
     }),
     (Some("imports"), |kv| {
         match kv.with(|client| client.import(&Import::new([], Revision::FRESH))) {
-            // The store has keys, so the best result is that it says so.
+            // The store has keys, so even a cluster that supports imports rejects this one.
             Err(error)
                 if matches!(
                     error.rpc_error(),
@@ -64,7 +65,7 @@ const OF_THE_LIBRARY: [Feature<Kv>; 7] = [
 ];
 
 /// Features whose requests a node of the first release cannot read.
-const OF_A_NEW_NODE: [Feature<str>; 5] = [
+const NEW_NODE_FEATURES: [Feature<str>; 5] = [
     (Some("write IDs"), ask_for_outcome),
     (None, put_and_read_back),
     (None, |node| post(node, "kv/range", r#"{"key":"bmV3"}"#)),
@@ -80,26 +81,29 @@ const OF_A_NEW_NODE: [Feature<str>; 5] = [
 ///
 /// If a feature fails that should work, or if one that the level lacks is not rejected by its name.
 pub(super) fn check(nodes: &[String], level: u32) -> Result<(), Failure> {
-    let check_at = |node: &str| -> Tried {
-        for (name, try_it) in OF_THE_LIBRARY {
-            let client = Kv::with_options([node], Options { timeout: TIMEOUT })?;
-            expect(name.filter(|_| level < LEVEL), try_it(&client))?;
+    for node in nodes {
+        check_node(node, level).map_err(|why| Failure::new(format!("at {node}: {why}")))?;
+    }
+    Ok(())
+}
+
+fn check_node(node: &str, level: u32) -> Attempt {
+    for (name, use_feature) in LIBRARY_FEATURES {
+        let client = Kv::with_options([node], Options { timeout: TIMEOUT })?;
+        expect(name.filter(|_| level < LEVEL), use_feature(&client))?;
+    }
+
+    let version = Connection::open(node, &Deadline::after(TIMEOUT))?.welcome().version;
+    if version >= PROTOCOL_VERSION {
+        for (name, use_feature) in NEW_NODE_FEATURES {
+            expect(name.filter(|_| level < LEVEL), use_feature(node))?;
         }
-        if Connection::open(node, &Deadline::after(TIMEOUT))?.welcome().version >= PROTOCOL_VERSION
-        {
-            for (name, try_it) in OF_A_NEW_NODE {
-                expect(name.filter(|_| level < LEVEL), try_it(node))?;
-            }
-        }
-        Ok(())
-    };
-    nodes.iter().try_for_each(|node| {
-        check_at(node).map_err(|why| Failure::new(format!("at {node}: {why}")))
-    })
+    }
+    Ok(())
 }
 
 /// Expects success, or a rejection that names this feature.
-fn expect(rejected_as: Option<&str>, result: Tried) -> Tried {
+fn expect(rejected_as: Option<&str>, result: Attempt) -> Attempt {
     let Some(name) = rejected_as else { return result };
 
     match result.map_err(|error| error.to_string()) {
@@ -109,15 +113,16 @@ fn expect(rejected_as: Option<&str>, result: Tried) -> Tried {
     }
 }
 
-/// The library uses no identities in a mixed cluster, so this goes round it.
-fn ask_for_outcome(node: &str) -> Tried {
+/// Uses a plain connection, because the library sends no write IDs in a mixed cluster.
+fn ask_for_outcome(node: &str) -> Attempt {
     let deadline = Deadline::after(TIMEOUT);
     let mut connection = Connection::open(node, &deadline)?;
     let identity = WriteId::new(1, 1, 1, 1);
     connection.queue(Rpc::Outcome(identity), &deadline)?;
     connection.flush(&deadline)?;
+
     match connection.next_response(&deadline)?.into_result() {
-        // The leader has its own turn.
+        // A redirect suffices, because `check` also calls the leader.
         Ok((_, RpcReply::Outcome(_))) | Err(kv_proto::RpcError::NotLeader { .. }) => Ok(()),
         Ok(other) => Err(format!("an unexpected outcome: {other:?}").into()),
         Err(error) => Err(error.into()),
@@ -125,10 +130,11 @@ fn ask_for_outcome(node: &str) -> Tried {
 }
 
 /// Puts a key through etcd's API, which a follower forwards, and finds it in this cluster.
-fn put_and_read_back(node: &str) -> Tried {
+fn put_and_read_back(node: &str) -> Attempt {
     let kv = Kv::with_options([node], Options { timeout: TIMEOUT })?;
     kv.delete("new")?;
     post(node, "kv/put", r#"{"key":"bmV3","value":"ZXRjZA=="}"#)?;
+
     match kv.get("new")? {
         Some(found) if *found.value == *b"etcd" => Ok(()),
         other => Err(format!("after an acknowledged put, the cluster has {other:?}").into()),
@@ -136,7 +142,7 @@ fn put_and_read_back(node: &str) -> Tried {
 }
 
 /// Makes a call of etcd's API, with JSON.
-pub(super) fn post(node: &str, call: &str, body: &str) -> Tried {
+pub(super) fn post(node: &str, call: &str, body: &str) -> Attempt {
     match http::post_with(node, &format!("/v3/{call}"), "", body) {
         (200, _) => Ok(()),
         (status, body) => Err(format!("{call}: {status} {body}").into()),

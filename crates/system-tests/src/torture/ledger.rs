@@ -72,17 +72,20 @@ impl Ledger {
     ) -> Vec<Violation> {
         let mut is_there = vec![false; self.results.len()];
         let mut violations = Vec::new();
+
         for (key, value) in found {
             let key = String::from_utf8_lossy(key).into_owned();
-            match self.number_of(&key) {
-                None => violations.push(Violation::NeverWritten { key }),
-                Some(number) if value != self.value(number).as_bytes() => {
-                    is_there[number] = true;
-                    violations.push(Violation::Altered { key });
-                }
-                Some(number) => is_there[number] = true,
+            let Some(number) = self.number_of(&key) else {
+                violations.push(Violation::NeverWritten { key });
+                continue;
+            };
+
+            is_there[number] = true;
+            if value != self.value(number).as_bytes() {
+                violations.push(Violation::Altered { key });
             }
         }
+
         for (number, (result, is_there)) in self.results.iter().zip(is_there).enumerate() {
             let key = || self.key(number);
             match (result, is_there) {

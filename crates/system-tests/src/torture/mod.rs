@@ -7,7 +7,7 @@
 //! 3. The killed node is restarted and catches up during writes.
 //! 4. All results are compared with linearizable reads, and the states of the nodes with each
 //!    other.
-//! 5. All nodes are killed at once during writes, and restarted. All results are compared once
+//! 5. All nodes are killed together during writes, and restarted. All results are compared once
 //!    more, before any new write.
 //!
 //! The run fails if an acknowledged write is missing, if a write exists that was "not applied", if
@@ -89,7 +89,7 @@ pub(crate) fn run(server: &Path, options: Options) -> Result<(), Failure> {
 
 struct Torture<'a> {
     cluster: &'a mut Cluster,
-    /// Empty while the writers are running: they have the ledgers then.
+    /// Empty while the running writers own the ledgers.
     ledgers: Vec<Ledger>,
 }
 
@@ -111,38 +111,42 @@ impl<'a> Torture<'a> {
     }
 
     fn round(&mut self) -> Result<Round, Failure> {
-        let (killed, failover, caught_up) = self.lose_the_leader()?;
-        self.check_promises().context(|| format!("after the loss of leader n{killed}"))?;
+        let (killed, failover, caught_up) = self.kill_leader()?;
+        self.check_ledgers().context(|| format!("after the loss of leader n{killed}"))?;
         nodes::compare_states(self.cluster)?;
 
-        let returned = self.lose_everybody()?;
-        self.check_promises().context(|| "after the loss of all nodes".into())?;
+        let returned = self.kill_all_nodes()?;
+        self.check_ledgers().context(|| "after the loss of all nodes".into())?;
+
         let tally = self.tally();
         Ok(Round { killed, failover, caught_up, returned, tally })
     }
 
-    fn lose_the_leader(&mut self) -> Result<(usize, Duration, Duration), Failure> {
+    /// Returns the killed node, the failover time, and the time that the node took to catch up.
+    fn kill_leader(&mut self) -> Result<(usize, Duration, Duration), Failure> {
         self.cluster.leader();
-        let writers = self.write()?;
+        let writers = self.start_writers()?;
         writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
 
         let leader = self.cluster.leader();
-        let alarm = Instant::now();
+        let before_kill = Instant::now();
         self.cluster.kill(leader);
-        let dead = Instant::now();
-        let failover = writers.next_write(dead, TIMEOUT)? - alarm;
+        let after_kill = Instant::now();
+        let failover = writers.next_write(after_kill, TIMEOUT)? - before_kill;
         writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
 
         let start = Instant::now();
         self.cluster.spawn(leader);
         nodes::wait_until_caught_up(self.cluster, leader);
         let caught_up = start.elapsed();
+
         self.ledgers = writers.stop()?;
         Ok((leader, failover, caught_up))
     }
 
-    fn lose_everybody(&mut self) -> Result<Duration, Failure> {
-        let writers = self.write()?;
+    /// Returns the time from the restart to the first linearizable read.
+    fn kill_all_nodes(&mut self) -> Result<Duration, Failure> {
+        let writers = self.start_writers()?;
         writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
         nodes::check_running(self.cluster)?;
         self.cluster.kill_all();
@@ -158,7 +162,7 @@ impl<'a> Torture<'a> {
         Ok(start.elapsed())
     }
 
-    fn write(&mut self) -> Result<Writers, Failure> {
+    fn start_writers(&mut self) -> Result<Writers, Failure> {
         Writers::start(&self.cluster.endpoints(), std::mem::take(&mut self.ledgers))
     }
 
@@ -169,7 +173,7 @@ impl<'a> Torture<'a> {
     }
 
     /// Compares the results of all writes with linearizable reads.
-    fn check_promises(&self) -> Result<(), Failure> {
+    fn check_ledgers(&self) -> Result<(), Failure> {
         let mut client = self.cluster.client();
         let mut violations = Vec::new();
         for ledger in &self.ledgers {
@@ -182,6 +186,7 @@ impl<'a> Torture<'a> {
         if violations.is_empty() {
             return Ok(());
         }
+
         let shown = violations.iter().take(MAX_SHOWN).map(|violation| format!("\n  {violation}"));
         let shown: String = shown.collect();
         Err(Failure::new(format!("{} promises were broken, such as:{shown}", violations.len())))
@@ -214,6 +219,7 @@ fn summary(tally: &Tally, failovers: &mut [Duration]) -> String {
     let (Some(median), Some(max)) = (failovers.get(failovers.len() / 2), failovers.last()) else {
         return "no round was asked for".into();
     };
+
     let over = failovers.iter().filter(|failover| **failover > FAILOVER_BUDGET).count();
     let rounds = failovers.len();
     format!(

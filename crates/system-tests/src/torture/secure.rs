@@ -1,5 +1,5 @@
 //! `cargo xtask secure`: takes a plaintext cluster of the last release all the way to a rotated
-//! authority, as an operator would, while clients write.
+//! CA, as an operator would, while clients write.
 //!
 //! Writers run from the first step to the last. Not one write may fail, and at the end the store
 //! must hold every one of them exactly once.
@@ -38,7 +38,7 @@ pub(crate) fn run(programs: &Programs) -> Result<(), Failure> {
 
     nodes::run_scenario(Cluster::unstarted(3).with_program(old), |cluster| {
         cluster.start_all();
-        // Until then, a write has no ID, and cannot be retried.
+        // Below this level, a write has no ID, and cannot be retried.
         nodes::wait_for_level(cluster, LATEST.feature_level);
 
         let cli = Cli::new(&programs.cli).with("--timeout", "20s");
@@ -59,9 +59,11 @@ pub(super) fn add_app(root: &Cli, password: &Path) -> Result<(), Failure> {
 
 struct Run<'a> {
     cluster: &'a mut Cluster,
-    /// Without an address, in plaintext, and as root.
+    /// `kv-cli` without an address.
     cli: Cli,
+    /// `kv-cli` for all nodes, in plaintext.
     plain: Cli,
+    /// `kv-cli` with root's credentials.
     root: Cli,
     writers: Vec<Writer>,
     /// The writes of the writers that have stopped.
@@ -71,18 +73,18 @@ struct Run<'a> {
 impl Run<'_> {
     fn steps(&mut self, server: &Path) -> Result<(), Failure> {
         self.writers = vec![Writer::start(&self.plain, "a")?, Writer::start(&self.plain, "b")?];
-        self.done("the release serves plaintext")?;
+        self.finish_step("the release serves plaintext")?;
 
         for node in self.cluster.numbers() {
             nodes::replace(self.cluster, node, server);
         }
         nodes::wait_for_level(self.cluster, DEFAULT_LEVEL);
-        self.done("all nodes are upgraded")?;
+        self.finish_step("all nodes are upgraded")?;
 
         for (step, next) in [("accept", "dial"), ("dial", "ready")] {
             self.restart_all(&["--secure", "--tls", step], &self.cli.clone());
             self.plain.wait_for("cert status", |it| it.starts_with(next));
-            self.done(&format!("all nodes run with --secure --tls {step}"))?;
+            self.finish_step(&format!("all nodes run with --secure --tls {step}"))?;
         }
 
         let dir = self.cluster.directory().join("app");
@@ -90,24 +92,28 @@ impl Run<'_> {
         add_app(&self.root, &password)?;
         let issue = format!("cert client app --out {}", dir.display());
         self.root.run(&issue)?;
+
         let by_certificate = self.cli.with("--credentials", &dir);
         let by_password = self.plain.with("--cacert", dir.join("ca.crt"));
         let by_password = by_password.with("--user", "app").with("--password-file", &password);
         let encrypted =
             vec![Writer::start(&by_certificate, "c")?, Writer::start(&by_password, "d")?];
         self.replace_writers(encrypted)?;
-        self.done("clients use TLS, one with a certificate and one with a password")?;
+        self.finish_step("clients use TLS, one with a certificate and one with a password")?;
+
         self.root.run("auth enable")?;
-        self.done("authentication is enabled")?;
+        self.finish_step("authentication is enabled")?;
+
         self.restart_all(&["--secure"], &self.root.clone());
-        self.done("all nodes require TLS")?;
+        self.finish_step("all nodes require TLS")?;
 
         let before = self.cluster.directory().join("before");
         self.root.run(&format!("cert client app --out {}", before.display()))?;
         self.root.run("cert rotate")?;
         self.root.run(&issue)?;
         thread::sleep(RELOAD_TIME);
-        self.done("both authorities are trusted, and clients have new credentials")?;
+        self.finish_step("both authorities are trusted, and clients have new credentials")?;
+
         self.root.run("cert rotate --finish")?;
         let hasty = Cli::new(&server.with_file_name("kv-cli")).with("--timeout", "1s");
         let plain = hasty.with("--endpoints", self.cluster.endpoints().join(","));
@@ -115,7 +121,8 @@ impl Run<'_> {
         if [plain, old].iter().any(|cli| cli.run("put load/intruder 1").is_ok()) {
             return Err(Failure::new("a client without valid credentials could write"));
         }
-        self.done("the old authority is dropped, and its certificates are rejected")?;
+        self.finish_step("the old authority is dropped, and its certificates are rejected")?;
+
         self.replace_writers(Vec::new())?;
         self.check_store()
     }
@@ -132,7 +139,7 @@ impl Run<'_> {
     }
 
     /// Waits for more writes by every writer, and reports the step.
-    fn done(&mut self, step: &str) -> Result<(), Failure> {
+    fn finish_step(&mut self, step: &str) -> Result<(), Failure> {
         let counts = self.writers.iter_mut().map(Writer::wait_for_more);
         let running = counts.sum::<Result<u64, _>>().context(|| format!("when {step}"))?;
         println!("{step}: {} writes, none failed", self.written + running);
@@ -150,14 +157,16 @@ impl Run<'_> {
         let listed = self.root.run("-o json list load/")?;
         let listed: serde_json::Value = serde_json::from_str(&listed).unwrap_or_default();
         let pairs = listed["kvs"].as_array().map_or(&[][..], Vec::as_slice);
+
         let once = pairs.iter().filter(|pair| pair["version"] == 1).count();
-        if [once, pairs.len()].map(|it| it as u64) != [self.written; 2] {
-            let written = self.written;
-            let keys = pairs.len();
+        let written = self.written;
+        let keys = pairs.len();
+        if once as u64 != written || keys as u64 != written {
             return Err(Failure::new(format!(
                 "{written} writes, but {keys} keys, {once} put once"
             )));
         }
+
         println!("{} writes: all there, each applied once", self.written);
         Ok(())
     }
@@ -165,27 +174,24 @@ impl Run<'_> {
 
 /// A `kv-cli` that runs a script of puts, each to a key of its own.
 struct Writer {
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl Writer {
     fn start(cli: &Cli, name: &'static str) -> Result<Self, Failure> {
-        let is_over = Arc::<AtomicBool>::default();
+        let should_stop = Arc::<AtomicBool>::default();
         let count = Arc::<AtomicU64>::default();
 
         let thread = thread::Builder::new().spawn({
             let cli = cli.clone();
-            let is_over = Arc::clone(&is_over);
+            let should_stop = Arc::clone(&should_stop);
             let count = Arc::clone(&count);
-            move || write_on(&cli, name, &is_over, &count)
+            move || write_until_stopped(&cli, name, &should_stop, &count)
         });
-        Ok(Self {
-            is_over,
-            count,
-            thread: Some(thread.context(|| "cannot start a writer".into())?),
-        })
+        let thread = thread.context(|| "cannot start a writer".into())?;
+        Ok(Self { should_stop, count, thread: Some(thread) })
     }
 
     /// Returns the number of writes, once it has grown.
@@ -202,9 +208,9 @@ impl Writer {
         Ok(self.count.load(Ordering::Relaxed))
     }
 
-    /// Returns the number of writes, or the one that has failed.
+    /// Returns the number of writes, or the error of a failed write.
     fn stop(&mut self) -> Result<u64, Failure> {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let result = thread.join().map_err(|_| Failure::new("a writer panicked"))?;
             result.context(|| "a write has failed".into())?;
@@ -213,14 +219,20 @@ impl Writer {
     }
 }
 
-fn write_on(cli: &Cli, name: &str, is_over: &AtomicBool, count: &AtomicU64) -> io::Result<()> {
+fn write_until_stopped(
+    cli: &Cli,
+    name: &str,
+    should_stop: &AtomicBool,
+    count: &AtomicU64,
+) -> io::Result<()> {
     let (output, sink) = io::pipe()?;
     let mut child =
         cli.command().stdin(Stdio::piped()).stdout(sink.try_clone()?).stderr(sink).spawn()?;
     let mut script = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+
     let mut result = Ok(());
-    while result.is_ok() && !is_over.load(Ordering::Relaxed) {
+    while result.is_ok() && !should_stop.load(Ordering::Relaxed) {
         writeln!(script, "put load/{name}/{} value", count.load(Ordering::Relaxed))?;
         // Warnings have no line number.
         match lines.find(|line| line == "ok" || line.starts_with("kv-cli: line")) {
@@ -228,6 +240,7 @@ fn write_on(cli: &Cli, name: &str, is_over: &AtomicBool, count: &AtomicU64) -> i
             other => result = Err(io::Error::other(other.unwrap_or("kv-cli has exited".into()))),
         }
     }
+
     drop(script);
     child.wait().and(result)
 }

@@ -1,4 +1,4 @@
-//! Upgrades a cluster that a release has founded with `--secure`.
+//! Upgrades a cluster that a release has bootstrapped with `--secure`.
 //!
 //! Its data directories hold private keys, so they cannot be test data in the repository. Instead,
 //! the released programs write them in every run, and issue every kind of credential. These must
@@ -54,10 +54,12 @@ impl Run<'_> {
         // Without `--secure`: the directory alone must keep a node secure.
         self.restart(2, current, &[]);
         self.check("n2 is upgraded", current, 2)?;
-        // The new node receives the keys of the authorities from a released one.
+
+        // The new node receives the CA keys from a released node.
         self.join(3, current, &token, &root);
         self.restart(1, current, &[]);
         self.check("n3 has joined with the release's token, and n1 is upgraded", current, 3)?;
+
         self.check("the released kv-cli connects", released, 1)?;
         self.revoke_released_certificate(current)
     }
@@ -105,10 +107,12 @@ impl Run<'_> {
     fn issue_credentials(&self, released: &Programs, root: &Cli) -> Result<(), Failure> {
         let password = self.directory.join("password");
         add_app(root, &password)?;
+
         for dir in ["app", "leaked"] {
             root.run(&format!("cert client app --out {}", self.directory.join(dir).display()))?;
         }
         root.run(&format!("cert revoke {}", self.directory.join("leaked").display()))?;
+
         let trusting = self.cli(released).with("--cacert", self.directory.join("app/ca.crt"));
         // A saved login is used only for the addresses that it knows, so this includes that of n3.
         let at_all = trusting.with("--endpoints", self.cluster.endpoints().join(","));
@@ -142,6 +146,7 @@ impl Run<'_> {
             app.run(&format!("put {key} {key}"))?;
             self.written.push(key);
         }
+
         let pairs = self.written.iter().map(|key| format!("{key}\t{key}"));
         let pairs = pairs.collect::<Vec<_>>().join("\n");
         // A stale read shows the data of this very node.
@@ -158,6 +163,7 @@ impl Run<'_> {
         // machine it may then expire before the first handshake.
         let hasty = Cli::new(&programs.cli).with("--timeout", "200ms").with("--endpoints", address);
         let revoked = hasty.with("--credentials", self.directory.join("leaked"));
+
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match revoked.run("get load/00") {

@@ -8,8 +8,8 @@
 //!
 //! If the default feature level is above that of the release, it must rise after the last node and
 //! no earlier. From then on, the release must refuse to start with the data, with a clear message.
-//! If the levels are equal, the way back stays open: a node returns to the release after the
-//! upgrade. Only `raised_limits` then closes the way back.
+//! If the levels are equal, a rollback stays possible: a node returns to the release after the
+//! upgrade. Only `raised_limits` then raises the level, which rules out a rollback.
 
 use std::path::Path;
 
@@ -155,12 +155,13 @@ impl Torture<'_> {
         &mut self,
         event: impl FnOnce(&mut Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let writers = self.write()?;
+        let writers = self.start_writers()?;
         writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
         event(self)?;
         writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
         self.ledgers = writers.stop()?;
-        self.check_promises()?;
+
+        self.check_ledgers()?;
         nodes::compare_states(self.cluster)
     }
 
@@ -195,7 +196,7 @@ fn check_too_old(cluster: &mut Cluster, old: &Path) -> Result<(), Failure> {
     cluster.spawn(1);
     let status = cluster.wait_for_exit(1);
 
-    // It finds either a newer file format, or a higher feature level.
+    // The release finds either a newer file format, or a higher feature level.
     let reasons = ["or a newer one", "knows levels up to", "supports levels up to"];
     let log = cluster.latest_log(1);
     if status.success() || !reasons.iter().any(|reason| log.contains(reason)) {

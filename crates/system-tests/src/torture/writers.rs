@@ -21,20 +21,21 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(2);
 /// A writer thread for each ledger.
 #[derive(Debug)]
 pub(super) struct Writers {
-    shared: Arc<Shared>,
+    monitor: Arc<Monitor>,
     threads: Vec<JoinHandle<Ledger>>,
 }
 
+/// Lets the test observe the writer threads, and stop them.
 #[derive(Debug, Default)]
-struct Shared {
-    is_over: AtomicBool,
-    news: Mutex<News>,
-    has_news: Condvar,
+struct Monitor {
+    should_stop: AtomicBool,
+    progress: Mutex<Progress>,
+    has_progressed: Condvar,
 }
 
 /// Progress of the writers, shared while they run.
 #[derive(Debug, Default)]
-struct News {
+struct Progress {
     acknowledged: u64,
     /// The start of the observation by [`Writers::next_write`].
     watched: Option<Instant>,
@@ -46,20 +47,20 @@ struct News {
 impl Writers {
     /// Starts a writer for each ledger, with the cluster at these client addresses.
     pub(super) fn start(addresses: &[String], ledgers: Vec<Ledger>) -> Result<Self, Failure> {
-        let shared = Arc::new(Shared::default());
+        let monitor = Arc::new(Monitor::default());
         let mut threads = Vec::new();
         for ledger in ledgers {
             let client = client(addresses, WRITE_TIMEOUT)?;
-            let shared = Arc::clone(&shared);
-            threads.push(thread::spawn(move || write_on(client, ledger, &shared)));
+            let monitor = Arc::clone(&monitor);
+            threads.push(thread::spawn(move || write_until_stopped(client, ledger, &monitor)));
         }
-        Ok(Self { shared, threads })
+        Ok(Self { monitor, threads })
     }
 
     pub(super) fn wait_for_more(&self, count: u64, timeout: Duration) -> Result<(), Failure> {
-        let goal = self.shared.news().acknowledged + count;
+        let goal = self.monitor.progress().acknowledged + count;
         let doing = || format!("{count} acknowledged writes");
-        self.wait(timeout, doing, |news| (news.acknowledged >= goal).then_some(()))
+        self.wait(timeout, doing, |progress| (progress.acknowledged >= goal).then_some(()))
     }
 
     /// Waits for the first acknowledgement of a write that began after `since`, and returns its
@@ -69,17 +70,17 @@ impl Writers {
     /// have been on its way.
     pub(super) fn next_write(&self, since: Instant, timeout: Duration) -> Result<Instant, Failure> {
         {
-            let mut news = self.shared.news();
-            news.watched = Some(since);
-            news.first_since_watched = None;
+            let mut progress = self.monitor.progress();
+            progress.watched = Some(since);
+            progress.first_since_watched = None;
         }
-        self.wait(timeout, || "the next write".into(), |news| news.first_since_watched)
+        self.wait(timeout, || "the next write".into(), |progress| progress.first_since_watched)
     }
 
     /// Lets every writer finish its current write, and returns the ledgers. Every write in them has
     /// a result.
     pub(super) fn stop(self) -> Result<Vec<Ledger>, Failure> {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.monitor.should_stop.store(true, Ordering::Relaxed);
         let ledgers = self.threads.into_iter().map(|thread| {
             let panicked = |_| Failure::new("a writer panicked, as shown above");
             thread.join().map_err(panicked)
@@ -91,35 +92,37 @@ impl Writers {
         &self,
         timeout: Duration,
         doing: impl Fn() -> String,
-        answer: impl Fn(&News) -> Option<T>,
+        poll: impl Fn(&Progress) -> Option<T>,
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + timeout;
-        let mut news = self.shared.news();
+        let mut progress = self.monitor.progress();
+
         loop {
-            if let Some(answer) = answer(&news) {
-                return Ok(answer);
+            if let Some(value) = poll(&progress) {
+                return Ok(value);
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                let failure = news.failure.as_deref().unwrap_or("none failed");
+                let failure = progress.failure.as_deref().unwrap_or("none failed");
                 return Err(Failure::new(format!(
                     "waited {timeout:?} for {} in vain; the last failure of a write: {failure}",
                     doing()
                 )));
             }
-            let waited = self.shared.has_news.wait_timeout(news, left);
-            news = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let waited = self.monitor.has_progressed.wait_timeout(progress, left);
+            progress = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 }
 
-impl Shared {
-    fn news(&self) -> MutexGuard<'_, News> {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner)
+impl Monitor {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl News {
+impl Progress {
     fn acknowledged(&mut self, begun: Instant) {
         self.acknowledged += 1;
         if self.watched.is_some_and(|watched| begun >= watched) {
@@ -133,22 +136,22 @@ fn client(addresses: &[String], timeout: Duration) -> Result<Client, Failure> {
     Client::new(addresses, options).context(|| "cannot make a client".into())
 }
 
-fn write_on(mut client: Client, mut ledger: Ledger, shared: &Shared) -> Ledger {
-    while !shared.is_over.load(Ordering::Relaxed) {
+fn write_until_stopped(mut client: Client, mut ledger: Ledger, monitor: &Monitor) -> Ledger {
+    while !monitor.should_stop.load(Ordering::Relaxed) {
         let (key, value) = ledger.next_write();
         let begun = Instant::now();
         match client.put(key.as_bytes(), value.as_bytes()) {
             Ok(_) => {
                 ledger.record(WriteResult::Acknowledged);
-                shared.news().acknowledged(begun);
-                shared.has_news.notify_all();
+                monitor.progress().acknowledged(begun);
+                monitor.has_progressed.notify_all();
             }
             Err(error) => {
                 ledger.record(match error.outcome() {
                     Outcome::NotApplied => WriteResult::NotApplied,
                     Outcome::Unknown => WriteResult::Unknown,
                 });
-                shared.news().failure = Some(error.to_string());
+                monitor.progress().failure = Some(error.to_string());
                 thread::sleep(PAUSE_AFTER_FAILURE);
             }
         }
@@ -165,18 +168,21 @@ mod tests {
 
     #[test]
     fn only_a_write_begun_after_the_moment_counts_and_the_first_one_does() {
-        let mut news = News::default();
+        let mut progress = Progress::default();
         let before = Instant::now();
-        news.acknowledged(before);
-        assert_eq!(news.first_since_watched, None);
-        news.watched = Some(before + Duration::from_secs(1));
-        news.acknowledged(before);
-        assert_eq!(news.first_since_watched, None);
-        news.acknowledged(before + Duration::from_secs(1));
-        let first = news.first_since_watched;
+        progress.acknowledged(before);
+        assert_eq!(progress.first_since_watched, None);
+
+        progress.watched = Some(before + Duration::from_secs(1));
+        progress.acknowledged(before);
+        assert_eq!(progress.first_since_watched, None);
+
+        progress.acknowledged(before + Duration::from_secs(1));
+        let first = progress.first_since_watched;
         assert!(first.is_some());
-        news.acknowledged(before + Duration::from_secs(2));
-        assert_eq!((news.first_since_watched, news.acknowledged), (first, 4));
+
+        progress.acknowledged(before + Duration::from_secs(2));
+        assert_eq!((progress.first_since_watched, progress.acknowledged), (first, 4));
     }
 
     #[test]
@@ -185,17 +191,20 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("its address").to_string();
         drop(listener);
+
         let client = client(&[address], Duration::from_millis(20)).expect("an address");
-        let shared = Arc::new(Shared::default());
-        let writing = Arc::clone(&shared);
-        let thread = thread::spawn(move || write_on(client, Ledger::new(0), &writing));
-        while shared.news().failure.is_none() {
+        let monitor = Arc::new(Monitor::default());
+        let writing = Arc::clone(&monitor);
+        let thread = thread::spawn(move || write_until_stopped(client, Ledger::new(0), &writing));
+        while monitor.progress().failure.is_none() {
             thread::sleep(PAUSE_AFTER_FAILURE);
         }
-        let writers = Writers { shared, threads: vec![thread] };
+
+        let writers = Writers { monitor, threads: vec![thread] };
         let failure = writers.wait_for_more(1, Duration::ZERO).expect_err("nobody is there");
         let failure = failure.to_string();
         assert!(failure.contains("1 acknowledged writes in vain") && failure.contains("127.0.0.1"));
+
         let ledgers = writers.stop().expect("no writer panics");
         let mut tally = Tally::default();
         ledgers[0].count(&mut tally);

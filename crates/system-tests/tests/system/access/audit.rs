@@ -11,7 +11,7 @@ use kv_testkit::users::{PASSWORD, add_users, config, enable_auth, status_code, t
 use kv_testkit::{Cluster, wait_until};
 use serde_json::Value;
 
-use crate::storage::snapshots::{MANY, SHORT_LOG, is_log_cut, put_many};
+use crate::storage::snapshots::{MANY, SHORT_LOG, is_log_compacted, put_many};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -21,7 +21,8 @@ fn every_node_records_the_author_of_each_change_through_both_protocols() {
     let mut root = enable_auth(&cluster);
     let ann = Kv::with_config(cluster.endpoints(), config("ann")).unwrap();
     ann.put("ann/native", "hush").unwrap();
-    // At least two of them forward the write.
+
+    // At least two of the nodes forward the write.
     for id in 1..=3 {
         let mut etcd = EtcdClient::connect(&cluster.client_address(id)).unwrap();
         let token = token(&mut etcd, "ann");
@@ -32,8 +33,10 @@ fn every_node_records_the_author_of_each_change_through_both_protocols() {
         };
         assert_eq!(status_code(&mut etcd, PUT, Some(&token), &put), 0);
     }
+
     let both = [Delete::key(b"ann/1").into(), Put::new(b"\xff", b"hush").into()];
     let revision = root.transaction(&Transaction::new([], both)).unwrap().header.revision;
+
     let lease = LeaseId::new(7);
     root.change_leases(&LeaseCommand::Grant { id: Some(lease), ttl_millis: 1 << 20 }).unwrap();
     let mut leased = Put::new(b"leased", b"");
@@ -41,6 +44,7 @@ fn every_node_records_the_author_of_each_change_through_both_protocols() {
     root.transaction(&Transaction::new([], [leased.into()])).unwrap();
     root.change_leases(&LeaseCommand::Revoke { id: lease }).unwrap();
     root.set_password("ann", "hush".into()).unwrap();
+
     let replicated = |records: &[Value]| -> Vec<Value> {
         records.iter().filter(|it| it["node"].is_null()).cloned().collect()
     };
@@ -60,8 +64,10 @@ fn every_node_records_the_author_of_each_change_through_both_protocols() {
             "root user-passwd ann",
         ]
     );
+
     assert!(first.iter().all(|it| it["address"].as_str().unwrap().starts_with("127.")));
     assert_eq!(first.iter().filter(|it| it["revision"] == revision.get()).count(), 2);
+
     for id in 1..=3 {
         assert_eq!(replicated(&records(&cluster, &mut root, id)), first);
         let files = fs::read_dir(cluster.data_dir(id).join("audit")).unwrap();
@@ -81,11 +87,14 @@ fn a_restart_repeats_no_record_and_whatever_is_missing_is_marked() {
     let set_size = |root: &mut Client, size| {
         root.change_settings([(Setting::AuditSize, size)].into_iter().collect()).unwrap();
     };
+
     root.put(b"before", b"").unwrap();
     records(&cluster, &mut root, id);
     cluster.stop(id);
     cluster.restart(id);
     root.put(b"after", b"").unwrap();
+
+    // Lists the puts, and each run of gaps as one "gap".
     let seen = |records: &[Value]| -> Vec<String> {
         let mut seen = select(records, &["put", "gap"]);
         seen.iter_mut().filter(|it| it.starts_with("gap")).for_each(|it| it.truncate(3));
@@ -98,7 +107,7 @@ fn a_restart_repeats_no_record_and_whatever_is_missing_is_marked() {
     cluster.kill(id);
     put_many(&cluster, 0, MANY);
     let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_cut(&cluster, leader));
+    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
     cluster.restart(id);
     let found = seen(&records(&cluster, &mut root, id));
     assert_eq!(found[..3], ["put before", "put after", "gap"]);

@@ -54,11 +54,13 @@ impl Operator {
     fn bootstrap(&mut self) {
         self.start(1, &["--secure"]);
         for id in 2..=self.cluster.size() {
-            let (token, contact) = (self.as_root("join-token"), self.cluster.raft_address(1));
+            let token = self.as_root("join-token");
+            let contact = self.cluster.raft_address(1);
             self.start(id, &["--join", &contact, "--join-token", token.trim()]);
             let votes = || self.as_root("member list").matches("voter").count();
             wait_until("the vote", || votes() == id);
         }
+
         self.as_root("role add web");
         self.as_root("role grant web readwrite web/ --prefix");
         self.as_root("user add alice --role web --no-password");
@@ -118,6 +120,7 @@ fn all_certificates_of_a_user_are_revoked_together_and_root_gets_new_ones() {
     operator.bootstrap();
     operator.as_root("cert client alice --out second");
     operator.as_root("cert client alice --out third");
+
     operator.as_root("cert revoke third");
     operator.assert_rejected("third");
     operator.as_user("alice", "put web/key 1");
@@ -128,6 +131,7 @@ fn all_certificates_of_a_user_are_revoked_together_and_root_gets_new_ones() {
     for dir in ["alice", "second"] {
         operator.assert_rejected(dir);
     }
+
     operator.as_root("cert client alice");
     operator.as_user("alice", "put web/key 2");
     assert_eq!(
@@ -152,9 +156,11 @@ fn a_full_disk_delays_no_revocation_and_leaves_root_able_to_free_space() {
     let disk = SmallDisk::mount(&operator.cluster.data_dir(1), 200);
     operator.bootstrap();
     operator.as_user("alice", "put web/key 1");
+
     disk.fill();
     operator.as_root("cert revoke alice");
     assert_eq!(operator.try_as("alice", "30s", "delete web/key").0, 6);
+
     operator.as_root("cert revoke --user root");
     wait_until("new credentials", || {
         operator.try_as(operator.root(), "5s", "delete web/key").0 == 0
@@ -172,23 +178,26 @@ fn a_reset_is_executed_only_while_its_command_waits() {
         wait_until("the request", || data.join(name).exists());
         child
     };
+
     operator.cluster.kill(1);
     for name in ["reset-authority", "reset-root-password"] {
         ask(&operator, name).terminate(Signal::INT);
         assert!(!data.join(name).exists(), "release 0.1.2 would execute it");
         ask(&operator, name).terminate(Signal::KILL);
     }
+
     operator.start(1, &["--node-id", "1"]);
-    // The node has to do its part for each stage, and looks for requests in between.
+    // The node takes part in each stage of a rotation, and checks for reset requests in between.
     operator.as_root("cert rotate");
     operator.as_user("alice", "put web/key 1");
 
-    // An operator who corrects the clocks may be late with one.
+    // A reset that still waits is executed, even if the node's clock has jumped meanwhile.
     operator.cluster.kill(1);
     fs::remove_file(data.join("reset-authority")).unwrap();
     let mut reset = ask(&operator, "reset-authority");
     let (code, _, said) = run(server().arg("reset-authority").arg(&data));
     assert!(code == Some(1) && said.contains("another reset"), "{said}");
+
     operator.set_clock(1);
     operator.start(1, &["--node-id", "1"]);
     assert!(reset.wait_for_exit().success());
@@ -201,12 +210,15 @@ fn a_restore_finishes_the_rotation_during_which_the_cluster_was_lost() {
     let mut operator = Operator::new(1);
     operator.bootstrap();
     operator.as_root("cert rotate");
-    let (folder, data) = (operator.cluster.directory().to_owned(), operator.cluster.data_dir(1));
+
+    let folder = operator.cluster.directory().to_owned();
+    let data = operator.cluster.data_dir(1);
     fs::rename(folder.join("alice"), folder.join("before")).unwrap();
     operator.as_root("cert client alice");
     operator.as_root("snapshot save backup");
     operator.cluster.kill(1);
     fs::rename(&data, folder.join("lost")).unwrap();
+
     let mut restore = server();
     restore.current_dir(&folder).args(["restore", "--snapshot", "backup", "--node-id", "1"]);
     restore.args([
@@ -218,6 +230,7 @@ fn a_restore_finishes_the_rotation_during_which_the_cluster_was_lost() {
     ]);
     let (code, _, said) = run(restore.arg(&data));
     assert!(code == Some(0) && said.contains("middle of a rotation"), "{said}");
+
     operator.start(1, &["--node-id", "1"]);
     operator.as_user("alice", "put web/key 1");
     assert_ne!(operator.try_as("before", "1s", "put web/key 2").0, 0);
@@ -228,6 +241,7 @@ fn a_password_cannot_be_set_without_effect() {
     let mut operator = Operator::new(1);
     operator.bootstrap();
     fs::write(operator.cluster.directory().join("password"), "secret").unwrap();
+
     let words = "user passwd alice --new-password-file password";
     let (code, said) = operator.try_as(operator.root(), "30s", words);
     assert!(code == 2 && said.contains("added without a password"), "{said}");
@@ -237,14 +251,16 @@ fn a_password_cannot_be_set_without_effect() {
 fn eleven_years_need_an_operator_only_where_doctor_has_asked_for_one() {
     let mut operator = Operator::with_clock(2, 0);
     operator.bootstrap();
+
     let mut rotations = 0;
     for step in 1..=12 {
         operator.set_clock(340 * step);
-        // Otherwise a node has to notice by itself that its certificates have expired.
+        // In every fourth step, the nodes keep running, and must notice the expiry by themselves.
         for id in (1..=2).filter(|_| step % 4 > 0) {
             operator.cluster.kill(id);
             operator.start(id, &["--node-id", &id.to_string()]);
         }
+
         let said = operator.as_user("alice", "put web/key value");
         assert!(said.contains("\"CN=alice\" expires at"), "{said}");
         let findings = wait_for("the doctor's warning", || {
@@ -252,6 +268,7 @@ fn eleven_years_need_an_operator_only_where_doctor_has_asked_for_one() {
                 .filter(|it| it.contains("of a user"))
         });
         assert!(operator.states().contains(&"alice expiring".into()));
+
         let is_rotation_due = findings.contains("certificate authority expires");
         if is_rotation_due {
             rotations += 1;
@@ -261,15 +278,17 @@ fn eleven_years_need_an_operator_only_where_doctor_has_asked_for_one() {
         if is_rotation_due {
             operator.as_root("cert rotate --finish");
         }
+
         assert!(!operator.as_user("alice", "put web/key value").contains("expires"));
         assert!(!operator.try_as(operator.root(), "5s", "doctor").1.contains("expires"));
     }
+
     assert_eq!(rotations, 1);
     assert!(operator.cluster.log(1).contains("the certificate of user \"alice\" expires"));
 }
 
 #[test]
-fn a_cluster_that_was_founded_under_a_wrong_clock_can_be_entered() {
+fn a_cluster_that_was_bootstrapped_under_a_wrong_clock_can_be_entered() {
     let mut operator = Operator::with_clock(2, 400);
     operator.bootstrap();
     let restart_at = |operator: &mut Operator, days| {
@@ -277,6 +296,7 @@ fn a_cluster_that_was_founded_under_a_wrong_clock_can_be_entered() {
         operator.set_clock(days);
         (1..=2).for_each(|id| operator.start(id, &["--node-id", &id.to_string()]));
     };
+
     restart_at(&mut operator, 0);
     operator.as_root("put web/key kept");
 
@@ -285,6 +305,7 @@ fn a_cluster_that_was_founded_under_a_wrong_clock_can_be_entered() {
     let (code, _, err) =
         run(operator.on_clock(server()).arg("reset-authority").arg(operator.cluster.data_dir(1)));
     assert_eq!(code, Some(0), "{err}");
+
     operator.as_root("cert client alice");
     assert_eq!(operator.as_user("alice", "get web/key"), "kept\n");
 }

@@ -1,4 +1,4 @@
-//! `--secure`: founding, join tokens, users' certificates, rotation, and the move from plaintext.
+//! `--secure`: bootstrap, join tokens, users' certificates, rotation, and the move from plaintext.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -57,13 +57,14 @@ pub(crate) fn config(dir: &Path, identity: Option<&Path>) -> Config {
 
 /// Returns a client of node `id`, with the credentials that this node has written.
 pub(crate) fn root(cluster: &Cluster, id: usize) -> Client {
-    let (dir, address) = (credentials(cluster, id), cluster.client_address(id));
+    let dir = credentials(cluster, id);
+    let address = cluster.client_address(id);
     wait_until("the credentials", || dir.join("client.pem").exists());
     Client::with_config([address], config(&dir, Some(&dir.join("client.pem")))).unwrap()
 }
 
 /// Starts node 1 of a cluster that has addresses for `size` nodes.
-pub(crate) fn found(size: usize) -> Cluster {
+pub(crate) fn bootstrap(size: usize) -> Cluster {
     let mut cluster = Cluster::unstarted(size);
     cluster.restart_as(1, node(&cluster, 1, &["--secure"]));
     cluster
@@ -79,6 +80,7 @@ pub(crate) fn joiner(cluster: &Cluster, id: usize, contact: usize, token: &str) 
 fn join(cluster: &mut Cluster, id: usize, contact: usize) -> String {
     let token = root(cluster, contact).join_token().unwrap().expose().to_owned();
     cluster.restart_as(id, joiner(cluster, id, contact, &token));
+
     let mut client = root(cluster, id);
     wait_until("the vote", || client.membership().unwrap().reply.voters.contains(&(id as u64)));
     token
@@ -115,18 +117,22 @@ pub(crate) fn authority_keys(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn a_founder_admits_certificates_and_passwords_and_nothing_else() {
-    let mut cluster = found(1);
-    let (dir, mut root) = (credentials(&cluster, 1), root(&cluster, 1));
+    let mut cluster = bootstrap(1);
+    let dir = credentials(&cluster, 1);
+    let mut root = root(&cluster, 1);
     let with = |file: &Path| config(&dir, Some(file));
+
     assert!(read(&cluster, &Config::default()).unwrap_err().contains("requires TLS"));
     assert!(
         read(&cluster, &config(&dir, None)).unwrap_err().contains("authentication is required")
     );
     assert!(read(&cluster, &with(&cluster.data_dir(1).join("tls/node.pem"))).is_err());
+
     for path in ["credentials", "credentials/client.pem", "tls", "tls/keyring"] {
         let mode = fs::metadata(cluster.data_dir(1).join(path)).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "{path}");
     }
+
     root.set_password(ROOT, "secret".into()).unwrap();
     let mut by_password = config(&dir, None);
     by_password.credentials = Some(Credentials::password(ROOT, "secret"));
@@ -139,9 +145,11 @@ fn a_founder_admits_certificates_and_passwords_and_nothing_else() {
     };
     add_alice(&mut root);
     let [(first, serial), (second, _)] = [(); 2].map(|()| issue(&cluster, &mut root, "alice"));
+
     let mut open = read(&cluster, &with(&first)).unwrap();
     root.change_keyring(KeyringCommand::Revoke { serial }).unwrap();
     wait_for("the revocation", || open.call(Rpc::Status, &Deadline::after(TIMEOUT)).err());
+
     // Without the flag, the node stays secure, and the certificate revoked.
     cluster.kill(1);
     cluster.restart_as(1, node(&cluster, 1, &[]));
@@ -161,6 +169,7 @@ fn a_founder_admits_certificates_and_passwords_and_nothing_else() {
         root.change_keyring(forged).err(),
     ];
     assert_eq!(denied.map(|it| it?.rpc_error()), [const { Some(RpcError::NotPermitted) }; 4]);
+
     root.change_auth(AuthCommand::DeleteUser { name: "alice".into() }).unwrap();
     add_alice(&mut root);
     assert!(read(&cluster, &with(&second)).is_err(), "it belongs to the earlier alice");
@@ -168,10 +177,11 @@ fn a_founder_admits_certificates_and_passwords_and_nothing_else() {
 
 #[test]
 fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
-    let mut cluster = found(4);
+    let mut cluster = bootstrap(4);
     let used = join(&mut cluster, 2, 1);
-    // Through a follower.
+    // Node 3 joins through a follower.
     join(&mut cluster, 3, 2);
+
     let (known, secret) = used.rsplit_once('.').unwrap();
     for (token, why) in [
         (&*used, "was used"),
@@ -182,9 +192,11 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
         let (code, said) = rejected(&mut joiner(&cluster, 4, 1, token));
         assert!(code == Some(1) && said.contains(why) && !said.contains(secret), "{said}");
     }
+
     let without = ["--secure", "--join", &cluster.raft_address(1)];
     assert!(rejected(&mut node(&cluster, 4, &without)).1.contains("--join-token"));
     assert!(!run(joiner(&cluster, 4, 1, &used).arg("--print-config")).1.contains(secret));
+
     // The same command line serves for a restart.
     cluster.kill(2);
     cluster.restart_as(2, joiner(&cluster, 2, 1, &used));
@@ -197,12 +209,14 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
     let (_, said) = rejected(server().arg("resolve").arg(cluster.data_dir(1)).arg("--rejoin"));
     assert!(said.contains("--join-token"), "{said}");
     cluster.kill(1);
-    // Without the flag, it does not found a cluster in plaintext either.
+
+    // Without `--secure`, the node does not bootstrap a plaintext cluster either.
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
     cluster.spawn_as(1, slow_node(&cluster, 1, &[]));
     cluster.wait_for_log(1, "put its volume back, or");
     assert!(!cluster.data_dir(1).join("meta").exists());
     cluster.kill(1);
+
     root(&cluster, 2).put(b"key", b"value").unwrap();
     join(&mut cluster, 1, 2);
     assert!(root(&cluster, 1).get(b"key").unwrap().reply.is_some());
@@ -210,20 +224,24 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
 }
 
 #[test]
-fn a_founder_that_has_founded_again_reports_its_original_cluster() {
-    let mut cluster = found(2);
+fn a_founder_that_has_bootstrapped_again_reports_its_original_cluster() {
+    let mut cluster = bootstrap(2);
     join(&mut cluster, 2, 1);
+
     cluster.kill_all();
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
     cluster.restart_as(1, node(&cluster, 1, &["--secure"]));
     root(&cluster, 1).put(b"stray", b"value").unwrap();
+
     let doctor = |cluster: &Cluster| {
         let mut command = programs::cli(&[cluster.client_address(1)]);
         run(command.arg("--credentials").arg(credentials(cluster, 1)).arg("doctor")).1
     };
     let warning = "may be its original cluster";
-    // A client at the wrong port is no node.
-    let (address, deadline) = (cluster.raft_address(1), Deadline::after(TIMEOUT));
+
+    // A client that dials the Raft port does not cause the warning.
+    let address = cluster.raft_address(1);
+    let deadline = Deadline::after(TIMEOUT);
     let of_other = config(&credentials(&cluster, 2), None);
     assert!(Connection::open_with(&address, &of_other, &deadline).is_err());
     cluster.wait_for_log(1, "closed a connection");
@@ -235,13 +253,15 @@ fn a_founder_that_has_founded_again_reports_its_original_cluster() {
 
 #[test]
 fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
-    let mut cluster = found(3);
+    let mut cluster = bootstrap(3);
     join(&mut cluster, 2, 1);
     join(&mut cluster, 3, 1);
-    let (dir, mut client) = (credentials(&cluster, 1), root(&cluster, 1));
-    let (old, old_node) =
-        (issue(&cluster, &mut client, ROOT).0, cluster.directory().join("node.pem"));
+    let dir = credentials(&cluster, 1);
+    let mut client = root(&cluster, 1);
+    let old = issue(&cluster, &mut client, ROOT).0;
+    let old_node = cluster.directory().join("node.pem");
     fs::copy(cluster.data_dir(3).join("tls/node.pem"), &old_node).unwrap();
+
     client.set_password(ROOT, "secret".into()).unwrap();
     let logging_in = |credentials| {
         let mut config = config(&dir, None);
@@ -255,6 +275,7 @@ fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
     wait_until("two confirmations", || client.keyring_status().unwrap().confirmed.len() == 2);
     let early = client.change_keyring(KeyringCommand::FinishRotation).unwrap_err();
     assert_eq!(early.rpc_error(), Some(AuthError::Unconfirmed.into()));
+
     cluster.restart_as(3, node(&cluster, 3, &[]));
     wait_for_stage(&mut client, Stage::Trusted);
     let new = issue(&cluster, &mut client, ROOT).0;
@@ -271,6 +292,7 @@ fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
         kv_client::tls::inspect(&old_node, None, Some(&trusted), None).unwrap().client_problem?;
         read(&cluster, &config(&dir, Some(&old))).err().filter(|why| why.contains("TLS"))
     });
+
     client.put(b"key", b"value").unwrap();
     let mut with_token = config(&dir, None);
     with_token.credentials = Some(Credentials::Token(token));
@@ -280,18 +302,22 @@ fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
 
 #[test]
 fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
-    let mut cluster = found(2);
-    let (mut client, keys) = (root(&cluster, 1), authority_keys(&cluster));
+    let mut cluster = bootstrap(2);
+    let mut client = root(&cluster, 1);
+    let keys = authority_keys(&cluster);
     client.put(b"key", b"value").unwrap();
+
     // An operator has saved the keyring before the revocation.
     let keyring = cluster.directory().join("keyring");
     fs::copy(cluster.data_dir(1).join("tls/keyring"), &keyring).unwrap();
     let (revoked, serial) = issue(&cluster, &mut client, ROOT);
     client.change_keyring(KeyringCommand::Revoke { serial }).unwrap();
-    let (file, pieces) =
-        (cluster.directory().join("backup"), client.backup(BackupOptions::default()));
+
+    let file = cluster.directory().join("backup");
+    let pieces = client.backup(BackupOptions::default());
     let backup: Vec<u8> = pieces.unwrap().flat_map(|it| it.unwrap().bytes.to_vec()).collect();
     fs::write(&file, &backup).unwrap();
+
     cluster.stop(1);
     let (_, inspected, _) = run(server().args(["log", "inspect"]).arg(cluster.data_dir(1)));
     let outputs = [&*String::from_utf8_lossy(&backup), &inspected, &cluster.log(1)].concat();
@@ -300,7 +326,8 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     let mut restore = server();
     restore.args(["restore", "--bind", &cluster.raft_address(2), "--snapshot"]).arg(&file);
     assert_eq!(run(restore.arg("--data-dir").arg(cluster.data_dir(2))).0, Some(0));
-    // Even without the flag.
+
+    // The restored node is secure even without `--secure`, and has a new CA.
     cluster.restart_as(2, node(&cluster, 2, &[]));
     assert!(root(&cluster, 2).get(b"key").unwrap().reply.is_some());
     let dirs = [1, 2].map(|id| credentials(&cluster, id));
@@ -314,6 +341,7 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
         command.args(["restore", "--cluster", &copy.member_list(), "--node-id", &id.to_string()]);
         run(command.args(flags).arg("--snapshot").arg(&file).arg("--data-dir").arg(dir))
     };
+
     let (code, _, err) = restore(1, &copy.data_dir(1), &[]);
     assert!(code == Some(1) && err.contains("--keyring") && !copy.data_dir(1).exists(), "{err}");
     let (_, _, err) = restore(1, &copy.data_dir(1), &["--keyring", file.to_str().unwrap()]);
@@ -321,14 +349,17 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     let foreign = cluster.data_dir(2).join("tls/keyring");
     let (_, _, err) = restore(1, &copy.data_dir(1), &["--keyring", foreign.to_str().unwrap()]);
     assert!(err.contains("the backup's newest is"), "{err}");
+
     let open = copy.directory().join("open");
     let (code, out, _) = restore(1, &open, &["--plaintext"]);
     assert!(code == Some(0) && out.contains("no TLS") && !open.join("tls").exists(), "{out}");
+
     for id in 1..=2 {
         let (code, out, _) =
             restore(id, &copy.data_dir(id), &["--keyring", keyring.to_str().unwrap()]);
         assert!(code == Some(0) && out.trim_end().ends_with("--secure"), "{out}");
     }
+
     copy.start_all();
     let old = config(&dirs[0], Some(&dirs[0].join("client.pem")));
     wait_for_ok("the restored cluster", || read(&copy, &old));
@@ -356,6 +387,7 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
     let mut cluster = Cluster::start(2);
     let mut plain = cluster.client();
     assert_eq!(plain.join_token().unwrap_err().rpc_error(), Some(AuthError::NoAuthority.into()));
+
     let steps = [("accept", "dial", Stage::Collected), ("dial", "require", Stage::Settled)];
     for (step, next, stage) in steps {
         for id in 1..=2 {
@@ -374,7 +406,8 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
         wait_for_stage(&mut plain, stage);
     }
     plain.put(b"key", b"value").unwrap();
-    // Authentication is still disabled, but the keys and root's place are not for everyone.
+
+    // Authentication is still disabled, but only root may use the CA or change root's account.
     plain.add_user("eve", None).unwrap();
     let denied = [
         plain.issue_certificate("eve").err(),
@@ -384,9 +417,11 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
         plain.change_auth(AuthCommand::GrantRole { user: "eve".into(), role: ROOT.into() }).err(),
     ];
     assert_eq!(denied.map(|it| it?.rpc_error()), [const { Some(RpcError::NotPermitted) }; 5]);
+
     root(&cluster, 1).issue_certificate("eve").unwrap();
     let deleted = root(&cluster, 1).change_auth(AuthCommand::DeleteUser { name: ROOT.into() });
     assert_eq!(deleted.unwrap_err().rpc_error(), Some(AuthError::RootRequired.into()));
+
     for id in 1..=2 {
         cluster.stop(id);
         cluster.restart_with(id, &["--secure"]);
@@ -398,7 +433,7 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
 
 #[test]
 fn kv_cli_needs_only_a_directory_and_does_not_lock_its_user_out() {
-    let cluster = found(1);
+    let cluster = bootstrap(1);
     let cli = |dir: &Path, words: &str| {
         let mut command = programs::command(programs::path("kv-cli"));
         command.current_dir(cluster.directory()).env("XDG_STATE_HOME", cluster.directory());
@@ -410,17 +445,21 @@ fn kv_cli_needs_only_a_directory_and_does_not_lock_its_user_out() {
         let found = cli(dir, words);
         assert!(found.0 == code && found.1.contains(text), "{words}: {found:?}");
     };
-    let (root, bob) = (&credentials(&cluster, 1), Path::new("bob"));
+
+    let root = &credentials(&cluster, 1);
+    let bob = Path::new("bob");
     says(root, "cert client bob", 1, "no user");
     says(root, "user add bob --no-password --role root", 0, "");
     says(root, "cert client bob", 0, "--credentials bob");
     says(bob, "auth status", 0, "you are bob");
     says(bob, "join-token", 0, "kv1.");
     says(bob, "member add", 0, &format!("--join {} --join-token kv1.", cluster.raft_address(1)));
+
     says(bob, "cert rotate", 0, "rotating");
     says(bob, "cert rotate --finish", 2, "lock you out");
     says(bob, "cert client bob", 0, "");
     says(root, "cert rotate --finish", 0, "ready");
+
     says(bob, "cert revoke 12", 2, "16 hexadecimal digits");
     let (_, revoked) = cli(bob, "cert client bob --out spare");
     let serial = revoked.split([' ', ';']).nth(3).unwrap();
@@ -433,12 +472,13 @@ fn kv_cli_needs_only_a_directory_and_does_not_lock_its_user_out() {
 
 #[test]
 fn a_secure_demo_has_three_members_and_a_prompt_for_root() {
-    let folder = tempfile::tempdir().unwrap();
-    let script = folder.path().join("script");
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("script");
     fs::write(&script, "auth status\nget greeting\n").unwrap();
+
     let mut demo = server();
     demo.args(["demo", "--secure", "--port", "0"])
-        .env("TMPDIR", folder.path())
+        .env("TMPDIR", directory.path())
         .env("KV_TIMEOUT", "20s");
     let (code, out, said) = run(demo.stdin(fs::File::open(script).unwrap()));
     assert!(code == Some(0) && out.contains("you are root\nhello"), "{out}{said}");
@@ -446,9 +486,10 @@ fn a_secure_demo_has_three_members_and_a_prompt_for_root() {
 
 #[test]
 fn a_directory_of_another_cluster_does_not_get_the_authorities() {
-    let mut cluster = found(2);
+    let mut cluster = bootstrap(2);
     cluster.restart_as(2, node(&cluster, 2, &[]));
     cluster.stop(2);
+
     let token = root(&cluster, 1).join_token().unwrap();
     let (_, said) = rejected(&mut joiner(&cluster, 2, 1, token.expose()));
     assert!(said.contains("use an empty data directory"), "{said}");

@@ -108,7 +108,8 @@ fn open(address: &str, config: &Config) -> Arc<dyn Transport> {
 
 /// Returns the whole response to a JSON request, or to a GET if the body is empty.
 fn https(address: &str, config: &Config, path: &str, body: &str) -> String {
-    let (stream, mut response) = (open(address, config), String::new());
+    let stream = open(address, config);
+    let mut response = String::new();
     let method = if body.is_empty() { "GET" } else { "POST" };
     let head = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
     (&*stream).write_all((head + body).as_bytes()).unwrap();
@@ -120,23 +121,27 @@ fn https(address: &str, config: &Config, path: &str, body: &str) -> String {
 fn a_cluster_replicates_forwards_joins_and_rejoins_over_tls() {
     let files = Files::new();
     let small_log = ["--log-keep-entries=5", "--log-keep-size=64KiB", "--log-segment-size=64KiB"];
-    let (mut cluster, config) = (files.start(3, &small_log), files.config("alice"));
+    let mut cluster = files.start(3, &small_log);
+    let config = files.config("alice");
     let kv = Kv::with_config([format!("https://{}", cluster.client_address(1))], config.clone())
         .unwrap();
-    // Each is far larger than a record of TLS, and than the buffer of a socket.
+
+    // The value is far larger than a TLS record, and than a socket buffer.
     let value: Vec<u8> =
         (0..250_000_u32).flat_map(|it| it.wrapping_mul(0x9e37_79b9).to_le_bytes()).collect();
     for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         kv.put(key, &value).unwrap();
     }
     assert!(*kv.get("h").unwrap().unwrap().value == *value);
-    // At least two of them are followers, which forward the write.
+
+    // At least two of the nodes are followers, which forward the write.
     for address in (1..=3).map(|id| cluster.client_address(id)) {
         let response = https(&address, &config, "/v3/kv/put", r#"{"key":"eA=="}"#);
         assert!(response.contains("200 OK"), "{response}");
         let pair = https(&address, &config, "/v3/kv/range", r#"{"key":"YQ=="}"#);
         assert!(pair.len() > value.len() && pair.trim_end().ends_with('}'));
     }
+
     let members = https(&cluster.client_address(1), &config, "/v3/cluster/member/list", "{}");
     assert!(members.contains("https://") && !members.contains("http://"), "{members}");
 
@@ -157,15 +162,19 @@ fn a_cluster_replicates_forwards_joins_and_rejoins_over_tls() {
 #[test]
 fn a_waiting_node_tells_its_reason_only_to_clients_that_it_would_admit() {
     let files = Files::new();
-    let (mut cluster, config) = (files.start(3, &[]), files.config("alice"));
-    crate::lifecycle::lobby::make_node_2_wait(&mut cluster, &[]);
+    let mut cluster = files.start(3, &[]);
+    let config = files.config("alice");
+    crate::lifecycle::waiting::make_node_2_wait(&mut cluster, &[]);
     let address = cluster.client_address(2);
+
     let ask = |config| Client::with_config([&address], config).unwrap().status(&address);
     wait_for("the wait", || ask(config.clone()).err()?.waiting_reason().map(drop));
     assert!(https(&address, &config, "/readyz", "").contains("503 Service Unavailable"));
+
     let plain = ask(Config::default()).unwrap_err();
     assert!(plain.to_string().contains("requires TLS"), "{plain}");
     assert_eq!(get(&address, "/readyz").0, 400);
+
     let stranger = ask(files.config("peer")).unwrap_err();
     assert_eq!(stranger.waiting_reason(), None, "{stranger}");
 }
@@ -175,21 +184,25 @@ fn the_common_name_is_the_user_unless_a_login_replaces_it() {
     let files = Files::new();
     files.pki.issue(ROOT, &files.ca);
     let mut cluster = files.start(1, &[]);
-    let (address, deadline) = (cluster.client_address(1), Deadline::after(TIMEOUT));
+    let address = cluster.client_address(1);
+    let deadline = Deadline::after(TIMEOUT);
     let open = |name| Connection::open_with(&address, &files.config(name), &deadline).unwrap();
     let may_read = |it: &mut Connection| it.call(Rpc::Range(Range::key("k")), &deadline).is_ok();
     let is_served = |name| {
         https(&address, &files.config(name), "/v3/kv/put", r#"{"key":"eA=="}"#).contains("200 OK")
     };
-    // It is opened before its user exists.
+
+    // This connection is opened before its user exists.
     let mut of_root = open(ROOT);
     let mut root = Client::with_config([&address], files.config(ROOT)).unwrap();
     enable_authentication(&mut root);
     root.add_user("alice", None).unwrap();
+
     assert!(may_read(&mut of_root) && is_served(ROOT));
     for name in ["alice", "bob"] {
         assert!(!may_read(&mut open(name)) && !is_served(name), "{name}");
     }
+
     let login = Rpc::Auth(Box::new(AuthCall::Login(Credentials::password("alice", "wrong"))));
     assert!(of_root.call(login, &deadline).is_err() && !may_read(&mut of_root));
 
@@ -209,12 +222,14 @@ fn a_follower_that_lacks_the_user_of_a_certificate_catches_up_before_it_denies()
     let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
     let mut root = Client::with_config(&addresses, files.config(ROOT)).unwrap();
     enable_authentication(&mut root);
+
     let leader = root.range(&Range::key("k")).unwrap().header.node_id;
     let follower = if leader == 1 { 2 } else { 1 };
     let deadline = Deadline::after(TIMEOUT);
     let calls = || [Rpc::Status, Rpc::Range(Range::key("k"))];
     let mut of_bob =
         Connection::open_with(&addresses[follower - 1], &files.config("bob"), &deadline).unwrap();
+
     let mut needs_login = |meanwhile: &mut dyn FnMut()| {
         for call in calls() {
             of_bob.queue(call, &deadline).unwrap();
@@ -224,12 +239,13 @@ fn a_follower_that_lacks_the_user_of_a_certificate_catches_up_before_it_denies()
         let mut error = || of_bob.next_response(&deadline).unwrap().into_result().err();
         [error(), error()].map(|it| it.as_ref().is_some_and(RpcError::needs_login))
     };
+
     wait_for("the denial", || (needs_login(&mut || {}) == [true; 2]).then_some(()));
 
     cluster.signal(follower, Signal::STOP);
     root.add_user("bob", None).unwrap();
     grant_root(&mut root, "bob");
-    // The requests are there when it wakes up, and the user is not yet applied.
+    // The follower wakes up with the requests waiting, and before it has applied the new user.
     assert_eq!(needs_login(&mut || cluster.signal(follower, Signal::CONT)), [false; 2]);
 }
 
@@ -238,10 +254,12 @@ fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
     let files = Files::new();
     let probes = free_address();
     let cluster = files.start(1, &["--metrics-bind", &probes]);
-    let (address, deadline) = (cluster.client_address(1), Deadline::after(TIMEOUT));
+    let address = cluster.client_address(1);
+    let deadline = Deadline::after(TIMEOUT);
     let failure = |address, config: &Config| {
         Connection::open_with(address, config, &deadline).unwrap_err().to_string()
     };
+
     assert!(failure(&address, &Config::default()).contains("requires TLS"));
     assert!(matches!(get(&address, "/health"), (400, why) if why.contains("requires TLS")));
     assert!(failure(&address, &files.config("peer")).contains("does not trust the issuer"));
@@ -296,9 +314,12 @@ fn stalled_handshakes_displace_each_other_and_no_client() {
     let mut command = programs::wrap(limited, &cluster.command(1));
     command.args(files.flags());
     cluster.restart_as(1, command);
-    let (address, config) = (cluster.client_address(1), files.config("alice"));
+
+    let address = cluster.client_address(1);
+    let config = files.config("alice");
     let deadline = Deadline::after(TIMEOUT);
     let mut connected = Connection::open_with(&address, &config, &deadline).unwrap();
+
     let stall = |_| {
         let mut socket = TcpStream::connect(&address).unwrap();
         let _ = socket.write_all(&[22, 3, 1, 2, 0]);
@@ -306,6 +327,7 @@ fn stalled_handshakes_displace_each_other_and_no_client() {
     };
     let _stalled: Vec<_> = (0..200).map(stall).collect();
     cluster.wait_for_log(1, "it has the oldest of 8 unfinished handshakes");
+
     connected.call(Rpc::Status, &deadline).unwrap();
     Kv::with_config([&address], config).unwrap().put("key", "value").unwrap();
 }
@@ -324,14 +346,16 @@ fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
         ]
         .map(|(flag, file)| files.flag(flag, file))
     };
+
     cluster.restart_with(1, &peer("peer").each_ref().map(String::as_str));
     let mut stranger = cluster.command(2);
     stranger.args(peer("alice"));
     cluster.spawn_as(2, stranger);
     cluster.wait_for_log(1, r#"the certificate "CN=alice" is issued by "CN=ca""#);
     cluster.wait_for_log(2, r#"the other side rejected the certificate "CN=alice""#);
+
     cluster.spawn(3);
-    // Node 1 may have a cluster, for all that they know.
+    // Nodes 2 and 3 wait, because they cannot rule out that node 1 has a cluster.
     for id in [2, 3] {
         cluster.wait_for_log(id, "do not match, so this node cannot ask it");
     }
@@ -341,10 +365,13 @@ fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
 
 #[test]
 fn a_running_cluster_moves_to_tls_without_a_failed_write() {
-    let (files, mut cluster) = (Files::new(), Cluster::start(3));
-    let (flags, plain) = (files.flags(), cluster.kv());
+    let files = Files::new();
+    let mut cluster = Cluster::start(3);
+    let flags = files.flags();
+    let plain = cluster.kv();
     let addresses: Vec<_> = (1..=3).map(|id| cluster.client_address(id)).collect();
     let encrypted = Kv::with_config(&addresses, files.config("alice")).unwrap();
+
     for (step, kv) in [("accept", &plain), ("dial", &plain), ("require", &encrypted)] {
         let is_done = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -361,10 +388,12 @@ fn a_running_cluster_moves_to_tls_without_a_failed_write() {
                 kv.put("key", step).unwrap();
             }
         });
+
         kv.put("key", step).unwrap();
         let members = https(&addresses[0], &files.config("alice"), "/v3/cluster/member/list", "{}");
         assert!(members.contains(r#""clientURLs":["https://"#), "{step}: {members}");
     }
+
     assert!(Connection::open(&addresses[0], &Deadline::after(TIMEOUT)).is_err());
 }
 
@@ -372,6 +401,7 @@ fn a_running_cluster_moves_to_tls_without_a_failed_write() {
 fn self_signed_certificates_need_no_files_and_the_one_for_clients_is_kept() {
     let mut cluster = Cluster::unstarted(2).with_flags(&["--auto-tls", "--peer-auto-tls"]);
     cluster.start_all();
+
     let mut options = Options::default();
     let both =
         (1..=2).map(|id| fs::read_to_string(cluster.data_dir(id).join("fixtures/client/cert.pem")));
@@ -380,6 +410,7 @@ fn self_signed_certificates_need_no_files_and_the_one_for_clients_is_kept() {
     options.trusted_ca_file = Some(trusted);
     let mut config = Config::default().with_timeout(TIMEOUT);
     config.tls = Some(ClientTls::load(options).unwrap());
+
     cluster.kill(1);
     cluster.restart(1);
     Kv::with_config([cluster.client_address(1)], config).unwrap().put("key", "value").unwrap();
@@ -415,15 +446,19 @@ fn kv_cli_uses_tls_for_every_connection_and_passes_it_to_its_children() {
             .args(tls.map(|(flag, file)| files.flag(flag, file)))
             .args(arguments))
     };
+
     let program = programs::path("kv-cli");
     let child = program.to_str().unwrap();
     assert_eq!(cli(&["lock", "name", "--", child, "put", "key", "value"]).0, Some(0));
     assert_eq!(cli(&["get", "key"]).1, "value\n");
     assert_eq!(cli(&["bench", "--total", "200", "--connections", "2"]).0, Some(0));
+
     files.pki.write("crl", "damaged");
     wait_until("the finding", || cli(&["doctor"]).1.contains("TLS file of the client port"));
+
     let check = |file| cli(&["cert", "check", files.pki.path(file).to_str().unwrap()]);
     assert_eq!([check("alice.crt").0, check("bob.crt").0, check("crl").0], [0, 3, 2].map(Some));
+
     let check = |file, key, own: &str| {
         let mut command = programs::command(&program);
         command.env("KV_CERT", files.pki.path(own)).env("KV_CERT_KEY", files.pki.path("alice.key"));
@@ -432,6 +467,7 @@ fn kv_cli_uses_tls_for_every_connection_and_passes_it_to_its_children() {
     assert_eq!(check("bob.crt", None, "alice.crt"), Some(0), "the key is that of another file");
     assert_eq!(check("bob.crt", None, "bob.crt"), Some(3));
     assert_eq!(check("bob.crt", Some(files.flag("key", "alice.key")), "alice.crt"), Some(3));
+
     let join = format!("kv-server --join {} ", cluster.raft_address(1));
     assert!(cli(&["member", "add"]).1.starts_with(&join));
 }
@@ -454,11 +490,13 @@ fn a_saved_login_needs_its_certificate_and_its_protection_and_children_inherit_t
     files.pki.issue(ROOT, &files.ca);
     let cluster = files.start(1, &["--tls=accept"]);
     let address = [cluster.client_address(1)];
+
     let mut root = Client::with_config(&address, files.config(ROOT)).unwrap();
     enable_authentication(&mut root);
     root.add_user("ann", Some("secret".to_owned().into())).unwrap();
     grant_root(&mut root, "ann");
     files.pki.write("password", "secret");
+
     let cli = |certificate: Option<&str>, words: &str| {
         let mut command = programs::cli(&address);
         command.env("XDG_STATE_HOME", cluster.directory()).current_dir(files.pki.path(""));
@@ -468,6 +506,7 @@ fn a_saved_login_needs_its_certificate_and_its_protection_and_children_inherit_t
         let (_, out, error) = run(command.args(words.split(' ')));
         out + &error
     };
+
     let in_child = format!(
         "--user ann --password-file password lock name -- env -C / {} auth status",
         programs::path("kv-cli").display()
@@ -502,12 +541,14 @@ fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_clien
         let flags: Vec<_> = files.flags().iter().map(own).collect();
         cluster.restart_with(id, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     }
+
     let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
     let cli = |name| {
         let tls = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
         let tls = tls.map(|(flag, file)| files.flag(flag, file));
         run(programs::cli(&addresses).args(tls).arg(name))
     };
+
     wait_for("the findings", || {
         let (code, out, _) = cli("doctor");
         let found = ["node 3: it has no leader", "node 1: it cannot connect to node 3\n"];
@@ -530,18 +571,22 @@ fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_clien
 #[test]
 fn an_import_reads_an_etcd_that_demands_a_certificate() {
     let files = Files::new();
-    let (old, new) = (files.start(1, &[]), Cluster::start(1));
+    let old = files.start(1, &[]);
+    let new = Cluster::start(1);
     Kv::with_config([old.client_address(1)], files.config("alice")).unwrap().put("k", "v").unwrap();
+
     let import = |flags: &[(&str, &str)]| {
         let mut command = programs::cli(&[new.client_address(1)]);
         command.args(["import", "--now", "--from-etcd", &old.client_address(1)]);
         run(command.args(flags.iter().map(|(flag, file)| files.flag(flag, file))))
     };
+
     let flags = [("etcd-cacert", "ca.crt"), ("etcd-cert", "bob.crt"), ("etcd-key", "bob.key")];
     for (count, cause) in [(0, "add --etcd-cacert"), (1, "certificate")] {
         let (code, _, said) = import(&flags[..count]);
         assert!(code == Some(4) && said.contains(cause), "{said}");
     }
+
     let (code, _, said) = import(&flags);
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(&*new.kv().get("k").unwrap().unwrap().value, b"v");

@@ -30,11 +30,15 @@ fn encoded(command: &ClusterCommand) -> Vec<u8> {
 fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
     let cluster = Cluster::start(1);
     let root = enable_auth(&cluster);
-    let (address, deadline) = (cluster.client_address(1), Deadline::after(2 * TIMEOUT));
-    let [mut put, mut compact, mut as_node] = [Vec::new(), Vec::new(), Vec::new()];
+    let address = cluster.client_address(1);
+    let deadline = Deadline::after(2 * TIMEOUT);
+
+    let mut put = Vec::new();
     Command::Put(Put::new(b"other", b"")).encode(&mut put).unwrap();
+    let mut compact = Vec::new();
     Command::Compact(Compact::Keep(0)).encode(&mut compact).unwrap();
     let disable = encoded(&ClusterCommand::Auth(AuthCommand::Disable));
+    let mut as_node = Vec::new();
     Principal::Node.enclose(&mut as_node);
     as_node.extend(&disable);
     let remove = encoded(&ClusterCommand::Members(MemberCommand::Remove { id: 1 }));
@@ -42,6 +46,7 @@ fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
     let inner = Rpc::Write(&put).to_body().unwrap();
     let mut stale = Range::key("other");
     stale.options.consistency = Consistency::Stale;
+
     let auth = |call| Rpc::Auth(Box::new(call));
     let calls = [&put, &compact, &disable, &as_node, &remove, &settings].map(|it| Rpc::Write(it));
     let calls = calls.into_iter().chain([
@@ -62,6 +67,7 @@ fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
         auth(AuthCall::Role(ROOT.into())),
         auth(AuthCall::Hash("burn".into())),
     ]);
+
     let mut ann = Connection::open_with(&address, &config("ann"), &deadline).unwrap();
     let mut anonymous = Connection::open(&address, &deadline).unwrap();
     let before = root.status(&address).unwrap().reply.node.last_index;
@@ -76,9 +82,11 @@ fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
         assert_eq!(result.err(), denied(AuthError::NoCredentials.into()), "{call:?}");
     }
     assert_eq!(root.status(&address).unwrap().reply.node.last_index, before);
+
     let node = Principal::Node.to_bytes();
     assert!(ann.call(Rpc::Forward(Forward::on_behalf_of(&node, &inner)), &deadline).is_err());
     assert!(anonymous.call(Rpc::Status, &deadline).is_err());
+
     let status = Client::with_config([&address], config("ann")).unwrap().status(&address).unwrap();
     assert_eq!(status.reply.node.state_digest, 0, "it could reveal values");
     assert!(!cluster.log(1).contains(PASSWORD));
@@ -93,6 +101,7 @@ fn renewals_on_a_stream_keep_its_token_valid() {
     root.change_leases(&grant).unwrap();
     let millis = TTL.as_millis().try_into().ok();
     root.change_settings([(Setting::AuthTokenTtl, millis)].into_iter().collect()).unwrap();
+
     let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
     let [idle, used] = ["ann", ROOT].map(|user| token(&mut etcd, user));
     let mut stream = etcd.open("/etcdserverpb.Lease/LeaseKeepAlive", &[("token", &used)]).unwrap();
@@ -100,12 +109,14 @@ fn renewals_on_a_stream_keep_its_token_valid() {
         stream.send(&LeaseKeepAliveRequest { id: 1 });
         stream.receive::<LeaseKeepAliveResponse>().unwrap().unwrap();
     };
+
     renew();
     let opened = Instant::now();
     while opened.elapsed() < TTL + TTL / 16 {
         thread::sleep(TTL / 32);
         renew();
     }
+
     let status = "/etcdserverpb.Maintenance/Status";
     let codes = [used, idle].map(|it| status_code(&mut etcd, status, Some(&it), &StatusRequest {}));
     assert_eq!(codes, [0, 16]);
@@ -117,6 +128,7 @@ fn a_client_with_credentials_outlasts_enabling_new_passwords_and_a_restart() {
     let mut root = add_users(&cluster);
     let ann = Kv::with_config(cluster.endpoints(), config("ann")).unwrap();
     let mut watch = ann.watch(Watch::prefix(b"ann/n")).unwrap();
+
     let is_done = AtomicBool::new(false);
     let puts = thread::scope(|scope| {
         let stop = StopOnDrop(&is_done);
@@ -124,6 +136,7 @@ fn a_client_with_credentials_outlasts_enabling_new_passwords_and_a_restart() {
             let going = (1..).take_while(|_| !is_done.load(Ordering::Relaxed));
             going.inspect(|_| _ = ann.put("ann/n", "").unwrap()).last().unwrap()
         });
+
         root.change_auth(AuthCommand::Enable).unwrap();
         for id in 1..=3 {
             root.set_password("ann", PASSWORD.into()).unwrap();
@@ -131,9 +144,11 @@ fn a_client_with_credentials_outlasts_enabling_new_passwords_and_a_restart() {
             cluster.restart(id);
             drop(ann.lock("ann/lock", TIMEOUT).unwrap());
         }
+
         drop(stop);
         writer.join().unwrap()
     });
+
     assert_eq!(ann.get("ann/n").unwrap().unwrap().version, puts);
     assert!((1..=puts).all(|version| watch.next().unwrap().unwrap().kv.version == version));
 }
@@ -143,13 +158,16 @@ fn an_operator_can_log_in_without_a_leader_and_reset_a_lost_password() {
     let mut cluster = Cluster::start(3);
     let mut root = enable_auth(&cluster);
     root.set_password(ROOT, "forgotten".into()).unwrap();
+
     let (code, password, said) = run(server().arg("reset-root-password").arg(cluster.data_dir(2)));
     assert_eq!(code, Some(0), "{said}");
+
     let mut config = config(ROOT);
     config.credentials = Some(Credentials::password(ROOT, password.trim()));
     let address = cluster.client_address(1);
     let mut root = Client::with_config([&address], config).unwrap();
     assert_eq!(root.users().unwrap(), ["ann", ROOT]);
+
     cluster.kill(2);
     cluster.kill(3);
     wait_for("no leader", || {
@@ -165,12 +183,14 @@ fn the_command_line_sets_users_up_and_remembers_a_login() {
         command.args(words.split(' ')).env("XDG_STATE_HOME", cluster.directory());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
+
         // A command that needs no input may have exited already.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.code().unwrap(), said)
     };
+
     let backup = cluster.directory().join("backup");
     for (words, input, code, said) in [
         ("auth enable", "", 2, "the user root does not exist"),

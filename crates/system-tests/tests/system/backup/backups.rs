@@ -1,6 +1,7 @@
 //! The processor time that backups take from a running node.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kv_client::BackupOptions;
@@ -13,8 +14,9 @@ use crate::storage::snapshots::put_many;
 fn processor_time_of_backups(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let mut threads = threads.map(|thread| thread.unwrap().path());
-    let is_it = |name: &str| name.trim() == "backups";
-    let thread = threads.find(|it| is_it(&fs::read_to_string(it.join("comm")).unwrap())).unwrap();
+    let name = |thread: &Path| fs::read_to_string(thread.join("comm")).unwrap();
+    let thread = threads.find(|thread| name(thread).trim() == "backups").unwrap();
+
     let schedstat = fs::read_to_string(thread.join("schedstat")).unwrap();
     Duration::from_nanos(schedstat.split_whitespace().next().unwrap().parse().unwrap())
 }
@@ -26,7 +28,9 @@ fn all_backups_together_use_at_most_half_of_a_processor() {
     let cluster = Cluster::start(1);
     put_many(&cluster, 0, 2_000);
     let client = cluster.client_of(1);
-    let (before, began) = (processor_time_of_backups(cluster.pid(1)), Instant::now());
+
+    let before = processor_time_of_backups(cluster.pid(1));
+    let began = Instant::now();
     let worked = || processor_time_of_backups(cluster.pid(1)).saturating_sub(before);
     let is_enough = || worked() > Duration::from_millis(300);
     std::thread::scope(|scope| {
@@ -39,7 +43,9 @@ fn all_backups_together_use_at_most_half_of_a_processor() {
             });
         }
     });
-    let (worked, passed) = (worked(), began.elapsed());
+
+    let worked = worked();
+    let passed = began.elapsed();
     // Slightly more than half, because the thread does not sleep after starting a backup or sending
     // a piece.
     assert!(worked < passed.mul_f64(0.65), "{worked:?} of {passed:?}");

@@ -28,10 +28,12 @@ fn survivor() -> Cluster {
     for number in 0..20_u64 {
         client.put(format!("key/{number}").as_bytes(), b"value").unwrap();
     }
+
     // With one node down, a majority must include node 3.
     let doomed = if cluster.leader() == 2 { 1 } else { 2 };
     cluster.kill(doomed);
     client.put(b"last", b"acknowledged by node 3").unwrap();
+
     let recorded = cluster.data_dir(3).join("revision-time");
     wait_until("the time to be recorded", || recorded.exists());
     cluster.kill_all();
@@ -42,6 +44,7 @@ fn survivor() -> Cluster {
 fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     let cluster = survivor();
     let dir = cluster.data_dir(3);
+
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     assert!(out.contains("holds node 3") && out.contains("are lost"), "{out}");
@@ -61,11 +64,13 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     let (code, out, _) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!(code, Some(0), "{out}");
     assert!(dir.join("before-recovery-2").join("meta").exists());
+
     let mut node = start(&out, &cluster.client_address(3));
-    // The client from before refuses another cluster at the same address.
+    // The client from before rejects another cluster at the same address.
     let mut client = cluster.client_of(3);
     let found = client.get(b"new").unwrap();
     assert!(found.reply.is_some());
+
     // No revision exists in both clusters after the recovery.
     let second = client.put(b"new", b"again").unwrap().header.revision;
     assert!(second > first.next(), "{second} after {first}");
@@ -76,6 +81,7 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
     assert_eq!(run(&mut recover(&dir, &["--yes", "--bump-revision", "1000"])).0, Some(0));
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
+
     let mut node = start(&out, &cluster.client_address(3));
     let third = cluster.client_of(3).put(b"new", b"once more").unwrap().header.revision;
     assert_eq!(third.get(), second.get() + 1001);
@@ -86,18 +92,20 @@ fn a_recovered_node_has_all_acknowledged_writes_and_serves_alone() {
 fn nothing_is_changed_without_confirmation() {
     let mut cluster = survivor();
     let dir = cluster.data_dir(3);
-    for answer in ["", "no\n", "y\n"] {
+
+    for input in ["", "no\n", "y\n"] {
         let mut child = recover(&dir, &[])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        child.stdin.take().unwrap().write_all(answer.as_bytes()).unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
-        assert_eq!(output.status.code(), Some(1), "{answer:?}");
+        assert_eq!(output.status.code(), Some(1), "{input:?}");
         assert!(String::from_utf8(output.stderr).unwrap().contains("nothing was changed"));
     }
+
     cluster.start_all();
     assert!(cluster.client().get(b"last").unwrap().reply.is_some());
 }
@@ -108,14 +116,17 @@ fn nothing_is_changed_without_confirmation() {
 fn the_intact_part_of_a_damaged_survivor_is_recovered() {
     let cluster = survivor();
     let dir = cluster.data_dir(3);
+
     let log = dir.join("00000001.log");
     let mut bytes = fs::read(&log).unwrap();
     // The state may cover any record but the last, whose entries are unknown.
     *bytes.iter_mut().rfind(|it| **it != 0).unwrap() ^= 1;
     fs::write(&log, bytes).unwrap();
+
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     assert!(out.contains("after the damage is lost") && out.contains("00000001.log"), "{out}");
+
     let mut node = start(&out, &cluster.client_address(3));
     cluster.client_of(3).put(b"new", b"life").unwrap();
     node.stop();
@@ -134,47 +145,56 @@ fn a_running_node_is_not_recovered() {
 /// `recover` finishes the work.
 #[test]
 fn an_interrupted_recovery_is_finished_by_the_next_one() {
-    let whole = survivor();
-    run(&mut recover(&whole.data_dir(3), &["--yes"]));
-    let (dir, old) = (whole.data_dir(3), whole.data_dir(3).join("before-recovery-1"));
-    let begun = |stage: &str| {
-        let target = whole.directory().join(format!("interrupted-{stage}"));
+    let cluster = survivor();
+    run(&mut recover(&cluster.data_dir(3), &["--yes"]));
+    let dir = cluster.data_dir(3);
+    let old = cluster.data_dir(3).join("before-recovery-1");
+
+    let create_stage = |stage: &str| {
+        let target = cluster.directory().join(format!("interrupted-{stage}"));
         fs::create_dir_all(&target).unwrap();
         target
     };
-    let copy = |from: &Path, to: &Path, meant: &dyn Fn(&str) -> bool| {
+    let copy = |from: &Path, to: &Path, selects: &dyn Fn(&str) -> bool| {
         fs::create_dir_all(to).unwrap();
         for item in fs::read_dir(from).unwrap().map(Result::unwrap) {
             let name = item.file_name().into_string().unwrap();
-            if item.path().is_file() && meant(&name) {
+            if item.path().is_file() && selects(&name) {
                 fs::copy(item.path(), to.join(name)).unwrap();
             }
         }
     };
-    let (all, meta, rest) =
-        (|_: &str| true, |name: &str| name == "meta", |name: &str| name != "meta");
+    let all = |_: &str| true;
+    let meta = |name: &str| name == "meta";
+    let rest = |name: &str| name != "meta";
+
     // No file has moved yet.
-    let first = begun("first");
+    let first = create_stage("first");
     copy(&old, &first, &all);
     copy(&dir, &first.join("recovering"), &all);
     fs::create_dir(first.join("recovering/old")).unwrap();
+
     // Half of the old files have moved.
-    let second = begun("second");
+    let second = create_stage("second");
     copy(&old, &second, &rest);
     copy(&dir, &second.join("recovering"), &all);
     copy(&old, &second.join("recovering/old"), &meta);
+
     // Half of the new files have moved.
-    let third = begun("third");
+    let third = create_stage("third");
     copy(&dir, &third, &rest);
     copy(&dir, &third.join("recovered"), &meta);
     copy(&old, &third.join("before-recovery-1"), &all);
+
     for place in [first, second, third] {
         let said = rejected(&mut single_node(&place).0).1;
         assert!(said.contains("was interrupted"), "{said}");
+
         let (code, out, err) = run(&mut recover(&place, &[]));
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-        let mut node = start(&out, &whole.client_address(3));
-        let mut client = whole.client_of(3);
+
+        let mut node = start(&out, &cluster.client_address(3));
+        let mut client = cluster.client_of(3);
         assert!(client.get(b"last").unwrap().reply.is_some(), "{}", place.display());
         node.stop();
         assert!(place.join("before-recovery-1/meta").exists());

@@ -42,8 +42,8 @@ impl Piped {
     }
 }
 
-/// Says what it holds and works on. It reports success when it is asked to end, and leaves a child
-/// that ignores this request, as long as the test runs.
+/// A job that prints its lock's key and token. On SIGTERM it exits with success, and leaves a child
+/// that ignores the signal, and that lives as long as the test's directory.
 const JOB: &str = r#"trap 'exit 0' TERM
 (trap '' TERM; echo "$KV_LOCK_KEY $KV_LOCK_TOKEN"; while [ -d "$0" ]; do sleep 1; done) &
 wait"#;
@@ -53,6 +53,7 @@ fn holders_of_a_lock_that_are_killed_paused_and_cut_off_write_nothing_late() {
     let cluster = Cluster::start(3);
     let kv = cluster.kv();
     let mut uplinks = [Uplink::to(cluster.endpoints()), Uplink::to(cluster.endpoints())];
+
     let contend = |uplink: &Uplink| {
         let lock = ["lock", "jobs", "--ttl", "4s", "--", "sh", "-c", JOB];
         Piped::start(programs::cli(&uplink.addresses()).args(lock).arg(cluster.directory()))
@@ -67,8 +68,8 @@ fn holders_of_a_lock_that_are_killed_paused_and_cut_off_write_nothing_late() {
 
     let mut holder = contend(&uplinks[0]);
     let mut held = holder.line().expect("the lock");
-    let (end, mut written) =
-        (Instant::now() + sized(Duration::ZERO, Duration::from_mins(1)), Vec::new());
+    let end = Instant::now() + sized(Duration::ZERO, Duration::from_mins(1));
+    let mut written = Vec::new();
     while written.is_empty() || Instant::now() < end {
         for fault in Fault::ALL {
             let rival = contend(&uplinks[1]);
@@ -80,6 +81,7 @@ fn holders_of_a_lock_that_are_killed_paused_and_cut_off_write_nothing_late() {
                 Fault::Pause => holder.process.signal(Signal::STOP),
                 Fault::Cut => uplinks[0].cut(),
             }
+
             let next = rival.line().expect("the lock");
             assert!(token(&next) > token(&held), "{next} after {held}");
             assert_eq!(write_as(&held), code(ExitCode::ComparisonFailed), "{fault:?}");
@@ -88,11 +90,14 @@ fn holders_of_a_lock_that_are_killed_paused_and_cut_off_write_nothing_late() {
                 assert_eq!(holder.process.wait_for_exit().code(), code(ExitCode::Unavailable));
             }
             assert_eq!(holder.line(), None, "the job and its child end");
+
             uplinks[0].heal();
             uplinks.swap(0, 1);
-            (holder, held) = (rival, next);
+            holder = rival;
+            held = next;
         }
     }
+
     let results = kv.changes(Watch::key("result").from_revision(Revision::FRESH)).unwrap();
     let results = results.map(|event| token(str::from_utf8(&event.unwrap().kv.value).unwrap()));
     assert_eq!(results.collect::<Vec<_>>(), written);
@@ -103,14 +108,16 @@ fn holders_of_a_lock_that_are_killed_paused_and_cut_off_write_nothing_late() {
 fn a_watch_runs_its_program_once_for_each_change_while_leaders_fail() {
     let mut cluster = Cluster::start_with_relays();
     let kv = cluster.kv();
-    // It knows only the node that is killed first.
+
+    // The watch knows only the node that is killed first.
     let leader = [cluster.client_address(cluster.leader())];
     let watch = ["watch", "key/", "--prefix", "--since", "1", "--exec", "sh", "-c"];
     let watch = Piped::start(programs::cli(&leader).args(watch).arg("echo $KV_REVISION $KV_KEY"));
+
     let write = |count| {
         let both = |_| {
-            let answer = kv.txn().put("key/a", "").put("key/b", "").commit().unwrap();
-            ["a", "b"].map(|key| format!("{} key/{key}", answer.header.revision))
+            let response = kv.txn().put("key/a", "").put("key/b", "").commit().unwrap();
+            ["a", "b"].map(|key| format!("{} key/{key}", response.header.revision))
         };
         (0..count).flat_map(both).collect::<Vec<_>>()
     };
@@ -119,9 +126,10 @@ fn a_watch_runs_its_program_once_for_each_change_while_leaders_fail() {
             assert_eq!(watch.line(), Some(line));
         }
     };
+
     expect(write(1));
     for fault in sized(vec![Fault::Kill, Fault::Cut], Fault::ALL.repeat(3)) {
-        // Programs for these are still running when the leader fails.
+        // The programs for these writes are still running when the leader fails.
         let before = write(10);
         cluster.fail_leader(fault, || expect([before, write(5)].concat()));
     }

@@ -18,7 +18,7 @@ fn a_store_that_is_removed_from_its_cluster_reports_it_and_the_process_continues
     let _joined = Process::start_server(command.args(["--join", &contact.raft_address]));
 
     let failure = wait_for("the removal", || {
-        // It is rejected until the other node votes.
+        // The removal is rejected until the other node votes.
         let brief = kv.and_options(kv_client::Options { timeout: Duration::from_secs(1) });
         let _ = brief.with(|client| client.change_members(MemberCommand::Remove { id: 1 }));
         store.failure()

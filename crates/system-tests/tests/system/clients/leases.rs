@@ -1,4 +1,4 @@
-//! Leases on real servers. They end by themselves, and outlive the leader that granted them.
+//! Leases on real servers. They expire by themselves, and outlive the leader that granted them.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use kv_testkit::programs::SHORT_TIMING;
 use kv_testkit::workload::sized;
 use kv_testkit::{Cluster, Signal, TIMEOUT, wait_for};
 
-use super::unknown_outcomes::BRIEFLY;
+use super::unknown_outcomes::SHORT_TIMEOUT;
 
 const HOUR_MILLIS: u64 = 3_600_000;
 
@@ -55,7 +55,7 @@ fn remaining(cluster: &Cluster, id: LeaseId) -> Option<u64> {
 /// Waits until the key of a lease is gone.
 fn wait_for_expiry(client: &mut Client, key: &[u8]) {
     wait_for("the lease to end", || {
-        client.get(key).is_ok_and(|answer| answer.reply.is_none()).then_some(())
+        client.get(key).is_ok_and(|response| response.reply.is_none()).then_some(())
     });
 }
 
@@ -63,17 +63,21 @@ fn wait_for_expiry(client: &mut Client, key: &[u8]) {
 fn leases_outlive_a_killed_leader_and_end_under_the_next_one() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client();
-    let ((short, _), (long, _)) = (grant(&cluster, 5000), grant(&cluster, HOUR_MILLIS));
+    let (short, _) = grant(&cluster, 5000);
+    let (long, _) = grant(&cluster, HOUR_MILLIS);
     put(&mut client, b"short", short);
     put(&mut client, b"long", long);
+
     let leader = cluster.leader();
     cluster.kill(leader);
     wait_for_expiry(&mut client, b"short");
     assert!(client.get(b"long").unwrap().reply.is_some());
+
     cluster.restart(leader);
     cluster.wait_until_equal();
     assert!(remaining(&cluster, long).is_some());
-    // All nodes restart from what their files say of leases.
+
+    // All nodes must recover the lease from their files.
     cluster.kill_all();
     cluster.start_all();
     assert!(client.get(b"long").unwrap().reply.is_some());
@@ -97,12 +101,13 @@ fn a_renewed_lease_lives_through_failing_leaders_and_another_one_ends_everywhere
     let kv = cluster.kv();
     let lease = kv.lease(ttl).unwrap();
     kv.put_leased("renewed", "", &lease).unwrap();
+
     for fault in Fault::ALL {
         // At full size, each fault lasts longer than the renewed lease would by itself.
         let (abandoned, _) = grant(&cluster, sized(TTL_MILLIS / 4, TTL_MILLIS));
         put(&mut cluster.client(), b"abandoned", abandoned);
 
-        let mut client = cluster.client_with_timeout(BRIEFLY);
+        let mut client = cluster.client_with_timeout(SHORT_TIMEOUT);
         let failed = Instant::now();
         cluster.fail_leader(fault, || {
             wait_for_expiry(&mut client, b"abandoned");
@@ -112,6 +117,7 @@ fn a_renewed_lease_lives_through_failing_leaders_and_another_one_ends_everywhere
         });
         assert!(kv.get("renewed").unwrap().is_some(), "{fault:?}");
     }
+
     let [first, second, third] = [1, 2, 3].map(|id| deletions(&cluster, id));
     assert_eq!((first.len(), &second, &third), (Fault::ALL.len(), &first, &first));
     cluster.wait_until_equal();
@@ -126,11 +132,12 @@ fn a_backlog_of_expensive_transactions_expires_no_lease_that_is_renewed() {
         let puts: Vec<_> = keys.iter().map(|it| Put::new(it.as_bytes(), b"").into()).collect();
         client.transaction(&Transaction::new([], puts)).unwrap();
     }
+
     let all = Compare::new(b"key/", Operator::Greater, Target::Version(0)).up_to(b"key0");
     let expensive = Transaction::new([all; 4], [Put::new(b"out", b"").into()]);
     let start = Instant::now();
     (0..10).for_each(|_| drop(client.transaction(&expensive).unwrap()));
-    // Enough for twice the TTL, but no more than the log takes at once.
+    // The backlog lasts for twice the TTL, but is capped at what the log accepts in one burst.
     let count = (40_000_000 / start.elapsed().as_micros()).min(8000);
 
     let (id, _) = grant(&cluster, 2000);
@@ -141,10 +148,12 @@ fn a_backlog_of_expensive_transactions_expires_no_lease_that_is_renewed() {
     for _ in 0..count {
         flood.queue(Rpc::Write(&bytes), &deadline).unwrap();
     }
+
     let flood = thread::spawn(move || {
         flood.flush(&deadline).unwrap();
         (0..count).for_each(|_| drop(flood.next_response(&deadline).unwrap()));
     });
+
     loop {
         let is_last = flood.is_finished();
         let renewed = change(&cluster, LeaseCommand::Renew { ids: vec![id] });

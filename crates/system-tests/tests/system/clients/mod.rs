@@ -8,7 +8,7 @@ mod limits;
 mod linearizability;
 mod many_futures;
 mod recipes;
-mod repeats;
+mod retries;
 mod semantics;
 mod unknown_outcomes;
 mod watches;

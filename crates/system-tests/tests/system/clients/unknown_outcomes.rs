@@ -7,7 +7,7 @@ use kv_proto::Outcome;
 use kv_testkit::wait_for_ok;
 
 /// A timeout within which calls often fail during a fault.
-pub(super) const BRIEFLY: Duration = Duration::from_millis(600);
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Asks for the outcome of a write until the cluster responds.
 pub(super) fn outcome(kv: &Kv, write: &Unanswered) -> Resolution {

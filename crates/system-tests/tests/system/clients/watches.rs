@@ -28,9 +28,11 @@ impl Connection {
         let stream = TcpStream::connect(address).ok()?;
         stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         let mut connection = Self { stream, reader: FrameReader::new(16 << 20) };
+
         let mut hello = Vec::new();
         ClientHello::default().write(&mut hello).unwrap();
         connection.stream.write_all(&hello).ok()?;
+
         let give_up = Instant::now() + TIMEOUT;
         while connection.reader.next_frame().ok()?.is_none() {
             connection.fill()?;
@@ -47,7 +49,7 @@ impl Connection {
         self.stream.write_all(&frames).ok()
     }
 
-    /// Reads what there is. Returns false if nothing came for a while, and `None` at the end.
+    /// Reads the available bytes. Returns false after a timeout, and `None` once disconnected.
     fn fill(&mut self) -> Option<bool> {
         match self.reader.fill(&mut self.stream) {
             Ok(0) => None,
@@ -64,7 +66,7 @@ impl Connection {
         Some(RpcResponse::decode(body).unwrap())
     }
 
-    /// Waits for the next answer to a watch, and returns it with the number of that.
+    /// Waits for the next response to any watch, and returns it with the watch's ID.
     fn next_of_watch(&mut self) -> (u64, WatchReply) {
         let give_up = Instant::now() + TIMEOUT;
         loop {
@@ -83,12 +85,12 @@ impl Connection {
 /// A change as the writer knows it: its revision, its key, and its kind.
 type Change = (Revision, Bytes, EventKind);
 
-/// A watch that goes on after every change of the connection.
+/// A watch that resumes after every reconnection.
 struct Watcher {
     watch: Watch,
     reported: Revision,
     changes: Vec<Change>,
-    /// The revisions of which it was told that they are compacted.
+    /// The revisions that a node has reported as compacted.
     gaps: Vec<Range<Revision>>,
 }
 
@@ -100,7 +102,7 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    /// Reads until everything up to `revision` has come, at one node after the other.
+    /// Reads until every watch has reached `revision`. After a failure, connects to the next node.
     fn read_up_to(&mut self, revision: Revision) {
         let give_up = Instant::now() + 2 * TIMEOUT;
         while self.connection.is_none() || self.watchers.iter().any(|it| it.reported < revision) {
@@ -124,6 +126,7 @@ impl Subscriber {
             let behind = (0..).zip(&self.watchers).filter(|(_, it)| it.reported < revision);
             connection.send(behind.map(|(id, _)| (id, Rpc::WatchProgress)))?;
         }
+
         while let Some(response) = connection.next() {
             let (id, header, reply) = match response {
                 RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) } => {
@@ -132,6 +135,7 @@ impl Subscriber {
                 RpcResponse::Closing { .. } => return None,
                 other => panic!("{other:?}"),
             };
+
             let watcher = &mut self.watchers[usize::try_from(id).unwrap()];
             match reply {
                 WatchReply::Created => {}
@@ -142,7 +146,7 @@ impl Subscriber {
                     );
                     watcher.reported = watcher.reported.max(header.revision);
                 }
-                // A node that is behind the others has less than the one before.
+                // A lagging node may report a lower revision than the previous node did.
                 WatchReply::Progress => watcher.reported = watcher.reported.max(header.revision),
                 WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
                     watcher.discard_fragments();
@@ -189,6 +193,7 @@ fn write_some(kv: &Kv, changes: &mut Vec<Change>) -> Revision {
 fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stalls() {
     let mut cluster = Cluster::start_with_relays();
     let kv = cluster.kv();
+
     let mut addresses = [1, 2, 3].map(|id| cluster.client_address(id));
     let mut subscribers: [Subscriber; 10] = std::array::from_fn(|client| {
         let watcher = |number| {
@@ -205,6 +210,7 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
         let watchers = (0..100).map(watcher).collect();
         Subscriber { addresses: addresses.clone(), connection: None, watchers }
     });
+
     let read_up_to = |subscribers: &mut [Subscriber], revision| {
         thread::scope(|scope| {
             for subscriber in subscribers {
@@ -212,13 +218,16 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
             }
         });
     };
-    let (mut changes, mut last) = (Vec::new(), Revision::FRESH);
+
+    let mut changes = Vec::new();
+    let mut last = Revision::FRESH;
     let mut compacted = Vec::new();
     let mut compact_to = |revision| {
         kv.compact(Compact::Revision(revision)).unwrap();
         compacted.push(revision);
     };
     read_up_to(&mut subscribers, last);
+
     // The first client stalls to the end, the second until each compaction. The others keep up.
     for fault in sized(vec![Fault::Cut, Fault::Kill], Fault::ALL.repeat(4)) {
         thread::scope(|scope| {
@@ -228,20 +237,24 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
             write_some(&kv, &mut changes);
             cluster.fail_leader(fault, || last = write_some(&kv, &mut changes));
         });
-        // The second client is still behind, by as much as stays.
+
+        // The second client is still behind. This compaction keeps exactly what it needs.
         let needed = subscribers[1].watchers.iter().map(|it| it.reported).min().unwrap().next();
         compact_to(needed);
         read_up_to(&mut subscribers[1..], last);
         compact_to(last);
     }
+
     let leader = cluster.leader();
     cluster.stop(leader);
     read_up_to(&mut subscribers, write_some(&kv, &mut changes));
+
     for (client, subscriber) in subscribers.iter().enumerate() {
         for Watcher { watch, changes: seen, gaps, .. } in &subscriber.watchers {
             assert!(client == 0 || gaps.is_empty(), "client {client} has missed {gaps:?}");
             let is_true = |gap: &Range<Revision>| !gap.is_empty() && compacted.contains(&gap.end);
             assert!(gaps.iter().all(is_true), "{gaps:?}, but compacted: {compacted:?}");
+
             let span = watch.span().unwrap();
             let is_due = |(revision, key, _): &&Change| {
                 span.contains(key) && !gaps.iter().any(|gap| gap.contains(revision))
@@ -249,6 +262,7 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
             assert!(seen.iter().eq(changes.iter().filter(is_due)), "client {client}: {watch:?}");
         }
     }
+
     let overtaken = subscribers[0].watchers.iter().filter(|it| !it.gaps.is_empty()).count();
     println!("{} changes; compactions have overtaken {overtaken} watches", changes.len());
 }
@@ -259,18 +273,21 @@ fn ten_thousand_watches_on_one_connection_take_little_memory() {
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
     let before = resident_kib(&cluster);
+
     let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
     let key = |id: u64| format!("key/{id:05}").into_bytes();
     connection.send((0..WATCHES).map(|id| (id, Rpc::Watch(Watch::key(key(id)))))).unwrap();
     for id in 0..WATCHES {
         assert_eq!(connection.next_of_watch(), (id, WatchReply::Created));
     }
+
     for id in (0..WATCHES).step_by(97) {
         client.put(&key(id), b"value").unwrap();
         let (found, reply) = connection.next_of_watch();
         let WatchReply::Events { events, .. } = reply else { panic!("{reply:?}") };
         assert_eq!((found, events.len(), &*events[0].kv.key), (id, 1, &*key(id)));
     }
+
     let taken = resident_kib(&cluster) - before;
     println!("{WATCHES} watches take {taken} KiB");
     assert!(taken < 40_000, "{taken} KiB");
@@ -285,6 +302,7 @@ fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory(
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let cluster = Cluster::start(1);
     let before = resident_kib(&cluster);
+
     let open = |_| {
         let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
         connection.send([(1, Rpc::Watch(Watch::key("key")))]).unwrap();
@@ -292,12 +310,14 @@ fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory(
         connection
     };
     let mut connections: Vec<_> = (0..WATCHES).map(open).collect();
+
     let revision = cluster.client().put(b"key", b"value").unwrap().header.revision;
     for connection in &mut connections {
         let (_, reply) = connection.next_of_watch();
         let WatchReply::Events { events, .. } = reply else { panic!("{reply:?}") };
         assert_eq!((events.len(), events[0].kv.mod_revision), (1, revision));
     }
+
     let taken = resident_kib(&cluster) - before;
     println!("{WATCHES} connections take {taken} KiB");
     assert!(taken < 100_000, "{taken} KiB");

@@ -28,12 +28,13 @@ fn nodes_that_move_keep_their_data_and_the_id_of_their_cluster() {
     }
     cluster.wait_until_equal();
 
-    // All of them move at once.
+    // All nodes move at the same time.
     for (id, port) in (1..).zip(free_ports(3)) {
         cluster.stop(id);
         cluster.set_raft_port(id, port);
     }
     cluster.start_all();
+
     assert_there(&cluster, 0..3 * WRITES);
     cluster.wait_until_equal();
     for id in 1..=3 {

@@ -1,4 +1,4 @@
-//! Restarts, losses and recovery in a cluster whose members are not its founders any more.
+//! Restarts, losses and recovery in a cluster whose members have changed since its bootstrap.
 
 use std::fs;
 use std::net::TcpListener;
@@ -43,8 +43,8 @@ fn remove(cluster: &Cluster, id: u64, voters: &[u64]) {
     wait_for_voters(cluster, voters);
 }
 
-/// Returns a cluster of these many machines, of which the first one has founded it alone.
-fn founded_alone(machines: usize) -> Cluster {
+/// Returns a cluster of this many machines, which the first machine has bootstrapped alone.
+fn bootstrapped_alone(machines: usize) -> Cluster {
     let mut cluster = bare_machines(machines);
     cluster.restart(1);
     cluster.wait_for_features();
@@ -58,6 +58,7 @@ fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_
         cluster.restart_as(id, founder(&cluster, id));
     }
     cluster.wait_for_features();
+
     cluster.kill(3);
     cluster.restart_as(4, joiner(&cluster, 4, &[]));
     wait_for_voters(&cluster, &[1, 2, 3, 4]);
@@ -68,23 +69,26 @@ fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_
     remove(&cluster, 2, &[1, 3, 4]);
     cluster.kill(2);
     cluster.wipe(3);
+
     // Node 4 may know a term in which node 3 has voted. Node 2 does not matter any more.
     cluster.kill(4);
     let (_, said) = rejected(founder(&cluster, 3).args(IMPATIENT_REJOIN));
     let silent = format!("but n4 at {} did not respond", cluster.raft_address(4));
     assert!(said.contains(&silent), "{said}");
+
     cluster.restart_as(4, joiner(&cluster, 4, &[]));
     cluster.restart_as(3, founder(&cluster, 3));
     assert_follows(&cluster, 3);
 }
 
 #[test]
-fn nodes_join_at_once_and_after_a_removal_and_return_without_their_data() {
-    let mut cluster = founded_alone(4);
+fn nodes_join_concurrently_and_after_a_removal_and_return_without_their_data() {
+    let mut cluster = bootstrapped_alone(4);
     cluster.restart_as(2, joiner(&cluster, 2, &[]));
     wait_for_voters(&cluster, &[1, 2]);
     remove(&cluster, 2, &[1]);
     cluster.kill(2);
+
     for at in [3, 4] {
         cluster.spawn_as(at, joiner(&cluster, at, &[]));
     }
@@ -102,7 +106,7 @@ fn nodes_join_at_once_and_after_a_removal_and_return_without_their_data() {
 
 #[test]
 fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
-    let mut cluster = founded_alone(3);
+    let mut cluster = bootstrapped_alone(3);
     for at in [2, 3] {
         cluster.restart_as(at, joiner(&cluster, at, &[]));
     }
@@ -110,7 +114,8 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
     for at in [2, 3] {
         assert_follows(&cluster, at);
     }
-    // After a stop in order, only the state file has the changes.
+
+    // After a graceful shutdown, only the state file has the changes.
     for at in 1..=3 {
         cluster.stop(at);
     }
@@ -118,6 +123,7 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
     for at in 1..=3 {
         cluster.restart(at);
     }
+
     assert_follows(&cluster, 1);
     wait_for("the new address to be recorded", || {
         let records = cluster.client_of(1).membership().ok()?.reply.records.0;
@@ -134,17 +140,19 @@ fn a_grown_cluster_restarts_and_its_founder_is_recovered_where_it_has_moved() {
 
 #[test]
 fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
-    let mut cluster = founded_alone(3);
+    let mut cluster = bootstrapped_alone(3);
     for at in [2, 3] {
         cluster.restart_as(at, joiner(&cluster, at, &[]));
     }
     wait_for_voters(&cluster, &[1, 2, 3]);
     assert_follows(&cluster, 3);
+
     cluster.stop(3);
     remove(&cluster, 3, &[1, 2]);
     wait_for("node 2 to know it", || {
         (cluster.client_of(2).membership().ok()?.reply.voters == [1, 2]).then_some(())
     });
+
     cluster.kill(1);
     let (_, said) = rejected(&mut cluster.command(3));
     assert!(said.contains("n3 is no longer a member of its cluster"), "{said}");
@@ -152,9 +160,10 @@ fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
 
 #[test]
 fn a_restarted_member_does_not_dial_a_removed_one() {
-    let mut cluster = founded_alone(2);
+    let mut cluster = bootstrapped_alone(2);
     cluster.restart_as(2, joiner(&cluster, 2, &[]));
     wait_for_voters(&cluster, &[1, 2]);
+
     let mut client = cluster.client_of(2);
     client.change_members(MemberCommand::Remove { id: 1 }).unwrap();
     wait_for("the removal", || (client.membership().ok()?.reply.voters == [2]).then_some(()));
@@ -173,17 +182,19 @@ fn a_restarted_member_does_not_dial_a_removed_one() {
 
 #[test]
 fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
-    let mut cluster = founded_alone(4);
+    let mut cluster = bootstrapped_alone(4);
     for at in 2..=4 {
         cluster.restart_as(at, joiner(&cluster, at, &[]));
         wait_for_voters(&cluster, &(1..=at as u64).collect::<Vec<_>>());
     }
+
     let mut client = cluster.client_of(2);
     client.change_members(MemberCommand::Remove { id: 1 }).unwrap();
     wait_for("the removal", || (client.membership().ok()?.reply.voters == [2, 3, 4]).then_some(()));
     cluster.wipe(1);
     cluster.restart(1);
     cluster.wipe(4);
+
     let assert_waits = |cluster: &mut Cluster, reason: &str| {
         cluster.spawn_as(4, joiner(cluster, 4, &[]));
         wait_for("its reason", || {
@@ -195,6 +206,7 @@ fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
     assert_waits(&mut cluster, "has a member at this node's address");
     cluster.kill(3);
     assert_waits(&mut cluster, "has no majority now");
+
     cluster.restart_as(3, joiner(&cluster, 3, &[]));
     cluster.restart_as(4, joiner(&cluster, 4, &["--join", &cluster.raft_address(2)]));
     let revision = client.put(b"key", b"value").unwrap().header.revision;
@@ -202,7 +214,8 @@ fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
 
     // An announcement shows that the operator does mean the other cluster.
     cluster.wipe(4);
-    let (raft_address, client_address) = (cluster.raft_address(4), String::new());
+    let raft_address = cluster.raft_address(4);
+    let client_address = String::new();
     let add = MemberCommand::Add { id: 9, raft_address, client_address, role: NewMember::Voter };
     cluster.client_of(1).change_members(add).unwrap();
     cluster.spawn_as(4, joiner(&cluster, 4, &[]));
@@ -211,20 +224,23 @@ fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
 
 #[test]
 fn a_member_that_was_removed_in_the_middle_of_its_rejoin_joins_again() {
-    let mut cluster = founded_alone(3);
+    let mut cluster = bootstrapped_alone(3);
     for at in 2..=3 {
         cluster.restart_as(at, joiner(&cluster, at, &[]));
         wait_for_voters(&cluster, &(1..=at as u64).collect::<Vec<_>>());
     }
+
     cluster.kill(3);
     remove(&cluster, 3, &[1, 2]);
-    // As an interrupted rejoin leaves it: a log, and no state.
+
+    // An interrupted rejoin leaves a log, and no state.
     for file in fs::read_dir(cluster.data_dir(3)).unwrap().map(|it| it.unwrap()) {
         if file.file_name().to_str().unwrap().starts_with("state.") {
             fs::remove_file(file.path()).unwrap();
         }
     }
     fs::write(cluster.data_dir(3).join("rejoining"), "").unwrap();
+
     cluster.restart_as(3, joiner(&cluster, 3, &[]));
     wait_for_voters(&cluster, &[1, 2, 4]);
 }

@@ -10,12 +10,13 @@ use raft_net_tcp::{Config, NetEvent, Network};
 /// third had committed with them. The third must neither follow them nor continue to serve its own
 /// state: it stops, keeps its data, and prints what to do. The test plays the two nodes.
 #[test]
-fn a_node_stops_at_once_if_its_leader_contradicts_committed_entries() {
+fn a_node_stops_immediately_if_its_leader_contradicts_committed_entries() {
     let mut cluster = Cluster::unstarted(3);
     cluster.restart(1);
 
     let cluster_id = cluster.member_list().parse::<Members>().unwrap().cluster_id();
-    let (node, leader) = (NodeId::new(1), NodeId::new(2));
+    let node = NodeId::new(1);
+    let leader = NodeId::new(2);
     let listen = cluster.raft_address(2).parse().unwrap();
     let config = Config::new(leader, cluster_id, listen, vec![(node, cluster.raft_address(1))]);
     let (heard, messages) = unbounded();
@@ -29,10 +30,12 @@ fn a_node_stops_at_once_if_its_leader_contradicts_committed_entries() {
             matches!(event, NetEvent::Message(message) if message.body == matched)
         })
     });
+
     let status = wait_for("the node to stop", || {
         network.send(append(2));
         cluster.exit_status(1)
     });
+
     let said = cluster.log(1);
     assert_eq!(status.code(), Some(1), "{said}");
     assert!(said.contains("contradicts") && said.contains("Keep this data directory"), "{said}");

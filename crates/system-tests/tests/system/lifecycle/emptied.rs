@@ -74,10 +74,12 @@ fn an_emptied_node_returns_repeatedly() {
     let mut cluster = three_of_which_one_is_emptied();
     cluster.restart(3);
     cluster.restart(1);
+
     for round in 0..2 {
         cluster.restart(2);
         cluster.wait_until_equal();
         assert_there(&cluster, 0..WRITES);
+
         // The node votes again: there is a majority with it and without another node.
         wait_for("its vote", || {
             (cluster.log(2).matches("can vote again").count() > round).then_some(())
@@ -86,6 +88,7 @@ fn an_emptied_node_returns_repeatedly() {
         assert_there(&cluster, 0..WRITES);
         cluster.restart(3);
         cluster.wait_until_equal();
+
         cluster.kill(2);
         // The second time only the log is lost: the rest of the directory does not matter.
         let peers = fs::read(cluster.data_dir(2).join("peers")).unwrap();
@@ -96,32 +99,38 @@ fn an_emptied_node_returns_repeatedly() {
 }
 
 #[test]
-fn a_lost_directory_that_reappears_after_its_replacement_is_refused() {
+fn a_lost_directory_that_reappears_after_its_replacement_is_rejected() {
     let mut cluster = Cluster::start(3);
     wait_until_met(&cluster);
     put_many(&cluster, 0, WRITES);
+
     cluster.kill(2);
-    let (lost, new) = (cluster.directory().join("lost"), cluster.directory().join("new"));
+    let lost = cluster.directory().join("lost");
+    let new = cluster.directory().join("new");
     fs::rename(cluster.data_dir(2), &lost).unwrap();
     cluster.restart_with(2, &["--rejoin"]);
     cluster.wait_until_equal();
+
     cluster.kill(2);
     fs::rename(cluster.data_dir(2), &new).unwrap();
     fs::rename(&lost, cluster.data_dir(2)).unwrap();
     cluster.spawn(2);
     let said = stopped(&mut cluster, 2);
     assert!(said.contains("rejects this node"), "{said}");
+
     // The flag does not help, because the directory has a log, though a wrong one.
     let (code, said) = rejected(cluster.command(2).arg("--rejoin"));
     assert_eq!(code, Some(1));
     assert!(said.contains("rejects this node"), "{said}");
-    // Both other nodes refuse it, also after their restart.
+
+    // Both other nodes reject it, also after their restart.
     cluster.kill(1);
     cluster.kill(3);
     cluster.restart(1);
     cluster.restart(3);
     cluster.spawn(2);
     stopped(&mut cluster, 2);
+
     fs::remove_dir_all(cluster.data_dir(2)).unwrap();
     fs::rename(&new, cluster.data_dir(2)).unwrap();
     cluster.restart(2);
@@ -129,13 +138,14 @@ fn a_lost_directory_that_reappears_after_its_replacement_is_refused() {
     assert_there(&cluster, 0..WRITES);
 }
 
-/// All nodes start at once, as after a power failure, and one has a new disk.
+/// All nodes start together, as after a power failure, and one has a new disk.
 #[test]
 fn an_emptied_node_that_starts_together_with_the_others_rejoins() {
     let mut cluster = three_of_which_one_is_emptied();
     for id in 1..=3 {
         cluster.spawn(id);
     }
+
     cluster.wait_for_log(2, "can vote again");
     assert_there(&cluster, 0..WRITES);
     assert!((1..=3).all(|id| cluster.is_running(id)));
@@ -147,9 +157,11 @@ fn an_emptied_node_that_starts_together_with_the_others_rejoins() {
 fn a_single_emptied_node_serves_no_requests_until_it_is_detected() {
     let mut cluster = three_of_which_one_is_emptied();
     cluster.restart(2);
+
     // The read outlasts two election timeouts, in which the node could elect itself.
     let mut client = cluster.client_with_timeout(Duration::from_secs(5));
     assert_eq!(is_there(&mut client, 0), None);
+
     cluster.restart(1);
     cluster.wait_for_log(2, "is waiting to rejoin");
     cluster.restart(3);
@@ -159,17 +171,19 @@ fn a_single_emptied_node_serves_no_requests_until_it_is_detected() {
 
 /// The first start may have a wrong cluster id, and the next one the correct id.
 #[test]
-fn a_refused_rejoin_does_not_prevent_the_next_one() {
+fn a_rejected_rejoin_does_not_prevent_the_next_one() {
     let mut cluster = Cluster::start(3);
     wait_until_met(&cluster);
     put_many(&cluster, 0, WRITES);
     cluster.kill(2);
     fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+
     let mut mistaken = cluster.command(2);
     mistaken.args(IMPATIENT_REJOIN).args(["--cluster-id", "bad"]);
     let (code, said) = rejected(&mut mistaken);
     assert_eq!(code, Some(1));
     assert!(said.contains("belongs to cluster 0xbad"), "{said}");
+
     cluster.restart_with(2, &["--rejoin"]);
     cluster.wait_until_equal();
 }
@@ -179,14 +193,17 @@ fn a_node_with_a_damaged_peers_file_does_not_start_and_prints_the_remedy() {
     let mut cluster = Cluster::start(3);
     wait_until_met(&cluster);
     put_many(&cluster, 0, WRITES);
+
     cluster.kill(1);
     let file = cluster.data_dir(1).join("peers");
     let mut bytes = fs::read(&file).unwrap();
     bytes[40] ^= 1;
     fs::write(&file, bytes).unwrap();
+
     let (code, said) = rejected(&mut cluster.command(1));
     assert_eq!(code, Some(1));
     assert!(said.contains("peers is damaged") && said.contains("remove it"), "{said}");
+
     fs::remove_file(&file).unwrap();
     cluster.restart(1);
     cluster.wait_until_equal();
@@ -207,6 +224,7 @@ fn a_host_beyond_the_list_joins_restarts_and_rejoins_with_the_same_flags() {
         wait_for("its vote", || (get(&clients, "/readyz").0 == 200).then_some(()));
         let members = cluster.client().status(&clients).unwrap().reply.members;
         assert_eq!(members.iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2, 5]);
+
         cluster.stop(pod);
         if is_emptied {
             cluster.wipe(pod);
@@ -221,7 +239,8 @@ fn the_host_of_a_removed_founder_joins_with_another_id_and_keeps_it() {
     // The killed node may have been the leader.
     wait_for_ok("the removal", || cluster.client().change_members(MemberCommand::Remove { id: 1 }));
 
-    let (clients, dir) = (cluster.client_address(1), cluster.directory().join("kv-0"));
+    let clients = cluster.client_address(1);
+    let dir = cluster.directory().join("kv-0");
     let client = cluster.client();
     let ids = |address: &str| {
         let members = client.status(address).ok()?.reply.members;
@@ -232,6 +251,7 @@ fn the_host_of_a_removed_founder_joins_with_another_id_and_keeps_it() {
             (ids(&cluster.client_address(id))? == [2, 3]).then_some(())
         });
     }
+
     for _ in 0..2 {
         let mut command = server();
         command.args([
@@ -244,6 +264,7 @@ fn the_host_of_a_removed_founder_joins_with_another_id_and_keeps_it() {
         ]);
         command.arg("--data-dir").arg(&dir);
         cluster.restart_as(1, command);
+
         wait_for("its place", || (ids(&clients)? == [2, 3, 1001]).then_some(()));
         cluster.stop(1);
     }
@@ -254,6 +275,7 @@ fn recover_rejects_a_founder_that_never_had_data() {
     let mut cluster = Cluster::unstarted(3);
     cluster.restart(1);
     cluster.stop(1);
+
     let (code, said) =
         rejected(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data_dir(1)));
     assert!(code == Some(1) && said.contains("never received"), "{said}");

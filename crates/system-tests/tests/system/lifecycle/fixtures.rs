@@ -44,7 +44,7 @@ pub(super) fn bootstrap(size: usize, flags: &[&str]) -> Cluster {
 }
 
 /// Returns three founders that hold the key [`PRECIOUS`].
-pub(super) fn founded_by_three() -> Cluster {
+pub(super) fn bootstrapped_by_three() -> Cluster {
     let cluster = bootstrap(3, &[]);
     cluster.client_of(1).put(PRECIOUS, b"").unwrap();
     cluster
@@ -65,7 +65,7 @@ pub(super) fn grown_to_three() -> Cluster {
 
 /// Empties the founder of a grown cluster, and starts it while the others are down. Returns the
 /// timeline of the first cluster.
-pub(super) fn found_second_cluster(cluster: &mut Cluster) -> u64 {
+pub(super) fn bootstrap_second_cluster(cluster: &mut Cluster) -> u64 {
     let first = timeline(cluster, 2).unwrap();
     (1..=3).for_each(|at| cluster.kill(at));
     cluster.wipe(1);

@@ -19,7 +19,8 @@ use kv_testkit::{Cluster, wait_for};
 /// Returns the number of keys that a stale read finds, unless it fails.
 fn stale_count(address: &str) -> Option<u64> {
     let mut range = Range::prefix(b"");
-    (range.options.consistency, range.options.count_only) = (Consistency::Stale, true);
+    range.options.consistency = Consistency::Stale;
+    range.options.count_only = true;
     match RawClient::call(address, Rpc::Range(range)) {
         Ok((_, RpcReply::Range(range))) => Some(range.count),
         Err(error) if error.is_temporary() => None,
@@ -43,6 +44,7 @@ fn expect_nothing_for_etcd(address: &str) {
     read.finish();
     assert_eq!(read.receive::<RangeResponse>().unwrap_err().code, 4);
     drop(read);
+
     let mut watch = client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
     let create = WatchCreateRequest { key: "key".into(), ..WatchCreateRequest::default() };
     let request_union = Some(WatchRequestRequestUnion::CreateRequest(create));
@@ -55,9 +57,11 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     let mut cluster = Cluster::unstarted(3);
     cluster.restart(1);
     let address = cluster.client_address(1);
+
     assert_eq!(stale_count(&address), None);
     let backup = BackupRequest { piece: 0, consistency: Consistency::Stale };
     assert!(RawClient::call(&address, Rpc::Backup(backup)).is_err());
+
     // A state from before `auth enable` would permit these to anyone.
     let mut log = LogCall::default();
     log.consistency = Consistency::Stale;
@@ -65,6 +69,7 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     for call in [Rpc::Log(Box::new(log)), Rpc::Admin(top)] {
         assert!(RawClient::call(&address, call).is_err());
     }
+
     std::thread::scope(|scope| {
         scope.spawn(|| expect_no_native_watch(&address));
         scope.spawn(|| {
@@ -76,6 +81,7 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
         });
         expect_nothing_for_etcd(&address);
     });
+
     for (path, status) in [
         ("/readyz/serializable_read", 503),
         ("/health?serializable=true", 503),
@@ -101,11 +107,13 @@ fn only_a_node_that_has_caught_up_once_serves_stale_reads_without_a_quorum() {
     for key in 0..KEYS {
         client.put(&key.to_be_bytes(), b"value").unwrap();
     }
+
     cluster.stop(3);
     fs::remove_dir_all(cluster.data_dir(3)).unwrap();
     cluster.restart_with(3, &["--rejoin"]);
     let address = cluster.client_address(3);
     assert_eq!(wait_for("the first stale read", || stale_count(&address)), KEYS);
+
     let marker = cluster.data_dir(3).join("incomplete");
     wait_for("the complete state", || (!marker.exists()).then_some(()));
     cluster.stop(3);
@@ -115,7 +123,7 @@ fn only_a_node_that_has_caught_up_once_serves_stale_reads_without_a_quorum() {
     assert_eq!(wait_for("a stale read without a quorum", || stale_count(&address)), KEYS);
     cluster.stop(3);
 
-    // As if it had been restarted before it had everything.
+    // The marker imitates a restart before the node had its complete state.
     fs::write(marker, "").unwrap();
     cluster.restart(3);
     assert_eq!(stale_count(&address), None);

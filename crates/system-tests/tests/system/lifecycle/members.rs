@@ -83,40 +83,45 @@ fn wait_for_members(cluster: &Cluster, ids: &[usize]) {
     cluster.wait_for_features();
 }
 
-/// Makes changes while a client writes and watches that knows only the present nodes. No write
-/// may fail, and each is applied and reported once. `changes` gets a function that waits for
+/// Makes changes while a client writes and watches. The client is given only the current nodes. No
+/// write may fail, and each is applied and reported once. `changes` gets a function that waits for
 /// some writes.
 fn under_load(cluster: &mut Cluster, changes: impl FnOnce(&mut Cluster, &dyn Fn())) {
     let kv = cluster.kv();
     let mut watcher = kv.watch(Watch::prefix(b"load/")).unwrap();
-    let (is_over, written) = (AtomicBool::new(false), AtomicU64::new(0));
+
+    let should_stop = AtomicBool::new(false);
+    let written = AtomicU64::new(0);
     let write = |writer: u32| {
-        for number in (0..u32::MAX).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        for number in (0..u32::MAX).take_while(|_| !should_stop.load(Ordering::Relaxed)) {
             kv.put(format!("load/{writer}/{number}"), "value").unwrap();
             written.fetch_add(1, Ordering::SeqCst);
             thread::sleep(Duration::from_millis(sized(30, 0)));
         }
     };
+
     let mut versions = Vec::new();
     thread::scope(|scope| {
-        let _over = StopOnDrop(&is_over);
+        let _stop = StopOnDrop(&should_stop);
         for writer in 0..sized(2, 16) {
             scope.spawn(move || write(writer));
         }
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 let event = watcher.next_within(Duration::from_millis(100)).unwrap();
                 versions.extend(event.map(|event| event.kv.version));
             }
         });
         changes(cluster, &|| wait_for_more(&written, sized(6, 1000)));
     });
+
     let written = written.into_inner();
     while (versions.len() as u64) < written {
         versions.push(watcher.next_within(TIMEOUT).unwrap().expect("an event").kv.version);
     }
     assert!(versions.iter().all(|version| *version == 1));
     assert_eq!((kv.count("load/"), versions.len() as u64), (Ok(written), written));
+
     wait_for("equal states", || {
         let state = |address: &String| Some(cluster.client().digests(address).ok()?.reply.applied);
         let states = cluster.running_endpoints().iter().map(state).collect::<Option<Vec<_>>>()?;
@@ -139,11 +144,13 @@ fn a_cluster_grows_to_three_and_five_and_shrinks_back_under_load() {
             grow(cluster, &new);
         }
         let_clients_learn(some_writes);
+
         // The founder is the only node that the client was given.
         for old in [[5, 1], [2, 4]] {
             shrink(cluster, &old);
             some_writes();
         }
+
         // The ids of removed members are not used again.
         grow(cluster, &[6]);
         some_writes();
@@ -159,13 +166,14 @@ fn a_killed_machine_is_replaced_by_one_command_under_load() {
         cluster.kill(1);
         join(cluster, 4, &["--replace", "1"]);
         wait_for_members(cluster, &[2, 3, 4]);
+
         // Two of three are a majority only if the new node votes.
         cluster.kill(3);
         some_writes();
     });
 }
 
-/// Its flags, and all that is left of its log and its manifest, say that it is alone.
+/// The node's flags, and what is left of its log and its manifest, all say that it is alone.
 #[test]
 fn a_founder_that_has_lost_the_growth_of_its_cluster_repairs_itself() {
     for is_missing in [true, false] {
@@ -175,9 +183,11 @@ fn a_founder_that_has_lost_the_growth_of_its_cluster_repairs_itself() {
         let before = size();
         cluster.client().put(b"stored", b"value").unwrap();
         let early = wait_for("a commit of the state", || Some(size()).filter(|it| *it > before));
+
         cluster.client().put(b"old", b"damaged entry").unwrap();
         grow(&mut cluster, &[2, 3]);
         wait_for("another commit", || (size() > early).then_some(()));
+
         cluster.kill(1);
         damage_entry(&cluster.data_dir(1), b"damaged entry");
         if is_missing {
@@ -187,6 +197,7 @@ fn a_founder_that_has_lost_the_growth_of_its_cluster_repairs_itself() {
             bytes[early + 14..][..16].fill(0xa5);
             fs::write(&manifest, bytes).unwrap();
         }
+
         cluster.restart(1);
         assert_eq!(cluster.ready_as(1), Some(1));
         wait_for_members(&cluster, &[1, 2, 3]);
@@ -214,9 +225,11 @@ fn a_new_member_that_never_comes_holds_up_no_other_change() {
     let absent = cluster.add(&[]);
     let address = cluster.raft_address(absent);
     let _silent = TcpListener::bind(&address).unwrap();
-    let (raft_address, client_address) = (address.clone(), address);
+    let raft_address = address.clone();
+    let client_address = address;
     let add = MemberCommand::Add { id: 2, raft_address, client_address, role: NewMember::Voter };
     cluster.client().change_members(add).unwrap();
+
     join(&mut cluster, 3, &[]);
     wait_for_members(&cluster, &[1, 2, 3]);
 }
@@ -225,11 +238,12 @@ fn a_new_member_that_never_comes_holds_up_no_other_change() {
 fn removals_in_quick_succession_leave_a_voter() {
     let mut cluster = start_alone(&[]);
     grow(&mut cluster, &[2]);
+
     let mut client = cluster.client();
     let mut remove = |id| client.change_members(MemberCommand::Remove { id });
-    let is_refused = |error: Error| error.outcome() == Outcome::NotApplied;
+    let is_rejected = |error: Error| error.outcome() == Outcome::NotApplied;
     let [first, second] = [remove(2), remove(1)];
-    assert!(first.is_err() || second.is_err_and(is_refused));
+    assert!(first.is_err() || second.is_err_and(is_rejected));
     client.put(b"key", b"value").unwrap();
 }
 
@@ -237,6 +251,7 @@ fn removals_in_quick_succession_leave_a_voter() {
 fn a_snapshot_to_one_new_member_survives_the_arrival_of_the_next() {
     let mut cluster = start_alone(&[&SHORT_LOG[..], &["--snapshot-rate", "1MiB"]].concat());
     let mut client = cluster.client();
+
     // New members need the state, which takes some seconds.
     for number in 0..80_u32 {
         client.put(&number.to_le_bytes(), &incompressible(number, 50_000)).unwrap();
@@ -244,13 +259,16 @@ fn a_snapshot_to_one_new_member_survives_the_arrival_of_the_next() {
     wait_for("a log without its beginning", || {
         (first_log_file(&cluster.data_dir(1)) > 1).then_some(())
     });
+
     let founder = cluster.client_address(1);
     let progress = || {
         let status = client.status(&founder).unwrap().reply;
         status.node.sending.iter().find(|snapshot| snapshot.to == 2).map(|snapshot| snapshot.done)
     };
+
     join(&mut cluster, 2, &[]);
     let mut done = wait_for("a snapshot to node 2", || progress().filter(|done| *done > 0));
+
     join(&mut cluster, 3, &[]);
     while let Some(now) = progress() {
         assert!(now >= done, "it has begun again: {now} after {done}");

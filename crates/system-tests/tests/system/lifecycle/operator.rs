@@ -78,7 +78,7 @@ struct Load {
     endpoints: Mutex<Vec<String>>,
     native: Mutex<Vec<Acknowledged>>,
     etcd: Mutex<Vec<Acknowledged>>,
-    is_over: AtomicBool,
+    should_stop: AtomicBool,
 }
 
 impl Load {
@@ -88,7 +88,7 @@ impl Load {
         log: &Mutex<Vec<Acknowledged>>,
         mut write: impl FnMut(usize, Vec<String>) -> Option<Acknowledged>,
     ) {
-        for number in (0..usize::MAX).take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
+        for number in (0..usize::MAX).take_while(|_| !self.should_stop.load(Ordering::Relaxed)) {
             let endpoints = self.endpoints.lock().unwrap().clone();
             if !endpoints.is_empty() {
                 let acknowledged = write(number, endpoints);
@@ -105,6 +105,7 @@ impl Load {
             let options = Options { timeout: Duration::from_secs(1) };
             let mut client =
                 kept.take().unwrap_or_else(|| Client::new(endpoints, options).unwrap());
+
             let key = format!("load/native/{number}");
             let header = client.put(key.as_bytes(), key.as_bytes()).ok()?.header;
             kept = Some(client);
@@ -122,13 +123,16 @@ impl Load {
             let address = &endpoints[number % endpoints.len()];
             let mut client = kv_testkit::grpc::Client::connect(address).ok()?;
             let key = format!("load/etcd/{number}");
+
             // Without a timeout, a node that has just been removed holds the write for seconds.
             let mut call = client.open("/etcdserverpb.KV/Put", &[("grpc-timeout", "1S")]).ok()?;
             let value = key.clone().into();
             call.send(&PutRequest { key: key.clone().into(), value, ..PutRequest::default() });
             call.finish();
+
             let header = call.receive::<PutResponse>().ok()??.header.unwrap();
-            let (cluster_id, revision) = (header.cluster_id, header.revision.cast_unsigned());
+            let cluster_id = header.cluster_id;
+            let revision = header.revision.cast_unsigned();
             Some(Acknowledged { key, cluster_id, revision })
         });
     }
@@ -138,7 +142,7 @@ impl Load {
         let logs = [("native writes", &self.native), ("writes through etcd's API", &self.etcd)];
         let before = logs.map(|(_, log)| log.lock().unwrap().len());
         for ((what, log), before) in logs.into_iter().zip(before) {
-            // The first one may have been in flight already.
+            // The first of the new writes may have been in flight already.
             wait_for(what, || (log.lock().unwrap().len() >= before + 2).then_some(()));
         }
     }
@@ -159,8 +163,8 @@ struct Operator {
     random: Random,
     deck: Vec<Step>,
     cluster: Cluster,
-    /// The machines from 1 to this one have founded the cluster.
-    founding_size: usize,
+    /// The machines from 1 to this one have bootstrapped the cluster.
+    initial_size: usize,
     /// In the order in which they have joined.
     members: Vec<Member>,
     /// The machine of the member that was removed or replaced last.
@@ -176,9 +180,10 @@ fn has_majority(members: &[Member]) -> bool {
 
 impl Operator {
     fn start(seed: u64) -> Self {
-        let founding_size = if seed % 2 == 1 { 1 } else { 3 };
+        let initial_size = if seed % 2 == 1 { 1 } else { 3 };
         // With a short log, nodes catch up through snapshots.
-        let cluster = bootstrap(founding_size, if seed % 4 < 2 { &SHORT_LOG } else { &[] });
+        let cluster = bootstrap(initial_size, if seed % 4 < 2 { &SHORT_LOG } else { &[] });
+
         let founder =
             |machine| Member { id: machine as u64, machine, is_running: true, has_data: true };
         let load = Arc::new(Load::default());
@@ -186,13 +191,14 @@ impl Operator {
             let load = Arc::clone(&load);
             thread::spawn(move || write(&load))
         });
+
         let operator = Self {
             seed,
             random: Random(seed),
             deck: Vec::new(),
             cluster,
-            founding_size,
-            members: (1..=founding_size).map(founder).collect(),
+            initial_size,
+            members: (1..=initial_size).map(founder).collect(),
             last_retired: None,
             load,
             writers: writers.into(),
@@ -211,7 +217,8 @@ impl Operator {
 
     /// Returns the positions in `members` of those to which a step can be applied.
     fn targets(&self, step: Step) -> Vec<usize> {
-        let (size, is_available) = (self.members.len(), has_majority(&self.members));
+        let size = self.members.len();
+        let is_available = has_majority(&self.members);
         let is_possible = |target: &usize| {
             let mut others = self.members.clone();
             let member = others.remove(*target);
@@ -235,6 +242,7 @@ impl Operator {
         if is_down && self.random.below(2) == 0 {
             return Step::Restart;
         }
+
         loop {
             let is_possible = |card: &usize| !self.targets(self.deck[*card]).is_empty();
             let possible: Vec<usize> = (0..self.deck.len()).filter(is_possible).collect();
@@ -249,6 +257,7 @@ impl Operator {
         let step = self.draw();
         let targets = self.targets(step);
         let target = self.random.pick(&targets);
+
         // The time is in the format of the logs. The test harness shows this only after a failure.
         println!("[{:.3}] {}", Timestamp::now(), self.describe(step, target));
         match step {
@@ -261,6 +270,7 @@ impl Operator {
             Step::Kill => self.kill(target),
             Step::Restart => self.restart(&[target]),
         }
+
         if has_majority(&self.members) {
             self.load.wait_for_writes();
         }
@@ -318,10 +328,12 @@ impl Operator {
             Some(id) => self.cluster.join(&contacts, &["--replace", &id]),
             None => self.cluster.join(&contacts, &[]),
         };
+
         self.publish_endpoints();
         let id = self.cluster.wait_until_ready(machine);
         assert!(self.members.iter().all(|member| member.id < id), "the id {id} is used again");
         self.members.push(Member { id, machine, is_running: true, has_data: true });
+
         match replaced {
             Some(target) => self.retire(target),
             None => self.wait_for_voters(),
@@ -354,7 +366,7 @@ impl Operator {
         self.cluster.unlist(machine);
         self.wait_for_voters();
         self.publish_endpoints();
-        // It never notices if all the others move meanwhile.
+        // A removed member never notices its removal if all the others move meanwhile.
         if let Some(earlier) = self.last_retired.replace(machine) {
             self.cluster.kill(earlier);
         }
@@ -368,10 +380,12 @@ impl Operator {
             self.kill(*target);
             self.cluster.relocate(self.members[*target].machine);
         }
+
         for target in targets {
             let Member { id, machine, .. } = self.members[*target];
-            let (id, names_few) = (id.to_string(), may_name_few && self.random.below(2) == 0);
-            if machine > self.founding_size {
+            let id = id.to_string();
+            let names_few = may_name_few && self.random.below(2) == 0;
+            if machine > self.initial_size {
                 let mut contacts = self.contacts(Some(machine));
                 if names_few {
                     // If all name the oldest other member, they are all connected.
@@ -380,17 +394,18 @@ impl Operator {
                 }
                 self.cluster
                     .set_member_flags(machine, &["--join", &self.cluster.contacts(&contacts)]);
-            } else if names_few && self.founding_size == 1 {
+            } else if names_few && self.initial_size == 1 {
                 self.cluster.set_member_flags(machine, &[]);
             } else {
                 let list = if names_few {
-                    self.cluster.member_list_of((1..=self.founding_size).map(|at| (at as u64, at)))
+                    self.cluster.member_list_of((1..=self.initial_size).map(|at| (at as u64, at)))
                 } else {
                     self.cluster.member_list_of(self.members.iter().map(|it| (it.id, it.machine)))
                 };
                 self.cluster.set_member_flags(machine, &["--node-id", &id, "--cluster", &list]);
             }
         }
+
         self.restart(targets);
         if has_majority(&self.members) {
             self.wait_for_addresses();
@@ -426,11 +441,13 @@ impl Operator {
         if !self.members[target].is_running {
             self.restart(&[target]);
         }
+
         self.wait_for_recovery();
         // Without its directory, a joiner is known only by its address.
         self.wait_for_addresses();
+
         let machine = self.members[target].machine;
-        if machine > self.founding_size {
+        if machine > self.initial_size {
             // Like a name in DNS, `--join` must lead to some member.
             let contacts = self.contacts(Some(machine));
             let mut flags = self.cluster.member_flags(machine);
@@ -442,9 +459,11 @@ impl Operator {
                 self.cluster.set_member_flags(machine, &flags);
             }
         }
+
         self.cluster.wipe(machine);
         self.members[target].has_data = false;
         self.restart(&[target]);
+
         // A founder whose flags name no running member learns only after its start that it was one.
         let written = wait_for_ok("a write", || self.cluster.polling_client().put(b"probe", b""));
         wait_for_revision(&self.cluster, machine, written.header.revision);
@@ -457,7 +476,7 @@ impl Operator {
         self.restart(&down);
         self.wait_for_recovery();
         self.load.wait_for_writes();
-        self.load.is_over.store(true, Ordering::Relaxed);
+        self.load.should_stop.store(true, Ordering::Relaxed);
         self.writers.drain(..).for_each(|writer| writer.join().unwrap());
 
         let addresses = || self.members.iter().map(|it| self.cluster.client_address(it.machine));
@@ -478,12 +497,15 @@ impl Operator {
                 stored.insert(pair.key.to_vec(), pair.mod_revision.get());
             }
         }
-        let (native, etcd) = (self.load.native.lock().unwrap(), self.load.etcd.lock().unwrap());
+
+        let native = self.load.native.lock().unwrap();
+        let etcd = self.load.etcd.lock().unwrap();
         for write in native.iter().chain(etcd.iter()) {
             // A write that a second cluster has acknowledged is missing too, whatever its identity.
             let revision = stored.get(write.key.as_bytes());
             assert_eq!(revision, Some(&write.revision), "{write:?} is lost");
         }
+
         // Each protocol has its own form of the cluster's identity.
         for writes in [&native, &etcd] {
             let ids: BTreeSet<u64> = writes.iter().map(|write| write.cluster_id).collect();
@@ -495,7 +517,7 @@ impl Operator {
 
 impl Drop for Operator {
     fn drop(&mut self) {
-        self.load.is_over.store(true, Ordering::Relaxed);
+        self.load.should_stop.store(true, Ordering::Relaxed);
         if thread::panicking() {
             eprintln!("SEED={} has failed in the last step above", self.seed);
         }

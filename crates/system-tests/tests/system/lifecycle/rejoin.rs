@@ -7,15 +7,16 @@ use kv_testkit::{Cluster, rejected, run, wait_for, wait_until};
 
 use crate::lifecycle::fixtures::IMPATIENT_REJOIN;
 use crate::storage::snapshots::{
-    MANY, SHORT_LOG, assert_there, installs, is_log_cut, put_many, while_writing,
+    MANY, SHORT_LOG, assert_there, installs, is_log_compacted, put_many, while_writing,
 };
 
 #[test]
 fn a_wiped_node_is_rebuilt_while_writes_go_on_and_votes_again() {
     let mut cluster = Cluster::start_with(3, &SHORT_LOG);
     put_many(&cluster, 0, MANY);
+
     for wiped in [cluster.leader(), cluster.leader() % 3 + 1] {
-        wait_for("the log to be cut", || is_log_cut(&cluster, wiped).then_some(()));
+        wait_for("the log to be cut", || is_log_compacted(&cluster, wiped).then_some(()));
         let before = installs(&cluster, wiped);
         while_writing(&mut cluster, MANY, |cluster| {
             cluster.kill(wiped);
@@ -26,6 +27,7 @@ fn a_wiped_node_is_rebuilt_while_writes_go_on_and_votes_again() {
             cluster.wait_for_log(wiped, "can vote again");
         });
         cluster.wait_until_equal();
+
         // A majority exists only with this node.
         let other = wiped % 3 + 1;
         cluster.kill(other);
@@ -36,19 +38,22 @@ fn a_wiped_node_is_rebuilt_while_writes_go_on_and_votes_again() {
 }
 
 #[test]
-fn a_wiped_node_does_not_start_before_all_other_nodes_have_answered() {
+fn a_wiped_node_does_not_start_before_all_other_nodes_have_responded() {
     let mut cluster = Cluster::start(3);
     put_many(&cluster, 0, 50);
+
     let wiped = cluster.leader();
     let away = wiped % 3 + 1;
     cluster.kill(wiped);
     cluster.kill(away);
     fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
+
     let (code, said) = rejected(cluster.command(wiped).args(IMPATIENT_REJOIN));
     assert_eq!(code, Some(1), "{said}");
     let silent = format!("n{away} at {}", cluster.raft_address(away));
     assert!(said.contains(&silent) && said.contains("start the others first"), "{said}");
-    // Without the flag, it waits for that node.
+
+    // Without `--rejoin`, the wiped node waits for the missing node.
     cluster.spawn(wiped);
     cluster.wait_for_log(wiped, "is waiting to rejoin");
     cluster.restart(away);
@@ -79,6 +84,7 @@ fn doctor_reports_a_rejoin_after_a_restart_until_the_operator_dismisses_it() {
 fn the_flag_has_no_effect_with_an_existing_log() {
     let mut cluster = Cluster::start(3);
     put_many(&cluster, 0, 50);
+
     cluster.kill_all();
     for id in 1..=3 {
         cluster.restart_with(id, &["--rejoin"]);

@@ -26,12 +26,14 @@ fn either_of_two_nodes_can_be_killed_as_soon_as_it_has_reported_its_own_removal(
     for (leader, is_etcd) in [(1, false), (1, true), (2, false), (2, true)] {
         let mut cluster = Cluster::start(2);
         cluster.client().transfer_leadership(Some(leader)).unwrap();
+
         if is_etcd {
             remove_as_etcd(&cluster, 1, 1).unwrap();
         } else {
             remove(&cluster, 1, 1).unwrap();
         }
         cluster.kill(1);
+
         assert_eq!(cluster.client().membership().unwrap().reply.voters, [2]);
         assert_eq!(members(&cluster, 2), [2]);
         cluster.client().put(b"key", b"value").unwrap();
@@ -44,11 +46,13 @@ fn a_running_member_is_not_removed_while_the_dead_leader_is_replaced() {
         let mut cluster = Cluster::start(3);
         cluster.client().transfer_leadership(Some(3)).unwrap();
         cluster.kill(3);
+
         let error = if is_etcd {
             remove_as_etcd(&cluster, 2, 1).unwrap_err().to_string()
         } else {
             remove(&cluster, 2, 1).unwrap_err().to_string()
         };
+
         cluster.client().put(b"key", b"value").unwrap_or_else(|_| panic!("after: {error}"));
         assert!(!cluster.client().membership().unwrap().reply.records.is_removed(1), "{error}");
     }
@@ -60,8 +64,10 @@ fn a_removed_node_that_still_runs_does_not_put_itself_back_into_the_lists() {
     let cluster = Cluster::start(3);
     cluster.client().transfer_leadership(Some(2)).unwrap();
     remove(&cluster, 2, 1).unwrap();
+
     let nodes = cluster.client().cluster_status().unwrap().nodes;
     assert_eq!(nodes.iter().map(|row| row.member.id).collect::<Vec<_>>(), [2, 3]);
+
     let endpoints = [1, 2].map(|id| cluster.client_address(id));
     let (_, out, err) = run(programs::cli(&endpoints).args(["member", "list"]));
     assert_eq!(out.lines().map(|line| &line[..1]).collect::<Vec<_>>(), ["2", "3"], "{err}");

@@ -7,7 +7,7 @@ use kv_testkit::http::{get, metrics};
 use kv_testkit::programs::{self, server};
 use kv_testkit::{Cluster, run, wait_for};
 
-use crate::storage::snapshots::{MANY, SHORT_LOG, assert_there, is_log_cut, put_many};
+use crate::storage::snapshots::{MANY, SHORT_LOG, assert_there, is_log_compacted, put_many};
 
 /// Copies the data directory of a node, which is stopped meanwhile.
 fn keep_copy(cluster: &mut Cluster, id: usize) {
@@ -34,6 +34,7 @@ fn a_follower_that_is_shown_its_loss_waits_for_every_member_and_says_so() {
     let rolled = cluster.leader() % 3 + 1;
     keep_copy(&mut cluster, rolled);
     cluster.wait_until_equal();
+
     let leader = cluster.leader();
     let behind = 6 - leader - rolled;
     cluster.kill(behind);
@@ -77,9 +78,11 @@ fn a_node_with_a_compacted_log_stops_if_it_is_ahead_of_its_leader() {
     for id in [2, 3] {
         keep_copy(&mut cluster, id);
     }
+
     put_many(&cluster, 10, MANY);
     cluster.wait_until_equal();
-    wait_for("the log to be cut", || is_log_cut(&cluster, 1).then_some(()));
+    wait_for("the log to be cut", || is_log_compacted(&cluster, 1).then_some(()));
+
     let term = |cluster: &Cluster, id| {
         cluster.client().status(&cluster.client_address(id)).unwrap().reply.node.term
     };
@@ -89,23 +92,26 @@ fn a_node_with_a_compacted_log_stops_if_it_is_ahead_of_its_leader() {
         roll_back(&cluster, id);
         cluster.restart(id);
     }
+
     // With a later term, node 1 would depose their leader instead of following it.
     while term(&cluster, cluster.leader()) <= ahead {
         let leader = cluster.leader();
         cluster.kill(leader);
         cluster.restart(leader);
     }
+
     cluster.spawn(1);
     assert_eq!(cluster.wait_for_exit(1).code(), Some(1));
     assert!(cluster.log(1).contains("contradicts entries"));
-    assert!(is_log_cut(&cluster, 1), "it keeps its files");
+    assert!(is_log_compacted(&cluster, 1), "it keeps its files");
 
     // By now the leader would send a snapshot, which shows no contradiction.
     put_many(&cluster, MANY, 3 * MANY);
     cluster.spawn(1);
     cluster.wait_for_log(1, "is suspended:");
     assert!(cluster.log(1).contains("'kv-server recover'"));
-    // Beside a running leader this is a mistake, which must not cost the only copy.
+
+    // Beside a running leader, `--separate` is a mistake, which must not destroy the only copy.
     let resolved = run(server().arg("resolve").arg(cluster.data_dir(1)).arg("--separate"));
     assert_eq!(resolved.0, Some(0), "{resolved:?}");
     assert!(cluster.data_dir(1).join("before-rejoin-1/meta").exists());

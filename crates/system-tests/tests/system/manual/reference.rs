@@ -14,6 +14,7 @@ fn expect_page(name: &str, text: &str) {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/reference/{name}.md"));
     let page =
         format!("<!-- Generated: see docs/internals/hacking.md. -->\n\n{}\n", text.trim_end());
+
     if env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(&path, &page).unwrap();
     }
@@ -46,12 +47,14 @@ fn the_reference_has_every_setting_with_its_default_and_its_valid_values() {
     let mut cluster = Cluster::unstarted(1).with_product_defaults().with_flags(&["--memory=2GiB"]);
     cluster.start_all();
     let (_, list, _) = run(programs::cli(&cluster.endpoints()).args(["config", "list"]));
+
     let mut page = "# Cluster settings\n\n\
         [`kv-cli config`](../operate/configure.md#cluster-settings) shows and changes them. \
         The defaults are those\nof a node with 2 GiB of \
         [memory](../operate/sizing.md#memory).\n\n\
         | setting | default | meaning | must be |\n| --- | --- | --- | --- |\n"
         .to_owned();
+
     for line in list.lines() {
         let [name, default, _] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let setting: Setting = name.parse().unwrap();
@@ -61,6 +64,7 @@ fn the_reference_has_every_setting_with_its_default_and_its_valid_values() {
         let rules = rules.iter().map(|it| it.split(';').next().unwrap()).collect::<String>();
         writeln!(page, "| `{name}` | {default} | {} | {rules} |", meaning(setting)).unwrap();
     }
+
     assert_eq!(list.lines().count(), Setting::ALL.len());
     expect_page("settings", &page);
 }

@@ -18,7 +18,8 @@ fn add(etcd: &AsEtcd, url: String) -> Result<(), String> {
 }
 
 fn remove(etcd: &AsEtcd, id: u64) -> Result<(), String> {
-    let (method, remove) = ("/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id });
+    let method = "/etcdserverpb.Cluster/MemberRemove";
+    let remove = MemberRemoveRequest { id };
     let removed = etcd.grpc('a').call::<MemberRemoveResponse>(method, &remove);
     removed.map(drop).map_err(|why| format!("{why:?}"))
 }
@@ -27,13 +28,15 @@ fn remove(etcd: &AsEtcd, id: u64) -> Result<(), String> {
 fn a_removed_member_returns_only_after_member_add() {
     let mut etcd = AsEtcd::new();
     etcd.start("ab", "ab", &[]);
-    // First as a founder, then as a member that was added.
+
+    // Member b is removed first as an initial member, and then as an added one.
     for id in [2, 3] {
         remove(&etcd, id).unwrap();
         etcd.kill("b");
         fs::remove_dir_all(etcd.data_dir('b')).unwrap();
         assert!(etcd.rejected('b', "ab", &EXISTING).contains("was removed"));
         assert_eq!(etcd.members('a').len(), 1);
+
         add(&etcd, etcd.peer_url('b')).unwrap();
         etcd.start("b", "ab", &EXISTING);
     }
@@ -43,11 +46,13 @@ fn a_removed_member_returns_only_after_member_add() {
 fn a_founder_that_was_removed_through_the_native_protocol_stays_out_too() {
     let mut etcd = AsEtcd::new();
     etcd.start("ab", "ab", &[]);
-    let (kv, address) = (etcd.kv('a'), etcd.peer_address('b'));
+    let kv = etcd.kv('a');
+    let address = etcd.peer_address('b');
     wait_for("its record", || {
         let records = kv.with(kv_client::Client::membership).ok()?.reply.records;
         records.0.get(&2).filter(|it| it.raft_address == address).map(drop)
     });
+
     kv.with(|it| it.change_members(MemberCommand::Remove { id: 2 })).unwrap();
     etcd.kill("b");
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
@@ -59,9 +64,11 @@ fn a_change_that_endangers_the_quorum_needs_the_strict_check_to_be_off() {
     let mut etcd = AsEtcd::new();
     // The third founder is down.
     etcd.start("ab", "abc", &[]);
+
     let spare = format!("http://localhost:{}", free_ports(1)[0]);
     assert!(add(&etcd, spare.clone()).unwrap_err().contains("unhealthy cluster"));
     assert!(remove(&etcd, 2).unwrap_err().contains("unhealthy cluster"));
+
     etcd.kill("a");
     etcd.start("a", "abc", &["--strict-reconfig-check=false"]);
     add(&etcd, spare).unwrap();
@@ -76,7 +83,8 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
     let [updated, changed] =
         free_ports(2).into_iter().map(url).collect::<Vec<_>>().try_into().unwrap();
     let urls = |etcd: &AsEtcd| etcd.members('b').remove(2).peer_urls;
-    // It misses the update.
+
+    // Member c misses the update.
     etcd.kill("c");
     let peer_urls = vec![updated, "http://spare.example:1".to_owned()];
     let update = MemberUpdateRequest { id: 3, peer_urls: peer_urls.clone() };
@@ -85,7 +93,8 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
         etcd.grpc('a').call::<MemberUpdateResponse>("/etcdserverpb.Cluster/MemberUpdate", &update)
     });
     assert_eq!(urls(&etcd), peer_urls);
-    // From here on, nothing commits without it. It starts without a leader, and without the record.
+
+    // From here on, nothing commits without c, which starts without a leader or the new record.
     etcd.kill("a");
     for _ in 0..2 {
         etcd.start("c", "abc", &["--listen-peer-urls", &peer_urls[0]]);
@@ -93,15 +102,18 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
         assert_eq!(urls(&etcd), peer_urls);
         etcd.kill("c");
     }
-    // Emptied, it is no new member either.
+
+    // With an empty directory, c does not count as a new member either.
     let emptied = format!("--data-dir={}", etcd.directory().join("emptied").display());
     let flags = ["--listen-peer-urls", &peer_urls[0], &emptied, EXISTING[0]];
     assert!(etcd.rejected('c', "abc", &flags).contains("as member 3 does"));
+
     let moved = ["--listen-peer-urls", &changed, "--initial-advertise-peer-urls", &changed];
     etcd.start("c", "abc", &moved);
     let is_stored =
         || fs::read_to_string(etcd.data_dir('c').join("peer-urls")).unwrap().contains(&changed);
     wait_for("the move", || (urls(&etcd) == [changed.clone()] && is_stored()).then_some(()));
+
     etcd.kill("bc");
     etcd.spawn("b", "abc", &[]);
     etcd.spawn("c", "abc", &moved);

@@ -31,11 +31,13 @@ fn a_copy_with_another_initial_cluster_never_calls_the_original() {
         fs::rename(original.data_dir(name), copy.data_dir(name)).unwrap();
         std::net::TcpListener::bind(original.peer_address(name).replace("localhost", "127.0.0.1"))
     });
+
     for _ in 0..2 {
         copy.start("abc", "abc", &[]);
         assert!(names.iter().all(|name| copy.kv(*name).get("key").unwrap().is_some()));
         copy.kill("abc");
     }
+
     for port in ports.map(Result::unwrap) {
         port.set_nonblocking(true).unwrap();
         assert_eq!(port.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
@@ -64,6 +66,7 @@ fn compaction_by_revision_leaves_a_burst_of_writes_readable() {
         kv_client::Client::new([etcd.client_address('a')], Options { timeout: TIMEOUT }).unwrap();
     let mut first = kv_proto::Range::key("key");
     first.options.revision = Some(client.put(b"key", b"").unwrap().header.revision);
+
     // With --keep-revisions alone, the history is checked several times meanwhile.
     for _ in 0..30 {
         client.put(b"key", b"").unwrap();
@@ -78,12 +81,14 @@ fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
     etcd.start("b", "b", &["--max-txn-ops=200"]);
     etcd.kv('b').put("k", "v").unwrap();
     assert_eq!(get(&etcd.metrics_address('b'), "/readyz").0, 200);
+
     let mut client = etcd.grpc('b');
     let peer_urls = vec![etcd.peer_url('a'), "http://spare.example:1".into()];
     let add = MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true };
     let added: MemberAddResponse = client.call("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
     let added = added.member.unwrap();
     assert_eq!((&*added.name, &added.peer_urls), ("", &peer_urls));
+
     etcd.start("a", "ab", &EXISTING);
     assert!(etcd.members('a')[1].is_learner);
     // A learner is promoted only once it has caught up.
@@ -97,6 +102,7 @@ fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
     etcd.spawn("b", "b", &[]);
     etcd.spawn("a", "ab", &EXISTING);
     etcd.wait_until_serving("ab");
+
     let members = etcd.members('a');
     assert_eq!(members.len(), 2);
     for (member, name) in members.into_iter().zip(['b', 'a']) {
@@ -105,6 +111,7 @@ fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
         assert_eq!(&member.peer_urls, if name == 'a' { &peer_urls } else { &founded });
         assert_eq!(member.client_urls, [etcd.client_url(name), format!("http://{name}.example:1")]);
     }
+
     assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
     let [set, _] = etcd.kv('a').with(kv_client::Client::settings).unwrap().reply;
     assert_eq!(set.get(Setting::MaxTxnOps), Some(200));
@@ -118,6 +125,7 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
     }
     etcd.wait_until_serving("abc");
     etcd.kv('a').put("k", "v").unwrap();
+
     etcd.kill("b");
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
     etcd.start("b", "abc", &[]);
@@ -130,10 +138,12 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
         let files = fs::read_dir(&data).unwrap().map(Result::unwrap);
         files.filter(|it| it.file_name().to_string_lossy().starts_with("before-recovery")).count()
     };
+
     let force = "--force-new-cluster";
     let (code, _) = rejected(etcd.command('b', "abc").args([force, "--tls-min-version=9"]));
     assert_ne!(code, Some(0));
     assert_eq!(recoveries(), 0);
+
     for flags in [&[force][..], &[force], &[]] {
         etcd.start("b", "abc", flags);
         assert_eq!((names(&etcd), recoveries()), (vec!["b".to_owned()], 1));
@@ -224,10 +234,12 @@ fn after_a_recovery_an_emptied_first_member_that_never_bootstraps_waits_until_it
 fn a_forced_cluster_has_no_member_that_was_added_and_never_started() {
     let mut etcd = AsEtcd::new();
     etcd.start("a", "a", &[]);
+
     let add = MemberAddRequest { peer_urls: vec![etcd.peer_url('b')], is_learner: false };
     let mut client = etcd.grpc('a');
     client.call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
     assert_eq!(etcd.members('a').len(), 2);
+
     etcd.stop('a');
     etcd.start("a", "a", &["--force-new-cluster"]);
     assert_eq!(etcd.members('a').len(), 1);
@@ -241,6 +253,7 @@ fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_f
     etcd.kv('b').put("k", "v").unwrap();
     etcd.start("a", "abc", &EXISTING);
     wait_for("its vote", || etcd.members('b').iter().all(|it| !it.is_learner).then_some(()));
+
     let empty = |etcd: &mut AsEtcd| {
         etcd.kill("a");
         fs::remove_dir_all(etcd.data_dir('a')).unwrap();
@@ -250,15 +263,17 @@ fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_f
         assert_eq!(members, [(1, "b".into()), (2, "c".into()), (3, "a".into())]);
         assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
     };
+
     empty(&mut etcd);
     etcd.start("a", "abc", &[]);
     assert_back(&etcd);
+
     empty(&mut etcd);
-    // A slower heartbeat makes it listen longer for the others, on a machine that is busy.
+    // A slower heartbeat makes the node listen longer for the others, which a busy machine needs.
     etcd.start("a", "a", &["--heartbeat-interval=250", "--election-timeout=1250"]);
     assert_back(&etcd);
 
-    // Now nobody can tell it at its start.
+    // While the others are down, the node cannot learn at its start that it was a member.
     etcd.kill("bc");
     empty(&mut etcd);
     etcd.spawn("a", "abc", &[]);
@@ -298,8 +313,10 @@ fn the_alarm_of_the_quota_stays_until_it_is_disarmed() {
         etcd.members('b');
         client.call("/etcdserverpb.Maintenance/Status", &StatusRequest::default()).unwrap()
     };
+
     let full = status();
     assert!(full.db_size_in_use > full.db_size_quota && full.db_size_quota == 100_000, "{full:?}");
+
     etcd.kv('a').compact(Compact::Keep(0)).unwrap();
     let compacted = status();
     assert!(compacted.db_size_in_use < 5000 && compacted.errors[0].contains("NOSPACE"));
@@ -307,17 +324,20 @@ fn the_alarm_of_the_quota_stays_until_it_is_disarmed() {
     assert!(metrics.contains(&format!("_in_use_in_bytes {}\n", compacted.db_size_in_use)));
     assert!(metrics.contains("etcd_server_quota_backend_bytes 100000\n"), "{metrics}");
     assert!(get(&etcd.metrics_address('b'), "/health").1.contains("ALARM NOSPACE"));
+
     etcd.kv('b').delete("k").unwrap();
     status();
     let metrics = get(&etcd.metrics_address('b'), "/metrics").1;
     assert!(metrics.contains("etcd_mvcc_delete_total 1\n"), "{metrics}");
     assert_eq!(get(&etcd.metrics_address('b'), "/readyz").0, 200, "a restart would not help");
     assert!(etcd.kv('a').put("k", "v").is_err());
+
     let mut call = |request: AlarmRequest| -> AlarmResponse {
         client.call("/etcdserverpb.Maintenance/Alarm", &request).unwrap()
     };
     for raised in call(AlarmRequest::default()).alarms {
-        let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
+        let action = AlarmAction::Deactivate as i32;
+        let alarm = AlarmType::Nospace as i32;
         call(AlarmRequest { action, member_id: raised.member_id, alarm });
     }
     etcd.kv('a').put("k", "v").unwrap();
@@ -326,27 +346,32 @@ fn the_alarm_of_the_quota_stays_until_it_is_disarmed() {
 #[test]
 fn clients_reach_a_node_by_unix_socket_and_without_tls_where_a_url_allows_it() {
     let mut etcd = AsEtcd::new();
-    let (open, secure) = (etcd.client_url('a'), etcd.client_address('b'));
+    let open = etcd.client_url('a');
+    let secure = etcd.client_address('b');
     let urls = format!("{open},https://{secure},unix://open.sock,unixs:secure.sock");
     let flags = ["--auto-tls", "--listen-client-urls", &urls, "--advertise-client-urls", &urls];
+
     let directory = etcd.directory().to_owned();
     let socket = |name| directory.join(name);
     let ask = |name| {
-        let (mut stream, mut response) =
-            (UnixStream::connect(socket(name)).unwrap(), String::new());
+        let mut stream = UnixStream::connect(socket(name)).unwrap();
+        let mut response = String::new();
         stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
         stream.read_to_string(&mut response).unwrap();
         response
     };
+
     // A killed node leaves its sockets behind.
     etcd.start("a", "a", &flags);
     etcd.kill("a");
     etcd.start("a", "a", &flags);
+
     assert!(ask("open.sock").contains(r#""health":"true""#));
     assert!(ask("secure.sock").contains("requires TLS"));
     assert!(get(&secure, "/health").1.contains("requires TLS"));
     assert_eq!(etcd.members('a')[0].client_urls.join(","), urls);
-    // Installers take these for the sign that the member has started before.
+
+    // Installers take these paths as the sign that the member has started before.
     assert!(["member/snap/db", "member/wal"].iter().all(|it| etcd.data_dir('a').join(it).exists()));
     etcd.stop('a');
     assert!(!socket("open.sock").exists());

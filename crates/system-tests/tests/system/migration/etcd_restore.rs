@@ -69,18 +69,21 @@ fn a_node_follows_its_member_directory_and_keeps_what_it_had() {
     }
     etcd.start("a", "a", &[]);
     etcd.kill("a");
-    // It may be removed while the node is still stopping.
+
+    // `member/` may be removed while the node is still stopping.
     etcd.start("a", "a", &[]);
     fs::write(data.join("config"), "of an installer").unwrap();
     fs::create_dir(data.join("tls")).unwrap();
     fs::remove_dir_all(data.join("member")).unwrap();
     etcd.stop('a');
-    // This stops the next start before it creates a file.
+
+    // These flags make the next start wait before it creates a file.
     etcd.spawn("a", "ab", &EXISTING);
     etcd.wait_for_log('a', "before-restore-4");
     let left = names(&data).into_iter().filter(|name| !name.contains("before-"));
     assert_eq!(left.collect::<Vec<_>>(), ["config", "lock", "tls"]);
     etcd.kill("a");
+
     etcd.start("a", "a", &[]);
     assert_eq!(state(&etcd, 'a'), "");
     etcd.kill("a");
@@ -96,11 +99,13 @@ fn a_copy_of_the_placeholder_on_a_new_disk_does_not_start_an_empty_store() {
     let mut etcd = AsEtcd::new();
     etcd.start("a", "a", &[]);
     etcd.kill("a");
+
     let database = etcd.data_dir('a').join("member/snap/db");
     let copy = fs::read(&database).unwrap();
     fs::remove_dir_all(etcd.data_dir('a')).unwrap();
     fs::create_dir_all(database.parent().unwrap()).unwrap();
     fs::write(&database, copy).unwrap();
+
     assert!(etcd.rejected('a', "a", &[]).contains("comes from a Quorate node"));
 }
 
@@ -110,6 +115,7 @@ fn a_member_directory_on_another_disk_stays_there() {
     fs::create_dir(etcd.data_dir('a')).unwrap();
     symlink(etcd.data_dir('b').join("member"), etcd.data_dir('a').join("member")).unwrap();
     assert!(etcd.rejected('a', "a", &[]).contains("a link whose target is missing"));
+
     for _ in 0..2 {
         restore(&etcd, 'b', "alone");
         etcd.start("a", "a", &[]);
@@ -124,6 +130,7 @@ fn a_member_directory_may_be_a_mount_point() {
     let mut etcd = AsEtcd::new();
     let member = etcd.data_dir('a').join("member");
     let _disk = SmallDisk::mount(&member, DISK_MEGABYTES);
+
     for _ in 0..2 {
         restore_in_place(&etcd);
         etcd.start("a", "a", &[]);
@@ -132,6 +139,7 @@ fn a_member_directory_may_be_a_mount_point() {
         etcd.kv('a').put("state", "ruined").unwrap();
         etcd.kill("a");
     }
+
     empty(&member);
     etcd.start("a", "a", &[]);
     assert_eq!(state(&etcd, 'a'), "");
@@ -143,11 +151,14 @@ fn a_full_disk_never_leaves_an_empty_placeholder() {
     let mut etcd = AsEtcd::new();
     let data = etcd.data_dir('a');
     let disk = SmallDisk::mount(&data, DISK_MEGABYTES);
-    let (database, record) = (data.join("member/snap/db"), data.join("etcd-index"));
+    let database = data.join("member/snap/db");
+    let record = data.join("etcd-index");
+
     restore_in_place(&etcd);
     etcd.start("a", "a", &[]);
     etcd.kv('a').put("state", "later").unwrap();
     etcd.kill("a");
+
     // Version 0.1.2 has left etcd's files in place, with this record.
     restore_in_place(&etcd);
     fs::write(&record, "1 1700000000000000000 0\n").unwrap();
@@ -183,10 +194,12 @@ fn a_restore_under_a_running_node_counts_at_its_next_start() {
     let before = marker();
     etcd.spawn("a", "ab", &[]);
     wait_for("its marker", || (marker() != before).then_some(()));
+
     restore(&etcd, 'a', "alone");
     etcd.spawn("b", "ab", &[]);
     etcd.wait_until_serving("ab");
     etcd.kill("ab");
+
     etcd.start("a", "ab", &[]);
     assert_eq!(state(&etcd, 'a'), "good");
 }
@@ -199,10 +212,12 @@ fn a_restore_over_one_that_version_0_1_2_has_served_is_not_ignored() {
     etcd.start("a", "a", &[]);
     etcd.kv('a').put("state", "later").unwrap();
     etcd.kill("a");
+
     restore(&etcd, 'a', "alone");
     let inode = fs::metadata(&record).unwrap().ino();
     fs::write(&record, format!("1 1700000000000000000 {inode}\n")).unwrap();
     assert!(etcd.rejected('a', "a", &[]).contains("a snapshot was restored into it"));
+
     // In a copy of the directory, another time is no sign of a restore.
     fs::write(&record, format!("1 1700000000000000000 {}\n", inode + 1)).unwrap();
     etcd.start("a", "a", &[]);
@@ -212,11 +227,13 @@ fn a_restore_over_one_that_version_0_1_2_has_served_is_not_ignored() {
 #[test]
 fn a_member_directory_that_restores_nothing_stops_the_start() {
     let mut etcd = AsEtcd::new();
-    let (data, saved) = (etcd.data_dir('a'), etcd.directory().join("saved"));
+    let data = etcd.data_dir('a');
+    let saved = etcd.directory().join("saved");
     etcd.start("a", "a", &[]);
     etcd.kv('a').put("state", "current").unwrap();
     copy(&data.join("member"), &saved.join("member"));
     etcd.stop('a');
+
     let rejects = |etcd: &mut AsEtcd, flags: &[&str], cause: &str| {
         let before = names(&data);
         let said = etcd.rejected('a', "a", flags);
@@ -227,15 +244,17 @@ fn a_member_directory_that_restores_nothing_stops_the_start() {
         &[&format!("--data-dir={}", saved.display())],
         "that node's data, which was beside it",
     );
+
     copy(&saved, &data);
     rejects(&mut etcd, &[], "replaced with a copy");
     fs::remove_file(data.join("member/snap/quorate")).unwrap();
     rejects(&mut etcd, &[], "replaced with a copy");
+
     restore(&etcd, 'a', "alone");
     fs::write(data.join("member/snap/db"), "damaged").unwrap();
     rejects(&mut etcd, &[], "is damaged");
 
-    // The remedy in those messages, and then a copy of everything, with other times.
+    // The remedy in those messages works. So does a copy of all files, despite its new timestamps.
     fs::remove_dir_all(data.join("member")).unwrap();
     fs::remove_file(data.join("etcd-index")).unwrap();
     etcd.start("a", "a", &[]);
@@ -254,7 +273,7 @@ fn a_restore_takes_effect_with_a_majority_also_on_one_machine_after_the_other() 
         etcd.spawn(&name.to_string(), "abc", &[]);
     };
 
-    // Empty members must not found a cluster beside the only copy.
+    // Empty members must not bootstrap a cluster beside the only copy.
     spawn_restored(&mut etcd, 'a');
     etcd.wait_for_log('a', "waits for a majority");
     assert_eq!(get(&etcd.metrics_address('a'), "/livez").0, 200);
@@ -262,30 +281,35 @@ fn a_restore_takes_effect_with_a_majority_also_on_one_machine_after_the_other() 
     for name in ['b', 'c'] {
         etcd.wait_for_log(name, "has an empty data directory and is waiting");
     }
+
     // A node that waits must not go on with what it has found at its start.
     etcd.kill("c");
     for name in ['b', 'a'] {
         restore(&etcd, name, &name.to_string());
         assert!(etcd.wait_for_failure(name).contains("start again"));
     }
+
     spawn_restored(&mut etcd, 'a');
     spawn_restored(&mut etcd, 'b');
     etcd.wait_until_serving("ab");
     assert_eq!(state(&etcd, 'a'), "good");
+
     etcd.kv('a').put("state", "ruined").unwrap();
     spawn_restored(&mut etcd, 'c');
     etcd.wait_until_serving("c");
     assert_eq!(state(&etcd, 'c'), "ruined");
 
-    // The same snapshot, with the same ids.
+    // A second restore uses the same snapshot, and therefore the same IDs.
     etcd.kill("a");
     spawn_restored(&mut etcd, 'a');
     etcd.wait_for_log('a', "does not come from this restore");
     assert!(!has_placeholder(&etcd.data_dir('a')));
+
     etcd.kill("b");
     spawn_restored(&mut etcd, 'b');
     etcd.wait_until_serving("ab");
     assert_eq!(state(&etcd, 'a'), "good");
+
     etcd.kv('b').put("state", "new").unwrap();
     etcd.kill("c");
     spawn_restored(&mut etcd, 'c');

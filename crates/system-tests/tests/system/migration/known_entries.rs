@@ -19,7 +19,7 @@ fn assert_all_known(dir: &Path) {
 
 #[test]
 fn the_table_has_every_entry_of_a_secure_node() {
-    let mut cluster = secure::found(1);
+    let mut cluster = secure::bootstrap(1);
     secure::root(&cluster, 1).put(b"key", b"value").unwrap();
     cluster.stop(1);
 

@@ -134,8 +134,8 @@ fn etcd_number(json: &Value) -> u64 {
     json.as_str().unwrap().parse::<i64>().unwrap().cast_unsigned()
 }
 
-fn read_expected(folder: &Path) -> Value {
-    serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap()
+fn read_expected(directory: &Path) -> Value {
+    serde_json::from_slice(&fs::read(directory.join("expected.json")).unwrap()).unwrap()
 }
 
 fn pairs_at(client: &mut Client, prefix: &str, revision: u64) -> Vec<KeyValue> {
@@ -149,6 +149,7 @@ fn assert_pairs_and_leases(client: &mut Client, expected: &Value, count: usize) 
     let pairs = etcd_pairs(&expected["pairs"]);
     assert_eq!(pairs.len(), count);
     assert!(everything(client).kvs == pairs, "the pairs differ");
+
     let leases = client.query_leases(LeaseQuery::List { after: None }).unwrap().reply;
     let LeaseReply::Leases { ids, .. } = leases else { panic!("{leases:?}") };
     let mut ids: Vec<String> = ids.iter().map(|id| id.get().cast_signed().to_string()).collect();
@@ -235,6 +236,7 @@ fn directories_and_a_backup_of_feature_level_3_open_completely() {
     let mut old = unpack_cluster(FORMAT_2);
     let expected = read_expected(old.directory());
     verify_and_start(&mut old);
+
     let mut client = old.client();
     wait_for_equal_states(&client, &MEMBERS.map(|id| old.client_address(id)));
     assert_content_of_format_2(&mut client, &expected);
@@ -246,6 +248,7 @@ fn directories_and_a_backup_of_feature_level_3_open_completely() {
     assert_eq!(code, Some(0), "{err}");
     new.start_all();
     assert_content_of_format_2(&mut new.client(), &expected);
+
     // The release has recorded no time in its backups.
     assert!(err.contains("no recorded time") && err.contains("--bump-revision"), "{err}");
     assert!(new.kv().put("token", "").unwrap().get() > 1_700_000_000_000_000);
@@ -293,11 +296,13 @@ fn assert_sample_with_users_opens(sample: &str, pair_count: usize) {
     let expected = read_expected(old.directory());
     let audit_logs = MEMBERS.map(|id| stored_audit_log(&old, id));
     verify_and_start(&mut old);
+
     let addresses = MEMBERS.map(|id| old.client_address(id));
     let mut root = log_in(&addresses, ROOT, "sample root");
     wait_for_equal_states(&root, &addresses);
     assert_content_with_users(&addresses, &expected, pair_count);
     assert_history_and_members(&mut root, &expected, "/registry/");
+
     // The deletion was too large for one step. It left the keys that begin with `swept/9`.
     let swept = [385, 386].map(|revision| pairs_at(&mut root, "swept/", revision).len());
     assert_eq!(swept, [1500, 111]);
@@ -427,15 +432,18 @@ fn directories_that_were_taken_over_from_etcd_open_completely() {
     unpack(TAKEN_OVER, etcd.directory());
     let expected = read_expected(etcd.directory());
     etcd.start("abc", "abc", &[]);
+
     let addresses = NAMES.map(|name| etcd.client_address(name));
     let mut root = log_in(&addresses, ROOT, PASSWORD);
     wait_for_equal_states(&root, &addresses);
+
     // A second takeover would lose the writes since the first one.
     assert_pairs_and_leases(&mut root, &expected, 5);
-    // etcd itself has reported these.
+    // etcd itself has reported the expected history and members.
     assert_history_and_members(&mut root, &expected, "");
     let cluster_id = root.status(&addresses[0]).unwrap().header.cluster_id;
     assert_eq!(cluster_id.to_string(), expected["cluster"]);
+
     let mut app = log_in(&addresses, "app", PASSWORD);
     app.put(b"app/later", b"").unwrap();
     let denied = app.put(b"other", b"").unwrap_err();
@@ -449,24 +457,28 @@ fn directories_that_were_taken_over_from_etcd_open_completely() {
     }
     unpack(TAKEN_OVER, etcd.directory());
     fs::remove_dir_all(etcd.data_dir('b').join("member")).unwrap();
-    // Its record of etcd's database still counts: a node notices another database.
+
+    // The release's record of etcd's database still counts: a node notices another database.
     install(&etcd, 'a', "a");
     etcd.spawn("a", "abc", &[]);
     etcd.wait_for_log('a', "etcd has run on");
     etcd.kill("a");
+
     etcd.start("bc", "abc", &[]);
     assert_pairs_and_leases(&mut log_in(&addresses[1..], ROOT, PASSWORD), &expected, 5);
 }
 
-/// `cargo xtask upgrade` shows the way back while it is open, with the releases themselves.
+/// `cargo xtask upgrade` tests the downgrades that are possible, with the releases themselves.
 #[test]
 fn a_downgrade_names_why_it_is_not_possible() {
     let mut cluster = Cluster::start(1);
-    let (data, elsewhere) = (cluster.data_dir(1), cluster.directory().join("nowhere"));
+    let data = cluster.data_dir(1);
+    let elsewhere = cluster.directory().join("nowhere");
     let fails_with = |dir: &Path, reason: &str| {
         let (code, said) = rejected(server().arg("downgrade").arg(dir));
         assert!(code == Some(1) && said.contains(reason), "{said}");
     };
+
     cluster.kv().put("key", "value").unwrap();
     fails_with(&elsewhere, "cannot find a data directory");
     fails_with(&data, "in use");

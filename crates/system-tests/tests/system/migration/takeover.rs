@@ -27,17 +27,21 @@ const GROWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-3.5-gr
 pub(super) fn install(etcd: &AsEtcd, name: char, sample: &str) -> Vec<u8> {
     let read = |kind| {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/etcd-3.7");
-        let (file, mut bytes) = (File::open(path.join(format!("{sample}.{kind}.gz"))), Vec::new());
+        let file = File::open(path.join(format!("{sample}.{kind}.gz")));
+        let mut bytes = Vec::new();
         GzDecoder::new(file.unwrap()).read_to_end(&mut bytes).unwrap();
         bytes
     };
+
     let mut database = read("db");
     for (member, port) in ['a', 'b', 'c'].into_iter().zip(61001..) {
-        let (old, new) = (format!("localhost:{port}"), etcd.peer_address(member));
+        let old = format!("localhost:{port}");
+        let new = etcd.peer_address(member);
         while let Some(at) = database.windows(old.len()).position(|it| it == old.as_bytes()) {
             database[at..][..old.len()].copy_from_slice(new.as_bytes());
         }
     }
+
     let dir = etcd.data_dir(name);
     fs::create_dir_all(dir.join("member/snap")).unwrap();
     fs::create_dir_all(dir.join("member/wal")).unwrap();
@@ -62,10 +66,12 @@ pub(super) fn value(etcd: &AsEtcd, at: char, key: &str, revision: Option<u64>) -
 fn the_most_recent_database_is_taken_over_once() {
     let mut etcd = AsEtcd::new();
     let databases = ['a', 'b', 'c'].map(|name| (name, install(&etcd, name, &name.to_string())));
+
     // A majority is not enough: the third member may have the last write.
     etcd.spawn("ac", "abc", &[]);
     assert!(etcd.wait_for_log('c', "waits for all members").contains("b at localhost"));
     assert!(!has_placeholder(&etcd.data_dir('a')));
+
     etcd.spawn("b", "abc", &[]);
     etcd.wait_until_serving("abc");
     for at in ['a', 'b', 'c'] {
@@ -75,11 +81,13 @@ fn the_most_recent_database_is_taken_over_once() {
         assert_eq!(history, [None, Some("2".into()), Some("3".into())]);
         assert_eq!([8, 9].map(|revision| found("brief", Some(revision)).unwrap()), ["v", ""]);
     }
+
     let kv = etcd.kv('c');
     let id = kv.get("leased").unwrap().unwrap().lease.unwrap();
     let lease = kv.query_leases(LeaseQuery::TimeToLive { id, keys: false }).unwrap().reply;
     assert!(matches!(lease, LeaseReply::Remaining { granted_millis: 600_000, .. }), "{lease:?}");
     assert_eq!(kv.with(|client| client.permissions_of("app")).unwrap().len(), 1);
+
     let members = etcd.members('c').into_iter().map(|it| format!("{:x} {}", it.id, it.name));
     let expected = ["441b723db3e53414 c", "cdda676f4ecf309e b", "d4b90fdd17c967c6 a"];
     assert_eq!(members.collect::<Vec<_>>(), expected);
@@ -95,14 +103,17 @@ fn the_most_recent_database_is_taken_over_once() {
     install(&etcd, 'a', "a");
     etcd.start("a", "abc", &[]);
     assert_eq!(value(&etcd, 'a', "k", None).unwrap(), "4");
-    // Its flags say nothing of etcd's ids, so it must recognise itself by its address.
+
+    // The flags of b do not have etcd's IDs, so it must recognise itself by its address.
     etcd.kill("b");
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
     etcd.start("b", "abc", &[]);
     assert_eq!(value(&etcd, 'b', "k", None).unwrap(), "4");
+
     etcd.kill("abc");
     etcd.start("abc", "abc", &[]);
     assert_eq!(value(&etcd, 'b', "k", Some(6)).unwrap(), "3");
+
     etcd.kill("abc");
     for (name, database) in databases.into_iter().filter(|(name, _)| *name != 'b') {
         let retired = etcd.data_dir(name).join("member/before-takeover-1/snap/db");
@@ -114,7 +125,8 @@ fn the_most_recent_database_is_taken_over_once() {
 fn a_grown_cluster_of_etcd_3_5_has_the_members_of_its_log_and_keeps_its_alarm() {
     let mut etcd = AsEtcd::with_peer_ports([61_021, 61_022, 61_023]);
     unpack(GROWN, etcd.directory());
-    // Its database lists the others as learners that never started.
+
+    // The database of member a lists the others as learners that never started.
     etcd.spawn("a", "a", &[]);
     assert!(etcd.wait_for_log('a', "waits for all members").contains("b at localhost"));
     etcd.spawn("b", "ab", &EXISTING);
@@ -146,11 +158,13 @@ fn a_grown_cluster_of_etcd_3_5_has_the_members_of_its_log_and_keeps_its_alarm() 
 fn a_survivor_takes_over_alone_with_force_new_cluster() {
     let mut etcd = AsEtcd::new();
     install(&etcd, 'b', "b");
+
     // An interrupted conversion starts over.
     fs::create_dir(etcd.data_dir('b').join("converting")).unwrap();
     for file in ["converting/state.manifest", "state.manifest"] {
         fs::write(etcd.data_dir('b').join(file), "half").unwrap();
     }
+
     for (flags, last) in [(&["--force-new-cluster"][..], "write"), (&[], "later")] {
         etcd.start("b", "abc", flags);
         let said = etcd.wait_for_log('b', "is the leader");
@@ -169,8 +183,10 @@ fn a_survivor_takes_over_alone_with_force_new_cluster() {
 fn a_member_that_never_got_the_converted_state_falls_back_to_its_own_database() {
     let mut etcd = AsEtcd::new();
     install(&etcd, 'b', "b");
-    // This is what it stores when it finds a member that has taken over.
-    let (dir, id) = (etcd.data_dir('b'), 0xcdda_676f_4ecf_309e);
+
+    // A member stores these files when it finds another member that has taken over.
+    let dir = etcd.data_dir('b');
+    let id = 0xcdda_676f_4ecf_309e;
     let members = format!("1={},{id}={}", etcd.peer_address('a'), etcd.peer_address('b'));
     let options = raft_storage::Options::new(NodeId::new(id), 7, members);
     drop(Log::open(FileDisk::create(&dir).unwrap(), &options).unwrap());
@@ -190,6 +206,7 @@ fn a_single_etcd_is_not_taken_over_again_after_the_cluster_has_grown() {
     etcd.start("b", "ab", &EXISTING);
     etcd.kv('a').put("k", "later").unwrap();
     assert_eq!(value(&etcd, 'b', "k", None).unwrap(), "later");
+
     etcd.kill("a");
     fs::remove_dir_all(etcd.data_dir('a')).unwrap();
     install(&etcd, 'a', "crashed-a");
@@ -202,6 +219,7 @@ fn the_documented_undo_returns_to_the_files_of_the_last_takeover() {
     let mut etcd = AsEtcd::new();
     let data = etcd.data_dir('a');
     let files = || [DATABASE, WAL].map(|file| fs::read(data.join(file)).unwrap());
+
     // The second sample stands for what etcd has written after the first undo.
     for (number, sample) in [(1, "crashed-a"), (2, "a")] {
         install(&etcd, 'a', sample);
@@ -211,6 +229,7 @@ fn the_documented_undo_returns_to_the_files_of_the_last_takeover() {
         etcd.kv('a').put("given up", "write").unwrap();
         etcd.kill("a");
         assert!(has_placeholder(&etcd.data_dir('a')));
+
         let mut undo = Command::new("cp");
         undo.args(["-a", &format!("member/before-takeover-{number}/."), "member/"]);
         assert!(undo.current_dir(etcd.data_dir('a')).status().unwrap().success());
@@ -226,6 +245,7 @@ fn a_takeover_that_could_lose_writes_is_rejected_and_changes_nothing() {
         assert!(said.contains(cause), "{said}");
         assert_eq!(fs::read_dir(etcd.data_dir('a')).unwrap().count(), 1);
     };
+
     install(&etcd, 'a', "crashed-a");
     fs::write(etcd.data_dir('a').join("member/wal/0.tmp"), "").unwrap();
     expect(&mut etcd, "did not shut down cleanly on a");

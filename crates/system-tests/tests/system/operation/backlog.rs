@@ -9,15 +9,17 @@ const CLIENTS: usize = 200;
 
 /// Beyond the queue, the system drops packets, and clients try again a second later.
 #[test]
-fn many_clients_that_connect_at_once_fit_into_the_queue() {
+fn many_clients_that_connect_concurrently_fit_into_the_queue() {
     require(Need::Sysctl("net.core.somaxconn", CLIENTS as u64 + 1));
 
     let cluster = Cluster::start(1);
     let address: SocketAddr = cluster.client_address(1).parse().unwrap();
+
     // The stopped server accepts none, so all of them wait in the queue.
     cluster.signal(1, Signal::STOP);
     let connect = |_| TcpStream::connect_timeout(&address, TIMEOUT);
     let clients: Result<Vec<_>, _> = (0..CLIENTS).map(connect).collect();
     cluster.signal(1, Signal::CONT);
+
     assert_eq!(clients.unwrap().len(), CLIENTS);
 }

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use super::start_with_separate_stdout;
 
 /// Writes a file, and returns the program with it.
-fn with_file(folder: &TempDir, bytes: impl AsRef<[u8]>) -> Command {
-    let path = folder.path().join("node.toml");
+fn with_file(directory: &TempDir, bytes: impl AsRef<[u8]>) -> Command {
+    let path = directory.path().join("node.toml");
     fs::write(&path, bytes).unwrap();
     let mut command = server();
     // The variables that other tests set would override the file.
@@ -29,28 +29,31 @@ fn wait_for_line(node: &Process, text: &str) -> String {
 
 #[test]
 fn a_node_serves_with_a_file_and_variables() {
-    let folder = TempDir::new().unwrap();
-    let (flags, _) = single_node(&folder.path().join("data"));
+    let directory = TempDir::new().unwrap();
+    let (flags, _) = single_node(&directory.path().join("data"));
     let flags: Vec<String> = flags.get_args().map(|it| it.to_str().unwrap().to_owned()).collect();
     let [_, bind, _, client_bind, _, data_dir] = &*flags else { panic!("{flags:?}") };
-    // As Windows saves it, and with another spelling of the names.
+
+    // The file has Windows' byte order mark and line endings, and another spelling of a name.
     let text = format!("\u{feff}Client_Bind = '{client_bind}'\r\nbind = 'nowhere:1'\r\n");
-    let mut command = with_file(&folder, text);
+    let mut command = with_file(&directory, text);
     command.env("KV_BIND", bind).env("KV_DATA_DIR", data_dir);
+
     let mut node = Process::start_server(&mut command);
     let line = wait_for_line(&node, "node 1 ready");
     assert!(line.contains(bind) && line.contains(client_bind), "{line}");
     node.stop();
-    assert!(folder.path().join("data/state.manifest").exists());
+    assert!(directory.path().join("data/state.manifest").exists());
 }
 
 #[test]
 fn the_configuration_is_printed_with_its_origins_and_can_be_read_again() {
-    let folder = TempDir::new().unwrap();
-    let mut command = with_file(&folder, "keep-time = '90s'\nlog-reserve = 0\n");
+    let directory = TempDir::new().unwrap();
+    let mut command = with_file(&directory, "keep-time = '90s'\nlog-reserve = 0\n");
     command.env("KV_NODE_ID", "2").args(["--cluster", "a:1,b:1", "--print-config"]);
     let (code, printed, _) = run(&mut command);
     assert_eq!(code, Some(0));
+
     let has = |start: &str, end: &str| {
         printed.lines().any(|line| line.starts_with(start) && line.ends_with(end))
     };
@@ -64,7 +67,8 @@ fn the_configuration_is_printed_with_its_origins_and_can_be_read_again() {
     );
     assert!(has("# log-keep-entries = 10000 ", "# default"), "{printed}");
     assert!(has("# bind = ", "# not set"), "{printed}");
-    let (code, again, said) = run(with_file(&folder, &printed).arg("--print-config"));
+
+    let (code, again, said) = run(with_file(&directory, &printed).arg("--print-config"));
     assert_eq!(code, Some(0), "{said}");
     let values = |text: &str| -> Vec<String> {
         text.lines().map(|line| line.split("  #").next().unwrap().trim_end().to_owned()).collect()
@@ -74,12 +78,13 @@ fn the_configuration_is_printed_with_its_origins_and_can_be_read_again() {
 
 #[test]
 fn a_check_ends_with_0_or_names_the_line() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let check = |text: &str| {
-        let (code, out, said) = run(with_file(&folder, text).arg("--check-config"));
+        let (code, out, said) = run(with_file(&directory, text).arg("--check-config"));
         (code, out + &said)
     };
     assert_eq!(check("keep-time = \"5m\"\n"), (Some(0), "the configuration is valid\n".into()));
+
     for (text, line, remedy) in [
         ("\nkeep-tme = \"5m\"\n", "line 2: ", "did you mean keep-time?"),
         ("keep-time = \"5 moons\"\n", "line 1: ", "such as 50ms, 5s"),
@@ -93,6 +98,7 @@ fn a_check_ends_with_0_or_names_the_line() {
         assert_eq!(code, Some(2), "{text}: {said}");
         assert!(said.contains(line) && said.contains(remedy), "{text}: {said}");
     }
+
     let (code, _, said) = run(server().args(["--check-config", "--config", "/nowhere.toml"]));
     assert_eq!(code, Some(2));
     assert!(said.contains("cannot read the configuration file /nowhere.toml"), "{said}");
@@ -100,9 +106,9 @@ fn a_check_ends_with_0_or_names_the_line() {
 
 #[test]
 fn sighup_reads_the_configuration_again_and_names_what_needs_a_restart() {
-    let folder = TempDir::new().unwrap();
-    let (mut command, port) = single_node(&folder.path().join("data"));
-    let file = folder.path().join("node.toml");
+    let directory = TempDir::new().unwrap();
+    let (mut command, port) = single_node(&directory.path().join("data"));
+    let file = directory.path().join("node.toml");
     fs::write(&file, "verbose = false\nclient-delay = '0'\n").unwrap();
     let mut node = Process::start_server(command.arg("--config").arg(&file));
     assert!(!node.log().contains("DEBUG"));
@@ -155,7 +161,8 @@ fn the_program_writes_its_manual_and_completions() {
 
 #[test]
 fn the_version_names_the_product_and_the_feature_level() {
-    let (version, level) = (kv_node::VERSION, kv_proto::FEATURE_LEVEL);
+    let version = kv_node::VERSION;
+    let level = kv_proto::FEATURE_LEVEL;
     let (_, out, _) = run(server().arg("--version"));
     assert_eq!(out, format!("kv-server {version} (Quorate, feature level {level})\n"));
 }

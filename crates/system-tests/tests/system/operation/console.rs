@@ -7,16 +7,19 @@ use kv_testkit::http::console_call;
 use kv_testkit::{Cluster, Signal, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::storage::snapshots::{MANY, SHORT_LOG, is_log_cut, is_receiving, put_many};
+use crate::storage::snapshots::{MANY, SHORT_LOG, is_log_compacted, is_receiving, put_many};
 
 #[test]
 fn slow_requests_are_listed_by_the_node_that_served_them() {
     // The threshold is a third of the maximum. A pause of that length must not cause an election.
     let timing = ["--election-timeout-min=3s", "--election-timeout-max=4s"];
     let mut cluster = Cluster::start_with(3, &timing);
-    let (leader, mut client) = (cluster.leader(), cluster.client());
+    let leader = cluster.leader();
+    let mut client = cluster.client();
     client.put(b"key", b"value").unwrap();
-    let (address, follower) = (cluster.client_address(leader), leader % 3 + 1);
+
+    let address = cluster.client_address(leader);
+    let follower = leader % 3 + 1;
     cluster.kill(follower);
     let (_, response) = console_call(&address, None, "slow", &json!({}));
     assert_eq!(response[follower.to_string()], Value::Null);
@@ -49,13 +52,16 @@ fn a_node_that_is_catching_up_plans_no_put_back() {
         Cluster::start_with(3, &[&SHORT_LOG[..], &["--snapshot-rate", "16KiB"]].concat());
     let to = cluster.client().put(b"app/a", b"good").unwrap().header.revision.to_string();
     cluster.wait_until_equal();
+
     let behind = cluster.leader() % 3 + 1;
     cluster.stop(behind);
     cluster.client().put(b"app/a", b"bad").unwrap();
     put_many(&cluster, 0, MANY);
-    wait_until("the log to be cut", || is_log_cut(&cluster, cluster.leader()));
+    wait_until("the log to be cut", || is_log_compacted(&cluster, cluster.leader()));
+
     cluster.restart(behind);
     wait_until("the snapshot", || is_receiving(&cluster, behind));
+
     let request = json!({ "prefix": "YXBwLw==", "to": to });
     let (status, plan) = console_call(&cluster.client_address(behind), None, "plan", &request);
     assert_ne!(status, 200, "{plan}");

@@ -18,16 +18,18 @@ const PROMPT: &str = "#!/bin/sh\necho \"prompt $*\"\ncat > /dev/null\nexit 3\n";
 
 #[test]
 fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
-    let folder = TempDir::new().unwrap();
-    let (program, prompt) = (folder.path().join("kv-server"), folder.path().join("kv-cli"));
-    let script = folder.path().join("script");
+    let directory = TempDir::new().unwrap();
+    let program = directory.path().join("kv-server");
+    let prompt = directory.path().join("kv-cli");
+    let script = directory.path().join("script");
     fs::write(&script, PROMPT).unwrap();
+
     // A program cannot start while it is open for writing. If this process wrote it, the child of
     // another test could inherit the open file at that moment.
     for (from, to) in [(server().get_program(), &program), (script.as_os_str(), &prompt)] {
         assert!(Command::new("install").arg(from).arg(to).status().unwrap().success());
     }
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     fs::create_dir(&data).unwrap();
 
     let (stdin, input) = io::pipe().unwrap();
@@ -44,9 +46,10 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
 
     // A node that is removed exits, and the other two go on.
     let removed = endpoints.rsplit(',').next().unwrap();
-    // Without any entry, it could not tell its removal from not having been added yet.
+    // Without any entry, node 3 could not tell its removal from not having been added yet.
     let applied = || Some(client.status(removed).ok()?.reply.node.applied_index);
     wait_for("its first entry", || applied().filter(|index| *index > 0));
+
     // The leader rejects a removal until it has heard from the nodes that remain.
     wait_for("the removal", || {
         let _ = client.change_members(MemberCommand::Remove { id: 3 });
@@ -167,9 +170,11 @@ fn a_demo_has_fixed_ports_unless_they_are_taken() {
     let are_free = |first: &u16| (*first..first + 4).all(is_free);
     // Below the ports that the other tests and the system pick.
     let port = (9179..9999).step_by(4).find(are_free).unwrap();
+
     let first = Demo::start(&["--port", &port.to_string()]);
     assert_eq!(first.console, format!("http://127.0.0.1:{port}/"));
     assert_eq!(first.endpoints, [1, 2, 3].map(|it| format!("127.0.0.1:{}", port + it)));
+
     let mut second = Demo::start(&["--port", &port.to_string()]);
     assert_ne!(second.console, first.console);
     second.kv().put("only", "here").unwrap();
@@ -180,11 +185,12 @@ fn a_demo_has_fixed_ports_unless_they_are_taken() {
 
 #[test]
 fn the_traffic_of_a_demo_disturbs_no_script_and_no_key_of_the_user() {
-    let (scripted, busy) =
-        (Demo::start(&["--port", "0"]), Demo::start(&["--port", "0", "--traffic"]));
+    let scripted = Demo::start(&["--port", "0"]);
+    let busy = Demo::start(&["--port", "0", "--traffic"]);
     let kv = busy.kv();
     wait_for("an order", || kv.get("shop/orders").unwrap());
     kv.put("shop/orders", "mine").unwrap();
+
     // The stock changes once between two changes of the orders.
     let version = || kv.get("shop/stock/tea").unwrap().map_or(0, |it| it.version);
     let before = version();
@@ -226,16 +232,18 @@ fn a_container_needs_only_what_its_recipe_copies() {
     require(Need::Tool("chroot"));
     require(Need::Tool("ldd"));
 
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/image-root");
-    let root = folder.path().join("image");
-    let programs = folder.path().join("programs");
+    let root = directory.path().join("image");
+    let programs = directory.path().join("programs");
     fs::create_dir(&programs).unwrap();
     for name in ["kv-server", "kv-cli", "kv-backup"] {
         fs::copy(server().get_program(), programs.join(name)).unwrap();
     }
+
     let (code, _, said) = run(Command::new("sh").arg(script).args([&programs, &root]));
     assert_eq!(code, Some(0), "{said}");
+
     let mut contained = programs::command("chroot");
     contained.arg(&root).env("KV_DATA_DIR", "/data");
     let (code, out, said) = run(contained.args(["/kv-server", "--check-config"]));

@@ -7,7 +7,8 @@ use kv_testkit::http::{console_call, get};
 use kv_testkit::{Cluster, programs, run};
 
 fn raise_alarm(cluster: &Cluster, id: usize) {
-    let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Nospace as i32);
+    let action = AlarmAction::Activate as i32;
+    let alarm = AlarmType::Nospace as i32;
     let request = AlarmRequest { action, alarm, member_id: id as u64 };
     let mut client = Client::connect(&cluster.client_address(id)).unwrap();
     client.call::<AlarmResponse>("/etcdserverpb.Maintenance/Alarm", &request).unwrap();
@@ -15,8 +16,10 @@ fn raise_alarm(cluster: &Cluster, id: usize) {
 
 #[test]
 fn status_doctor_and_console_fail_if_writes_are_rejected_or_may_reach_another_cluster() {
-    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    let cluster = Cluster::start(1);
+    let other = Cluster::start(1);
     let own = [cluster.client_address(1)];
+
     let expect_in_console = |problem: &str| {
         let (_, page) = console_call(&own[0], None, "cluster", &serde_json::json!({}));
         let is_named = page["findings"].to_string().contains(problem);
@@ -28,6 +31,7 @@ fn status_doctor_and_console_fail_if_writes_are_rejected_or_may_reach_another_cl
             assert!(code == Some(3) && out.contains(problem), "{name}: {code:?}\n{out}");
         }
     };
+
     assert_eq!(run(programs::cli(&own).arg("status")).0, Some(0));
     expect(&[cluster.client_address(1), other.client_address(1)], "different clusters");
 

@@ -1,4 +1,4 @@
-//! Host names: a name server that never answers, and a name with several addresses. A mount
+//! Host names: a name server that never responds, and a name with several addresses. A mount
 //! namespace gives the nodes their own configuration of names.
 
 use std::fs;
@@ -11,8 +11,8 @@ use tempfile::TempDir;
 
 /// The configuration of names for processes in the namespace.
 struct Names {
-    folder: TempDir,
-    /// A name server that receives queries and never answers.
+    directory: TempDir,
+    /// A name server that receives queries and never responds.
     name_server: UdpSocket,
 }
 
@@ -30,15 +30,16 @@ impl Names {
         let address = Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed));
         let name_server = UdpSocket::bind((address, 53)).unwrap();
         name_server.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let folder = TempDir::new().unwrap();
+
+        let directory = TempDir::new().unwrap();
         // The resolver would only give up after minutes.
         let resolver = format!("nameserver {address}\noptions timeout:30 attempts:5\n");
         let files =
             [("hosts", hosts), ("nsswitch.conf", "hosts: files dns\n"), ("resolv.conf", &resolver)];
         for (name, text) in files {
-            fs::write(folder.path().join(name), text).unwrap();
+            fs::write(directory.path().join(name), text).unwrap();
         }
-        Self { folder, name_server }
+        Self { directory, name_server }
     }
 
     /// Returns the command with this configuration of names.
@@ -46,7 +47,7 @@ impl Names {
         let mounts = "for f in hosts nsswitch.conf resolv.conf; do \
                       mount --bind \"$0/$f\" \"/etc/$f\" || exit 9; done; exec \"$@\"";
         let mut wrapped = Command::new("unshare");
-        wrapped.args(["--mount", "sh", "-c", mounts]).arg(self.folder.path());
+        wrapped.args(["--mount", "sh", "-c", mounts]).arg(self.directory.path());
         programs::wrap(wrapped, command)
     }
 }
@@ -60,7 +61,7 @@ fn start(cluster: &mut Cluster, names: &Names, members: &str, bind: &str) {
 
 /// A stop must not wait for the system's resolver, which can take half a minute.
 #[test]
-fn a_node_stops_in_order_while_a_name_server_does_not_answer() {
+fn a_node_stops_gracefully_while_a_name_server_does_not_respond() {
     let names = Names::new("127.0.0.1 localhost\n");
     let ports = free_ports(3);
     let members =
@@ -82,6 +83,7 @@ fn a_peer_is_found_at_the_second_address_of_its_name() {
     let ports = free_ports(2);
     // Accepts connections, and sends nothing.
     let _silent = TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
+
     let members = format!("127.0.0.1:{},two.kv.test:{}", ports[0], ports[1]);
     let mut cluster = Cluster::unstarted(0);
     start(&mut cluster, &names, &members, &format!("127.0.0.1:{}", ports[0]));

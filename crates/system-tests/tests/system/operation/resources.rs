@@ -23,19 +23,22 @@ use crate::storage::snapshots::SHORT_LOG;
 /// would stop.
 #[test]
 fn idle_clients_cannot_take_the_files_that_the_log_needs() {
-    let folder = TempDir::new().unwrap();
-    let (server, port) = single_node(folder.path());
+    let directory = TempDir::new().unwrap();
+    let (server, port) = single_node(directory.path());
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -n 200; exec \"$0\" \"$@\""]);
     let mut child = Process::start_server(&mut programs::wrap(limited, &server));
+
     let address = format!("127.0.0.1:{port}");
     let mut client = Client::new([address.clone()], Options { timeout: TIMEOUT }).unwrap();
     client.put(b"first", b"value").unwrap();
+
     let idle: Vec<_> = (0..300).map(|_| TcpStream::connect(&address).unwrap()).collect();
     let value = vec![b'v'; 1 << 20];
     for number in 0..20_u32 {
         client.put(&number.to_le_bytes(), &value).unwrap();
     }
+
     drop(idle);
     child.stop();
 }
@@ -58,16 +61,19 @@ fn a_limit_of_1024_descriptors_serves_800_watchers_beside_a_large_state() {
     let mut cluster = Cluster::start_with(1, &SHORT_LOG);
     cluster.client().put(b"first", b"value").unwrap();
     cluster.stop(1);
-    // As many files as a state of several gigabytes has.
+
+    // The state gets as many files as one of several gigabytes has.
     let options = kv_store::Options { segment_bytes: 1, ..kv_store::Options::default() };
     let mut store = Store::open(&cluster.data_dir(1), &options).unwrap();
     while crate::storage::damage::state_segments(&cluster.data_dir(1)).len() < 240 {
-        let (Position { term, index }, mut put) = (store.position(), Vec::new());
+        let Position { term, index } = store.position();
+        let mut put = Vec::new();
         kv_proto::Command::Put(Put::new(&index.to_be_bytes(), b"v")).encode(&mut put).unwrap();
         store.apply(Position { term, index: index + 1 }, &put).unwrap();
         store.flush().unwrap();
     }
     drop(store);
+
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -n 1024; exec \"$0\" \"$@\""]);
     cluster.restart_as(1, programs::wrap(limited, &cluster.command(1)));
@@ -119,13 +125,15 @@ fn clients_get_only_the_descriptors_that_the_rest_of_the_process_leaves() {
     let connect = |number: usize| {
         let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
         let starts = [&b""[..], b"GET /version HTTP/1.1\r\nHost: node\r\n\r\n"];
-        // It may have been refused already.
+        // The node may have closed the connection already.
         let _ = stream.write_all(starts[number % 2]);
         stream
     };
+
     let mut idle: Vec<_> = (0..201).map(connect).collect();
     idle[200].set_read_timeout(Some(TIMEOUT)).unwrap();
     idle[200].read_to_end(&mut Vec::new()).expect("the last client is refused");
+
     fill_segments(&mut client);
     let said = cluster.log(1);
     assert!(said.contains("open file limit") && !said.contains(WAITING), "{said}");
@@ -143,6 +151,7 @@ fn a_node_without_descriptors_waits_for_them_and_says_so() {
         let mut cluster = Cluster::start_with(1, flags);
         let mut client = cluster.client();
         client.put(b"first", b"value").unwrap();
+
         let pid = Pid::from_raw(cluster.pid(1).cast_signed());
         let none = Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) };
         let usual = prlimit(pid, Resource::Nofile, none).unwrap();
@@ -151,8 +160,10 @@ fn a_node_without_descriptors_waits_for_them_and_says_so() {
             assert!(cluster.is_running(1), "{}", cluster.log(1));
             cluster.log(1).contains(WAITING).then_some(())
         });
+
         prlimit(pid, Resource::Nofile, usual).unwrap();
         writer.join().unwrap();
+
         cluster.stop(1);
         cluster.restart(1);
         assert!(cluster.client().get(&key(11)).unwrap().reply.is_some());
@@ -165,13 +176,13 @@ fn a_node_without_descriptors_waits_for_them_and_says_so() {
 fn a_follower_without_descriptors_waits_with_its_snapshot() {
     use rustix::process::{Pid, prlimit};
 
-    use crate::storage::snapshots::{MANY, installs, is_log_cut, put_many};
+    use crate::storage::snapshots::{MANY, installs, is_log_compacted, put_many};
 
     let mut cluster = Cluster::start_with(3, &SHORT_LOG);
     cluster.stop(3);
     put_many(&cluster, 0, MANY);
     for id in [1, 2] {
-        wait_until("the log to be cut", || is_log_cut(&cluster, id));
+        wait_until("the log to be cut", || is_log_compacted(&cluster, id));
     }
 
     // With calm timing, the limit would rise past several steps during an election or a redial.
@@ -184,6 +195,7 @@ fn a_follower_without_descriptors_waits_with_its_snapshot() {
 
     (1..=2).for_each(|id| cluster.signal(id, Signal::STOP));
     cluster.restart(3);
+
     let pid = cluster.pid(3);
     let mut limit = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64;
     let set_limit = |limit| {
@@ -191,6 +203,7 @@ fn a_follower_without_descriptors_waits_with_its_snapshot() {
         prlimit(Pid::from_raw(pid.cast_signed()), Resource::Nofile, limit).unwrap();
     };
     set_limit(limit);
+
     (1..=2).for_each(|id| cluster.signal(id, Signal::CONT));
     wait_for("the snapshot", || {
         std::thread::sleep(std::time::Duration::from_millis(300));
@@ -199,37 +212,42 @@ fn a_follower_without_descriptors_waits_with_its_snapshot() {
         set_limit(limit);
         (installs(&cluster, 3) > 0).then_some(())
     });
+
     let said = cluster.log(3);
     assert!(!said.contains("disk works") && !said.contains("check the disk"), "{said}");
 }
 
-/// One client requests 100 ranges of 4 MiB and reads no answer: they are not encoded until it does.
-/// The answer to another client comes after all of them, so the memory is measured when they wait.
+/// One client requests 100 ranges of 4 MiB and reads no response, so the node must not encode them.
+/// Another client's puts are served after the ranges, which shows that the responses are waiting.
 #[test]
-fn answers_that_are_not_read_use_little_memory() {
-    let folder = TempDir::new().unwrap();
-    let (mut server, port) = single_node(folder.path());
+fn responses_that_are_not_read_use_little_memory() {
+    let directory = TempDir::new().unwrap();
+    let (mut server, port) = single_node(directory.path());
     let mut child = Process::start_server(&mut server);
     let address = format!("127.0.0.1:{port}");
     let mut client = Client::new([address.clone()], Options { timeout: TIMEOUT }).unwrap();
+
     let value = vec![b'v'; 1_000_000];
     for key in [b"a", b"b", b"c", b"d"] {
         client.put(key, &value).unwrap();
     }
-    let mut glutton = RawClient::greeted(&address);
+
+    let mut stalled = RawClient::greeted(&address);
     let mut frames = Vec::new();
     for id in 0..100 {
         let call = Rpc::Range(Range::prefix(b""));
         RpcRequest::new(id, 30_000, call).write(&mut frames).unwrap();
     }
-    glutton.send(&frames);
+    stalled.send(&frames);
     for _ in 0..10 {
         client.put(b"e", b"behind them").unwrap();
     }
+
     let peak_bytes = peak_memory_bytes(child.pid());
     assert!(peak_bytes < 200 << 20, "the server took {} MiB", peak_bytes >> 20);
+
     for _ in 0..100 {
-        glutton.receive().expect("an answer, now that it listens");
+        stalled.receive().expect("an answer, now that it listens");
     }
     child.stop();
 }

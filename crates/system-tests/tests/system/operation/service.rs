@@ -24,6 +24,7 @@ fn a_node_is_ready_only_when_it_reaches_a_majority_and_has_caught_up() {
     let mut cluster = Cluster::start(2);
     put_many(&cluster, 0, 50);
     cluster.kill_all();
+
     let path = cluster.directory().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
     let start = |cluster: &mut Cluster| {
@@ -31,6 +32,7 @@ fn a_node_is_ready_only_when_it_reaches_a_majority_and_has_caught_up() {
         command.env("NOTIFY_SOCKET", &path);
         cluster.restart_as(1, command);
     };
+
     start(&mut cluster);
     assert!(next_message(&manager).starts_with("STATUS=waiting"), "ready without a majority");
     cluster.restart(2);
@@ -45,7 +47,7 @@ fn a_node_is_ready_only_when_it_reaches_a_majority_and_has_caught_up() {
 
 #[test]
 fn a_node_that_joins_a_secure_cluster_is_ready_only_with_credentials() {
-    let mut cluster = secure::found(3);
+    let mut cluster = secure::bootstrap(3);
     let path = cluster.directory().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
 
@@ -62,21 +64,23 @@ fn a_node_that_joins_a_secure_cluster_is_ready_only_with_credentials() {
 
 #[test]
 fn the_data_directory_of_a_unit_yields_to_the_configuration_file() {
-    let folder = TempDir::new().unwrap();
-    let name = folder.path().to_str().unwrap();
+    let directory = TempDir::new().unwrap();
+    let name = directory.path().to_str().unwrap();
     let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
-    let file = folder.path().join("kv-server.toml");
+    let file = directory.path().join("kv-server.toml");
+
     for (line, dir) in [("", "of-unit"), ("data-dir = 'of-file'", "of-file")] {
         let ports = free_ports(2);
         let binds =
             format!("bind = '127.0.0.1:{}'\nclient-bind = '127.0.0.1:{}'", ports[0], ports[1]);
         fs::write(&file, format!("{binds}\n{line}")).unwrap();
+
         let mut command = server();
-        command.current_dir(&folder).arg("--config").arg(&file);
+        command.current_dir(&directory).arg("--config").arg(&file);
         command.env("KV_DEFAULT_DATA_DIR", "of-unit").env("NOTIFY_SOCKET", format!("@{name}"));
         let mut node = Process::start_server(&mut command);
         while !next_message(&manager).starts_with("READY=1\n") {}
         node.stop();
-        assert!(folder.path().join(dir).join("meta").exists(), "{dir}");
+        assert!(directory.path().join(dir).join("meta").exists(), "{dir}");
     }
 }

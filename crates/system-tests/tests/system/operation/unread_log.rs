@@ -34,6 +34,7 @@ fn a_node_whose_log_is_not_read_remains_a_member_and_can_be_stopped() {
     cluster.restart(2);
     cluster.restart(3);
     put_all(&cluster, 0, 5);
+
     // Node 1 logs each of these changes.
     cluster.kill(3);
     put_all(&cluster, 5, 10);
@@ -41,16 +42,18 @@ fn a_node_whose_log_is_not_read_remains_a_member_and_can_be_stopped() {
     put_all(&cluster, 10, 15);
     cluster.kill(2);
     put_all(&cluster, 15, 20);
+
     cluster.signal(1, Signal::TERM);
     assert_eq!(cluster.wait_for_exit(1).code(), Some(0));
 }
 
-/// A node that must stop at once prints the reason, and does not wait until it is read.
+/// A node that must stop immediately prints the reason, and does not wait until it is read.
 #[test]
 fn a_node_that_must_stop_does_not_wait_for_the_reader_of_its_reason() {
     let mut cluster = Cluster::unstarted(1);
     let _reader = spawn_unread(&mut cluster);
     put_all(&cluster, 0, 5);
+
     // A removal would fail if the node created a file meanwhile.
     std::fs::rename(cluster.data_dir(1), cluster.directory().join("moved")).unwrap();
     assert_eq!(cluster.wait_for_exit(1).code(), Some(1));

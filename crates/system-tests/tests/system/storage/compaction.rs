@@ -7,8 +7,8 @@ use kv_testkit::Cluster;
 fn read_at(client: &mut Client, key: &[u8], revision: u64) -> Result<Option<Vec<u8>>, Error> {
     let mut range = Range::key(key);
     range.options.revision = Some(Revision::new(revision));
-    let answer = client.range(&range)?;
-    Ok(answer.reply.kvs.first().map(|kv| kv.value.to_vec()))
+    let response = client.range(&range)?;
+    Ok(response.reply.kvs.first().map(|kv| kv.value.to_vec()))
 }
 
 fn is_compacted(outcome: &Result<Option<Vec<u8>>, Error>) -> bool {
@@ -22,8 +22,10 @@ fn a_compaction_by_command_reaches_every_node_and_leaves_their_states_equal() {
     for number in 0..100_u8 {
         client.put(b"key", &[number]).unwrap();
     }
-    let answer = client.compact(Compact::Revision(Revision::new(51))).unwrap();
-    assert_eq!((answer.header.revision.get(), answer.reply.compacted.get()), (101, 51));
+
+    let response = client.compact(Compact::Revision(Revision::new(51))).unwrap();
+    assert_eq!((response.header.revision.get(), response.reply.compacted.get()), (101, 51));
+
     let check = |cluster: &Cluster| {
         for id in 1..=3 {
             let mut node = cluster.client_of(id);
@@ -32,10 +34,12 @@ fn a_compaction_by_command_reaches_every_node_and_leaves_their_states_equal() {
         }
     };
     check(&cluster);
+
     let again = client.compact(Compact::Revision(Revision::new(51))).unwrap_err();
     assert!(again.to_string().contains("revision 51 was compacted"), "{again}");
     let early = client.compact(Compact::Revision(Revision::new(999))).unwrap_err();
     assert!(early.to_string().contains("does not exist yet"), "{early}");
+
     cluster.wait_until_equal();
     cluster.kill_all();
     cluster.start_all();

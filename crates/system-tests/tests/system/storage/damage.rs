@@ -88,7 +88,7 @@ fn assert_majority_waits(percent: usize, how: Damage) {
     cluster.restart(2);
     cluster.restart(3);
     let mut client = cluster.client_with_timeout(SEVERAL_ELECTION_TIMEOUTS);
-    let served = client.get(b"key-00000").map(|answer| answer.reply);
+    let served = client.get(b"key-00000").map(|response| response.reply);
     assert!(served.is_err(), "{percent} %, {how:?}: served without the first node: {served:?}");
 
     cluster.restart(1);
@@ -97,6 +97,7 @@ fn assert_majority_waits(percent: usize, how: Damage) {
     wait_for("the damaged node to have everything back", || {
         (cluster.applied(2)? == cluster.applied(leader)?).then_some(())
     });
+
     // The node votes again, because there is a majority without the first node.
     cluster.kill(1);
     put_all(&cluster, WRITES, WRITES + 1);
@@ -112,20 +113,24 @@ fn a_damaged_log_is_repaired_while_the_others_serve() {
     let victim = cluster.leader();
     cluster.kill(victim);
     put_all(&cluster, WRITES, 2 * WRITES);
+
     for percent in [30, 70] {
         flip_log_bit(&cluster.data_dir(victim), percent);
         forget_state(&cluster.data_dir(victim));
         cluster.restart(victim);
         cluster.kill(victim);
     }
+
     let aside = fs::read_dir(cluster.data_dir(victim)).unwrap();
     let names = aside.map(|file| file.unwrap().file_name().into_string().unwrap());
     assert!(names.filter(|name| name.contains("damaged")).count() >= 2, "nothing is thrown away");
+
     cluster.restart(victim);
     let leader = cluster.leader();
     wait_for("the damaged node to have everything back", || {
         (cluster.applied(victim)? == cluster.applied(leader)?).then_some(())
     });
+
     cluster.kill(leader);
     assert_all_there(&cluster, 2 * WRITES);
 }
@@ -136,27 +141,32 @@ fn the_last_voter_of_a_cluster_that_has_shrunk_keeps_its_damaged_log() {
     cluster.client().change_members(MemberCommand::Remove { id: 2 }).unwrap();
     put_all(&cluster, 0, WRITES);
     cluster.stop(1);
+
     flip_log_bit(&cluster.data_dir(1), 100);
     let log = fs::read(cluster.data_dir(1).join("00000001.log")).unwrap();
+
     let (code, said) = rejected(&mut cluster.command(1));
     assert!(code == Some(1) && said.contains("kv-server recover"), "{said}");
     assert!(fs::read(cluster.data_dir(1).join("00000001.log")).unwrap() == log);
 }
 
-/// Its flags name a second voter, and so does the log before the damage.
+/// The node's flags name a second voter, and so does its log before the damage.
 #[test]
 fn the_last_voter_keeps_its_damaged_log_beside_a_damaged_manifest() {
     // In the second case, only the log after the damage has the removal.
     for is_manifest_older in [false, true] {
         let mut cluster = Cluster::start(2);
-        let (data, manifest) = (cluster.data_dir(1), cluster.data_dir(1).join("state.manifest"));
+        let data = cluster.data_dir(1);
+        let manifest = cluster.data_dir(1).join("state.manifest");
         cluster.client().put(b"old", b"damaged entry").unwrap();
         put_all(&cluster, 0, WRITES);
         cluster.stop(1);
         let older = fs::read(&manifest).unwrap();
+
         cluster.restart(1);
         cluster.client().change_members(MemberCommand::Remove { id: 2 }).unwrap();
         cluster.stop(1);
+
         let mut bytes = if is_manifest_older { older } else { fs::read(&manifest).unwrap() };
         let end = bytes.len();
         bytes[end - 20] ^= 1;
@@ -176,30 +186,37 @@ fn recover_keeps_the_entries_after_damage_that_the_state_covers() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, WRITES);
     cluster.stop(1);
-    let (data, old) = (cluster.data_dir(1), cluster.directory().join("old"));
+
+    let data = cluster.data_dir(1);
+    let old = cluster.directory().join("old");
     assert_eq!(run(Command::new("cp").arg("-a").arg(&data).arg(&old)).0, Some(0));
     cluster.restart(1);
     put_all(&cluster, WRITES, WRITES + 10);
     cluster.kill(1);
-    // Only the log has the last writes, as after a crash right behind them.
-    for (dir, is_old) in [(&data, false), (&old, true)] {
-        for file in fs::read_dir(dir).unwrap().map(|it| it.unwrap()) {
-            match (file.file_name().to_str().unwrap().starts_with("state."), is_old) {
-                (true, false) => fs::remove_file(file.path()).unwrap(),
-                (true, true) => fs::rename(file.path(), data.join(file.file_name())).unwrap(),
-                _ => {}
-            }
-        }
+
+    // With the old state, only the log has the last writes, as after a crash right after them.
+    let state_files = |dir: &Path| {
+        let files = fs::read_dir(dir).unwrap().map(Result::unwrap);
+        files.filter(|file| file.file_name().to_str().unwrap().starts_with("state."))
+    };
+    for file in state_files(&data) {
+        fs::remove_file(file.path()).unwrap();
     }
+    for file in state_files(&old) {
+        fs::rename(file.path(), data.join(file.file_name())).unwrap();
+    }
+
     let (_, intact, _) = run(server().args(["log", "verify"]).arg(&data));
     let end = intact.split(" up to ").nth(1).unwrap().split(' ').next().unwrap();
     flip_log_bit(&data, 20);
     let (_, damaged, _) = run(server().args(["log", "verify"]).arg(&data));
     assert!(damaged.contains(&format!("keeps the log up to {end}\n")), "{intact}{damaged}");
+
     let log = fs::read(data.join("00000001.log")).unwrap();
     let (_, said) = rejected(server().args(["recover", "--data-dir"]).arg(&data));
     assert!(said.contains("nothing was changed"), "{said}");
     assert!(fs::read(data.join("00000001.log")).unwrap() == log);
+
     let (code, out, said) = run(server().args(["recover", "--yes", "--data-dir"]).arg(&data));
     assert_eq!(code, Some(0), "{out}{said}");
     cluster.restart(1);
@@ -217,10 +234,12 @@ fn a_start_destroys_nothing_of_a_damaged_state_beside_a_damaged_log() {
         if is_alone {
             cluster.client().change_members(MemberCommand::Remove { id: 2 }).unwrap();
         }
+
         cluster.stop(1);
         cluster.kill(2);
         flip_log_bit(&cluster.data_dir(1), 10);
         damage_value(&cluster.data_dir(1), value);
+
         if is_alone {
             cluster.spawn(1);
             cluster.wait_for_log(1, "no other voter");
@@ -230,6 +249,7 @@ fn a_start_destroys_nothing_of_a_damaged_state_beside_a_damaged_log() {
             cluster.wait_for_log(1, "is fetching the state");
             cluster.kill(1);
         }
+
         let flags = ["recover", "--yes", "--skip-damaged", "--data-dir"];
         let (code, out, said) = run(server().args(flags).arg(cluster.data_dir(1)));
         assert_eq!(code, Some(0), "{out}{said}");
@@ -244,10 +264,12 @@ fn a_damaged_value_beside_old_damage_in_the_log_costs_no_vote() {
     put_all(&cluster, 0, WRITES);
     cluster.client().put(b"victim", b"damaged value").unwrap();
     cluster.wait_until_equal();
+
     cluster.stop(1);
     cluster.kill(3);
     flip_log_bit(&cluster.data_dir(1), 10);
     damage_value(&cluster.data_dir(1), b"damaged value");
+
     cluster.spawn(1);
     put_all(&cluster, WRITES, WRITES + 1);
     assert_all_there(&cluster, WRITES + 1);
@@ -262,14 +284,17 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
             cluster.client().put(b"large", &incompressible(number, 1_000_000)).unwrap();
         }
         cluster.wait_until_equal();
+
         cluster.stop(2);
         put_all(&cluster, WRITES / 2, WRITES);
         cluster.client().put(b"victim", b"damaged value").unwrap();
         wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
+
         cluster.stop(1);
         cluster.kill(3);
         flip_log_bit(&cluster.data_dir(1), 10);
         damage_value(&cluster.data_dir(1), b"damaged value");
+
         cluster.restart(2);
         cluster.spawn(1);
         assert_all_there(&cluster, WRITES);
@@ -313,6 +338,7 @@ fn with_damaged_state_and_long_log() -> Cluster {
     cluster.wait_until_equal();
     cluster.stop(1);
     cluster.kill_all();
+
     // The first sector is the header of the segment.
     flip_log_bit(&cluster.data_dir(1), 0);
     damage_value(&cluster.data_dir(1), b"damaged value");
@@ -324,17 +350,21 @@ fn the_state_of_a_lagging_member_does_not_replace_the_only_copy() {
     let mut cluster = Cluster::start(3);
     put_all(&cluster, 0, WRITES / 2);
     cluster.wait_until_equal();
+
     cluster.stop(2);
     put_all(&cluster, WRITES / 2, WRITES);
     wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
     cluster.stop(1);
     cluster.kill(3);
-    let (data, manifest) = (cluster.data_dir(1), cluster.data_dir(1).join("state.manifest"));
+
+    let data = cluster.data_dir(1);
+    let manifest = cluster.data_dir(1).join("state.manifest");
     flip_log_bit(&data, 10);
     let mut bytes = fs::read(&manifest).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&manifest, bytes).unwrap();
+
     let mut verify = server();
     verify.args(["log", "verify"]).arg(&data).env("TMPDIR", cluster.directory().join("missing"));
     let (_, verified, _) = run(&mut verify);
@@ -347,6 +377,7 @@ fn the_state_of_a_lagging_member_does_not_replace_the_only_copy() {
     // Nothing must happen, although there is time for an election and many copies.
     thread::sleep(SEVERAL_ELECTION_TIMEOUTS);
     cluster.kill_all();
+
     let flags = ["recover", "--yes", "--skip-damaged", "--data-dir"];
     let (code, out, said) = run(server().args(flags).arg(&data));
     assert_eq!(code, Some(0), "{out}{said}");
@@ -359,9 +390,11 @@ fn recover_says_that_a_log_was_cut_before() {
     let mut cluster = Cluster::start(3);
     put_all(&cluster, 0, WRITES);
     cluster.kill_all();
+
     flip_log_bit(&cluster.data_dir(1), 100);
     cluster.restart(1);
     cluster.stop(1);
+
     let (_, out, said) =
         run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data_dir(1)));
     assert!(out.contains("has lost the end of its log"), "{out}{said}");
@@ -372,6 +405,7 @@ fn a_missing_state_is_created_again_from_a_complete_log() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, WRITES);
     cluster.stop(1);
+
     for recovers in [false, true] {
         fs::remove_file(cluster.data_dir(1).join("state.manifest")).unwrap();
         if recovers {
@@ -398,16 +432,18 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-/// A directory that cannot be repaired is refused and stays unchanged. The other nodes serve, and
+/// A directory that cannot be repaired is rejected and stays unchanged. The other nodes serve, and
 /// the node returns with the missing file, or with an empty directory.
 #[test]
-fn a_directory_beyond_repair_is_refused_with_advice_and_stays_unchanged() {
+fn a_directory_beyond_repair_is_rejected_with_advice_and_stays_unchanged() {
     let mut cluster = Cluster::start(3);
     put_all(&cluster, 0, WRITES);
     let victim = cluster.leader();
     let data = cluster.data_dir(victim);
     cluster.stop(victim);
-    let (meta, witness) = (data.join("meta"), data.join("witness"));
+
+    let meta = data.join("meta");
+    let witness = data.join("witness");
     let right = fs::read(&meta).unwrap();
     for (lost, what) in [(false, "meta is damaged"), (true, "meta is missing")] {
         fs::write(&meta, &right[..40]).unwrap();
@@ -421,6 +457,7 @@ fn a_directory_beyond_repair_is_refused_with_advice_and_stays_unchanged() {
         assert_eq!(content(&data), before, "nothing was changed");
         put_all(&cluster, WRITES, WRITES + 10);
     }
+
     fs::write(&meta, &right).unwrap();
     cluster.restart(victim);
     cluster.stop(victim);
@@ -433,6 +470,7 @@ fn a_directory_beyond_repair_is_refused_with_advice_and_stays_unchanged() {
     assert!(said.contains("witness is missing") && said.contains("--rejoin"), "{said}");
     assert_eq!(content(&data), before, "nothing was changed");
     put_all(&cluster, WRITES + 10, WRITES + 20);
+
     fs::rename(&data, cluster.directory().join("aside")).unwrap();
     cluster.restart_with(victim, &["--rejoin"]);
     let leader = cluster.leader();

@@ -27,9 +27,11 @@ fn falsify(cluster: &Cluster, id: usize) {
 fn make_differ(cluster: &mut Cluster, client: &mut Client, id: usize, away: Option<usize>) {
     let other = if id == 1 { 2 } else { 1 };
     wait_for("the node to be as far as the others", || {
-        let (own, others) = (cluster.applied(id)?, cluster.applied(other)?);
+        let own = cluster.applied(id)?;
+        let others = cluster.applied(other)?;
         (own == others).then_some(())
     });
+
     cluster.stop(id);
     for _ in 0..5 {
         client.put(b"colour", b"right").unwrap();
@@ -37,13 +39,14 @@ fn make_differ(cluster: &mut Cluster, client: &mut Client, id: usize, away: Opti
     if let Some(away) = away {
         cluster.kill(away);
     }
+
     falsify(cluster, id);
     cluster.restart(id);
 }
 
 fn difference(cluster: &Cluster, id: usize) -> Option<Difference> {
-    let answer = cluster.client().digests(&cluster.client_address(id)).ok()?;
-    answer.reply.difference
+    let response = cluster.client().digests(&cluster.client_address(id)).ok()?;
+    response.reply.difference
 }
 
 /// Returns the error of a stale read from this node, if it fails.
@@ -54,12 +57,13 @@ fn stale_read(address: &str) -> Option<Error> {
 }
 
 /// Returns the error with which this node ends a new watch.
-fn refused_watch(address: &str) -> Option<Error> {
+fn watch_error(address: &str) -> Option<Error> {
     let mut client = RawClient::greeted(address);
     let mut frame = Vec::new();
     let call = Rpc::Watch(Watch::key(b"colour"));
     RpcRequest::new(1, 1000, call).write(&mut frame).unwrap();
     client.send(&frame);
+
     match RpcResponse::decode(&client.receive().expect("an answer")).unwrap() {
         RpcResponse::Done {
             reply: RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))),
@@ -75,44 +79,48 @@ fn one_corrupt_node_of_three_stops_serving_and_the_others_continue() {
     let mut client = cluster.client();
     client.put(b"colour", b"green").unwrap();
     let leader = cluster.leader();
-    let odd = if leader == 3 { 2 } else { 3 };
-    let sound: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != odd as u64).collect();
-    make_differ(&mut cluster, &mut client, odd, None);
+    let corrupt = if leader == 3 { 2 } else { 3 };
+    let healthy: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != corrupt as u64).collect();
+    make_differ(&mut cluster, &mut client, corrupt, None);
 
-    let found = wait_for("the node to find out", || difference(&cluster, odd));
-    assert!(found.is_outvoted && found.others == sound, "{found:?}");
-    let refused = stale_read(&cluster.client_address(odd));
-    assert_eq!(refused, Some(Error::Diverged { node: odd as u64, index: found.index }));
-    assert_eq!(refused_watch(&cluster.client_address(odd)), refused);
-    // A client of this node moves on to the next one, and gets no wrong answer.
-    let mut asks_it = cluster.client_of(odd);
-    assert_eq!(asks_it.get(b"colour").unwrap().reply.unwrap().value.as_ref(), b"right");
+    let found = wait_for("the node to find out", || difference(&cluster, corrupt));
+    assert!(found.is_outvoted && found.others == healthy, "{found:?}");
+    let rejection = stale_read(&cluster.client_address(corrupt));
+    assert_eq!(rejection, Some(Error::Diverged { node: corrupt as u64, index: found.index }));
+    assert_eq!(watch_error(&cluster.client_address(corrupt)), rejection);
 
-    for id in &sound {
+    // A client of this node moves on to the next one, and gets no wrong response.
+    let mut its_client = cluster.client_of(corrupt);
+    assert_eq!(its_client.get(b"colour").unwrap().reply.unwrap().value.as_ref(), b"right");
+
+    for id in &healthy {
         let id = usize::try_from(*id).unwrap();
         let found = wait_for("the others to notice", || difference(&cluster, id));
-        assert!(!found.is_outvoted && found.others == [odd as u64], "{found:?}");
+        assert!(!found.is_outvoted && found.others == [corrupt as u64], "{found:?}");
     }
+
     client.put(b"colour", b"blue").unwrap();
     assert_eq!(client.get(b"colour").unwrap().reply.unwrap().value.as_ref(), b"blue");
     let status = cluster.client().cluster_status().unwrap();
     assert!(status.nodes.iter().all(|row| row.difference.is_some()), "{status:?}");
+
     // The console blames only that node, even if that node serves the page.
-    for id in [leader, odd] {
+    for id in [leader, corrupt] {
         let (_, page) = console_call(&cluster.client_address(id), None, "cluster", &json!({}));
         let findings = page["findings"].as_array().unwrap_or_else(|| panic!("{page}"));
         let blamed = findings.iter().filter(|it| it["problem"].to_string().contains("differs"));
-        assert_eq!(blamed.map(|it| &it["place"]).collect::<Vec<_>>(), [&format!("node {odd}")]);
+        assert_eq!(blamed.map(|it| &it["place"]).collect::<Vec<_>>(), [&format!("node {corrupt}")]);
     }
 
     // The node gets a correct state from the others, and serves again.
-    cluster.kill(odd);
-    std::fs::rename(cluster.data_dir(odd), cluster.directory().join("wrong")).unwrap();
+    cluster.kill(corrupt);
+    std::fs::rename(cluster.data_dir(corrupt), cluster.directory().join("wrong")).unwrap();
     let mut cluster = cluster.with_flags(&["--rejoin"]);
-    cluster.restart(odd);
+    cluster.restart(corrupt);
     wait_for("the node to be equal to the others", || {
-        let (own, others) = (cluster.applied(odd)?, cluster.applied(leader)?);
-        (own == others && stale_read(&cluster.client_address(odd)).is_none()).then_some(())
+        let own = cluster.applied(corrupt)?;
+        let others = cluster.applied(leader)?;
+        (own == others && stale_read(&cluster.client_address(corrupt)).is_none()).then_some(())
     });
     wait_until("everybody to be of one mind", || {
         (1..=3).all(|id| difference(&cluster, id).is_none())
@@ -126,15 +134,19 @@ fn two_different_nodes_report_it_and_both_serve_while_the_third_is_down() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client();
     client.put(b"colour", b"green").unwrap();
+
     let leader = cluster.leader();
     let mut followers = (1..=3).filter(|id| *id != leader);
-    let (odd, away) = (followers.next().unwrap(), followers.next().unwrap());
-    make_differ(&mut cluster, &mut client, odd, Some(away));
-    for id in [leader, odd] {
+    let corrupt = followers.next().unwrap();
+    let away = followers.next().unwrap();
+    make_differ(&mut cluster, &mut client, corrupt, Some(away));
+
+    for id in [leader, corrupt] {
         let found = wait_for("the difference", || difference(&cluster, id));
         assert!(!found.is_outvoted && found.others.len() == 1, "{found:?}");
     }
+
     client.put(b"colour", b"blue").unwrap();
-    let mut asks_it = cluster.client_of(odd);
-    assert!(asks_it.get(b"colour").unwrap().reply.is_some());
+    let mut its_client = cluster.client_of(corrupt);
+    assert!(its_client.get(b"colour").unwrap().reply.is_some());
 }

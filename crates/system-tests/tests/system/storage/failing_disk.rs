@@ -15,10 +15,11 @@ fn has_ended(pid: u32) -> bool {
 }
 
 #[test]
-fn a_node_stops_at_once_after_a_failed_sync_and_can_start_again() {
+fn a_node_stops_immediately_after_a_failed_sync_and_can_start_again() {
     for nth in [1, 2, 7, 40] {
         let mut cluster = Cluster::start(1);
         put_all(&cluster, 0, 5);
+
         let injection = format!("fdatasync:error=EIO:when={nth}+");
         let tracer = Tracer::attach(cluster.pid(1), &injection);
         let mut client = cluster.client_with_timeout(Duration::from_secs(2));
@@ -27,10 +28,12 @@ fn a_node_stops_at_once_after_a_failed_sync_and_can_start_again() {
             acknowledged += 1;
             assert!(acknowledged < 1000, "no sync ever failed");
         }
+
         let ended = cluster.wait_for_exit(1);
         assert_eq!(ended.code(), Some(1), "it stops by itself");
         drop(tracer);
         assert!(acknowledged - 5 <= nth, "{acknowledged} acknowledged, sync {nth} failed");
+
         cluster.restart(1);
         assert_all_there(&cluster, acknowledged);
         put_all(&cluster, acknowledged, acknowledged + 5);
@@ -42,12 +45,14 @@ fn a_node_stops_at_once_after_a_failed_sync_and_can_start_again() {
 fn a_follower_stops_after_a_failed_sync_and_the_others_continue() {
     let mut cluster = Cluster::start(3);
     put_all(&cluster, 0, 5);
+
     let victim = cluster.leader() % 3 + 1;
     let tracer = Tracer::attach(cluster.pid(victim), "fdatasync:error=EIO:when=3+");
     put_all(&cluster, 5, 60);
     assert_eq!(cluster.wait_for_exit(victim).code(), Some(1));
     drop(tracer);
     assert_all_there(&cluster, 60);
+
     cluster.restart(victim);
     let leader = cluster.leader();
     wait_for("the node to catch up", || {
@@ -64,6 +69,7 @@ fn a_leader_with_a_slow_disk_transfers_its_leadership_once() {
     cluster.wait_for_features();
     put_all(&cluster, 0, 5);
     let slow = cluster.leader();
+
     // Each sync takes 1.5 s, but an election timeout is at most 0.3 s.
     let tracer = Tracer::attach(cluster.pid(slow), "fdatasync:delay_enter=1500000");
     let begun = Instant::now();
@@ -74,6 +80,7 @@ fn a_leader_with_a_slow_disk_transfers_its_leadership_once() {
     wait_for("the slow disk to be known as slow", || {
         cluster.status(slow).filter(|node| node.disk == DiskState::Slow)
     });
+
     let term = |id| Some(cluster.status(id)?.term);
     let before = wait_for("a term", || term(leader));
     while begun.elapsed() < Duration::from_secs(8) {
@@ -82,6 +89,7 @@ fn a_leader_with_a_slow_disk_transfers_its_leadership_once() {
     }
     let now = wait_for("a term", || term(cluster.leader()));
     assert!(now - before <= 1, "terms went from {before} to {now}");
+
     drop(tracer);
     wait_for("the slow node to catch up", || {
         (cluster.applied(slow)? == cluster.applied(cluster.leader())?).then_some(())
@@ -109,6 +117,7 @@ fn the_default_timing_replaces_a_leader_although_every_sync_outlasts_its_timeout
 fn a_stop_that_waits_for_the_disk_has_a_time_limit() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, 5);
+
     let tracer = Tracer::attach(cluster.pid(1), "fdatasync:delay_enter=3600000000");
     let pid = cluster.pid(1);
     let mut client = cluster.client_with_timeout(Duration::from_millis(200));
@@ -127,27 +136,32 @@ fn a_stop_that_waits_for_the_disk_has_a_time_limit() {
     cluster.signal(1, Signal::TERM);
     cluster.wait_for_log(1, "SIGTERM: shutting down");
     wait_until("the node to end", || has_ended(pid));
+
     // The exit code is only available after the tracer has detached.
     tracer.abandon();
     assert_eq!(cluster.wait_for_exit(1).code(), Some(0), "it was asked to");
     let said = cluster.log(1);
     assert!(said.contains("shutdown timed out"), "{said}");
+
     cluster.restart(1);
     assert_all_there(&cluster, 5);
 }
 
 #[test]
-fn a_second_signal_ends_a_node_at_once() {
+fn a_second_signal_ends_a_node_immediately() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, 5);
+
     let tracer = Tracer::attach(cluster.pid(1), "fdatasync:delay_enter=3600000000");
     let pid = cluster.pid(1);
     let mut client = cluster.client_with_timeout(Duration::from_millis(200));
     assert!(client.put(&key(5), b"on its way").is_err(), "the disk hangs");
+
     // Both signals arrive before the node runs again, so it cannot have ended by itself in between.
     for signal in [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT] {
         cluster.signal(1, signal);
     }
+
     wait_until("the node to end", || has_ended(pid));
     tracer.abandon();
     assert_eq!(cluster.wait_for_exit(1).code(), Some(1), "it was not in order");

@@ -12,10 +12,10 @@ use kv_testkit::{Cluster, TIMEOUT, wait_for, wait_for_ok};
 
 const KEYS: usize = 1_000;
 
-/// The writes that a connection has under way.
+/// The number of writes that each connection has in flight.
 const IN_FLIGHT: usize = 250;
 
-/// Together they keep as many writes under way as the full load of the benchmarks.
+/// Together, the writers have as many writes in flight as the full load of the benchmarks.
 const WRITERS: usize = 4;
 
 fn key(number: usize) -> Vec<u8> {
@@ -23,11 +23,12 @@ fn key(number: usize) -> Vec<u8> {
 }
 
 /// Puts all keys, some of them more than once, until the flag is set or the connection fails.
-fn overwrite(address: &str, is_over: &AtomicBool) -> Result<(), ConnectionError> {
+fn overwrite(address: &str, should_stop: &AtomicBool) -> Result<(), ConnectionError> {
     let deadline = Deadline::after(TIMEOUT);
     let mut connection = Connection::open(address, &deadline)?;
     let mut keys = (0..KEYS).map(key).cycle();
-    while !is_over.load(Ordering::Relaxed) {
+
+    while !should_stop.load(Ordering::Relaxed) {
         for key in keys.by_ref().take(IN_FLIGHT) {
             let mut bytes = Vec::new();
             let put = Command::Put(Put::new(&key, &[b'v'; 256]));
@@ -35,6 +36,7 @@ fn overwrite(address: &str, is_over: &AtomicBool) -> Result<(), ConnectionError>
             connection.queue(Rpc::Write(&bytes), &deadline)?;
         }
         connection.flush(&deadline)?;
+
         for _ in 0..IN_FLIGHT {
             if !matches!(connection.next_response(&deadline)?, RpcResponse::Done { .. }) {
                 return Ok(());
@@ -53,8 +55,8 @@ fn put_all(client: &mut Client) -> Revision {
     let keys: Vec<_> = (0..KEYS).map(key).collect();
     let puts = keys.chunks(100).map(|keys| {
         let puts = keys.iter().map(|key| Operation::Put(Put::new(key, b"first")));
-        let answer = client.transaction(&Transaction::new([], puts.collect::<Vec<_>>()));
-        answer.expect("it is valid").header.revision
+        let response = client.transaction(&Transaction::new([], puts.collect::<Vec<_>>()));
+        response.expect("it is valid").header.revision
     });
     puts.last().expect("there are keys")
 }
@@ -65,21 +67,23 @@ fn a_list_in_pages_is_whole_under_full_load_a_failover_and_compactions_up_to_its
     let mut client = cluster.client();
     let revision = put_all(&mut client);
     let addresses = cluster.endpoints();
-    let is_over = AtomicBool::new(false);
+
+    let should_stop = AtomicBool::new(false);
     let mut pairs = Vec::new();
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
             scope.spawn(|| {
-                while !is_over.load(Ordering::Relaxed) {
+                while !should_stop.load(Ordering::Relaxed) {
                     for address in &addresses {
                         // Only the leader accepts writes, and it changes.
-                        let _ = overwrite(address, &is_over);
+                        let _ = overwrite(address, &should_stop);
                     }
                 }
             });
         }
         // Also stops the writer if this panics.
-        let _over = StopOnDrop(&is_over);
+        let _stop = StopOnDrop(&should_stop);
+
         let mut range = Range::prefix(b"list/");
         range.options.revision = Some(revision);
         range.options.limit = Some(100);
@@ -93,12 +97,14 @@ fn a_list_in_pages_is_whole_under_full_load_a_failover_and_compactions_up_to_its
             if page == 3 {
                 cluster.kill(cluster.leader());
             }
+
             // The last pages are read at the compacted revision.
             let oldest = Revision::new(revision.get() - 7_u64.saturating_sub(page));
             wait_for_ok("a compaction", || match client.compact(Compact::Revision(oldest)) {
                 Ok(_) | Err(kv_client::Error::Server(Error::Compacted { .. })) => Ok(()),
                 Err(error) => Err(error),
             });
+
             let reply = client.range(&range).expect("the revision can be read").reply;
             assert_eq!(reply.count, (KEYS - pairs.len()) as u64);
             pairs.extend(reply.kvs);
@@ -106,6 +112,7 @@ fn a_list_in_pages_is_whole_under_full_load_a_failover_and_compactions_up_to_its
             range.key = next.to_vec();
         }
     });
+
     assert_eq!(pairs.len(), KEYS);
     for (number, pair) in (0..).zip(&pairs) {
         assert_eq!((pair.key.to_vec(), &*pair.value), (key(number), b"first".as_slice()));

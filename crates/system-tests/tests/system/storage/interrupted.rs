@@ -7,7 +7,9 @@ use std::thread;
 
 use kv_testkit::{Cluster, free_ports, wait_for, wait_until};
 
-use crate::storage::snapshots::{MANY, SHORT_LOG, VALUE_BYTES, installs, is_log_cut, put_many};
+use crate::storage::snapshots::{
+    MANY, SHORT_LOG, VALUE_BYTES, installs, is_log_compacted, put_many,
+};
 
 /// The number of bytes of a snapshot that pass before its first connection is closed: more than a
 /// third.
@@ -35,10 +37,12 @@ impl Relay {
     /// Listens at `address` for the node that listens at `target`.
     fn start(address: &str, target: String) -> Self {
         let relay = Self::default();
-        let (listener, taker) = (TcpListener::bind(address).unwrap(), relay.clone());
+        let listener = TcpListener::bind(address).unwrap();
+        let taker = relay.clone();
         thread::spawn(move || {
             for caller in listener.incoming() {
-                let (relay, target) = (taker.clone(), target.clone());
+                let relay = taker.clone();
+                let target = target.clone();
                 // If one end closes the connection, the other end is closed too.
                 thread::spawn(move || relay.carry(&caller.unwrap(), &target).unwrap_or_default());
             }
@@ -48,26 +52,31 @@ impl Relay {
 
     fn carry(&self, caller: &TcpStream, target: &str) -> io::Result<()> {
         let node = TcpStream::connect(target)?;
-        let (mut answers, mut listener) = (node.try_clone()?, caller.try_clone()?);
+        let mut responses = node.try_clone()?;
+        let mut listener = caller.try_clone()?;
         thread::spawn(move || {
-            let _ = io::copy(&mut answers, &mut listener);
+            let _ = io::copy(&mut responses, &mut listener);
             let _ = listener.shutdown(Shutdown::Both);
         });
-        let carried = self.carry_there(caller, &node);
-        let _ = (caller.shutdown(Shutdown::Both), node.shutdown(Shutdown::Both));
+
+        let carried = self.forward_to_node(caller, &node);
+        let _ = caller.shutdown(Shutdown::Both);
+        let _ = node.shutdown(Shutdown::Both);
         carried
     }
 
-    fn carry_there(&self, mut caller: &TcpStream, mut node: &TcpStream) -> io::Result<()> {
+    fn forward_to_node(&self, mut caller: &TcpStream, mut node: &TcpStream) -> io::Result<()> {
         if pass_frame(caller, node)?[..8] != *b"raft-snp" {
             return io::copy(&mut caller, &mut node).map(drop);
         }
+
         let name = pass_frame(caller, node)?[4..12].try_into().unwrap();
         let is_first = !self.known.lock().unwrap().contains(&name);
-        let most = if is_first { CUT_BYTES } else { u64::MAX };
+        let limit = if is_first { CUT_BYTES } else { u64::MAX };
         self.known.lock().unwrap().push(name);
-        let bytes = io::copy(&mut caller.take(most), &mut node)?;
-        self.passed.lock().unwrap().push(Passed { name, bytes, was_cut: bytes == most });
+
+        let bytes = io::copy(&mut caller.take(limit), &mut node)?;
+        self.passed.lock().unwrap().push(Passed { name, bytes, was_cut: bytes == limit });
         Ok(())
     }
 }
@@ -95,12 +104,14 @@ fn an_interrupted_snapshot_continues_where_it_stopped() {
     cluster.restart(2);
     put_many(&cluster, 0, MANY);
     let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_cut(&cluster, leader));
+    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
 
-    let (own, relayed) = (format!("127.0.0.1:{own_port}"), cluster.raft_address(3));
+    let own = format!("127.0.0.1:{own_port}");
+    let relayed = cluster.raft_address(3);
     cluster.restart_with(3, &["--bind", &own, "--advertise", &relayed]);
     wait_until("the snapshot", || installs(&cluster, 3) > 0);
     cluster.wait_until_equal();
+
     let arrived = wait_for("the end of the connection that brought the rest", || {
         let passed = relay.passed.lock().unwrap();
         passed.iter().find(|it| !it.was_cut).map(|it| it.name)
@@ -108,6 +119,7 @@ fn an_interrupted_snapshot_continues_where_it_stopped() {
     let passed = relay.passed.lock().unwrap().clone();
     let parts = || passed.iter().filter(|it| it.name == arrived);
     assert_eq!(parts().filter(|it| it.was_cut).count(), 1, "{passed:?}");
+
     // The values do not compress, so a snapshot that started again would have been larger than all
     // of them. How much the receiver had read before the cut depends on the machine.
     let rest_bytes: u64 = parts().filter(|it| !it.was_cut).map(|it| it.bytes).sum();

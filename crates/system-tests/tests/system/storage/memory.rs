@@ -31,11 +31,15 @@ fn put_keys(
 
 /// Puts keys until they are rejected with these words for a few seconds. Returns their number.
 fn fill(client: &mut Client, key_bytes: usize, value: &[u8], words: &str) -> usize {
-    let (mut keys, mut rejections) = (0, 0);
+    let mut keys = 0;
+    let mut rejections = 0;
     while rejections < 3 {
         assert!(keys < 2_000_000, "nothing is rejected");
         match put_keys(client, keys, key_bytes, value) {
-            Ok(()) => (keys, rejections) = (keys + 128, 0),
+            Ok(()) => {
+                keys += 128;
+                rejections = 0;
+            }
             // The first rejections end when the history or the log is given up.
             Err(error) if error.to_string().contains(words) => {
                 rejections += 1;
@@ -58,6 +62,7 @@ fn the_smallest_voter_is_named_and_limits_the_keys_only_while_it_runs() {
     (1..=2).for_each(|id| cluster.restart(id));
     cluster.restart_with(3, &["--memory", "32MiB", "--never-lead"]);
     cluster.wait_for_features();
+
     let mut client = cluster.client();
     (0..2).for_each(|round| put_keys(&mut client, 128 * round, 4000, b"").unwrap());
     let limit = |cluster: &Cluster, id| {
@@ -65,10 +70,11 @@ fn the_smallest_voter_is_named_and_limits_the_keys_only_while_it_runs() {
     };
     wait_until("the limit to be known", || (1..=2).all(|id| limit(&cluster, id) < 9e6));
 
-    // 8 MiB hold about 2000 of them. A busy leader may accept a few more before its alarm.
+    // 8 MiB hold about 2000 such keys. A busy leader may accept a few more before its alarm.
     let keys = fill(&mut client, 4000, b"", "NOSPACE");
     assert!((1900..3000).contains(&keys), "{keys}");
     cluster.wait_for_log(cluster.leader(), "memory that node 3 has");
+
     for command in [["status"].as_slice(), &["put", "key", "value"]] {
         // The leader's metrics are omitted if they are late.
         wait_until("kv-cli to name the voter", || {
@@ -106,6 +112,7 @@ impl Group {
             Some(own) => (Path::new("/sys/fs/cgroup/memory").join(own), "memory.limit_in_bytes"),
             None => (Path::new("/sys/fs/cgroup").join(own("0::/").unwrap()), "memory.max"),
         };
+
         let group = Self(path.join(format!("kv-{}-{name}", std::process::id())));
         fs::create_dir(&group.0).unwrap();
         fs::write(group.0.join(file), bytes.to_string()).unwrap();
@@ -151,10 +158,12 @@ fn live_at_the_limit(
         let peaks = [1, 2, 3].map(|id| peak_memory_bytes(cluster.pid(id)) >> 20);
         println!("{what}: peaks of {peaks:?} MiB");
     };
+
     start(&mut cluster);
     let mut client = cluster.client();
     let keys = fill(&mut client);
     report(&mut cluster, &format!("filled with {keys} keys"));
+
     cluster.kill_all();
     start(&mut cluster);
     assert!(client.get(b"key/").is_ok());
@@ -166,10 +175,11 @@ fn live_at_the_limit(
     report(&mut cluster, "joined");
 
     let revision = client.delete_with(ALL).unwrap().header.revision;
-    // The leader may have been faster.
+    // The leader may have compacted by itself already.
     let _ = client.compact(Compact::Revision(revision));
     wait_long("write", || client.put(b"after", b"").is_ok());
     report(&mut cluster, "emptied");
+
     let again = fill(&mut client);
     report(&mut cluster, &format!("filled with {again} keys"));
     assert!(again > keys / 10 * 8);
@@ -193,12 +203,15 @@ fn nodes_at_their_limit_restart_and_grow_and_are_emptied_and_filled_again() {
         let fill = |client: &mut Client| fill(client, 1000, b"", "NOSPACE");
         return live_at_the_limit(Cluster::unstarted(3), small, fill);
     }
+
     let groups = ["1", "2", "3", "4"].map(|name| Group::limited_to(256 << 20, name));
     for key_bytes in [16, 150] {
         let fill = |client: &mut Client| fill(client, key_bytes, &[7; 50], "NOSPACE");
         live_at_the_limit(Cluster::unstarted(3), |id| groups[id - 1].entering(), fill);
     }
-    let (cluster, value) = (Cluster::unstarted(3), incompressible(1, 4000));
+
+    let cluster = Cluster::unstarted(3);
+    let value = incompressible(1, 4000);
     let _disks = [1, 2, 3, 4].map(|id| SmallDisk::mount(&cluster.data_dir(id), 286));
     live_at_the_limit(cluster, plain, |client| fill(client, 60, &value, "is full"));
 }
@@ -219,12 +232,14 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
         cluster.spawn(1);
         wait_long("read", || client.get(b"key/").is_ok());
         let restart = percent(&cluster);
+
         client.delete_with(ALL).unwrap();
         client.put(b"after", b"").unwrap();
         client.compact(Compact::Keep(0)).unwrap();
         let counted = || metrics(&cluster.client_address(1)).value("kv_store_memory_bytes");
         wait_long("free memory", || counted() < 1e6);
         let deletion = percent(&cluster);
+
         println!(
             "{keys} keys of {key_bytes} bytes: {} MiB; restart {restart} %, deletion {deletion} %",
             running >> 20
@@ -241,12 +256,14 @@ fn a_transaction_reads_no_more_values_than_it_returns() {
     for first in (0..16_000).step_by(128) {
         put_keys(&mut client, first, 16, &[7; 7500]).unwrap();
     }
+
     cluster.stop(1);
     cluster.restart(1);
     client.get(b"key/").unwrap();
     let before = peak_memory_bytes(cluster.pid(1));
+
     let newest = r#""limit":600,"sort_target":"MOD","sort_order":"DESCEND""#;
-    // Each exceeds what the node returns for a write. The range is from "key/" to "key0".
+    // Each result exceeds what the node returns for a write. The range is from "key/" to "key0".
     for (option, has_values) in
         [(r#""keys_only":true"#, false), (r#""limit":600"#, true), (newest, true)]
     {
@@ -255,10 +272,12 @@ fn a_transaction_reads_no_more_values_than_it_returns() {
             r#"{{"success":[{{"request_put":{{"key":"YQ=="}}}},{{"request_range":{range}}}]}}"#
         );
         let (status, body) = post_with(&cluster.client_address(1), "/v3/kv/txn", "", &txn);
+
         // A chunk may end within a name. The lines between the chunks have their sizes.
         let json: String = body.split("\r\n").skip(1).step_by(2).collect();
         let values = json.matches("\"value\"").count();
         assert_eq!((status, values), (200, 600 * usize::from(has_values)), "{option}");
     }
+
     assert!(peak_memory_bytes(cluster.pid(1)) < before + (80 << 20));
 }

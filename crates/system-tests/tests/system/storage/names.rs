@@ -9,7 +9,7 @@ use std::process::Command;
 use kv_testkit::workload::put_all;
 use kv_testkit::{Cluster, Need, programs, require, wait_until};
 
-use crate::storage::snapshots::{MANY, SHORT_LOG, installs, is_log_cut, put_many};
+use crate::storage::snapshots::{MANY, SHORT_LOG, installs, is_log_compacted, put_many};
 
 /// The system calls that create, rename, write and sync files.
 const CALLS: &str = "trace=/^(mkdir|open|rename|fsync|fdatasync|write$|pwrite)";
@@ -29,23 +29,23 @@ impl Call {
     }
 }
 
-/// Returns a command that runs another one, and records its system calls in the file `told`.
-fn strace(told: &Path) -> Command {
+/// Returns a command that runs another one, and records its system calls in the file `trace`.
+fn strace(trace: &Path) -> Command {
     let mut command = Command::new("strace");
     // The tracer runs in the background, so that the traced process is the child of the test.
     command.args(["--daemonize", "--follow-forks", "--decode-fds=path", "--string-limit=300"]);
-    command.args(["-e", CALLS]).arg("-o").arg(told);
+    command.args(["-e", CALLS]).arg("-o").arg(trace);
     command
 }
 
-/// Returns the command of node `id`, with its system calls recorded in the file `told`.
-fn traced(cluster: &Cluster, id: usize, told: &Path) -> Command {
+/// Returns the command of node `id`, with its system calls recorded in the file `trace`.
+fn traced(cluster: &Cluster, id: usize, trace: &Path) -> Command {
     require(Need::Tracing);
-    programs::wrap(strace(told), &cluster.command(id))
+    programs::wrap(strace(trace), &cluster.command(id))
 }
 
-fn calls(told: &Path) -> Vec<Call> {
-    let text = String::from_utf8_lossy(&fs::read(told).unwrap()).into_owned();
+fn calls(trace: &Path) -> Vec<Call> {
+    let text = String::from_utf8_lossy(&fs::read(trace).unwrap()).into_owned();
     let lines = text.lines().filter(|line| !line.contains(" = -1 ") && !line.contains("resumed>"));
     let call = |line: &str| {
         let (_, call) = line.split_once(' ')?;
@@ -65,45 +65,50 @@ fn calls(told: &Path) -> Vec<Call> {
 /// Returns every name below `dir` that these calls created, and the names that a power failure
 /// could remove at the end, because their directory was not synced since.
 fn names(calls: &[Call], dir: &Path) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
-    let (mut given, mut unsynced) = (BTreeSet::new(), BTreeSet::<PathBuf>::new());
+    let mut created = BTreeSet::new();
+    let mut unsynced = BTreeSet::<PathBuf>::new();
     for Call { name, paths, line } in calls {
         let Some(last) = paths.last() else { continue };
-        let makes = match name.as_str() {
+        let creates = match name.as_str() {
             "openat" => line.contains("O_CREAT"),
             name => name.starts_with("mkdir") || name.starts_with("rename"),
         };
+
         if name == "fsync" {
             unsynced.retain(|name| name.parent() != Some(last));
-        } else if makes && last.starts_with(dir) {
+        } else if creates && last.starts_with(dir) {
             // A rename removes the old name.
             paths[..paths.len() - 1].iter().for_each(|before| _ = unsynced.remove(before));
-            given.insert(last.clone());
+            created.insert(last.clone());
             unsynced.insert(last.clone());
         }
     }
-    (given, unsynced)
+    (created, unsynced)
 }
 
-fn find(calls: &[Call], what: &str, is_meant: impl Fn(&Call) -> bool) -> usize {
-    let found = calls.iter().position(is_meant);
+fn find(calls: &[Call], what: &str, is_match: impl Fn(&Call) -> bool) -> usize {
+    let found = calls.iter().position(is_match);
     found.unwrap_or_else(|| panic!("there is no {what} in {calls:#?}"))
 }
 
 #[test]
 fn every_file_name_is_durable_before_a_new_node_is_ready() {
     let mut cluster = Cluster::unstarted(1);
-    let (data, told) = (cluster.data_dir(1), cluster.directory().join("calls"));
-    let command = traced(&cluster, 1, &told);
+    let data = cluster.data_dir(1);
+    let trace = cluster.directory().join("calls");
+    let command = traced(&cluster, 1, &trace);
     cluster.restart_as(1, command);
     put_all(&cluster, 0, 5);
     cluster.stop(1);
-    let calls = calls(&told);
+
+    let calls = calls(&trace);
     let ready = find(&calls, "line that says ready", |call| call.line.contains("ready: raft"));
-    let (given, mut unsynced) = names(&calls[..ready], cluster.directory());
+    let (created, mut unsynced) = names(&calls[..ready], cluster.directory());
     for file in ["meta", "witness", "00000001.log", "state.manifest"] {
-        assert!(given.contains(&data.join(file)), "{file} was made before: {given:?}");
+        assert!(created.contains(&data.join(file)), "{file} was made before: {created:?}");
     }
-    assert!(given.contains(&data), "{given:?}");
+    assert!(created.contains(&data), "{created:?}");
+
     // Nothing relies on these files. All but the first may just have been created by a thread.
     for file in ["lock", "reserve.tmp", "reserve", "change-times.tmp", "change-times"] {
         unsynced.remove(&data.join(file));
@@ -114,30 +119,35 @@ fn every_file_name_is_durable_before_a_new_node_is_ready() {
 #[test]
 fn a_snapshot_is_durable_before_its_rename_and_its_name_before_it_is_reported() {
     let mut cluster = Cluster::unstarted(3).with_flags(&SHORT_LOG);
-    let (data, told) = (cluster.data_dir(3), cluster.directory().join("calls"));
-    let command = traced(&cluster, 3, &told);
+    let data = cluster.data_dir(3);
+    let trace = cluster.directory().join("calls");
+    let command = traced(&cluster, 3, &trace);
     cluster.restart(1);
     cluster.restart(2);
     put_many(&cluster, 0, MANY);
     let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_cut(&cluster, leader));
+    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
+
     cluster.restart_as(3, command);
     wait_until("the snapshot", || installs(&cluster, 3) > 0);
     cluster.wait_until_equal();
     cluster.stop(3);
 
-    let calls = calls(&told);
-    let (draft, state) = (data.join("state.draft"), data.join("state.manifest"));
+    let calls = calls(&trace);
+    let draft = data.join("state.draft");
+    let state = data.join("state.manifest");
     let renamed = find(&calls, "renaming of the draft", |call| {
         call.name.starts_with("rename") && call.paths == [draft.clone(), state.clone()]
     });
-    let last = |what: &str, is_meant: &dyn Fn(&Call) -> bool| {
-        let found = calls[..renamed].iter().rposition(is_meant);
+
+    let last = |what: &str, is_match: &dyn Fn(&Call) -> bool| {
+        let found = calls[..renamed].iter().rposition(is_match);
         found.unwrap_or_else(|| panic!("there is no {what} before it in {calls:#?}"))
     };
     let written = last("write to the draft", &|call| call.is("pwrite64", &draft));
     let synced = last("sync of the draft", &|call| call.is("fdatasync", &draft));
     assert!(written < synced, "{:?}, then {:?}", calls[synced], calls[written]);
+
     let behind = &calls[renamed..];
     let named = find(behind, "sync of its directory", |call| call.is("fsync", &data));
     let said = find(behind, "line that says so", |call| call.line.contains("has installed"));

@@ -32,9 +32,11 @@ fn remove_segments(dir: &Path) {
 fn stops_after(missing: &str, remove: impl Fn(&Path)) {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, 5);
+
     let dir = cluster.data_dir(1);
     remove(&dir);
     assert_eq!(cluster.wait_for_exit(1).code(), Some(1));
+
     let said = cluster.log(1);
     let reason = said.lines().next_back().unwrap_or_default();
     for part in [&*dir.to_string_lossy(), missing, "was removed", "--rejoin"] {
@@ -47,9 +49,10 @@ fn stops_after(missing: &str, remove: impl Fn(&Path)) {
 fn a_node_continues_when_it_removes_its_own_files() {
     let flags = ["--log-segment-size", "1MiB", "--log-keep-entries", "50"];
     let mut cluster = Cluster::start_with(1, &flags);
+
     let begun = Instant::now();
     let mut number = 0;
-    // Long enough for two checks.
+    // The node checks its files twice in this time.
     while begun.elapsed() < Duration::from_secs(7) {
         put_all(&cluster, number, number + 100);
         number += 100;

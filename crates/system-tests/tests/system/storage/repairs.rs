@@ -10,7 +10,7 @@ use kv_testkit::{Cluster, rejected, run, wait_for, wait_until};
 
 use crate::backup::recover::recover;
 use crate::storage::damage::{forget_state, state_segments};
-use crate::storage::snapshots::{MANY, SHORT_LOG, assert_there, is_log_cut, put_many};
+use crate::storage::snapshots::{MANY, SHORT_LOG, assert_there, is_log_compacted, put_many};
 
 const FETCHING: &str = "is fetching the state from another member";
 const REPAIRED: &str = "repaired the state";
@@ -19,7 +19,7 @@ fn with_compacted_logs(size: usize) -> Cluster {
     let mut cluster = Cluster::start_with(size, &SHORT_LOG);
     put_many(&cluster, 0, MANY);
     for id in 1..=size {
-        wait_until("the log to be cut", || is_log_cut(&cluster, id));
+        wait_until("the log to be cut", || is_log_compacted(&cluster, id));
         // Afterwards, the first values are only on the disk.
         cluster.stop(id);
         cluster.restart(id);
@@ -44,10 +44,12 @@ fn a_node_that_reads_a_damaged_value_repairs_itself_in_the_same_process() {
     let mut cluster = with_compacted_logs(3);
     let victim = cluster.leader();
     damage_value(&cluster.data_dir(victim), &incompressible(0, 32));
+
     // The scrub may be first. Either way, the damaged value is not served.
-    if let Ok(answer) = cluster.client_of(victim).range(&stale(key(0))) {
-        assert_eq!(answer.reply.kvs[0].value[..32], incompressible(0, 32));
+    if let Ok(response) = cluster.client_of(victim).range(&stale(key(0))) {
+        assert_eq!(response.reply.kvs[0].value[..32], incompressible(0, 32));
     }
+
     cluster.wait_for_log(victim, REPAIRED);
     assert!(cluster.log(victim).contains(".seg is damaged"));
     cluster.wait_until_equal();
@@ -55,7 +57,7 @@ fn a_node_that_reads_a_damaged_value_repairs_itself_in_the_same_process() {
     assert_there(&cluster, 0..10);
 }
 
-/// With the third node gone, these entries are only in the log of the damaged one.
+/// With the third node gone, the last ten writes are only in the log of the damaged node.
 #[test]
 fn a_damaged_node_passes_on_the_entries_that_only_it_has() {
     let mut cluster = with_compacted_logs(3);
@@ -63,6 +65,7 @@ fn a_damaged_node_passes_on_the_entries_that_only_it_has() {
     put_many(&cluster, MANY, MANY + 10);
     cluster.kill(1);
     cluster.kill(3);
+
     fs::remove_file(state_segments(&cluster.data_dir(1)).remove(0)).unwrap();
     cluster.spawn(1);
     cluster.wait_for_log(1, FETCHING);
@@ -81,10 +84,12 @@ fn a_damaged_node_passes_on_the_entries_that_only_it_has() {
 fn a_node_votes_and_accepts_entries_while_it_waits_for_its_state() {
     let mut cluster = with_compacted_logs(3);
     cluster.kill_all();
-    let (dir, segment) = (cluster.data_dir(1), state_segments(&cluster.data_dir(1)).remove(0));
+    let dir = cluster.data_dir(1);
+    let segment = state_segments(&cluster.data_dir(1)).remove(0);
     fs::write(&segment, "damaged").unwrap();
     cluster.spawn(1);
     cluster.wait_for_log(1, FETCHING);
+
     // No snapshot can be received while its file cannot be created.
     fs::create_dir(dir.join("state.draft")).unwrap();
     cluster.restart(2);
@@ -121,6 +126,7 @@ fn a_state_without_a_manifest_stays_beside_a_log_that_has_lost_everything() {
     let mut cluster = with_compacted_logs(3);
     cluster.stop(1);
     cluster.kill_all();
+
     let dir = cluster.data_dir(1);
     fs::remove_file(dir.join("state.manifest")).unwrap();
     let files = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path());
@@ -128,6 +134,7 @@ fn a_state_without_a_manifest_stays_beside_a_log_that_has_lost_everything() {
         fs::write(segment, [1; 1024]).unwrap();
     }
     let segments = state_segments(&dir);
+
     cluster.spawn(1);
     cluster.wait_for_log(1, FETCHING);
     assert_eq!(state_segments(&dir), segments);
@@ -147,15 +154,18 @@ fn a_rebuilt_state_is_not_served_before_it_has_caught_up() {
         cluster.wait_until_equal();
         // Before the damage, the node serves such a read.
         wait_for("a stale read", || cluster.stale_read(1, b"victim"));
+
         cluster.stop(1);
         cluster.kill_all();
         damage(&cluster.data_dir(1));
+
         for _ in 0..2 {
             cluster.restart(1);
             // The node must not serve it after an election timeout either.
             cluster.client_with_timeout(Duration::from_secs(3)).range(&stale("last")).unwrap_err();
             cluster.kill(1);
         }
+
         cluster.restart(1);
         cluster.restart(2);
         // Node 2 has an intact state, which it may serve before it has applied the last write.
@@ -169,11 +179,13 @@ fn the_last_survivor_serves_stale_reads_when_its_file_is_put_back() {
     let mut cluster = with_compacted_logs(3);
     cluster.stop(1);
     cluster.kill_all();
-    let (manifest, aside) =
-        (cluster.data_dir(1).join("state.manifest"), cluster.directory().join("aside"));
+
+    let manifest = cluster.data_dir(1).join("state.manifest");
+    let aside = cluster.directory().join("aside");
     fs::rename(&manifest, &aside).unwrap();
     cluster.spawn(1);
     cluster.wait_for_log(1, FETCHING);
+
     cluster.kill(1);
     fs::rename(&aside, &manifest).unwrap();
     cluster.restart(1);
@@ -193,10 +205,12 @@ fn a_single_node_without_a_copy_changes_nothing_and_says_so() {
     let segment = state_segments(&cluster.data_dir(1)).remove(0);
     let intact = fs::read(&segment).unwrap();
     fs::remove_file(&segment).unwrap();
+
     let (code, said) = rejected(&mut cluster.command(1));
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains(".seg is damaged") && said.contains("no other member"), "{said}");
     assert!(said.contains("recover --skip-damaged"), "{said}");
+
     fs::write(&segment, intact).unwrap();
     cluster.restart(1);
     assert_there(&cluster, 0..10);
@@ -205,13 +219,15 @@ fn a_single_node_without_a_copy_changes_nothing_and_says_so() {
 #[test]
 fn skip_damaged_saves_the_rest_of_a_single_node_and_lists_the_lost_keys() {
     let mut cluster = Cluster::start_with(1, &SHORT_LOG);
-    let (dir, hostile) = (cluster.data_dir(1), b"\x1b[2J\"\n");
+    let dir = cluster.data_dir(1);
+    let hostile = b"\x1b[2J\"\n";
     cluster.client().put(hostile, b"the only value").unwrap();
     cluster.client().put(b"twice", b"the first value").unwrap();
     cluster.client().put(b"twice", b"the second value").unwrap();
     put_many(&cluster, 0, MANY);
-    wait_until("the log to be cut", || is_log_cut(&cluster, 1));
+    wait_until("the log to be cut", || is_log_compacted(&cluster, 1));
     cluster.stop(1);
+
     damage_value(&dir, b"the only value");
     damage_value(&dir, b"the second value");
     let segment = state_segments(&dir).remove(0);
@@ -219,10 +235,12 @@ fn skip_damaged_saves_the_rest_of_a_single_node_and_lists_the_lost_keys() {
 
     let (code, _, err) = run(&mut recover(&dir, &["--yes"]));
     assert!(code == Some(1) && err.contains("recover --skip-damaged"), "{err}");
-    // The list comes before the question.
+
+    // The lost keys are listed before the command asks for confirmation.
     let (code, asked, err) = run(&mut recover(&dir, &["--skip-damaged"]));
     assert!(code == Some(1) && err.contains("nothing was changed"), "{err}");
     assert!(!dir.join("recovering.partial").exists());
+
     let (code, out, err) = run(&mut recover(&dir, &["--skip-damaged", "--yes"]));
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains("before-recovery-1/lost-keys.txt"), "{out}");
@@ -246,7 +264,9 @@ fn skip_damaged_says_what_it_cannot_know_or_save() {
     let mut cluster = with_compacted_logs(1);
     cluster.stop(1);
     let dir = cluster.data_dir(1);
-    let (manifest, moved) = (dir.join("state.manifest"), dir.join("moved"));
+
+    let manifest = dir.join("state.manifest");
+    let moved = dir.join("moved");
     fs::rename(&manifest, &moved).unwrap();
     let (code, _, err) = run(&mut recover(&dir, &["--skip-damaged", "--yes"]));
     assert!(code == Some(1) && err.contains("cannot save them"), "{err}");

@@ -42,24 +42,27 @@ pub(crate) fn put_many(cluster: &Cluster, first: u32, last: u32) {
     });
 }
 
-/// Runs `story` while four clients write. Returns the number of acknowledged writes, which are
+/// Runs `scenario` while four clients write. Returns the number of acknowledged writes, which are
 /// numbered from `first` on. None of them may be missing.
 pub(crate) fn while_writing(
     cluster: &mut Cluster,
     first: u32,
-    story: impl FnOnce(&mut Cluster),
+    scenario: impl FnOnce(&mut Cluster),
 ) -> u32 {
-    let (is_over, next) = (AtomicBool::new(false), AtomicU32::new(first));
+    let should_stop = AtomicBool::new(false);
+    let next = AtomicU32::new(first);
     let clients: Vec<Client> =
         (0..4).map(|_| cluster.client_with_timeout(Duration::from_secs(5))).collect();
+
     let acknowledged = std::thread::scope(|scope| {
         let writers: Vec<_> = clients
             .into_iter()
             .map(|mut client| {
-                let (is_over, next) = (&is_over, &next);
+                let should_stop = &should_stop;
+                let next = &next;
                 scope.spawn(move || {
                     let mut done = Vec::new();
-                    while !is_over.load(Ordering::Relaxed) {
+                    while !should_stop.load(Ordering::Relaxed) {
                         let number = next.fetch_add(1, Ordering::Relaxed);
                         if client.put(&key(number), &value(number)).is_ok() {
                             done.push(number);
@@ -70,12 +73,14 @@ pub(crate) fn while_writing(
                 })
             })
             .collect();
-        // Also stops the writers if `story` panics.
-        let over = StopOnDrop(&is_over);
-        story(cluster);
-        drop(over);
+
+        // Also stops the writers if `scenario` panics.
+        let stop = StopOnDrop(&should_stop);
+        scenario(cluster);
+        drop(stop);
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect::<Vec<u32>>()
     });
+
     assert_there(cluster, acknowledged.iter().copied());
     u32::try_from(acknowledged.len()).unwrap()
 }
@@ -91,12 +96,12 @@ pub(crate) fn assert_there(cluster: &Cluster, numbers: impl Iterator<Item = u32>
     }
 }
 
-/// Returns whether this write exists, or `None` without an answer.
+/// Returns whether this write exists, or `None` without a response.
 pub(crate) fn is_there(client: &mut Client, number: u32) -> Option<bool> {
-    client.get(&key(number)).ok().map(|answer| answer.reply.is_some())
+    client.get(&key(number)).ok().map(|response| response.reply.is_some())
 }
 
-pub(crate) fn is_log_cut(cluster: &Cluster, id: usize) -> bool {
+pub(crate) fn is_log_compacted(cluster: &Cluster, id: usize) -> bool {
     first_log_file(&cluster.data_dir(id)) > 1
 }
 
@@ -120,11 +125,12 @@ pub(crate) fn installs(cluster: &Cluster, id: usize) -> usize {
 fn with_one_far_behind(flags: &[&str]) -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(3, &[&SHORT_LOG, flags].concat());
     put_many(&cluster, 0, 100);
+
     let behind = cluster.leader() % 3 + 1;
     cluster.kill(behind);
     put_many(&cluster, 100, MANY);
     let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_cut(&cluster, leader));
+    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
     (cluster, behind)
 }
 
@@ -140,10 +146,12 @@ fn a_follower_that_needs_a_snapshot_gets_it_under_load() {
             (applied + 500 > leader).then_some(())
         });
     });
+
     assert!(written > 0);
     cluster.wait_until_equal();
     assert_eq!(installs(&cluster, behind), 1, "and from then on by the log");
     assert!(!is_receiving(&cluster, behind), "nothing is left over");
+
     // The node can form a majority.
     let leader = cluster.leader();
     cluster.kill(leader);
@@ -158,22 +166,27 @@ fn one_snapshot_is_enough_although_writes_are_faster_than_its_rate() {
     let (mut cluster, behind) = with_one_far_behind(&["--snapshot-rate", "16KiB"]);
     cluster.restart(behind);
     wait_until("a snapshot on its way", || is_receiving(&cluster, behind));
-    let (is_over, cluster) = (AtomicBool::new(false), &cluster);
+
+    let should_stop = AtomicBool::new(false);
+    let cluster = &cluster;
     std::thread::scope(|scope| {
-        let _over = StopOnDrop(&is_over);
+        let _stop = StopOnDrop(&should_stop);
         for writer in 0..16 {
-            let is_over = &is_over;
+            let should_stop = &should_stop;
             scope.spawn(move || {
-                let (mut client, value) = (cluster.client(), incompressible(writer, 4000));
-                while !is_over.load(Ordering::Relaxed) {
+                let mut client = cluster.client();
+                let value = incompressible(writer, 4000);
+                while !should_stop.load(Ordering::Relaxed) {
                     client.put(&key(MANY + writer), &value).unwrap();
                 }
             });
         }
+
         wait_until("a snapshot", || installs(cluster, behind) > 0);
         let (goal, _) = wait_for("the leader's index", || cluster.applied(cluster.leader()));
         wait_for("the rest of the log", || (cluster.applied(behind)?.0 >= goal).then_some(()));
     });
+
     assert_eq!(installs(cluster, behind), 1);
 }
 
@@ -181,18 +194,20 @@ fn one_snapshot_is_enough_although_writes_are_faster_than_its_rate() {
 fn nodes_restart_with_compacted_logs() {
     let mut cluster = Cluster::start_with(3, &SHORT_LOG);
     put_many(&cluster, 0, MANY);
-    wait_until("all logs to be cut", || (1..=3).all(|id| is_log_cut(&cluster, id)));
+    wait_until("all logs to be cut", || (1..=3).all(|id| is_log_compacted(&cluster, id)));
+
     cluster.kill_all();
     for id in 1..=3 {
         cluster.restart(id);
     }
+
     cluster.wait_until_equal();
     assert_there(&cluster, (0..MANY).step_by(10));
     assert!((1..=3).all(|id| installs(&cluster, id) == 0), "nobody needs a snapshot");
 }
 
 #[test]
-fn a_leader_that_sends_a_large_snapshot_slowly_stays_leader_and_answers() {
+fn a_leader_that_sends_a_large_snapshot_slowly_stays_leader_and_responds() {
     // About 4 MB at 1 MiB/s. That is longer than an election timeout.
     let (mut cluster, behind) = with_one_far_behind(&["--snapshot-rate=1MiB"]);
     let leader = cluster.leader();
@@ -202,17 +217,19 @@ fn a_leader_that_sends_a_large_snapshot_slowly_stays_leader_and_answers() {
     };
     let before = status(&cluster);
     assert_eq!((before.0, before.2.as_slice()), (Role::Leader, &[][..]));
+
     let written = while_writing(&mut cluster, MANY, |cluster| {
         cluster.restart(behind);
         wait_until("a snapshot on its way", || is_receiving(cluster, behind));
         assert_eq!(installs(cluster, behind), 0);
-        let told = wait_for("news of it", || {
+        let progress = wait_for("news of it", || {
             status(cluster).2.first().copied().filter(|it| it.done > 0 && it.bytes > 0)
         });
-        assert_eq!(told.to, u64::try_from(behind).unwrap());
-        assert!(told.pieces > 0 && told.done <= told.total, "{told:?}");
+        assert_eq!(progress.to, u64::try_from(behind).unwrap());
+        assert!(progress.pieces > 0 && progress.done <= progress.total, "{progress:?}");
         wait_until("it to arrive", || installs(cluster, behind) > 0);
     });
+
     wait_until("the end of it to be known", || status(&cluster).2.is_empty());
     assert_eq!(status(&cluster), before);
     assert!(written > 100, "only {written} writes in three seconds");
@@ -228,6 +245,7 @@ fn a_snapshot_arrives_despite_crashes_of_its_receiver_and_sender() {
             wait_until("a snapshot on its way", || is_receiving(cluster, behind));
             cluster.kill(behind);
         }
+
         cluster.restart(behind);
         for _ in 0..2 {
             wait_until("a snapshot on its way", || {
@@ -240,6 +258,7 @@ fn a_snapshot_arrives_despite_crashes_of_its_receiver_and_sender() {
         }
         wait_until("a snapshot", || installs(cluster, behind) > 0);
     });
+
     cluster.wait_until_equal();
     assert!(!is_receiving(&cluster, behind), "nothing is left over");
 }
@@ -266,23 +285,25 @@ fn no_acknowledged_write_is_lost_during_crashes_compactions_and_snapshots() {
     let past = ["--keep-revisions", "50"];
     let mut cluster = Cluster::start_with(3, &[&SHORT_LOG[..], &past].concat());
     put_many(&cluster, 0, 500);
-    let is_over = AtomicBool::new(false);
+
+    let should_stop = AtomicBool::new(false);
     let mut busy = cluster.client_with_timeout(Duration::from_secs(5));
     let before = cluster.client().get(&key(0)).unwrap().header.revision;
     while_writing(&mut cluster, 500, |cluster| {
         std::thread::scope(|scope| {
-            let over = StopOnDrop(&is_over);
+            let stop = StopOnDrop(&should_stop);
             scope.spawn(|| {
-                for number in (0..20).cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                for number in (0..20).cycle().take_while(|_| !should_stop.load(Ordering::Relaxed)) {
                     // The call may fail while there is no leader.
                     let _ = busy.put(format!("busy/{number}").as_bytes(), &value(number));
                     std::thread::sleep(PAUSE);
                 }
             });
+
             for round in 0..ROUNDS {
                 let victim = round % 3 + 1;
                 cluster.kill(victim);
-                // Removes the revisions that the others have written so far.
+                // Waits until the others have compacted the log entries that the victim needs.
                 for other in (1..=3).filter(|id| *id != victim) {
                     let last = last_log_file(cluster, other);
                     wait_until("what it lacks to be cut off", || {
@@ -291,9 +312,10 @@ fn no_acknowledged_write_is_lost_during_crashes_compactions_and_snapshots() {
                 }
                 cluster.restart(victim);
             }
-            drop(over);
+            drop(stop);
         });
     });
+
     cluster.wait_until_equal();
     let installed: usize = (1..=3).map(|id| installs(&cluster, id)).sum();
     assert!(installed + 1 >= ROUNDS, "only {installed} snapshots were needed");
@@ -314,6 +336,7 @@ fn a_node_continues_from_a_state_that_was_replaced_right_before_a_crash() {
     let leader = cluster.leader();
     put_many(&cluster, MANY, MANY + 10);
     cluster.stop(leader);
+
     let segments = crate::storage::damage::state_segments(&cluster.data_dir(leader));
     for file in segments.into_iter().chain([cluster.data_dir(leader).join("state.manifest")]) {
         fs::copy(&file, cluster.data_dir(behind).join(file.file_name().unwrap())).unwrap();
@@ -321,8 +344,10 @@ fn a_node_continues_from_a_state_that_was_replaced_right_before_a_crash() {
     // The incomplete file of another snapshot is removed.
     let draft = cluster.data_dir(behind).join("state.draft");
     fs::write(&draft, "half of a snapshot").unwrap();
+
     cluster.restart(behind);
     assert!(!draft.exists());
+
     put_many(&cluster, MANY + 10, MANY + 20);
     cluster.restart(leader);
     cluster.wait_until_equal();

@@ -41,6 +41,7 @@ fn with_values_on_disk() -> Cluster {
     for number in 0..KEYS {
         client.put(key(number).as_bytes(), &value(number, 0)).unwrap();
     }
+
     // The restart does not replay the log, which would bring the values into memory.
     cluster.stop(1);
     cluster.restart(1);
@@ -52,8 +53,8 @@ fn with_values_on_disk() -> Cluster {
 fn processor_time_of_readers(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let threads = threads.map(|thread| thread.unwrap().path());
-    let is_it = |name: String| name.trim() == "read";
-    let readers = threads.filter(|it| is_it(fs::read_to_string(it.join("comm")).unwrap()));
+    let is_reader = |name: String| name.trim() == "read";
+    let readers = threads.filter(|it| is_reader(fs::read_to_string(it.join("comm")).unwrap()));
     let nanos = readers.map(|thread| {
         let schedstat = fs::read_to_string(thread.join("schedstat")).unwrap();
         schedstat.split_whitespace().next().unwrap().parse::<u64>().unwrap()
@@ -67,38 +68,42 @@ fn processor_time_of_readers(pid: u32) -> Duration {
 fn reads_of_values_on_disk_are_correct_while_all_values_are_overwritten() {
     let cluster = with_values_on_disk();
     let rounds: Vec<AtomicU32> = (0..KEYS).map(|_| AtomicU32::new(0)).collect();
-    let is_over = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
+
     let read = |from: u32| {
         let mut client = cluster.client();
-        for turn in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        for turn in (0..).take_while(|_| !should_stop.load(Ordering::Relaxed)) {
             // One key ahead of the writer, and one behind it.
             let number = (from + 7 * turn) % KEYS;
-            let least = rounds[number as usize].load(Ordering::SeqCst);
+            let minimum = rounds[number as usize].load(Ordering::SeqCst);
             let pair = client.get(key(number).as_bytes()).unwrap().reply.expect("it is there");
             assert!(
-                round_of(&pair) >= least,
+                round_of(&pair) >= minimum,
                 "{} is older than what was acknowledged",
                 key(number)
             );
         }
     };
+
     let read_pages = || {
         let mut client = cluster.client();
-        while !is_over.load(Ordering::Relaxed) {
-            let least: Vec<u32> = rounds.iter().map(|it| it.load(Ordering::SeqCst)).collect();
+        while !should_stop.load(Ordering::Relaxed) {
+            let minimum: Vec<u32> = rounds.iter().map(|it| it.load(Ordering::SeqCst)).collect();
             let page = client.range(&Range::prefix(b"value/")).unwrap().reply;
             assert_eq!(page.count, u64::from(KEYS));
             // The writer updates the keys in order, so a consistent page has at most two rounds.
             let found: Vec<u32> = page.kvs.iter().map(round_of).collect();
             assert!(found.is_sorted_by(|one, next| one >= next), "{found:?}");
-            assert!(found.iter().zip(&least).all(|(found, least)| found >= least));
+            assert!(found.iter().zip(&minimum).all(|(found, minimum)| found >= minimum));
         }
     };
+
     std::thread::scope(|scope| {
-        let stop = StopOnDrop(&is_over);
+        let stop = StopOnDrop(&should_stop);
         let mut readers: Vec<_> =
             [0, KEYS / 3, KEYS / 2].map(|from| scope.spawn(move || read(from))).into();
         readers.push(scope.spawn(read_pages));
+
         let mut writer = cluster.client();
         for round in 1..=3 {
             for number in 0..KEYS {
@@ -106,11 +111,13 @@ fn reads_of_values_on_disk_are_correct_while_all_values_are_overwritten() {
                 rounds[number as usize].store(round, Ordering::SeqCst);
             }
         }
+
         drop(stop);
         for reader in readers {
             reader.join().unwrap();
         }
     });
+
     let beside = processor_time_of_readers(cluster.pid(1));
     assert!(beside > Duration::from_millis(5), "{beside:?} beside the thread that applies");
 }
@@ -126,12 +133,14 @@ fn a_single_node_that_finds_damaged_values_rebuilds_them_from_its_log() {
             file.write_all_at(&[!byte[0]], at).unwrap();
         }
     }
+
     // The node restarts when it finds the damage, and the client retries the read by itself.
     let mut client = cluster.client();
     for number in 0..KEYS {
-        let answer = client.get(key(number).as_bytes()).unwrap();
-        round_of(&answer.reply.expect("it is there"));
+        let response = client.get(key(number).as_bytes()).unwrap();
+        round_of(&response.reply.expect("it is there"));
     }
+
     let said = cluster.log(1);
     assert!(said.contains(".seg is damaged") && said.contains("Rebuilding the"), "{said}");
     assert!(cluster.is_running(1));

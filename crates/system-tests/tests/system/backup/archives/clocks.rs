@@ -32,9 +32,11 @@ fn the_newest_moment_does_not_depend_on_a_clock_that_was_ahead() {
     let cluster = Cluster::start(1);
     set_clock(&archive, "+2h");
     let mut archiver = archive.follow(&cluster, &[]);
+
     set_clock(&archive, "+0");
     archiver.wait_for_log("the clock was set back");
     wait_until("its full backup", || archiver.log().matches("is complete").count() > 1);
+
     let last = put(&mut cluster.client(), "key");
     archiver.stop();
     assert_eq!(archive.newest_revision(), Ok(last));
@@ -49,10 +51,12 @@ fn a_clock_that_jumps_ahead_prunes_nothing_and_hides_no_change_of_users() {
         wait_until("full backups", || archiver.log().matches("is complete").count() > 8);
         archiver.stop();
     };
+
     fulls(archive.follow(&cluster, &flags));
     cluster.client().add_user("ann", None).unwrap();
     set_clock(&archive, "+40d");
     fulls(archive.follow(&cluster, &flags));
+
     assert_eq!(archive.objects("/index/0000000001").len(), 1);
     let (code, said) = archive.restore(&["--at", "20d ago"]).err().unwrap();
     assert!(code == 1 && said.contains("is in a gap"), "{said}");

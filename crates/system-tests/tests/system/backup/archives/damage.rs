@@ -31,23 +31,30 @@ fn fill(archive: &Archive, cluster: &Cluster) -> Vec<u64> {
 fn any_object_that_is_damaged_missing_or_foreign_is_reported_and_never_restored() {
     let archive = Archive::new();
     let other = Archive::new();
-    let (cluster, other_cluster) = (Cluster::start(1), Cluster::start(1));
+    let cluster = Cluster::start(1);
+    let other_cluster = Cluster::start(1);
     let revisions = fill(&archive, &cluster);
     fill(&other, &other_cluster);
     archive.assert_intact();
+
     let mut client = cluster.client();
-    let (early, last) = (revisions[0], revisions[3]);
+    let early = revisions[0];
+    let last = revisions[3];
     let segments = archive.objects("/log/");
     let ends = |names: Vec<String>| [names[0].clone(), names[names.len() - 1].clone()];
     let mut names = [ends(archive.objects("/index/")), ends(archive.objects("/full/"))].concat();
     names.extend([1, segments.len() - 2, segments.len() - 1].map(|it| segments[it].clone()));
-    let (mut failures, mut fallbacks) = (0, 0);
+
+    let mut failures = 0;
+    let mut fallbacks = 0;
     for name in names {
-        let (path, kind) = (archive.path(&name), format!("/{}/", name.split('/').nth(1).unwrap()));
+        let path = archive.path(&name);
+        let kind = format!("/{}/", name.split('/').nth(1).unwrap());
         let intact = fs::read(&path).unwrap();
         let mut flipped = intact.clone();
         *flipped.last_mut().unwrap() ^= 1;
         let foreign = fs::read(other.path(&other.objects(&kind)[0])).unwrap();
+
         for content in [Some(flipped), Some(Vec::new()), Some(foreign), None] {
             match content {
                 Some(bytes) => fs::write(&path, bytes).unwrap(),
@@ -55,6 +62,7 @@ fn any_object_that_is_damaged_missing_or_foreign_is_reported_and_never_restored(
                 None if Some(&name) == segments.last() => continue,
                 None => fs::remove_file(&path).unwrap(),
             }
+
             let (code, out, said) = run(&mut archive.command("verify", &[]));
             assert!(code == Some(3) && out.contains(&name), "{name}: {out}{said}");
             for (revision, result) in
@@ -81,6 +89,7 @@ fn any_object_that_is_damaged_missing_or_foreign_is_reported_and_never_restored(
     let (code, out, _) = run(&mut archive.command("verify", &[]));
     assert!(code == Some(3) && out.contains(&format!("{stranger} is foreign")), "{out}");
     assert!(archive.restore(&[]).unwrap().warnings.contains(&stranger));
+
     let surplus = format!("{}1", archive.objects("/full/")[0].strip_suffix('0').unwrap());
     fs::write(archive.path(&surplus), "").unwrap();
     assert!(run(&mut archive.command("verify", &[])).1.contains(&format!("{surplus} is foreign")));
@@ -92,23 +101,24 @@ fn what_a_restore_does_not_need_does_not_prevent_it() {
     let cluster = Cluster::start(1);
     fs::write(Path::new(&archive.url).join("Icon\r"), "").unwrap();
     let mut archiver = archive.follow(&cluster, &[]);
+
     let is_idle = |name: &String| {
         let text = String::from_utf8_lossy(&fs::read(archive.path(name)).unwrap()).into_owned();
         let header: Value = serde_json::from_str(text.split(' ').next().unwrap()).unwrap();
         header["content"]["after"] == header["content"]["end"]["index"]
     };
     let idle = wait_for("segments without entries", || {
-        <[_; 3]>::try_from(
-            archive.objects("/log/").into_iter().filter(is_idle).take(3).collect::<Vec<_>>(),
-        )
-        .ok()
+        let idle: Vec<_> = archive.objects("/log/").into_iter().filter(is_idle).take(3).collect();
+        (idle.len() == 3).then_some(idle)
     });
     let last = put(&mut cluster.client(), "key");
     archiver.stop();
-    // The first precedes the full backup.
+
+    // The first idle segment precedes the full backup.
     fs::remove_file(archive.path(&idle[0])).unwrap();
     fs::write(archive.path(&idle[1]), "damaged").unwrap();
     fs::remove_file(archive.path(&idle[2])).unwrap();
+
     let restored = archive.restore(&[]).unwrap();
     assert_eq!(restored.store.revision().get(), last);
     assert!(idle.iter().all(|it| restored.warnings.contains(it)), "{}", restored.warnings);
@@ -121,9 +131,11 @@ fn an_archiver_notices_that_its_archive_was_deleted_and_fills_it_again() {
     let cluster = Cluster::start(1);
     let mut archiver = archive.follow(&cluster, &["--keep", "1d"]);
     wait_until("the first check", || archive.objects("/log/").len() > 3);
+
     fs::rename(&archive.url, archive.dir.path().join("moved")).unwrap();
     archive.wait_for(put(&mut cluster.client(), "key"));
     let last = put(&mut cluster.client(), "last");
     archiver.stop();
+
     assert_eq!(archive.newest_revision(), Ok(last));
 }

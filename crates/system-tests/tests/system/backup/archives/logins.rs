@@ -22,13 +22,16 @@ fn with_users(cluster: &Cluster) -> Client {
 fn a_new_password_is_read_from_its_file_without_a_restart() {
     let archive = Archive::new();
     let cluster = Cluster::start(1);
-    let (mut root, file) = (with_users(&cluster), cluster.directory().join("password"));
+    let mut root = with_users(&cluster);
+    let file = cluster.directory().join("password");
     fs::write(&file, "first").unwrap();
     let flags = ["--user", "backup", "--password-file", file.to_str().unwrap()];
     let archiver = archive.start(&cluster.client_address(1), &flags);
     archive.wait_for(put(&mut root, "before"));
+
     root.set_password("backup", "second".into()).unwrap();
     archiver.wait_for_log("trying again");
+
     fs::write(&file, "second").unwrap();
     archive.wait_for(put(&mut root, "after"));
 }
@@ -49,11 +52,13 @@ fn a_saved_login_stays_valid_while_the_archiver_runs() {
 
     let saved = || fs::read(archive.dir.path().join(".local/state/kv-cli/logins.json")).unwrap();
     let _archiver = archive.start(&cluster.client_address(1), &[]);
-    let (mut token, start) = (saved(), std::time::Instant::now());
-    // Until the first token has expired, and the last one is fresh.
+    let mut token = saved();
+    let start = std::time::Instant::now();
+    // Waits until the first token has expired, and the saved token has just been renewed.
     while start.elapsed().as_secs() < 21 {
         token = wait_for("a renewal", || Some(saved()).filter(|it| *it != token));
     }
+
     cluster.kill(1);
     cluster.restart(1);
     archive.wait_for(put(&mut root, "after"));

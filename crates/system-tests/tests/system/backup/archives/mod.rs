@@ -63,7 +63,7 @@ impl Archive {
         self.variables.push(("KV_BACKUP_IDENTITY", key.to_str().unwrap().into()));
     }
 
-    /// Without the caller's environment, which may name a proxy or a cloud.
+    /// Returns a command without the caller's environment, which may name a proxy or a cloud.
     fn command(&self, action: &str, flags: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command.env_clear().envs(self.variables.iter().cloned()).env("HOME", self.dir.path());
@@ -106,6 +106,7 @@ impl Archive {
     fn restore(&self, flags: &[&str]) -> Result<Restored, (i32, String)> {
         let dir = TempDir::new_in(&self.dir).unwrap();
         let file = dir.path().join("restored.snap");
+
         // A slow machine would add lines of progress to the warnings.
         let mut command = self.command("restore", flags);
         let (code, _, said) = run(command.env("RUST_LOG", "warn").arg("--output").arg(&file));
@@ -114,14 +115,16 @@ impl Archive {
         if code != Some(0) {
             return Err((code.unwrap(), said));
         }
+
         let state = dir.path().join("state");
         fs::create_dir(&state).unwrap();
-        let (mut restore, mut pieces) =
-            (Restore::begin(&state).unwrap(), File::open(&file).unwrap());
+        let mut restore = Restore::begin(&state).unwrap();
+        let mut pieces = File::open(&file).unwrap();
         while let Some(piece) = read_piece(&mut pieces).unwrap() {
             restore.take(&piece).unwrap();
         }
         restore.finish().unwrap().put_in_place().unwrap();
+
         let options = kv_store::Options { reserve_bytes: 0, ..kv_store::Options::default() };
         let store = Store::open(&state, &options).unwrap();
         Ok(Restored { store, file, warnings: said, _dir: dir })
@@ -161,14 +164,15 @@ impl Restored {
     }
 }
 
-/// Polls for longer and less often than other tests: an S3 server may be starting, and most looks
+/// Polls for longer and less often than other tests: an S3 server may be starting, and most polls
 /// run a process.
-fn wait_long<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+fn wait_long<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
+
         assert!(start.elapsed() < 4 * TIMEOUT, "waited in vain for {what}");
         std::thread::sleep(
             (start.elapsed() / 10).clamp(Duration::from_millis(20), Duration::from_secs(1)),

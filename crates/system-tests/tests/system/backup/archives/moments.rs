@@ -12,7 +12,8 @@ use super::{Archive, pairs_at, put, remove_log, revision, wait_for_metric};
 use crate::backup::restore::restore;
 
 fn put_leased(client: &mut Client, id: u64, ttl_millis: u64) {
-    let (id, key) = (LeaseId::new(id), format!("leased/{id}"));
+    let key = format!("leased/{id}");
+    let id = LeaseId::new(id);
     client.change_leases(&LeaseCommand::Grant { id: Some(id), ttl_millis }).unwrap();
     let put = Put { lease: LeaseChange::Attach(id), ..Put::new(key.as_bytes(), b"") };
     client.put_with(put).unwrap();
@@ -25,6 +26,7 @@ pub(super) fn expire_together(client: &mut Client) {
     for id in 1..=8 {
         put_leased(client, id, 8000);
     }
+
     client
         .change_leases(&LeaseCommand::Renew { ids: (1..=8).map(LeaseId::new).collect() })
         .unwrap();
@@ -38,15 +40,19 @@ fn a_time_restores_keys_leases_users_and_settings_without_the_cluster() {
     let mut cluster = Cluster::start(1);
     let mut client = cluster.client();
     let mut archiver = archive.follow(&cluster, &[]);
+
     client.add_user("ann", None).unwrap();
     cluster.set(Setting::MaxLeases, 7);
     put_leased(&mut client, 5, 600_000);
     let before = put(&mut client, "a secret name");
-    let (time, expected) = (archive.wait_for(before), pairs_at(&mut client, before));
+    let time = archive.wait_for(before);
+    let expected = pairs_at(&mut client, before);
+
     client.add_user("bob", None).unwrap();
     cluster.set(Setting::MaxLeases, 8);
     client.change_leases(&LeaseCommand::Revoke { id: LeaseId::new(5) }).unwrap();
     let last = put(&mut client, "last");
+
     // A graceful stop archives every write that was acknowledged before.
     archiver.stop();
     cluster.kill_all();
@@ -64,6 +70,7 @@ fn a_time_restores_keys_leases_users_and_settings_without_the_cluster() {
     assert!(
         code == Some(0) && out.contains("+05:30") && out.contains(&format!("revision {before},"))
     );
+
     let mut etcd = etcd_file::Reader::open(File::open(&file).unwrap()).unwrap();
     assert!(etcd.has_checksum());
     assert_eq!((etcd.compacted().unwrap(), etcd.leases().unwrap().len()), (before, 1));
@@ -73,6 +80,7 @@ fn a_time_restores_keys_leases_users_and_settings_without_the_cluster() {
         let bytes = std::fs::read(archive.path(&name)).unwrap();
         assert!(!String::from_utf8_lossy(&bytes).contains("secret"), "{name}");
     }
+
     archive.variables.clear();
     let (code, said) = archive.restore(&[]).err().unwrap();
     assert!(code == 6 && said.contains("--identity"), "{said}");
@@ -86,9 +94,11 @@ fn each_of_several_revisions_of_one_entry_is_restored() {
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
     let _archiver = archive.follow(&cluster, &[]);
+
     let first = revision(&mut client);
     expire_together(&mut client);
     archive.wait_for(first + 16);
+
     assert_eq!(changes(&archive, &["leased/", "--deleted"]).len(), 8);
     for revision in first + 8..=first + 16 {
         let restored = archive.restore_revision(revision).unwrap();
@@ -114,10 +124,12 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
     cluster.signal(1, Signal::CONT);
 
     wait_for_metric(&cluster, "kv_backup_stale 1");
-    let (unseen, time) = (put(&mut client, "a"), jiff::Timestamp::now().to_string());
+    let unseen = put(&mut client, "a");
+    let time = jiff::Timestamp::now().to_string();
     let last = put(&mut client, "b");
     let (_, out, _) = run(programs::cli(&cluster.endpoints()).arg("doctor"));
     assert!(out.contains("the continuous backup is stale"), "{out}");
+
     // A pause counts as a gap from ten seconds on.
     std::thread::sleep(Duration::from_secs(11));
     archiver.signal(Signal::CONT);
@@ -140,12 +152,14 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
 fn revisions_rise_with_each_restore_even_of_an_older_series() {
     let archive = Archive::new();
     let restored = |flags: &[&str]| {
-        let (mut cluster, state) = (Cluster::unstarted(1), archive.restore(flags).unwrap());
+        let mut cluster = Cluster::unstarted(1);
+        let state = archive.restore(flags).unwrap();
         assert_eq!(restore(&cluster, 1, &state.file).0, Some(0));
         cluster.start_all();
         archive.follow(&cluster, &[]).stop();
         revision(&mut cluster.client())
     };
+
     archive.follow(&Cluster::start(1), &[]).stop();
     let first = archive.series()[0]["series"].as_str().unwrap().to_owned();
     let second = restored(&[]);
@@ -162,6 +176,7 @@ fn the_log_waits_for_an_archiver_only_while_the_cluster_expects_one() {
         let puts = (0..30).map(|_| client.put(b"key", &vec![7; 200 << 10]).unwrap());
         puts.last().unwrap().header.revision.get()
     };
+
     archive.follow(&cluster, &[]).stop();
     let retained = write(&mut client);
     write(&mut client);

@@ -1,4 +1,4 @@
-//! `--keep`.
+//! Retention: what `--keep` and `kv-backup prune` remove from an archive.
 
 use std::fs;
 use std::time::Duration;
@@ -16,17 +16,20 @@ fn old_backups_go_while_every_kept_moment_stays() {
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
     let mut archiver = archive.follow(&cluster, &["--keep", "2s", "--full-interval", "500ms"]);
+
     let first = put(&mut client, "first");
     wait_for("three prunings", || {
         put(&mut client, "key");
         (archiver.log().matches("pruned series").count() >= 3).then_some(())
     });
     archiver.stop();
+
     let [range] = &archive.ranges()[..] else { panic!("{:?}", archive.series()) };
     let time = |name: &str| range[name].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
     assert!(time("to").duration_since(time("from")).as_millis() >= 2000, "{range}");
     let oldest = range["first_revision"].as_u64().unwrap();
     assert_eq!(archive.restore_revision(oldest).unwrap().pairs(), pairs_at(&mut client, oldest));
+
     assert_eq!(archive.restore_revision(first).err().unwrap().0, 1);
     assert!(archive.objects("/log/000000000001").is_empty());
     assert!(archive.objects("/full/0000000001").is_empty());
@@ -44,11 +47,13 @@ fn the_last_good_backup_stays_however_old_it_is() {
     let mut archiver = archive.follow(&cluster, &["--full-interval", "1ms"]);
     archiver.wait_for_log("is complete");
     archiver.stop();
+
     for name in &archive.objects("/full/")[1..] {
         let mut bytes = fs::read(archive.path(name)).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         fs::write(archive.path(name), bytes).unwrap();
     }
+
     assert_eq!(run(&mut archive.command("prune", &["--keep", "1ms"])).0, Some(0));
     let mut archiver = archive.follow(&cluster, &["--keep", "1ms"]);
     archiver.wait_for_log("so older backups are kept");
@@ -63,10 +68,12 @@ fn another_key_begins_a_series_and_the_old_one_goes_when_it_has_expired() {
     let cluster = Cluster::start(1);
     archive.follow(&cluster, &["--keep", "1s"]).stop();
     let old = archive.series()[0]["series"].as_str().unwrap().to_owned();
+
     archive.encrypt();
     let mut archiver = archive.follow(&cluster, &["--keep", "1s"]);
     archiver.wait_for_log(&format!("pruned series {old}"));
     archiver.stop();
+
     assert_eq!(archive.objects(&old), [""; 0]);
     archive.assert_intact();
 
@@ -86,18 +93,22 @@ fn only_the_operator_prunes_a_storage_that_is_full() {
         let mut archiver = archive.follow(&cluster, &["--full-interval", "100ms"]);
         archiver.wait_for_log("full backup 20 is complete");
         archiver.stop();
+
         if has_log_moved_on {
             cluster.set(Setting::BackupMaxAge, 0);
             remove_log(&cluster, &mut client);
             client.delete(b"large").unwrap();
             client.compact(Compact::Keep(0)).unwrap();
         }
+
         let _ = fs::write(archive.path("../filler"), vec![0; 8 << 20]);
         let mut archiver = archive.start(&cluster.client_address(1), &["--keep", "1ms"]);
         archiver.wait_for_log("run 'kv-backup prune'");
-        // It cannot know whether another archiver is running that keeps more.
+
+        // The archiver cannot know whether another one is running with a longer retention.
         std::thread::sleep(Duration::from_secs(2));
         assert!(!archiver.log().contains("pruned series"));
+
         let (code, out, said) = run(&mut archive.command("prune", &["--keep", "1ms"]));
         assert!(code == Some(0) && out.starts_with("the archive had "), "{out}{said}");
         archive.wait_for(put(&mut client, "key"));
@@ -116,14 +127,15 @@ fn a_series_goes_entirely_although_its_marker_never_finds_space() {
     let mut archiver = archive.follow(&cluster, &[]);
     archive.wait_for(put(&mut cluster.client(), "key"));
     archiver.stop();
+
     // As if another program took all space that is freed.
-    let (index, manifest) = [format!("{old}/index"), format!("{old}/index/0000000001")]
-        .map(|name| archive.path(&name))
-        .into();
+    let index = archive.path(&format!("{old}/index"));
+    let manifest = index.join("0000000001");
     let bytes = fs::read(&manifest).unwrap();
     let disk = SmallDisk::mount(&index, 1);
     fs::write(&manifest, bytes).unwrap();
     disk.fill();
+
     let (code, _, said) = run(&mut archive.command("prune", &["--keep", "1ms"]));
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(archive.objects(&old), [format!("{old}/index/ballast")]);

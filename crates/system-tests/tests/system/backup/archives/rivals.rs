@@ -18,21 +18,25 @@ fn a_second_archiver_stands_by_and_takes_over() {
     let archive = Archive::new();
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
-    // Both find the archive empty.
+
+    // While the node is paused, both archivers find the archive empty.
     cluster.signal(1, Signal::STOP);
     let [first, second] = [(); 2].map(|()| archive.start(&cluster.client_address(1), &[]));
     std::thread::sleep(Duration::from_millis(500));
     cluster.signal(1, Signal::CONT);
+
     let stands_by = |said: String| said.contains("stands by");
     wait_for("one to stand by", || {
         put(&mut client, "key");
         (stands_by(first.log()) || stands_by(second.log())).then_some(())
     });
     archive.wait_for(put(&mut client, "key"));
+
     let (_standby, active) = if stands_by(first.log()) { (first, second) } else { (second, first) };
     let before = put(&mut client, "before");
     drop(active);
     archive.wait_for(put(&mut client, "after"));
+
     assert_eq!(archive.series().len(), 1);
     assert_eq!(archive.restore_revision(before).unwrap().pairs(), pairs_at(&mut client, before));
     archive.assert_intact();
@@ -41,20 +45,24 @@ fn a_second_archiver_stands_by_and_takes_over() {
 #[test]
 fn another_cluster_neither_changes_nor_prunes_an_archive_and_is_never_chosen_by_a_guess() {
     let archive = Archive::new();
-    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    let cluster = Cluster::start(1);
+    let other = Cluster::start(1);
     let last = put(&mut cluster.client(), "key");
     archive.follow(&cluster, &[]).stop();
     let name = archive.series()[0]["series"].as_str().unwrap().to_owned();
     let objects = archive.objects(&name);
+
     let mut archiver =
         archive.start(&other.client_address(1), &["--keep", "1ms", "--full-interval", "200ms"]);
     archiver.wait_for_log("pruned series");
     archiver.stop();
     assert_eq!(archive.objects(&name), objects);
+
     let (code, said) = archive.restore(&[]).err().unwrap();
     assert!(code == 2 && said.contains(&name), "{said}");
     let restored = archive.restore(&["--series", &name[..6]]).unwrap();
     assert_eq!(restored.pairs(), pairs_at(&mut cluster.client(), last));
+
     fs::remove_dir_all(archive.path(&format!("{name}/index"))).unwrap();
     assert_eq!(archive.restore(&[]).err().unwrap().0, 2, "even if only the other is restorable");
 }
@@ -142,15 +150,18 @@ fn roll_back(archive: &Archive, cluster: &mut Cluster) -> String {
     cluster.stop(1);
     let copy = cluster.directory().join("copy");
     assert_eq!(run(Command::new("cp").arg("-a").arg(cluster.data_dir(1)).arg(&copy)).0, Some(0));
+
     cluster.restart(1);
     let mut archiver = archive.follow(cluster, &[]);
     let time = archive.wait_for(put(&mut cluster.client(), "original"));
     archiver.stop();
+
     cluster.stop(1);
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
     fs::rename(copy, cluster.data_dir(1)).unwrap();
     cluster.restart(1);
-    // The same timeline and term, and a longer log.
+
+    // The copy has the same timeline and term as the original, and gets a longer log.
     for _ in 0..20 {
         put(&mut cluster.client(), "copy");
     }
@@ -167,6 +178,7 @@ fn a_cluster_that_runs_from_an_old_copy_of_its_disk_gets_a_series_of_its_own() {
     let archive = Archive::new();
     let mut cluster = Cluster::start(1);
     let time = roll_back(&archive, &mut cluster);
+
     archive.follow(&cluster, &[]).wait_for_log("another history");
     assert_eq!(keys(&archive, &["--at", &time]), ["original", "shared"]);
     let (code, said) = archive.restore(&[]).err().unwrap();
@@ -174,15 +186,18 @@ fn a_cluster_that_runs_from_an_old_copy_of_its_disk_gets_a_series_of_its_own() {
     let second = archive.series()[1]["series"].as_str().unwrap().to_owned();
     assert_eq!(keys(&archive, &["--series", &second]), ["copy", "shared"]);
     archive.assert_intact();
+
     let first = archive.series()[0]["series"].as_str().unwrap().to_owned();
     let mut archiver = archive.follow(&cluster, &[]);
     for _ in 0..2 {
         archive.wait_for(put(&mut cluster.client(), "later"));
     }
     archiver.stop();
+
     let prune = archive.command("prune", &["--keep", "1ms", "--series", &first]).output();
     assert!(prune.unwrap().status.success());
     assert_eq!(keys(&archive, &["--series", &first]), ["original", "shared"]);
+
     for dir in ["log", "index"] {
         fs::remove_dir_all(archive.path(&format!("{second}/{dir}"))).unwrap();
     }
@@ -213,9 +228,11 @@ fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     let archive = Archive::new();
     let mut cluster = Cluster::start(1);
     roll_back(&archive, &mut cluster);
-    // It forgets its earlier digests.
+
+    // A restart makes the node forget its earlier digests.
     cluster.stop(1);
     cluster.restart(1);
+
     // A file in place of its directory makes every full backup fail.
     let fulls = archive.path(&format!("{}/full", archive.series()[0]["series"].as_str().unwrap()));
     let aside = archive.dir.path().join("aside");
@@ -224,6 +241,7 @@ fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     let archiver = archive.start(&cluster.client_address(1), &[]);
     archiver.wait_for_log("taking full backup 2");
     drop(archiver);
+
     fs::remove_file(&fulls).unwrap();
     fs::rename(aside, fulls).unwrap();
     // If a full storage is the cause, this is the remedy.
@@ -231,6 +249,7 @@ fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     let mut archiver = archive.start(&cluster.client_address(1), &[]);
     archiver.wait_for_log("is complete");
     archiver.stop();
+
     assert_eq!(keys(&archive, &[]), ["copy", "shared"]);
 }
 
@@ -245,20 +264,24 @@ fn an_old_copy_that_has_forgotten_its_digests_is_not_restored_in_silence() {
         if changes_key {
             archive.encrypt();
         }
+
         let mut archiver = archive.follow(&cluster, &[]);
         archiver.wait_for_log("is complete");
         assert!(archiver.log().contains("cannot prove"), "{}", archiver.log());
         archiver.stop();
+
         // Neither a harmless restart nor a later series must hide the doubt.
         put(&mut cluster.client(), "copy");
         cluster.stop(1);
         cluster.restart(1);
         archive.follow(&cluster, &[]).wait_for_log("is complete");
+
         archive.variables.retain(|it| it.0 != "KV_BACKUP_RECIPIENT");
         let mut archiver = archive.follow(&cluster, &["--plaintext"]);
         let last = put(&mut cluster.client(), "copy");
         let time = archive.wait_for(last);
         archiver.stop();
+
         let series = archive.series().pop().unwrap()["series"].as_str().unwrap().to_owned();
         let last = last.to_string();
         for flags in [&[][..], &["--series", &series], &["--at", &time], &["--revision", &last]] {
@@ -279,9 +302,11 @@ fn diverged_copy(cluster: &mut Cluster, grow: impl Fn(&Cluster)) -> PathBuf {
         run(Command::new("cp").arg("-a").arg(cluster.data_dir(1)).arg(&original)).0,
         Some(0)
     );
+
     cluster.restart(1);
     (0..40).for_each(|_| grow(cluster));
     cluster.stop(1);
+
     fs::rename(cluster.data_dir(1), &copy).unwrap();
     fs::rename(original, cluster.data_dir(1)).unwrap();
     cluster.restart(1);
@@ -301,8 +326,9 @@ fn a_doubt_names_the_last_proven_moment_also_after_an_outage_of_the_storage() {
     let mut cluster = Cluster::start(1);
     let copy = diverged_copy(&mut cluster, |cluster| _ = put(&mut cluster.client(), "copy"));
     let mut archiver = archive.follow(&cluster, &[]);
-    // A file in place of its directory makes every upload fail. The archiver must not see the
-    // moment without either.
+
+    // A file in place of the archive makes every upload fail. The archiver is paused during the
+    // swap, so that it never finds the path missing.
     let aside = archive.dir.path().join("aside");
     let paused = |change: &dyn Fn() -> std::io::Result<()>| {
         send_signal(archiver.pid(), Signal::STOP);
@@ -311,6 +337,7 @@ fn a_doubt_names_the_last_proven_moment_also_after_an_outage_of_the_storage() {
     };
     paused(&|| fs::rename(&archive.url, &aside).and_then(|()| fs::write(&archive.url, "")));
     archiver.wait_for_log("trying again");
+
     put(&mut cluster.client(), "original");
     let requests = || {
         let page = get(&cluster.client_address(1), "/metrics").1;
@@ -319,12 +346,14 @@ fn a_doubt_names_the_last_proven_moment_also_after_an_outage_of_the_storage() {
     };
     let before = requests();
     wait_until("the archiver to read it", || requests() > before + 20);
+
     start_from(&mut cluster, &copy);
     archiver.wait_for_log("cannot prove");
     paused(&|| fs::remove_file(&archive.url).and_then(|()| fs::rename(&aside, &archive.url)));
     archiver.wait_for_log("full backup 2 is complete");
     archive.wait_for(put(&mut cluster.client(), "copy"));
     archiver.stop();
+
     let said = archive.restore(&[]).unwrap().warnings;
     let flags: Vec<_> =
         said.split_once("restore it with ").expect(&said).1.split_whitespace().collect();
@@ -338,6 +367,7 @@ fn a_lower_revision_proves_another_history() {
     let copy = diverged_copy(&mut cluster, |cluster| cluster.set(Setting::MaxLeases, 1000));
     let last = put(&mut cluster.client(), "original");
     archive.follow(&cluster, &[]).stop();
+
     start_from(&mut cluster, &copy);
     archive.start(&cluster.client_address(1), &[]).wait_for_log("another history");
     assert_eq!(keys(&archive, &["--revision", &last.to_string()]), ["original"]);
@@ -348,10 +378,12 @@ fn an_archiver_that_was_away_for_many_entries_doubts_nothing() {
     let archive = Archive::new();
     let cluster = Cluster::start(1);
     archive.follow(&cluster, &[]).stop();
-    // More than the latest digests, which a node has anyway.
+
+    // These are more entries than the node's list of recent digests covers.
     let mut bench = programs::cli(&cluster.endpoints());
     let (code, _, said) = run(bench.args(["bench", "--total", "70000", "--value-size", "1"]));
     assert_eq!(code, Some(0), "{said}");
+
     let mut archiver = archive.follow(&cluster, &[]);
     assert!(!archiver.log().contains("cannot prove"), "{}", archiver.log());
     archiver.stop();
@@ -364,6 +396,7 @@ fn a_member_that_has_kept_running_proves_the_history() {
     let mut cluster = Cluster::start(3);
     let endpoints = cluster.endpoints().join(",");
     archive.follow(&cluster, &[]).stop();
+
     for changes_key in [false, true] {
         put(&mut cluster.client(), "key");
         let is_served = |cluster: &Cluster| get(&cluster.client_address(1), "/health").0 == 200;
@@ -371,6 +404,7 @@ fn a_member_that_has_kept_running_proves_the_history() {
         cluster.stop(1);
         cluster.restart(1);
         wait_until("the node", || is_served(&cluster));
+
         if changes_key {
             archive.encrypt();
         }
@@ -387,10 +421,12 @@ fn neither_damage_nor_pruning_hides_an_old_copy() {
     let mut cluster = Cluster::start(1);
     roll_back(&archive, &mut cluster);
     assert_eq!(run(&mut archive.command("prune", &["--keep", "1ms"])).0, Some(0));
-    // The archiver has written one more segment at its end.
+
+    // The archiver has written one more segment when it stopped. This damages that segment.
     fs::write(archive.path(archive.objects("/log/").last().unwrap()), "").unwrap();
     archive.follow(&cluster, &["--keep", "1ms"]).stop();
     assert_eq!(archive.restore(&[]).err().unwrap().0, 2);
+
     let second = archive.series()[1]["series"].as_str().unwrap().to_owned();
     archive.encrypt();
     let mut archiver = archive.follow(&cluster, &["--keep", "1ms"]);
@@ -408,9 +444,11 @@ fn no_revision_mixes_two_histories_even_in_the_middle_of_an_entry() {
     expire_together(&mut cluster.client());
     cluster.stop(1);
     cluster.restart(1);
+
     let mut archiver = archive.follow(&cluster, &[]);
     archiver.wait_for_log("is complete");
     archiver.stop();
+
     for revision in first + 9..first + 16 {
         let (code, said) = archive.restore_revision(revision).err().unwrap();
         assert!(code == 3 && said.contains("does not reproduce"), "{said}");
@@ -429,16 +467,19 @@ fn a_standby_takes_over_with_the_longer_keep_and_a_paused_archiver_returns_as_a_
     let flags = ["--keep", "4d", "--full-interval", "200ms", "--interval", "1s"];
     let second = archive.start(&cluster.client_address(1), &flags);
     second.wait_for_log("so this one does too");
+
     first.signal(Signal::STOP);
     second.wait_for_log("taking over");
     remove_log(&cluster, &mut client);
     second.wait_for_log("full backup 6 is complete");
+
     first.signal(Signal::CONT);
     wait_for("one to stand by", || {
         let has_yielded =
             first.log().contains("stands by") || second.log().matches("stands by").count() > 1;
         has_yielded.then_some(())
     });
+
     assert_eq!(archive.series().len(), 1);
     for name in archive.objects("/log/") {
         let segment = fs::read(archive.path(&name)).unwrap();
@@ -454,6 +495,7 @@ fn a_node_that_is_left_of_the_old_cluster_does_not_hold_the_archiver_back() {
     let _archiver = archive.start(&endpoints, &["--timeout", "1s"]);
     archive.wait_for(put(&mut cluster.client(), "key"));
     let restored = archive.restore(&[]).unwrap();
+
     for id in 1..=2 {
         cluster.kill(id);
     }
@@ -464,5 +506,6 @@ fn a_node_that_is_left_of_the_old_cluster_does_not_hold_the_archiver_back() {
     for id in 1..=2 {
         cluster.restart(id);
     }
+
     archive.wait_for(1_000_000_000);
 }

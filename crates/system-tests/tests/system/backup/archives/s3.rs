@@ -52,6 +52,7 @@ impl S3 {
 
     fn restart(&mut self) {
         self.kill();
+
         let mut command = programs::command("weed");
         command.args(["server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
         command.args(["-s3", "-s3.config=users.json"]);
@@ -70,7 +71,7 @@ impl S3 {
     fn kill(&mut self) {
         self.process = None;
 
-        // It has no flag for these.
+        // SeaweedFS has no flag for the paths of these sockets.
         for (service, ports) in SERVICES.iter().zip(self.ports.chunks(2)) {
             let _ = fs::remove_file(format!("/tmp/seaweedfs-{service}-grpc-{}.sock", ports[1]));
         }
@@ -83,6 +84,7 @@ impl Drop for S3 {
     }
 }
 
+/// Returns a random number below `limit`.
 fn below(limit: u64) -> u64 {
     RandomState::new().hash_one(0) % limit
 }
@@ -92,6 +94,7 @@ fn write(client: &mut Client) {
     let [key, other] = [(); 2].map(|()| format!("key/{}", below(200)));
     let value = below(u64::MAX).to_string().repeat(1 << below(6));
     let put = Put::new(key.as_bytes(), value.as_bytes());
+
     match below(10) {
         0 => drop(client.delete(key.as_bytes())),
         1 => {
@@ -115,22 +118,26 @@ fn random_revisions_restore_exactly_after_kills_and_across_a_restore_of_the_clus
     let mut cluster = Cluster::start_with(3, &["--keep-revisions", "1000000", "--keep-time", "0"]);
     let endpoints = cluster.endpoints().join(",");
     let start = || archive.start(&endpoints, &["--full-interval", "3s"]);
-    let (mut archiver, mut client) = (start(), cluster.client());
+    let mut archiver = start();
+    let mut client = cluster.client();
+
     // A new SeaweedFS takes no write for its first 15 seconds.
     wait_long("the first upload", || archiver.log().find("starting series"));
     let first = put(&mut client, "first");
     archive.wait_for(first);
     let first = first.max(archive.ranges()[0]["first_revision"].as_u64().unwrap());
 
-    let (is_over, mut writer) = (AtomicBool::new(false), cluster.client());
+    let should_stop = AtomicBool::new(false);
+    let mut writer = cluster.client();
     thread::scope(|scope| {
-        let _stop = StopOnDrop(&is_over);
+        let _stop = StopOnDrop(&should_stop);
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 write(&mut writer);
                 thread::sleep(Duration::from_millis(5));
             }
         });
+
         for _ in 0..sized(2, 20) {
             let offset = below(3);
             for victim in 0..3 {
@@ -152,9 +159,11 @@ fn random_revisions_restore_exactly_after_kills_and_across_a_restore_of_the_clus
             archive.wait_for(revision(&mut client));
         }
     });
+
     let last = put(&mut client, "last");
     let before = archive.wait_for(last);
     assert_eq!(archive.series().len(), 1, "no entry was lost");
+
     let revisions = std::iter::repeat_with(|| first + below(last - first + 1)).take(100);
     let expected: BTreeMap<_, _> = revisions.map(|it| (it, pairs_at(&mut client, it))).collect();
     let at_the_end = archive.restore(&["--at", &before]).unwrap();
@@ -170,6 +179,7 @@ fn random_revisions_restore_exactly_after_kills_and_across_a_restore_of_the_clus
         assert_eq!(restore(&cluster, id, &restored.file).0, Some(0));
     }
     cluster.start_all();
+
     let mut client = cluster.client();
     assert_eq!(restored.pairs(), *pairs);
     archive.wait_for(revision(&mut client));
@@ -187,6 +197,7 @@ fn random_revisions_restore_exactly_after_kills_and_across_a_restore_of_the_clus
         assert_eq!((restored.store.revision().get(), restored.pairs()), (revision, pairs));
     }
     archive.assert_intact();
+
     let (code, _, said) = run(archive.command("list", &[]).env("AWS_SECRET_ACCESS_KEY", "wrong"));
     assert!(code == Some(6) && said.contains("check the credentials"), "{said}");
 }

@@ -11,21 +11,25 @@ use kv_testkit::{TIMEOUT, run, wait_for_ok};
 
 use super::{Archive, put};
 use crate::access::secure::{
-    authority_keys, config, credentials, found, issue, root, wait_for_stage,
+    authority_keys, bootstrap, config, credentials, issue, root, wait_for_stage,
 };
 
 #[test]
 fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
     let archive = Archive::new();
-    let cluster = found(1);
-    let (dir, address) = (credentials(&cluster, 1), cluster.client_address(1));
+    let cluster = bootstrap(1);
+    let dir = credentials(&cluster, 1);
+    let address = cluster.client_address(1);
     let mut client = root(&cluster, 1);
     client.set_password(ROOT, "secret".into()).unwrap();
     client.add_user("ann", Some("hers".into())).unwrap();
-    // Before the full backup, which must then carry the revocation in both forms.
+
+    // This revocation precedes the full backup, which must then carry it in both forms.
     let revoked = issue(&cluster, &mut client, ROOT).1;
     client.change_keyring(KeyringCommand::Revoke { serial: revoked }).unwrap();
-    let (url, ca) = (format!("https://{address}"), dir.join("ca.crt"));
+
+    let url = format!("https://{address}");
+    let ca = dir.join("ca.crt");
     let flags = |user| ["--cacert", ca.to_str().unwrap(), "--user", user];
     let (code, _, said) =
         run(archive.command("run", &flags("ann:hers")).args(["--endpoints", &url]));
@@ -42,6 +46,7 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
         put(&mut connect(config), key)
     };
     put_with_token("by the key of the full backup");
+
     let mut keys = authority_keys(&cluster);
     client.change_keyring(KeyringCommand::Rotate).unwrap();
     wait_for_stage(&mut client, Stage::Trusted);
@@ -50,6 +55,7 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
     let mut client = Client::with_config([&address], new.clone()).unwrap();
     client.change_keyring(KeyringCommand::FinishRotation).unwrap();
     wait_for_stage(&mut client, Stage::Settled);
+
     put(&mut client, "by the new authority");
     archive.wait_for(put_with_token("by a key from the log"));
     archiver.stop();
@@ -65,9 +71,11 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
     let deadline = kv_client::Deadline::after(TIMEOUT);
     let mut connection = kv_client::Connection::open_with(&address, &new, &deadline).unwrap();
     let mut call = LogCall::default();
-    (call.after, call.last) = (Some(0), u64::MAX);
+    call.after = Some(0);
+    call.last = u64::MAX;
     let reply = connection.call(Rpc::Log(Box::new(call)), &deadline).unwrap().reply;
     let RpcReply::Log(log) = reply else { panic!("{reply:?}") };
+
     let token_keys = LogEntry::decode_all(&log.entries).filter_map(|entry| {
         let EntryContent::Command(command) = entry.unwrap().content else { return None };
         match LogCommand::decode(command).unwrap() {
@@ -80,6 +88,7 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
     let are_redacted: Vec<_> =
         token_keys.map(|key| key.expose().starts_with("redacted ")).collect();
     assert!(are_redacted.len() >= 2 && !are_redacted.contains(&false));
+
     let files = archive.objects("/full/").into_iter().map(|it| archive.path(&it));
     let contents = files.chain([restored.file.clone()]).map(|it| fs::read(it).unwrap());
     for bytes in contents.chain([log.entries]) {
@@ -92,7 +101,7 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
 #[test]
 fn a_restore_that_replays_no_entry_is_still_secure() {
     let archive = Archive::new();
-    let cluster = found(1);
+    let cluster = bootstrap(1);
     let revision = put(&mut root(&cluster, 1), "before the full backup");
     let dir = credentials(&cluster, 1);
     let url = format!("https://{}", cluster.client_address(1));

@@ -13,7 +13,7 @@ use kv_testkit::{Cluster, Process, Signal, programs, run, wait_for_ok, wait_unti
 use serde_json::Value;
 
 use super::{Archive, put};
-use crate::access::secure::{config, credentials, found, root};
+use crate::access::secure::{bootstrap, config, credentials, root};
 
 struct Served {
     process: Process,
@@ -136,7 +136,7 @@ fn the_copy_of_a_full_store_accepts_writes() {
 #[test]
 fn a_served_node_has_fresh_credentials_and_exits_with_a_killed_parent() {
     let archive = Archive::new();
-    let cluster = found(1);
+    let cluster = bootstrap(1);
     let mut client = root(&cluster, 1);
     client.set_password(ROOT, "old".into()).unwrap();
     client.add_user("ann", Some("old".into())).unwrap();

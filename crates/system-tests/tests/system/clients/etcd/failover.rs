@@ -10,16 +10,17 @@ use kv_testkit::etcd::{PUT, RANGE, Served, connect, put, range};
 use kv_testkit::http::metrics;
 use kv_testkit::{Cluster, Signal, wait_for};
 
-/// The node to which the client is connected. It lives.
+/// The node to which the client is connected. It is never killed.
 const OWN: usize = 1;
 
-/// etcd would answer some of them with an error, and the client could not know whether they count.
+/// etcd would fail some of these writes, and the client could not know whether they were applied.
 #[test]
 fn no_write_fails_or_counts_twice_when_leaders_die() {
     const ROUNDS: usize = 3;
     const WRITES: i64 = 150;
     let mut served = Served::start(3);
     let mut last = served.put("key", "value").header.unwrap().revision;
+
     for _ in 0..ROUNDS {
         // Leadership can move only to a node that has caught up since its restart.
         served.cluster.wait_until_equal();
@@ -34,7 +35,7 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
         let mut own = connect(&served.cluster, OWN);
         let writes = thread::spawn(move || {
             let write = |_| {
-                // The store does not keep so long an answer for the second copy of a write.
+                // The store does not keep a response of this size for a duplicate of the write.
                 let value = vec![b'v'; 2100].into();
                 let put = PutRequest { value, prev_kv: true, ..put("key", "") };
                 let done: PutResponse = own.call(PUT, &put).unwrap();
@@ -44,10 +45,12 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
             };
             (0..WRITES).map(write).collect::<Vec<_>>()
         });
+
         wait_for("the first write", || {
             (served.range(&range("key", "")).kvs[0].mod_revision > last).then_some(())
         });
         served.cluster.kill(leader);
+
         let revisions = writes.join().unwrap();
         assert!((last + 1..).zip(&revisions).all(|(expected, found)| expected == *found));
         last += WRITES;
@@ -82,6 +85,7 @@ fn a_renewal_at_a_follower_outlives_a_frozen_leader() {
         stream.send(&LeaseKeepAliveRequest { id: 7 });
         stream.receive::<LeaseKeepAliveResponse>().unwrap().unwrap().ttl
     };
+
     assert_eq!(renew(), 1000);
     served.cluster.signal(leader, Signal::STOP);
     assert_eq!(renew(), 1000);
@@ -115,6 +119,7 @@ fn round_trips_are_measured_and_an_election_is_one_leader_change() {
     let address = cluster.client_address(leader % 3 + 1);
     let trips = format!("etcd_network_peer_round_trip_time_seconds_count{{To=\"{leader}\"}}");
     wait_for("a round trip", || (metrics(&address).value(&trips) > 0.5).then_some(()));
+
     cluster.kill(leader);
     cluster.leader();
     let page = wait_for("the next leader", || {

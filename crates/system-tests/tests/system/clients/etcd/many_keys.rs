@@ -48,12 +48,14 @@ fn large_deletions_are_atomic_for_reads_writes_watches_and_restarts() {
     assert_eq!(deleted.deleted, 2_000);
     assert_eq!(served.range(&range("key/01999", "")).count, 0);
     assert_eq!(watch(late).1, before + 1, "a new watch begins behind the deletion");
+
     served.put("key/01999", "new");
     let _: LeaseRevokeResponse = served
         .client
         .call("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: LEASE })
         .unwrap();
     served.cluster.kill(2);
+
     let left = served.range(&range("key/", "key0"));
     assert_eq!((keys(&left), left.kvs[0].version), (vec!["key/01999"], 1));
     let old = served.range(&RangeRequest { revision: before, ..range("key/", "key0") });
@@ -65,18 +67,15 @@ fn large_deletions_are_atomic_for_reads_writes_watches_and_restarts() {
         .map(|number| deletion(number, before + 1))
         .chain([(EventType::Put as i32, numbered_key(1_999), before + 2, false)])
         .chain((2_000..KEYS).map(|number| deletion(number, before + 3)));
+
     let mut seen = Vec::new();
     while seen.len() <= KEYS {
         let response: WatchResponse = early.receive().unwrap().unwrap();
         assert!([0, 2_000, 2_001].contains(&seen.len()), "a revision was divided");
         seen.extend(response.events.into_iter().map(|event| {
             let pair = event.kv.unwrap();
-            (
-                event.r#type,
-                String::from_utf8(pair.key.into()).unwrap(),
-                pair.mod_revision,
-                event.prev_kv.is_some(),
-            )
+            let key = String::from_utf8(pair.key.into()).unwrap();
+            (event.r#type, key, pair.mod_revision, event.prev_kv.is_some())
         }));
     }
     assert!(seen.into_iter().eq(expected));

@@ -21,6 +21,7 @@ fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_othe
     const BATCH: usize = 50;
     let Served { cluster, mut client } = Served::start(1);
     let before = resident_kib(&cluster);
+
     let key = |number: usize| format!("key/{number:04}").into();
     let mut clients = [(); 2].map(|()| {
         // A client sends only while it waits. Without a call, the node could give up on the second
@@ -53,10 +54,12 @@ fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_othe
         assert_eq!(events(&next(&mut reading[number]))[0].2, revision);
         revisions.push(revision);
     }
+
     let taken = resident_kib(&cluster) - before;
     println!("they take {taken} KiB");
     assert!(taken < 300_000, "{taken} KiB");
-    // One of them continues, and has missed nothing.
+
+    // One stalled stream continues, and has missed nothing.
     let mut seen = Vec::new();
     stalled.truncate(1);
     while seen.len() < revisions.len() {
@@ -74,7 +77,9 @@ fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
     }
     served.cluster.set(Setting::MaxAnswerMemory, 4 << 20);
     served.cluster.set(Setting::CacheSize, 1 << 20);
-    let (address, revision) = (served.cluster.client_address(1), whole.start_revision);
+
+    let address = served.cluster.client_address(1);
+    let revision = whole.start_revision;
     let options = r#""key":"YQ==","range_end":"bQ==","prev_kv":true"#;
     let request = format!(r#"{{"create_request":{{{options},"start_revision":{revision}}}}}"#);
     let pause = |_| {
@@ -85,6 +90,7 @@ fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
         }
         watch
     };
+
     let before_kib = resident_kib(&served.cluster);
     let mut paused: Vec<_> = (0..20).map(pause).collect();
     // Each line has 16 MB.
@@ -106,10 +112,12 @@ fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
     const CLIENTS: usize = 8;
     let mut served = filled(Cluster::start(1));
     served.put("small", "value");
+
     // The caches of the node fill with the first list.
     served.range(&all());
     let cluster = &served.cluster;
     let before_bytes = peak_memory_bytes(cluster.pid(1));
+
     // None of these reads its response for now.
     let mut stalled: Vec<_> = (0..CLIENTS).map(|_| begin_json(cluster)).collect();
     thread::scope(|scope| {
@@ -129,6 +137,7 @@ fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
         }
     });
     assert!(finish_json(stalled.remove(0)) == pairs(), "it continues where it has stopped");
+
     // Whole responses would take 300 MB. The allocator keeps some memory for each thread.
     let grown_bytes = peak_memory_bytes(cluster.pid(1)) - before_bytes;
     assert!(grown_bytes < 80 << 20, "{} MiB more", grown_bytes >> 20);

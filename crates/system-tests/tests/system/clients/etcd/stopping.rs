@@ -21,14 +21,17 @@ fn a_request_that_has_begun_is_completed_before_the_leader_hands_over() {
     let leader = cluster.leader();
     let mut client = connect(&cluster, leader);
     let mut streams = client.open_many(PUT, 2).unwrap();
+
     // The response to the second request shows that the node has the head of the first.
     streams[1].send(&put("key", "early"));
     streams[1].finish();
     streams[1].receive::<PutResponse>().unwrap();
+
     begin_stop(&cluster, leader);
     streams[0].send(&put("key", "late"));
     streams[0].finish();
     streams[0].receive::<PutResponse>().unwrap().unwrap();
+
     drop(streams);
     drop(client);
     assert_eq!(cluster.wait_for_exit(leader).code(), Some(0));
@@ -38,11 +41,13 @@ fn a_request_that_has_begun_is_completed_before_the_leader_hands_over() {
 fn put_until_closed(address: &str, count: &AtomicUsize) {
     let socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+
     let body = r#"{"key":"YQ=="}"#;
     let length = body.len();
     let request = format!(
         "POST /v3/kv/put HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}"
     );
+
     let mut reader = BufReader::new(&socket);
     loop {
         (&socket).write_all(request.as_bytes()).unwrap();
@@ -51,6 +56,7 @@ fn put_until_closed(address: &str, count: &AtomicUsize) {
         assert_eq!(head.first().map(String::as_str), Some("HTTP/1.1 200 OK"));
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
         reader.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
+
         count.fetch_add(1, Ordering::Relaxed);
         if head.iter().any(|line| line == "connection: close") {
             return;
@@ -63,7 +69,8 @@ fn busy_json_clients_are_told_to_leave_and_see_no_error() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     for id in [leader % 3 + 1, leader] {
-        let (address, counts) = (cluster.client_address(id), <[AtomicUsize; 4]>::default());
+        let address = cluster.client_address(id);
+        let counts = <[AtomicUsize; 4]>::default();
         thread::scope(|scope| {
             for count in &counts {
                 scope.spawn(|| put_until_closed(&address, count));
@@ -83,11 +90,13 @@ fn a_node_that_stops_removes_its_waiters_from_the_queue() {
     for id in [1, 2] {
         served.grant(id, 600);
     }
+
     let lock = |lease| LockRequest { name: "lock".into(), lease };
     served.client.call::<LockResponse>(LOCK, &lock(1)).unwrap();
     let mut other = connect(&served.cluster, 3);
     let waiter = thread::spawn(move || other.call::<LockResponse>(LOCK, &lock(2)));
     wait_for("the waiter", || (served.range(&range("lock/", "lock0")).count == 2).then_some(()));
+
     served.cluster.signal(3, Signal::TERM);
     assert_eq!(waiter.join().unwrap(), Err(failure(14, "etcdserver: server stopped")));
     assert_eq!(keys(&served.range(&range("lock/", "lock0"))), ["lock/1"]);

@@ -22,15 +22,17 @@ fn a_node_has_threads_for_the_cores_that_it_may_use() {
 
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
-    let (allowed, cores) = (allowed.trim(), thread::available_parallelism().unwrap().get().min(32));
+    let allowed = allowed.trim();
+    let cores = thread::available_parallelism().unwrap().get().min(32);
     let first = allowed.split([',', '-']).next().unwrap();
+
     for (list, flag, expected) in [
         (allowed, None, [cores, cores.div_ceil(2)]),
         (first, None, [1, 1]),
         (first, Some("--client-threads=5"), [5, 3]),
     ] {
-        let folder = TempDir::new().unwrap();
-        let (server, _) = single_node(folder.path());
+        let directory = TempDir::new().unwrap();
+        let (server, _) = single_node(directory.path());
         let mut taskset = programs::command("taskset");
         taskset.args(["-c", list]);
         let mut child = Process::start_server(programs::wrap(taskset, &server).args(flag));
@@ -50,6 +52,7 @@ fn the_writes_of_all_threads_count_once_and_reach_watchers_in_order_when_the_lea
     let follower = leader % 3 + 1;
     let mut watchers = [(); 2].map(|()| connect(&cluster, follower));
     let streams = watchers.each_mut().map(watch::watch_all);
+
     let writers = (0..WRITERS).map(|writer| {
         let mut client = connect(&cluster, follower);
         let put = PutRequest { key: writer.to_string().into(), prev_kv: true, ..put("", "value") };
@@ -60,7 +63,9 @@ fn the_writes_of_all_threads_count_once_and_reach_watchers_in_order_when_the_lea
             }
         })
     });
-    let (writers, mut victim): (Vec<_>, _) = (writers.collect(), Some(leader));
+    let writers: Vec<_> = writers.collect();
+
+    let mut victim = Some(leader);
     for (mut stream, first) in streams {
         let mut last = first;
         while last < first + WRITERS * WRITES {
@@ -73,6 +78,7 @@ fn the_writes_of_all_threads_count_once_and_reach_watchers_in_order_when_the_lea
             }
         }
     }
+
     for writer in writers {
         writer.join().unwrap();
     }

@@ -1,8 +1,8 @@
 //! Decides whether a history is linearizable, without a search.
 //!
-//! Every answer names a revision, so there is only one possible order: by revision, and the call
+//! Every response names a revision, so there is only one possible order: by revision, and the call
 //! that made a revision before those that found it. The history is right if a plain map gives the
-//! same answers in this order, and no call comes before one that had ended when it began.
+//! same responses in this order, and no call comes before one that had ended when it began.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +41,7 @@ pub(super) fn check(mut calls: Vec<Call>) -> Result<Vec<Change>, String> {
         revision: Revision::FRESH,
         ..Model::default()
     };
+
     let mut latest_begin = Duration::ZERO;
     for call in calls {
         if call.ended < latest_begin {
@@ -50,6 +51,7 @@ pub(super) fn check(mut calls: Vec<Call>) -> Result<Vec<Change>, String> {
         if !may_be_stale(&call.action) {
             latest_begin = latest_begin.max(call.began);
         }
+
         let reply = model.apply(&call.action);
         if (model.revision, &reply) != (call.revision, &call.reply) {
             return Err(format!("expected {reply:?} at {}, found {call:?}", model.revision));
@@ -83,7 +85,7 @@ struct Model {
 impl Model {
     fn apply(&mut self, action: &Action) -> OperationReply {
         let reply = match action {
-            Action::Operation(operation) => self.carry_out(operation),
+            Action::Operation(operation) => self.execute(operation),
             Action::Revoke(lease) => self.delete(|pair| pair.lease == Some(*lease), false),
         };
         if changes(&reply) {
@@ -93,7 +95,7 @@ impl Model {
         reply
     }
 
-    fn carry_out(&mut self, operation: &Operation<'_>) -> OperationReply {
+    fn execute(&mut self, operation: &Operation<'_>) -> OperationReply {
         match operation {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => {
@@ -104,7 +106,7 @@ impl Model {
             Operation::Transaction(transaction) => {
                 let holds = transaction.compare.iter().all(|compare| self.holds(compare));
                 let branch = if holds { &transaction.then } else { &transaction.otherwise };
-                let replies = branch.iter().map(|operation| self.carry_out(operation)).collect();
+                let replies = branch.iter().map(|operation| self.execute(operation)).collect();
                 OperationReply::Transaction(TransactionReply::new(holds, replies))
             }
             other => panic!("no client sends {other:?}"),
@@ -112,7 +114,8 @@ impl Model {
     }
 
     fn put(&mut self, put: &Put<'_>) -> OperationReply {
-        let (old, revision) = (self.keys.get(put.key), self.revision.next());
+        let old = self.keys.get(put.key);
+        let revision = self.revision.next();
         let pair = KeyValue {
             key: put.key.into(),
             value: put.value.unwrap().into(),
@@ -121,6 +124,7 @@ impl Model {
             version: old.map_or(1, |old| old.version + 1),
             lease: if let LeaseChange::Attach(lease) = put.lease { Some(lease) } else { None },
         };
+
         self.changes.push((revision, pair.key.clone(), Some(pair.clone())));
         let prev = self.keys.insert(pair.key.clone(), pair).filter(|_| put.prev);
         OperationReply::Put(PutReply { prev })
@@ -132,6 +136,7 @@ impl Model {
             self.keys.remove(&pair.key);
             self.changes.push((self.revision.next(), pair.key.clone(), None));
         }
+
         let deleted = gone.len() as u64;
         OperationReply::Delete(DeleteReply { deleted, prev: if prev { gone } else { Vec::new() } })
     }
@@ -158,19 +163,23 @@ impl Model {
 fn wrong_histories_are_rejected() {
     // Two puts, with a read before, between and after them. No two calls overlap.
     let mut model = Model { revision: Revision::FRESH, ..Model::default() };
-    let (get, put) = (|| Range::key("key").into(), |value| Put::new(b"key", value).into());
+    let get = || Range::key("key").into();
+    let put = |value| Put::new(b"key", value).into();
     let operations = [get(), put(b"1"), get(), put(b"2"), get()];
     let right = (0..).zip(operations).map(|(second, operation)| {
-        let (action, began) = (Action::Operation(operation), Duration::from_secs(second));
+        let action = Action::Operation(operation);
+        let began = Duration::from_secs(second);
         let reply = model.apply(&action);
         Call { action, began, ended: began, revision: model.revision, reply }
     });
     let right: Vec<Call> = right.collect();
+
     let accepts = |change: fn(&mut Vec<Call>)| {
         let mut calls = right.clone();
         change(&mut calls);
         check(calls).is_ok()
     };
+
     assert!(accepts(|_| ()));
     assert!(accepts(|calls| calls[2].ended = Duration::MAX), "a slow answer");
     assert!(

@@ -1,5 +1,5 @@
 //! Operations of all kinds on a few keys are linearizable, while leaders are killed, paused and cut
-//! off, and answers are lost.
+//! off, and responses are lost.
 
 mod checker;
 
@@ -19,7 +19,7 @@ use kv_testkit::faults::{Fault, Uplink};
 use kv_testkit::workload::{StopOnDrop, sized};
 use kv_testkit::{Cluster, TIMEOUT, wait_for_more, wait_for_ok};
 
-use super::unknown_outcomes::{BRIEFLY, call_or_settle};
+use super::unknown_outcomes::{SHORT_TIMEOUT, call_or_settle};
 use checker::{Action, Call, check};
 
 const WORDS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
@@ -29,16 +29,16 @@ struct History {
     calls: Mutex<Vec<Call>>,
     /// The number of calls of the clients that write.
     progress: AtomicU64,
-    is_over: AtomicBool,
+    should_stop: AtomicBool,
 }
 
 impl History {
-    /// Makes a call. If it was carried out, records it and returns its revision.
+    /// Makes a call. If it was executed, records it and returns its revision.
     fn call(&self, kv: &Kv, action: Action) -> Option<Revision> {
         let began = self.start.elapsed();
         let Answer { header, reply } =
             match call_or_settle(kv, |kv| send(kv, &action)).map_err(|it| *it) {
-                Ok(answer) | Err(Resolution::Applied(answer)) => answer,
+                Ok(response) | Err(Resolution::Applied(response)) => response,
                 Err(Resolution::NotApplied) => return None,
                 Err(Resolution::Failed(kv_proto::RpcError::Compacted { asked, compacted }))
                     if asked < compacted =>
@@ -47,6 +47,7 @@ impl History {
                 }
                 Err(other) => panic!("{action:?}: {other:?}"),
             };
+
         let reply = match reply {
             RpcReply::Put(put) => OperationReply::Put(put),
             RpcReply::Delete(delete) => OperationReply::Delete(delete),
@@ -57,14 +58,16 @@ impl History {
             }
             other => panic!("{action:?}: {other:?}"),
         };
-        let (ended, revision) = (self.start.elapsed(), header.revision);
+
+        let ended = self.start.elapsed();
+        let revision = header.revision;
         self.calls.lock().unwrap().push(Call { action, began, ended, revision, reply });
         Some(revision)
     }
 
-    fn goes_on_after(&self, pause_millis: u64) -> bool {
+    fn continues_after(&self, pause_millis: u64) -> bool {
         thread::sleep(Duration::from_millis(pause_millis));
-        !self.is_over.load(Ordering::Relaxed)
+        !self.should_stop.load(Ordering::Relaxed)
     }
 
     fn work(&self, kv: &Kv) {
@@ -75,8 +78,10 @@ impl History {
                 other => panic!("{other:?}"),
             }
         };
-        let (mut lease, mut seen) = (grant(), Revision::FRESH);
-        while self.goes_on_after(sized(10, 1)) {
+
+        let mut lease = grant();
+        let mut seen = Revision::FRESH;
+        while self.continues_after(sized(10, 1)) {
             let action = draw(lease, seen);
             let ends_lease = matches!(action, Action::Revoke(_));
             let Some(revision) = self.call(kv, action) else { continue };
@@ -89,10 +94,10 @@ impl History {
     }
 
     /// Begins every read at the same node. Writers leave a deposed leader, and so would miss its
-    /// stale answers.
+    /// stale responses.
     fn read_at(&self, address: &str) {
-        while self.goes_on_after(sized(40, 10)) {
-            let kv = Kv::with_options([address], Options { timeout: BRIEFLY }).unwrap();
+        while self.continues_after(sized(40, 10)) {
+            let kv = Kv::with_options([address], Options { timeout: SHORT_TIMEOUT }).unwrap();
             self.call(&kv, Action::Operation(Range::prefix(b"").into()));
         }
     }
@@ -104,7 +109,8 @@ fn pick<T: Copy>(among: &[T]) -> T {
 
 /// Returns a random action of a client that has this lease, and has seen this revision.
 fn draw(lease: LeaseId, seen: Revision) -> Action {
-    let (key, other) = (pick(&WORDS[..3]), pick(&WORDS[3..]));
+    let key = pick(&WORDS[..3]);
+    let other = pick(&WORDS[3..]);
     let put = |key| {
         let lease = pick(&[LeaseChange::Detach, LeaseChange::Attach(lease)]);
         Operation::Put(Put { lease, prev: pick(&[false, true]), ..Put::new(key, pick(&WORDS)) })
@@ -115,10 +121,12 @@ fn draw(lease: LeaseId, seen: Revision) -> Action {
     };
     let list = |consistency, revision| {
         let mut all = Range::prefix(b"");
-        (all.options.consistency, all.options.revision) = (consistency, revision);
+        all.options.consistency = consistency;
+        all.options.revision = revision;
         Operation::from(all)
     };
     let all = || Operation::from(Range::prefix(b""));
+
     Action::Operation(match pick(&[0, 0, 0, 1, 2, 2, 3, 4, 5, 6, 7]) {
         0 => put(pick(&WORDS)),
         1 => Delete { key, range_end: pick(&[b"", other]), prev: true }.into(),
@@ -136,9 +144,10 @@ fn draw(lease: LeaseId, seen: Revision) -> Action {
 }
 
 fn send(kv: &Kv, action: &Action) -> Result<Answer<RpcReply>, Error> {
-    fn any<T, R: Into<RpcReply>>(answer: Answer<T>, kind: fn(T) -> R) -> Answer<RpcReply> {
-        Answer { header: answer.header, reply: kind(answer.reply).into() }
+    fn any<T, R: Into<RpcReply>>(response: Answer<T>, kind: fn(T) -> R) -> Answer<RpcReply> {
+        Answer { header: response.header, reply: kind(response.reply).into() }
     }
+
     Ok(match action {
         Action::Revoke(id) => {
             any(kv.change_leases(&LeaseCommand::Revoke { id: *id })?, RpcReply::Lease)
@@ -157,15 +166,19 @@ fn send(kv: &Kv, action: &Action) -> Result<Answer<RpcReply>, Error> {
 fn all_operations_are_linearizable_while_leaders_are_killed_paused_and_cut_off() {
     let (rounds, calls_between) = sized((1, 60), (8, 400));
     let mut cluster = Cluster::start_with_relays();
-    let (kv, uplink) = (cluster.kv(), Uplink::to(cluster.endpoints()));
+    let kv = cluster.kv();
+    let uplink = Uplink::to(cluster.endpoints());
     uplink.lose_responses(29);
+
     let history = &History {
         start: Instant::now(),
         calls: Mutex::default(),
         progress: AtomicU64::new(0),
-        is_over: AtomicBool::new(false),
+        should_stop: AtomicBool::new(false),
     };
-    let (mut watcher, mut reported) = (kv.watch(Watch::prefix(b"")).unwrap(), Vec::new());
+
+    let mut watcher = kv.watch(Watch::prefix(b"")).unwrap();
+    let mut reported = Vec::new();
     let mut catch_up = || {
         let now = kv.revision().unwrap();
         while watcher.next_revision() <= now {
@@ -175,24 +188,27 @@ fn all_operations_are_linearizable_while_leaders_are_killed_paused_and_cut_off()
         }
         now
     };
+
     thread::scope(|scope| {
-        let _over = StopOnDrop(&history.is_over);
+        let _stop = StopOnDrop(&history.should_stop);
         for address in [1, 2, 3].map(|id| cluster.client_address(id)) {
-            let shared = uplink.kv(BRIEFLY);
+            let shared = uplink.kv(SHORT_TIMEOUT);
             for kv in [shared.clone(), shared] {
                 scope.spawn(move || history.work(&kv));
             }
             scope.spawn(move || history.read_at(&address));
         }
+
         let some_calls = || wait_for_more(&history.progress, calls_between);
         some_calls();
         for fault in Fault::ALL.repeat(rounds) {
             cluster.fail_leader(fault, some_calls);
-            // No answer depends on whether this succeeds.
+            // No response depends on whether this succeeds.
             let _ = kv.compact(Compact::Revision(catch_up()));
             some_calls();
         }
     });
+
     catch_up();
     let calls = history.calls.lock().unwrap().clone();
     println!("{} calls, {} answers lost", calls.len(), uplink.lost_responses());

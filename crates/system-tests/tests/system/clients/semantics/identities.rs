@@ -1,4 +1,4 @@
-//! Writes that can be repeated. [`crate::clients::repeats`] has the client library's part.
+//! Idempotent writes. [`crate::clients::retries`] has the client library's part.
 
 use kv_proto::write_id::MAX_UNANSWERED;
 use kv_proto::{Command, Error, Put, Rpc, RpcReply, Write, WriteId, WriteOutcome};
@@ -11,8 +11,8 @@ fn rules_of_identities() {
         Cluster::start(3),
         &[
             an_identity_reaches_only_so_far,
-            a_copy_gets_the_first_answer_also_from_the_next_leader,
-            a_copy_gets_the_first_error,
+            a_duplicate_gets_the_first_response_also_from_the_next_leader,
+            a_duplicate_gets_the_first_error,
             large_pairs_are_not_kept,
             an_outcome_is_kept_until_the_client_has_it,
             not_applied_is_final,
@@ -27,7 +27,8 @@ fn swap(key: &str) -> Vec<u8> {
 }
 
 fn numbered(mut identity: WriteId, number: u64, lowest_unanswered: u64) -> WriteId {
-    (identity.number, identity.lowest_unanswered) = (number, lowest_unanswered);
+    identity.number = number;
+    identity.lowest_unanswered = lowest_unanswered;
     identity
 }
 
@@ -35,7 +36,7 @@ fn send(servers: &Servers, identity: WriteId, key: &str) -> Response {
     servers.ask(&Rpc::WriteOnce(identity, &swap(key)))
 }
 
-/// Asks for the outcome and sends a copy. Both have the same answer, and change nothing.
+/// Asks for the outcome and sends a duplicate. Both get the same response, and change nothing.
 fn again(servers: &Servers, identity: WriteId, key: &str) -> Response {
     let before = servers.revision();
     let outcome = servers.ask(&Rpc::Outcome(identity));
@@ -45,34 +46,38 @@ fn again(servers: &Servers, identity: WriteId, key: &str) -> Response {
 }
 
 #[track_caller]
-fn assert_outcome(answer: Response, outcome: WriteOutcome) {
-    assert_eq!(answer.unwrap().1, RpcReply::Outcome(outcome));
+fn assert_outcome(response: Response, outcome: WriteOutcome) {
+    assert_eq!(response.unwrap().1, RpcReply::Outcome(outcome));
 }
 
 fn an_identity_reaches_only_so_far(servers: &mut Servers) {
     let ahead = |by: u64| send(servers, numbered(servers.identity(), 1 + by, 1), "key");
     ahead(MAX_UNANSWERED).unwrap();
     assert_rejected(ahead(MAX_UNANSWERED + 1), "10000");
+
     let lasting = servers.identity_until(HOUR_MILLIS);
     assert_rejected(send(servers, lasting, "key"), "120 s");
 }
 
-fn a_copy_gets_the_first_answer_also_from_the_next_leader(servers: &mut Servers) {
+fn a_duplicate_gets_the_first_response_also_from_the_next_leader(servers: &mut Servers) {
     servers.put("key", &"v".repeat(1000));
     let identity = servers.identity();
     let first = send(servers, identity, "key").unwrap();
     servers.put("key", "later");
+
     servers.cluster.kill_all();
     servers.cluster.start_all();
     servers.wait_for_recovery();
+
     assert_eq!(again(servers, identity, "key"), Ok(first));
 }
 
-fn a_copy_gets_the_first_error(servers: &mut Servers) {
+fn a_duplicate_gets_the_first_error(servers: &mut Servers) {
     let touch =
         encoded(&Write::Command(Command::Put(Put { value: None, ..Put::new(b"new", b"") })));
     let write = Rpc::WriteOnce(servers.identity(), &touch);
     assert_eq!(servers.ask(&write), Err(Error::KeyNotFound));
+
     servers.put("new", "");
     assert_eq!(servers.ask(&write), Err(Error::KeyNotFound));
 }
@@ -87,11 +92,12 @@ fn large_pairs_are_not_kept(servers: &mut Servers) {
 
 fn an_outcome_is_kept_until_the_client_has_it(servers: &mut Servers) {
     let first = servers.identity();
-    let answer = send(servers, first, "key").unwrap();
+    let response = send(servers, first, "key").unwrap();
     send(servers, numbered(first, 3, 1), "key").unwrap();
-    assert_eq!(again(servers, first, "key"), Ok(answer));
+    assert_eq!(again(servers, first, "key"), Ok(response));
+
     send(servers, numbered(first, 4, 4), "key").unwrap();
-    // The second one has never arrived.
+    // Write 1 was applied, and write 2 was never sent.
     for number in [1, 2] {
         assert_outcome(again(servers, numbered(first, number, 1), "key"), WriteOutcome::Forgotten);
     }
@@ -103,14 +109,15 @@ fn not_applied_is_final(servers: &mut Servers) {
 
 fn after_its_until_a_write_is_known_but_never_applied(servers: &mut Servers) {
     let applied = servers.identity_until(servers.cluster.store_time() + 5000);
-    let answer = send(servers, applied, "key").unwrap();
-    assert!(matches!(answer.1, RpcReply::Put(_)), "{answer:?}");
+    let response = send(servers, applied, "key").unwrap();
+    assert!(matches!(response.1, RpcReply::Put(_)), "{response:?}");
 
     let until_millis = applied.until_millis;
-    // The end of this lease makes the clock tick.
+    // The expiry of this lease makes the clock tick.
     servers.grant(6000);
     wait_for("the time to pass", || (servers.cluster.store_time() > until_millis).then_some(()));
-    assert_eq!(again(servers, applied, "key"), Ok(answer));
+    assert_eq!(again(servers, applied, "key"), Ok(response));
+
     let late = servers.identity_until(until_millis);
     assert_outcome(send(servers, late, "late"), WriteOutcome::NotApplied);
     assert_eq!(servers.get("late"), None);

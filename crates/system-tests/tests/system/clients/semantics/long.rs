@@ -16,7 +16,7 @@ fn rules_of_large_numbers() {
         Cluster::start(3),
         &[
             a_tick_leaves_leases_to_the_next_one_after_ten_thousand_keys,
-            outcomes_without_room_refuse_new_identities_but_no_renewal,
+            outcomes_without_space_reject_new_identities_but_no_renewal,
         ],
     );
 }
@@ -27,7 +27,7 @@ fn an_idle_store_ticks_while_an_outcome_waits_for_time_to_pass() {
         Cluster::start(3),
         &[|servers| {
             servers.put("key", "");
-            // Nothing can be seen before this, and waiting for an event has a limit.
+            // The first tick is due after 30 seconds, which would use up the wait's timeout.
             std::thread::sleep(Duration::from_secs(29));
             wait_for("a tick", || (servers.cluster.store_time() >= 30_000).then_some(()));
         }],
@@ -59,21 +59,24 @@ fn a_tick_leaves_leases_to_the_next_one_after_ten_thousand_keys(servers: &mut Se
         let keys: Vec<_> = (0..100).map(|number| format!("leased/{part}/{number}")).collect();
         let puts: Vec<_> = keys.iter().map(|key| leased(key.as_bytes(), *lease).into()).collect();
         servers.transaction(Transaction::new([], puts)).unwrap();
-        // Both end at the same time.
+        // Renewed together, both leases expire at the same time.
         servers.write(&Write::Lease(LeaseCommand::Renew { ids: ids.clone() })).unwrap();
     }
-    let (before, kv) = (servers.revision(), servers.cluster.kv());
+
+    let before = servers.revision();
+    let kv = servers.cluster.kv();
     wait_for("their end", || (kv.count("leased/") == Ok(0)).then_some(()));
     assert_eq!(servers.revision(), before.next().next());
 }
 
-fn outcomes_without_room_refuse_new_identities_but_no_renewal(servers: &mut Servers) {
+fn outcomes_without_space_reject_new_identities_but_no_renewal(servers: &mut Servers) {
     let lease = servers.grant(HOUR_MILLIS);
     let swap =
         encoded(&Write::Command(Command::Put(Put { prev: true, ..Put::new(b"key", &[0; 1900]) })));
     let first = servers.identity();
-    let answer = servers.ask(&Rpc::WriteOnce(first, &swap));
-    let is_refused = |_| {
+    let response = servers.ask(&Rpc::WriteOnce(first, &swap));
+
+    let is_rejected = |_| {
         let mut leader =
             RawClient::greeted(&servers.cluster.client_address(servers.cluster.leader()));
         let mut frames = Vec::new();
@@ -82,12 +85,14 @@ fn outcomes_without_room_refuse_new_identities_but_no_renewal(servers: &mut Serv
             RpcRequest::new(id, 30_000, write).write(&mut frames).unwrap();
         }
         leader.send(&frames);
-        let answers = (0..100)
+
+        let responses = (0..100)
             .map(|_| RpcResponse::decode(&leader.receive().unwrap()).unwrap().into_result());
-        answers.filter(|answer| *answer == Err(kv_proto::RpcError::Busy)).count() == 100
+        responses.filter(|response| *response == Err(kv_proto::RpcError::Busy)).count() == 100
     };
-    assert!((0..500).any(is_refused), "there is no limit");
-    assert_eq!(servers.ask(&Rpc::WriteOnce(first, &swap)), answer);
+    assert!((0..500).any(is_rejected), "there is no limit");
+
+    assert_eq!(servers.ask(&Rpc::WriteOnce(first, &swap)), response);
     let (_, renewed) =
         servers.write(&Write::Lease(LeaseCommand::Renew { ids: vec![lease] })).unwrap();
     assert_eq!(renewed, RpcReply::Lease(LeaseReply::Renewed { ttl_millis: vec![HOUR_MILLIS] }));

@@ -15,17 +15,17 @@ use tempfile::TempDir;
 
 use super::start_with_separate_stdout;
 
-/// Returns the command of a server with these flags, and a data directory in `folder`.
-fn with_flags(folder: &Path, flags: &[&str]) -> Command {
+/// Returns the command of a server with these flags, and a data directory in `directory`.
+fn with_flags(directory: &Path, flags: &[&str]) -> Command {
     // Some of the flags only contradict the default timing, which `server` would replace.
     let mut command = programs::command(programs::path("kv-server"));
-    command.arg("--data-dir").arg(folder.join("data")).args(flags);
+    command.arg("--data-dir").arg(directory.join("data")).args(flags);
     command
 }
 
 #[test]
 fn contradicting_flags_are_named_with_their_values_and_exit_2() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let cases: [(&[&str], &[&str]); 10] = [
         (&["--frobnicate"], &["--frobnicate"]),
         (&["--node-id", "x"], &["--node-id", "'x'"]),
@@ -41,49 +41,56 @@ fn contradicting_flags_are_named_with_their_values_and_exit_2() {
             &["127.0.0.1:8081", "overlaps"],
         ),
     ];
+
     for (flags, words) in cases {
-        let (code, said) = rejected(&mut with_flags(folder.path(), flags));
+        let (code, said) = rejected(&mut with_flags(directory.path(), flags));
         assert_eq!(code, Some(2), "{flags:?}: {said}");
         for word in words {
             assert!(said.contains(word), "{flags:?} does not say {word}: {said}");
         }
     }
-    assert!(!folder.path().join("data").exists(), "a refused server made a data directory");
+    assert!(!directory.path().join("data").exists(), "a refused server made a data directory");
 }
 
 #[test]
 fn a_port_in_use_is_named() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().to_string();
     let free = free_address();
+
     for flags in
         [["--bind", &free, "--client-bind", &taken], ["--bind", &taken, "--client-bind", &free]]
     {
-        let (code, said) = rejected(&mut with_flags(folder.path(), &flags));
+        let (code, said) = rejected(&mut with_flags(directory.path(), &flags));
         assert_eq!(code, Some(1), "{said}");
         assert!(said.contains(&taken) && said.contains("use"), "{said}");
-        assert!(!folder.path().join("data").exists(), "it opened its data before it could serve");
+        assert!(
+            !directory.path().join("data").exists(),
+            "it opened its data before it could serve"
+        );
     }
 }
 
 /// A server that cannot write its error must not panic, which would change the exit code.
 #[test]
-fn a_refusal_has_its_exit_code_even_if_the_error_cannot_be_written() {
-    let folder = TempDir::new().unwrap();
+fn a_failed_start_has_its_exit_code_even_if_the_error_cannot_be_written() {
+    let directory = TempDir::new().unwrap();
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
-    let mut command = with_flags(folder.path(), &["--heartbeat-interval", "80ms"]);
+    let mut command = with_flags(directory.path(), &["--heartbeat-interval", "80ms"]);
     assert_eq!(command.stderr(full).status().unwrap().code(), Some(2));
 }
 
 #[test]
-fn a_second_server_on_the_same_directory_is_refused_and_the_first_continues() {
-    let folder = TempDir::new().unwrap();
-    let (mut command, port) = single_node(folder.path());
+fn a_second_server_on_the_same_directory_is_rejected_and_the_first_continues() {
+    let directory = TempDir::new().unwrap();
+    let (mut command, port) = single_node(directory.path());
     let mut first = Process::start_server(&mut command);
-    let (code, said) = rejected(single_node(folder.path()).0.arg("--verbose"));
+
+    let (code, said) = rejected(single_node(directory.path()).0.arg("--verbose"));
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("in use by another process"), "{said}");
+
     let mut client =
         Client::new([format!("127.0.0.1:{port}")], Options { timeout: TIMEOUT }).unwrap();
     client.put(b"still", b"here").unwrap();
@@ -115,7 +122,7 @@ fn corrupt(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
-fn a_directory_of_another_node_or_cluster_is_refused_and_unchanged() {
+fn a_directory_of_another_node_or_cluster_is_rejected_and_unchanged() {
     let mut cluster = stopped_node();
     let before = contents(&cluster.data_dir(1));
     let own = &cluster.raft_address(1);
@@ -124,6 +131,7 @@ fn a_directory_of_another_node_or_cluster_is_refused_and_unchanged() {
         (&["--cluster", &others.join(","), "--bind", &others[0]], &others[1]),
         (&["--node-id", "2"], "founded as"),
     ];
+
     for (flags, word) in cases {
         cluster.set_member_flags(1, flags);
         let said = start_error(&cluster);
@@ -133,24 +141,26 @@ fn a_directory_of_another_node_or_cluster_is_refused_and_unchanged() {
 }
 
 #[test]
-fn a_directory_of_another_format_version_is_refused_and_unchanged() {
+fn a_directory_of_another_format_version_is_rejected_and_unchanged() {
     let cluster = stopped_node();
     // The changed byte is the version of the format.
     corrupt(&cluster.data_dir(1).join("meta"), |bytes| bytes[8] ^= 0xff);
     let before = contents(&cluster.data_dir(1));
+
     let said = start_error(&cluster);
     assert!(said.contains("meta"), "{said}");
     assert_eq!(contents(&cluster.data_dir(1)), before, "the directory was changed");
 }
 
 #[test]
-fn a_damaged_log_is_refused_with_the_command_to_examine_it_and_unchanged() {
+fn a_damaged_log_is_rejected_with_the_command_to_examine_it_and_unchanged() {
     let cluster = stopped_node();
     // Nothing tells which entries the last record had, so the state cannot replace it.
     corrupt(&cluster.data_dir(1).join("00000001.log"), |bytes| {
         *bytes.iter_mut().rfind(|it| **it != 0).unwrap() ^= 1;
     });
     let before = contents(&cluster.data_dir(1));
+
     let said = start_error(&cluster);
     assert!(said.contains("00000001.log is damaged at byte "), "{said}");
     assert!(said.contains("kv-server log inspect"), "{said}");
@@ -180,17 +190,19 @@ fn a_damaged_state_file_is_created_again_from_a_complete_log() {
     cluster.stop(1);
 }
 
-/// Returns the command of a server that runs in `folder`, as a user to whom file permissions apply.
-fn unprivileged_server(folder: &Path) -> Command {
+/// Returns a server command that runs in `directory`, as a user to whom file permissions apply.
+fn unprivileged_server(directory: &Path) -> Command {
     const NOBODY: u32 = 65534;
+
     // That user may have no access to the target directory. A copy that this process writes could
     // still be open in a child of another test, and could then not be executed.
-    let copy = folder.join("kv-server");
+    let copy = directory.join("kv-server");
     let installed = Command::new("install").arg(server().get_program()).arg(&copy).status();
     assert!(installed.unwrap().success());
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).unwrap();
+
     let mut command = programs::command(copy);
-    command.current_dir(folder);
+    command.current_dir(directory);
     if rustix::process::geteuid().is_root() {
         command.uid(NOBODY).gid(NOBODY);
     }
@@ -199,18 +211,18 @@ fn unprivileged_server(folder: &Path) -> Command {
 
 #[test]
 fn a_path_that_is_no_directory_or_not_writable_is_named() {
-    let folder = TempDir::new().unwrap();
-    let file = folder.path().join("data");
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("data");
     fs::write(&file, "not a directory").unwrap();
     let binds = ["--bind", &free_address(), "--client-bind", &free_address()];
-    let (code, said) = rejected(&mut with_flags(folder.path(), &binds));
+    let (code, said) = rejected(&mut with_flags(directory.path(), &binds));
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("data"), "{said}");
 
-    let sealed = folder.path().join("sealed");
+    let sealed = directory.path().join("sealed");
     fs::create_dir(&sealed).unwrap();
     fs::set_permissions(&sealed, fs::Permissions::from_mode(0o500)).unwrap();
-    let mut command = unprivileged_server(folder.path());
+    let mut command = unprivileged_server(directory.path());
     let (code, said) = rejected(command.args(binds).args(["--data-dir", "sealed/data"]));
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains("sealed") && said.contains("ermission denied"), "{said}");
@@ -227,8 +239,8 @@ fn both_signals_stop_a_server_with_exit_0() {
     }
 }
 
-fn contents(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    let mut files: Vec<_> = fs::read_dir(folder)
+fn contents(directory: &Path) -> Vec<(String, Vec<u8>)> {
+    let mut files: Vec<_> = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap())
         .map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap()))

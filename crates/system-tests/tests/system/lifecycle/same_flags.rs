@@ -14,14 +14,15 @@ use kv_proto::{MemberCommand, NewMember};
 use kv_testkit::{Cluster, Need, TIMEOUT, free_address, require, run, wait_for};
 
 use crate::lifecycle::fixtures::{
-    PRECIOUS, assert_follows, assert_is_back, bootstrap, etcd_client, found_second_cluster,
-    founded_by_three, grown_to_three, has_key, timeline, unstarted,
+    PRECIOUS, assert_follows, assert_is_back, bootstrap, bootstrap_second_cluster,
+    bootstrapped_by_three, etcd_client, grown_to_three, has_key, timeline, unstarted,
 };
 
 #[test]
 fn each_node_of_a_grown_cluster_rejoins_on_an_empty_directory() {
     let mut cluster = grown_to_three();
     let original = timeline(&cluster, 2).unwrap();
+
     for (at, id) in [(1, 1), (3, 3)] {
         cluster.wipe(at);
         cluster.spawn(at);
@@ -39,6 +40,7 @@ fn a_removed_node_that_knows_the_lost_directory_does_not_stop_a_rejoined_one() {
     cluster.wait_for_voters(&[2, 3, 4]);
     cluster.set_member_flags(3, &["--join", &cluster.contacts(&[2])]);
     cluster.unlist(1);
+
     // The removed node must call before the other has caught up, which takes a few attempts.
     for _ in 0..4 {
         cluster.wipe(3);
@@ -54,8 +56,9 @@ fn a_removed_node_that_knows_the_lost_directory_does_not_stop_a_rejoined_one() {
 #[test]
 fn a_second_cluster_without_client_writes_is_discarded_by_the_same_process() {
     let mut cluster = grown_to_three();
-    let first = found_second_cluster(&mut cluster);
+    let first = bootstrap_second_cluster(&mut cluster);
     assert!(!has_key(&cluster, 1, PRECIOUS));
+
     cluster.spawn(2);
     cluster.spawn(3);
     wait_for("the first timeline", || (timeline(&cluster, 1)? == first).then_some(()));
@@ -67,7 +70,8 @@ fn a_client_of_the_first_cluster_does_not_write_to_the_second() {
     let mut cluster = grown_to_three();
     let mut client = cluster.client_with_timeout(Duration::from_secs(5));
     client.put(b"before", b"").unwrap();
-    found_second_cluster(&mut cluster);
+
+    bootstrap_second_cluster(&mut cluster);
     client.put(b"after", b"").unwrap_err();
     assert!(!has_key(&cluster, 1, b"after"));
 }
@@ -88,8 +92,8 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn all_nodes_of_a_founded_cluster_move_repeatedly() {
-    let mut cluster = founded_by_three();
+fn all_nodes_of_a_bootstrapped_cluster_move_repeatedly() {
+    let mut cluster = bootstrapped_by_three();
     for _ in 0..3 {
         relocate_all(&mut cluster);
         let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
@@ -114,14 +118,16 @@ fn all_nodes_of_a_grown_cluster_move_repeatedly() {
 
 #[test]
 fn a_node_that_was_down_while_all_others_were_replaced_catches_up() {
-    let mut cluster = founded_by_three();
+    let mut cluster = bootstrapped_by_three();
     cluster.kill(1);
+
     for (old, contact, voters) in [(2, 3, [1, 3, 4]), (3, 4, [1, 4, 5])] {
         cluster.join(&[contact], &["--replace", &old.to_string()]);
         cluster.unlist(old);
         cluster.wait_for_voters(&voters);
         cluster.kill(old);
     }
+
     cluster.spawn(1);
     assert_is_back(&mut cluster, 1, 1);
 
@@ -162,10 +168,12 @@ fn grow_from_all_interfaces() {
     cluster.set_member_flags(1, &["--bind", &raft, "--client-bind", &clients]);
     cluster.spawn(1);
     cluster.client_of(1).put(PRECIOUS, b"").unwrap();
+
     for _ in 0..2 {
         cluster.join(&[1], &[]);
     }
     cluster.wait_for_voters(&[1, 2, 3]);
+
     for is_restarted in [false, true] {
         if is_restarted {
             cluster.kill(1);
@@ -186,24 +194,27 @@ fn grow_from_all_interfaces() {
 
 #[test]
 fn an_emptied_founder_waits_for_every_other_member() {
-    let mut cluster = founded_by_three();
+    let mut cluster = bootstrapped_by_three();
     cluster.kill(3);
     cluster.wipe(2);
+
     cluster.spawn(2);
     cluster.wait_for_log(2, "is waiting to rejoin");
     assert_eq!(cluster.ready_as(2), None);
+
     cluster.spawn(3);
     assert_is_back(&mut cluster, 2, 2);
 }
 
 #[test]
 fn two_volumes_that_were_not_mounted_can_return() {
-    for mut cluster in [founded_by_three, grown_to_three].into_iter().map(|start| start()) {
+    for mut cluster in [bootstrapped_by_three, grown_to_three].into_iter().map(|start| start()) {
         let volume = |cluster: &Cluster, at| cluster.data_dir(at).with_extension("volume");
         for at in [2, 3] {
             cluster.kill(at);
             fs::rename(cluster.data_dir(at), volume(&cluster, at)).unwrap();
         }
+
         cluster.spawn(2);
         cluster.spawn(3);
         for at in [2, 3] {
@@ -213,12 +224,14 @@ fn two_volumes_that_were_not_mounted_can_return() {
             assert_eq!(cluster.ready_as(at), None);
             cluster.kill(at);
         }
+
         for at in [2, 3] {
             // A node that waits need not have created the directory.
             let _ = fs::remove_dir_all(cluster.data_dir(at));
             fs::rename(volume(&cluster, at), cluster.data_dir(at)).unwrap();
             cluster.spawn(at);
         }
+
         for at in [2, 3] {
             assert_is_back(&mut cluster, at, at as u64);
         }
@@ -227,14 +240,16 @@ fn two_volumes_that_were_not_mounted_can_return() {
 
 #[test]
 fn a_node_waits_while_another_process_has_its_id() {
-    let mut cluster = founded_by_three();
+    let mut cluster = bootstrapped_by_three();
     let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
     let address = cluster.raft_address(2);
     let twin = cluster.add(&["--node-id", "2", "--cluster", &list, "--advertise", &address]);
+
     cluster.spawn(twin);
     cluster.wait_for_log(twin, "is waiting to rejoin");
     assert_eq!(cluster.ready_as(twin), None);
     cluster.kill(twin);
+
     // The others still accept the directory of the first process.
     cluster.kill(2);
     cluster.spawn(2);
@@ -246,14 +261,17 @@ fn a_joiner_waits_for_any_of_its_contacts_and_restarts_without_them() {
     let mut cluster = unstarted(1);
     let absent = cluster.add(&[]);
     let joiner = cluster.join(&[absent, 1], &[]);
+
     // A founder on an empty directory listens for a while first, so the joiner is early.
     cluster.spawn(1);
     assert_eq!(cluster.wait_until_ready(joiner), 2);
     cluster.wait_for_voters(&[1, 2]);
+
     cluster.kill(1);
     cluster.kill(joiner);
     cluster.spawn(joiner);
     assert_eq!(cluster.wait_until_ready(joiner), 2);
+
     cluster.spawn(1);
     assert_follows(&cluster, joiner);
 }
@@ -267,19 +285,33 @@ fn a_joiner_stores_no_id_on_the_word_of_a_node_without_a_leader() {
         let status = cluster.polling_client().status(&cluster.client_address(1)).ok()?;
         status.reply.node.leader.is_none().then_some(())
     });
+
     // A directory that stays empty shows that no file was there for a moment either.
     let joiner = cluster.join(&[1], &[]);
     cluster.wait_for_log(joiner, "no leader");
     assert_eq!(fs::read_dir(cluster.data_dir(joiner)).into_iter().flatten().count(), 0);
+
     cluster.spawn(2);
     assert_is_back(&mut cluster, joiner, 4);
 }
 
-/// Returns a cluster whose node 3 is dead, and a machine with the files of an unanswered attempt
-/// to join as node 4: on that cluster's timeline, or on another one.
-fn with_unanswered_attempt(is_same_timeline: bool) -> (Cluster, usize) {
+/// The cluster that a machine has tried to join.
+#[derive(Clone, Copy)]
+enum Attempted {
+    ThisCluster,
+    AnotherCluster,
+}
+
+/// Returns a cluster whose node 3 is dead, and a machine with the files of an attempt to join as
+/// node 4 that got no response.
+fn with_unanswered_attempt(attempted: Attempted) -> (Cluster, usize) {
     let mut cluster = grown_to_three();
-    let timeline = wait_for("a timeline", || timeline(&cluster, 1)) ^ u64::from(!is_same_timeline);
+    let own = wait_for("a timeline", || timeline(&cluster, 1));
+    let timeline = match attempted {
+        Attempted::ThisCluster => own,
+        Attempted::AnotherCluster => own ^ 1,
+    };
+
     cluster.kill(3);
     let joiner = cluster.add(&["--join", &cluster.contacts(&[1, 2]), "--replace", "3"]);
     let dir = cluster.data_dir(joiner);
@@ -307,7 +339,7 @@ fn commit_replacement(cluster: &Cluster, joiner: usize) {
 
 #[test]
 fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later() {
-    let (mut cluster, joiner) = with_unanswered_attempt(true);
+    let (mut cluster, joiner) = with_unanswered_attempt(Attempted::ThisCluster);
     let contacts = cluster.contacts(&[1, 2]);
     cluster.set_member_flags(joiner, &["--join", &contacts, "--replace", "9"]);
     cluster.spawn(joiner);
@@ -326,17 +358,19 @@ fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later(
 fn an_attempt_through_a_client_port_stores_the_timeline_too() {
     let mut cluster = bootstrap(1, &[]);
     let timeline = wait_for("a timeline", || timeline(&cluster, 1));
+
     let contact = cluster.client_address(1);
     let joiner = cluster.add(&["--join", &contact, "--replace", "9"]);
     cluster.spawn(joiner);
     cluster.wait_for_log(joiner, "node 9 is not a voter");
+
     let marks = fs::read_to_string(cluster.data_dir(joiner).join("identity")).unwrap();
     assert!(marks.contains(&format!("timeline {timeline:x}")), "{marks}");
 }
 
 #[test]
 fn an_attempt_to_join_another_cluster_does_not_show_that_a_member_is_new() {
-    let (mut cluster, joiner) = with_unanswered_attempt(false);
+    let (mut cluster, joiner) = with_unanswered_attempt(Attempted::AnotherCluster);
     commit_replacement(&cluster, joiner);
     cluster.spawn(joiner);
     cluster.wait_for_log(joiner, "rejoining requires a response from every other member");
@@ -344,7 +378,7 @@ fn an_attempt_to_join_another_cluster_does_not_show_that_a_member_is_new() {
 
 #[test]
 fn concurrent_joins_all_succeed() {
-    let mut cluster = founded_by_three();
+    let mut cluster = bootstrapped_by_three();
     let joiners = [1, 2, 3, 1].map(|contact| cluster.join(&[contact], &[]));
     let ids = BTreeSet::from(joiners.map(|at| cluster.wait_until_ready(at)));
     assert_eq!(ids.len(), joiners.len(), "{ids:?}");
@@ -353,16 +387,19 @@ fn concurrent_joins_all_succeed() {
 
 #[test]
 fn a_replacement_that_was_given_up_is_removed_and_never_votes() {
-    let mut cluster = founded_by_three();
+    let mut cluster = bootstrapped_by_three();
     cluster.kill(2);
+
     // This is what a node with `--replace 2` leaves behind if it is killed before it has caught up.
-    let (raft_address, client_address) = (free_address(), free_address());
+    let raft_address = free_address();
+    let client_address = free_address();
     let role = NewMember::ReplacementOf(2);
     let add = MemberCommand::Add { id: 4, raft_address, client_address, role };
     cluster.client_of(1).change_members(add).unwrap();
     wait_for("a learner", || {
         (cluster.polling_client().membership().ok()?.reply.learners == [4]).then_some(())
     });
+
     let second = cluster.join(&[1, 3], &["--replace", "2"]);
     assert_eq!(cluster.wait_until_ready(second), 5);
     cluster.wait_for_voters(&[1, 3, 5]);
@@ -378,13 +415,15 @@ fn a_host_name_identifies_a_member_at_a_new_address_on_an_empty_directory() {
     cluster.spawn(1);
     assert_eq!(cluster.wait_until_ready(1), 1);
     cluster.client_of(1).put(PRECIOUS, b"").unwrap();
-    // The ids follow the names, not the order of arrival.
+
+    // The IDs follow the names, not the order in which the nodes join.
     let [_, pod] = [("kv-2", 3), ("kv-1.kv.svc", 2)].map(|(name, id)| {
         let at = cluster.join(&[1], &["--node-id", name]);
         assert_eq!(cluster.wait_until_ready(at), id);
         at
     });
     cluster.wait_for_voters(&[1, 2, 3]);
+
     cluster.wipe(pod);
     cluster.relocate(pod);
     cluster.spawn(pod);
@@ -402,7 +441,7 @@ fn assert_serves_everything(cluster: &Cluster) {
 }
 
 #[test]
-fn two_of_three_founding_nodes_serve_everything_and_remove_the_third() {
+fn two_of_three_initial_members_serve_everything_and_remove_the_third() {
     let mut cluster = unstarted(3);
     cluster.spawn(1);
     cluster.spawn(2);

@@ -16,6 +16,7 @@ pub(crate) fn make_node_2_wait(cluster: &mut Cluster, flags: &[&str]) {
     for id in [1, 3] {
         wait_for("all to meet", || cluster.log(id).contains("connected to n2 at").then_some(()));
     }
+
     cluster.kill(3);
     cluster.kill(2);
     fs::remove_dir_all(cluster.data_dir(2)).unwrap();
@@ -26,17 +27,20 @@ pub(crate) fn make_node_2_wait(cluster: &mut Cluster, flags: &[&str]) {
 
 /// Returns what the node waits for, as soon as it tells its clients.
 fn await_reason(cluster: &Cluster, id: usize) -> String {
-    let (client, address) = (cluster.client(), cluster.client_address(id));
+    let client = cluster.client();
+    let address = cluster.client_address(id);
     wait_for("the wait", || Some(client.status(&address).err()?.waiting_reason()?.to_owned()))
 }
 
 #[test]
 fn a_waiting_node_says_why_in_every_protocol_and_is_live_until_it_serves() {
-    let (mut cluster, probes) = (Cluster::start(3), free_address());
+    let mut cluster = Cluster::start(3);
+    let probes = free_address();
     cluster.kv().put("key", "value").unwrap();
     make_node_2_wait(&mut cluster, &["--metrics-bind", &probes]);
     let address = cluster.client_address(2);
     await_reason(&cluster, 2);
+
     // The reason may become more precise while the node waits.
     let has_reason = |text: &dyn Fn() -> String| {
         wait_for("the reason", || text().contains(&await_reason(&cluster, 2)).then_some(()));
@@ -49,9 +53,11 @@ fn a_waiting_node_says_why_in_every_protocol_and_is_live_until_it_serves() {
             has_reason(&|| get(at, path).1);
         }
     }
+
     let (status, json) = post(&address, "/v3/kv/range", "{}");
     assert!(status == 503 && json.contains(r#""code":14"#), "{json}");
-    let (mut etcd, range) = (EtcdClient::connect(&address).unwrap(), RangeRequest::default());
+    let mut etcd = EtcdClient::connect(&address).unwrap();
+    let range = RangeRequest::default();
     let failure = etcd.call::<RangeResponse>("/etcdserverpb.KV/Range", &range).unwrap_err();
     assert!(failure.code == 14 && failure.message.starts_with("the node is waiting"), "{failure}");
 
@@ -87,7 +93,8 @@ fn clients_pass_over_a_waiting_node() {
     let mut waiting = Cluster::start(3);
     make_node_2_wait(&mut waiting, &[]);
     await_reason(&waiting, 2);
-    // Its cluster has another id, so this fails if the client pins that of the waiting node.
+
+    // The other cluster has another ID, so the put fails if the client pins the waiting node's.
     let other = Cluster::start(1);
     let endpoints = [waiting.client_address(2), other.client_address(1)];
     Client::new(endpoints.clone(), Options { timeout: TIMEOUT }).unwrap().put(b"a", b"b").unwrap();
@@ -97,7 +104,8 @@ fn clients_pass_over_a_waiting_node() {
     assert!(code == Some(3) && out.contains(&expected), "{out}");
 
     // gRPC's libraries send their settings, and use the connection once they have the server's.
-    let (mut grpc, mut received) = (TcpStream::connect(&endpoints[0]).unwrap(), Vec::new());
+    let mut grpc = TcpStream::connect(&endpoints[0]).unwrap();
+    let mut received = Vec::new();
     grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
     grpc.set_read_timeout(Some(TIMEOUT)).unwrap();
     grpc.read_to_end(&mut received).unwrap();

@@ -1,4 +1,4 @@
-//! Two foundings with the same flags are different clusters to clients.
+//! Two bootstraps with the same flags are different clusters to clients.
 
 use std::fs;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn fails_with<T: std::fmt::Debug>(text: &str, mut call: impl FnMut() -> Result<T
 }
 
 #[test]
-fn clients_of_etcd_see_one_cluster_id_for_each_founding() {
+fn clients_of_etcd_see_one_cluster_id_for_each_bootstrap() {
     let mut cluster = Cluster::unstarted(3);
     cluster.restart(1);
     let address = cluster.client_address(1);
@@ -43,24 +43,29 @@ fn clients_of_etcd_see_one_cluster_id_for_each_founding() {
     for id in 1..=3 {
         assert_eq!(etcd_cluster_id(&cluster.client_address(id)), first);
     }
+
     cluster.kill_all();
     cluster.start_all();
     assert_eq!(etcd_cluster_id(&cluster.client_address(2)), first);
+
     empty(&mut cluster, 3);
     cluster.start_all();
     assert_ne!(etcd_cluster_id(&cluster.client_address(2)), first);
 }
 
 #[test]
-fn native_clients_stay_with_the_founding_that_has_served_them() {
+fn native_clients_stay_with_the_bootstrap_that_has_served_them() {
     let mut cluster = Cluster::unstarted(2);
     cluster.restart(1);
-    // Both connect before the founding, so no handshake tells them the timeline.
-    let (address, options) = (cluster.client_address(1), Options { timeout: TIMEOUT });
+
+    // Both clients connect before the bootstrap, so no handshake tells them the timeline.
+    let address = cluster.client_address(1);
+    let options = Options { timeout: TIMEOUT };
     let shared = Kv::with_options([&address], options).unwrap();
     shared.with(Client::membership).unwrap();
     let early = Kv::with_options([&address], options).unwrap();
     early.with(Client::membership).unwrap();
+
     cluster.restart(2);
     cluster.kv().put("key", "first").unwrap();
     assert!(early.get("key").unwrap().is_some());
@@ -70,15 +75,18 @@ fn native_clients_stay_with_the_founding_that_has_served_them() {
     cluster.restart(1);
     let early = early.and_options(SHORT);
     fails_with("does not have the state of this cluster", || early.with(Client::membership));
+
     cluster.restart(2);
     let second = cluster.kv();
     second.put("key", "second").unwrap();
     second.put("key", "second again").unwrap();
+
     fails_with("founded or restored separately", || early.put("stray", ""));
     fails_with("founded or restored separately", || early.with(Client::cluster_status));
     fails_with("founded or restored separately", || {
         early.with(|client| client.backup(kv_client::BackupOptions::default()))
     });
+
     let ended = watcher.next_within(TIMEOUT).unwrap_err();
     assert!(ended.to_string().contains("another cluster"), "{ended}");
     assert_eq!(second.get("stray").unwrap(), None);
@@ -92,9 +100,11 @@ fn status_and_doctor_fail_if_another_cluster_is_at_the_client_address_of_a_membe
         let members = cluster.client().status(&endpoints[0]).ok()?.reply.members;
         members.iter().all(|member| member.client_address.is_some()).then_some(())
     });
+
     cluster.kill(3);
     let other = cluster.add(&["--client-bind", &cluster.client_address(3)]);
     cluster.restart(other);
+
     for name in ["status", "doctor"] {
         wait_for(name, || {
             let (code, out, _) = run(programs::cli(&endpoints).arg(name));
@@ -106,11 +116,14 @@ fn status_and_doctor_fail_if_another_cluster_is_at_the_client_address_of_a_membe
 
 #[test]
 fn doctor_names_a_node_of_another_cluster_that_calls_a_member() {
-    let (cluster, mut other) = (Cluster::start(3), Cluster::start(2));
-    // Its peer's address has been given to a member of the first cluster.
+    let cluster = Cluster::start(3);
+    let mut other = Cluster::start(2);
+
+    // The address of node 1 of the other cluster now belongs to a member of the first cluster.
     other.kill_all();
     other.set_raft_port(1, cluster.raft_address(1).rsplit_once(':').unwrap().1.parse().unwrap());
     other.restart(2);
+
     wait_for("the finding", || {
         let (code, out, _) = run(programs::cli(&[cluster.client_address(1)]).arg("doctor"));
         let expected = "node 1: it has met nodes of another cluster or timeline";
