@@ -52,7 +52,7 @@ fn a_follower_that_is_shown_its_loss_waits_for_every_member_and_says_so() {
         assert!(metrics(&address).value(&format!("kv_peer_awaited{{peer=\"{id}\"}}")) > 0.0);
     };
     waits_for(behind);
-    assert!(cluster.log(rolled).contains("has lost log entries that it had acknowledged"));
+    cluster.wait_for_log(rolled, "has lost log entries that it had acknowledged");
 
     let status = || run(programs::cli(std::slice::from_ref(&address)).arg("status"));
     let (_, said, _) = wait_for("no quorum", || Some(status()).filter(|it| it.0 != Some(0)));

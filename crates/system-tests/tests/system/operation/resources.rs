@@ -135,8 +135,9 @@ fn clients_get_only_the_descriptors_that_the_rest_of_the_process_leaves() {
     idle[200].read_to_end(&mut Vec::new()).expect("the last client is refused");
 
     fill_segments(&mut client);
+    cluster.wait_for_log(1, "open file limit");
     let said = cluster.log(1);
-    assert!(said.contains("open file limit") && !said.contains(WAITING), "{said}");
+    assert!(!said.contains(WAITING), "{said}");
     drop(idle);
     cluster.stop(1);
 }

@@ -175,7 +175,7 @@ fn the_last_voter_keeps_its_damaged_log_beside_a_damaged_manifest() {
 
         cluster.spawn(1);
         cluster.wait_for_log(1, "00000001.log");
-        assert!(cluster.log(1).contains("no other voter"), "{}", cluster.log(1));
+        cluster.wait_for_log(1, "no other voter");
         cluster.wait_for_exit(1);
         assert!(fs::read(data.join("00000001.log")).unwrap() == log);
     }
@@ -314,7 +314,7 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
 fn a_long_log_with_every_entry_rebuilds_a_damaged_state_without_a_peer() {
     let mut cluster = with_damaged_state_and_long_log();
     cluster.restart(1);
-    assert!(cluster.log(1).contains("state from the log"), "{}", cluster.log(1));
+    cluster.wait_for_log(1, "state from the log");
     cluster.restart(2);
     assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
 }
@@ -324,7 +324,7 @@ fn a_log_that_is_too_long_to_copy_leaves_the_damaged_state_to_a_peer() {
     let mut cluster = with_damaged_state_and_long_log();
     cluster.restart(2);
     cluster.restart_with(1, &["--memory", "32MiB"]);
-    assert!(cluster.log(1).contains("repaired the state with"), "{}", cluster.log(1));
+    cluster.wait_for_log(1, "repaired the state with");
     assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
 }
 

@@ -117,6 +117,7 @@ fn a_missing_or_outdated_manifest_is_repaired_without_knowing_the_members() {
     fs::write(&manifest, old).unwrap();
     cluster.restart(2);
     cluster.wait_until_equal();
+    cluster.wait_for_log(2, REPAIRED);
     assert_eq!(cluster.log(2).matches(REPAIRED).count(), 2);
 }
 

@@ -141,7 +141,7 @@ fn a_single_node_that_finds_damaged_values_rebuilds_them_from_its_log() {
         round_of(&response.reply.expect("it is there"));
     }
 
-    let said = cluster.log(1);
-    assert!(said.contains(".seg is damaged") && said.contains("Rebuilding the"), "{said}");
+    cluster.wait_for_log(1, ".seg is damaged");
+    cluster.wait_for_log(1, "Rebuilding the");
     assert!(cluster.is_running(1));
 }
