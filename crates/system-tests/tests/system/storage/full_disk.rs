@@ -20,7 +20,7 @@ use kv_testkit::{Cluster, TIMEOUT, wait_for, wait_for_ok, wait_until};
 use serde_json::json;
 
 use crate::storage::snapshots::{
-    MANY, SHORT_LOG, assert_there, installs, is_log_compacted, is_receiving, put_many,
+    MANY, SHORT_LOG, assert_there, installs, is_receiving, leave_far_behind, put_many,
 };
 
 /// Space for the initial files of the log, 48 MiB, and some more.
@@ -318,10 +318,8 @@ fn a_snapshot_without_space_changes_nothing_and_is_sent_again_when_there_is_spac
     let behind = cluster.leader() % 3 + 1;
     let disk = &disks[behind - 1];
     let before = cluster.applied(behind).unwrap();
-    cluster.kill(behind);
-    put_many(&cluster, 100, MANY);
+    leave_far_behind(&mut cluster, behind, 100);
     let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
 
     // First there is no space at all, and then space for half of the snapshot.
     disk.fill();

@@ -127,11 +127,24 @@ fn with_one_far_behind(flags: &[&str]) -> (Cluster, usize) {
     put_many(&cluster, 0, 100);
 
     let behind = cluster.leader() % 3 + 1;
-    cluster.kill(behind);
-    put_many(&cluster, 100, MANY);
-    let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
+    leave_far_behind(&mut cluster, behind, 100);
     (cluster, behind)
+}
+
+/// Kills a follower, writes `first..MANY`, and waits until it can only catch up with a snapshot.
+pub(crate) fn leave_far_behind(cluster: &mut Cluster, behind: usize, first: u32) {
+    cluster.kill(behind);
+    let others = cluster.numbers().filter(|id| *id != behind);
+    let last_files: Vec<_> = others.map(|id| (id, last_log_file(cluster, id))).collect();
+
+    put_many(cluster, first, MANY);
+
+    // An early compaction may remove only entries that the follower has. Either node may lead next.
+    for (id, last) in last_files {
+        wait_until("the follower's next entry to be compacted", || {
+            first_log_file(&cluster.data_dir(id)) > last
+        });
+    }
 }
 
 #[test]
@@ -195,6 +208,8 @@ fn nodes_restart_with_compacted_logs() {
     let mut cluster = Cluster::start_with(3, &SHORT_LOG);
     put_many(&cluster, 0, MANY);
     wait_until("all logs to be cut", || (1..=3).all(|id| is_log_compacted(&cluster, id)));
+    // A follower that lagged at the kill could need a snapshot.
+    cluster.wait_until_equal();
 
     cluster.kill_all();
     for id in 1..=3 {
