@@ -14,7 +14,8 @@ use crate::storage::snapshots::put_many;
 fn processor_time_of_backups(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let mut threads = threads.map(|thread| thread.unwrap().path());
-    let name = |thread: &Path| fs::read_to_string(thread.join("comm")).unwrap();
+    // Another thread may exit during the listing.
+    let name = |thread: &Path| fs::read_to_string(thread.join("comm")).unwrap_or_default();
     let thread = threads.find(|thread| name(thread).trim() == "backups").unwrap();
 
     let schedstat = fs::read_to_string(thread.join("schedstat")).unwrap();

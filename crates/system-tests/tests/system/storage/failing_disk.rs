@@ -24,10 +24,14 @@ fn a_node_stops_immediately_after_a_failed_sync_and_can_start_again() {
         let tracer = Tracer::attach(cluster.pid(1), &injection);
         let mut client = cluster.client_with_timeout(Duration::from_secs(2));
         let mut acknowledged = 5;
-        while client.put(&key(acknowledged), &short_value(acknowledged)).is_ok() {
-            acknowledged += 1;
-            assert!(acknowledged < 1000, "no sync ever failed");
-        }
+        // On a busy machine, a write can also time out before any sync has failed.
+        wait_for("the failed sync", || {
+            while client.put(&key(acknowledged), &short_value(acknowledged)).is_ok() {
+                acknowledged += 1;
+                assert!(acknowledged < 1000, "no sync ever failed");
+            }
+            cluster.exit_status(1)
+        });
 
         let ended = cluster.wait_for_exit(1);
         assert_eq!(ended.code(), Some(1), "it stops by itself");

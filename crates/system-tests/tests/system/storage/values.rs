@@ -54,7 +54,8 @@ fn processor_time_of_readers(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let threads = threads.map(|thread| thread.unwrap().path());
     let is_reader = |name: String| name.trim() == "read";
-    let readers = threads.filter(|it| is_reader(fs::read_to_string(it.join("comm")).unwrap()));
+    // Another thread may exit during the listing.
+    let readers = threads.filter(|it| fs::read_to_string(it.join("comm")).is_ok_and(is_reader));
     let nanos = readers.map(|thread| {
         let schedstat = fs::read_to_string(thread.join("schedstat")).unwrap();
         schedstat.split_whitespace().next().unwrap().parse::<u64>().unwrap()
