@@ -69,14 +69,14 @@ fn names(calls: &[Call], dir: &Path) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
     let mut unsynced = BTreeSet::<PathBuf>::new();
     for Call { name, paths, line } in calls {
         let Some(last) = paths.last() else { continue };
-        let creates = match name.as_str() {
+        let adds_name = match name.as_str() {
             "openat" => line.contains("O_CREAT"),
             name => name.starts_with("mkdir") || name.starts_with("rename"),
         };
 
         if name == "fsync" {
             unsynced.retain(|name| name.parent() != Some(last));
-        } else if creates && last.starts_with(dir) {
+        } else if adds_name && last.starts_with(dir) {
             // A rename removes the old name.
             paths[..paths.len() - 1].iter().for_each(|before| _ = unsynced.remove(before));
             created.insert(last.clone());
