@@ -202,7 +202,7 @@ pub struct Responder<T>(Sender<T>);
 
 impl<T> Responder<T> {
     /// Runs a query, and waits for its response. Returns `None` if the node drops the channel.
-    pub(crate) async fn to(query: impl FnOnce(Self)) -> Option<T> {
+    pub(crate) async fn ask(query: impl FnOnce(Self)) -> Option<T> {
         let (sender, mut receiver) = mpsc::channel(1);
         query(Self(sender));
         receiver.recv().await

@@ -58,17 +58,18 @@ impl Node {
         }
     }
 
-    /// Runs one step of the hub; with `reads_history`, after a job of each other thread. Returns
-    /// whether anything was to be done.
-    fn step(&mut self, reads_history: bool) -> bool {
-        if reads_history {
-            self.reader.step();
-            if let Ok(search) = self.searches.try_recv() {
-                search.run(&self.store);
-                self.searched_slices += 1;
-            }
+    /// Runs a job of each other thread, and then [`step_hub`](Self::step_hub).
+    fn step(&mut self) -> bool {
+        self.reader.step();
+        if let Ok(search) = self.searches.try_recv() {
+            search.run(&self.store);
+            self.searched_slices += 1;
         }
+        self.step_hub()
+    }
 
+    /// Runs one step of the hub. Returns whether anything was to be done.
+    fn step_hub(&mut self) -> bool {
         let has_work = self.hub.due_in(self.now).is_zero() || self.reader.has_work();
         self.hub.step(self.now).unwrap();
         has_work
@@ -115,7 +116,7 @@ impl Node {
     }
 
     fn settle(&mut self) {
-        while self.step(true) {}
+        while self.step() {}
     }
 
     /// Fetches the events of a watch until no more come. Also returns why it has ended, if it has.
@@ -182,7 +183,13 @@ fn a_watch_that_comes_later_misses_nothing_that_a_scan_for_other_keys_skips() {
     for number in 0..8 {
         let from = Revision::new(2 + number);
         watches.push(node.watch(Watch::key(format!("{:04}", 100 + number)).from_revision(from)));
-        (0..=number % 3).for_each(|_| _ = node.step(number % 2 == 0));
+        for _ in 0..=number % 3 {
+            if number % 2 == 0 {
+                node.step();
+            } else {
+                node.step_hub();
+            }
+        }
     }
 
     for (number, answers) in (102..).zip(&watches) {
@@ -225,7 +232,7 @@ fn a_compaction_during_a_resume_ends_the_watch_instead_of_leaving_a_gap() {
         (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 0));
         node.evict();
         let answers = node.watch(from_start(Watch::key("007")));
-        (0..steps).for_each(|_| _ = node.step(true));
+        (0..steps).for_each(|_| _ = node.step());
 
         let compacted = Revision::new(590);
         node.apply(&Command::Compact(Compact::Revision(compacted)));
@@ -323,7 +330,7 @@ fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
                 WatchCall::Progress,
                 Box::new(drop),
             );
-            node.step(false);
+            node.step_hub();
         }
     }
 

@@ -246,7 +246,7 @@ fn settings(
 }
 
 fn is_port_taken(error: &StartError) -> bool {
-    let (StartError::ClientPort { source, .. }
+    let (StartError::ClientPort { cause: source, .. }
     | StartError::Network(raft_net_tcp::StartError::Listen { source, .. })) = error
     else {
         return false;

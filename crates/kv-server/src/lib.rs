@@ -20,12 +20,12 @@
 //! * `startup` determines the node's cluster, and loads its data directory.
 //! * `threads` runs `kv-node`: the apply thread, the watches, the readers and the audit log.
 //! * `maintenance` calls the other members periodically, to compare digests and record changes.
-//! * `secure` issues certificates, and admits nodes with a join token.
 //! * `clients` serves the native protocol, for clients and for other nodes.
 //! * `snapshots` has the files of Raft snapshots, and the progress of their transfers.
+//! * [`offline`] has the subcommands for stopped nodes.
+//! * `secure` issues certificates, and admits nodes with a join token.
 //! * `cluster` calls other members, and knows what they must learn of this node.
-//! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
-//!   restored or recovered cluster continues.
+//! * `timeline` chooses the revision at which a restored or recovered cluster continues.
 //! * [`ownership`] lets a subcommand act as the data directory's owner under `sudo`.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
 //! * `incomplete` marks the directory of a node that has to catch up.

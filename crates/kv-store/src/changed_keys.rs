@@ -47,7 +47,10 @@ impl ChangedKeys {
         if record.put.is_none() && record.sub >= LISTED_PER_REVISION {
             return self.summarise(record.modified, record.key, record.key, 1);
         }
-        self.push(record.modified, record.put.is_some(), record.key).last_and_count = None;
+
+        let change = self.push(record.modified, record.key);
+        change.is_put = record.put.is_some();
+        change.last_and_count = None;
     }
 
     /// Adds `more` deletions beyond those that are listed, from the key `lowest` to `highest`.
@@ -66,10 +69,13 @@ impl ChangedKeys {
             return;
         }
 
-        self.push(at, false, lowest).last_and_count = Some((highest.to_vec(), more));
+        let summary = self.push(at, lowest);
+        summary.is_put = false;
+        summary.last_and_count = Some((highest.to_vec(), more));
     }
 
-    fn push(&mut self, revision: Revision, is_put: bool, key: &[u8]) -> &mut ChangedKey {
+    /// Appends a change. Its slot may be reused, so the caller must set the other fields.
+    fn push(&mut self, revision: Revision, key: &[u8]) -> &mut ChangedKey {
         if self.len == self.changes.len() {
             self.changes.push(ChangedKey::default());
         }
@@ -77,7 +83,6 @@ impl ChangedKeys {
         self.len += 1;
 
         change.revision = revision;
-        change.is_put = is_put;
         key.clone_into(&mut change.key);
         change
     }

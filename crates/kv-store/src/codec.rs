@@ -1,4 +1,7 @@
 //! Varints, and a cursor that reads them from untrusted input.
+//!
+//! The format is that of Protocol Buffers. `prost` is not used, because it allocates an error for
+//! every failed read. Here such reads are routine: they find an empty table, or the end of a list.
 
 /// Appends a number in base 128, the lowest digits first: seven bits in each byte, and the eighth
 /// bit says that another byte follows. At most ten bytes.

@@ -179,6 +179,7 @@ impl fmt::Display for StoreError {
     }
 }
 
+// Not derived: `thiserror` would return the `Arc`, which does not downcast to an `io::Error`.
 impl std::error::Error for StoreError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {

@@ -7,7 +7,6 @@
 //! Records are removed only after the revisions that need them are compacted, and not
 //! [pinned](crate::Pins). A reader that finds its next revision removed gets an error, never a gap.
 
-use std::fmt;
 use std::sync::Arc;
 
 use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
@@ -15,7 +14,7 @@ use kv_proto::{Bytes, Event, EventKind, KeyValue, Revision};
 use crate::auth::{Auth, SharedAuth};
 use crate::error::StoreError;
 use crate::tables::cluster::ImportState;
-use crate::value_log::lineage::Lineage;
+use crate::value_log::ancestry::Ancestry;
 use crate::value_log::{Checkpoint, Chunk, EncodedRecord, Reader, Record, Run, Sources};
 
 /// The minimum size that a change counts for if it is read alone, which takes a system call.
@@ -38,11 +37,13 @@ pub struct FeedPosition {
     pub revision: Revision,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum FeedError {
     /// The changes were discarded. This is the oldest revision that can be read from.
+    #[error("the changes before revision {0} are compacted: start from that revision")]
     Compacted(Revision),
     /// The state file has failed, so the store must not be used any more.
+    #[error("{0}")]
     Failed(StoreError),
 }
 
@@ -67,11 +68,19 @@ pub struct Change<'a> {
     record: Record<'a>,
 }
 
+/// Where [`PreviousPairs`] looks for a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// Never waits for the disk: a pair that is not in memory is [`Previous::InFile`].
+    MemoryOnly,
+    MemoryAndFile,
+}
+
 /// Looks up the pairs that changes have replaced or deleted.
 #[derive(Debug)]
 pub struct PreviousPairs {
     feed: Feed,
-    may_read_file: bool,
+    lookup: Lookup,
     /// The view of the file, once one is needed.
     file: Option<Reader>,
 }
@@ -95,7 +104,7 @@ impl Feed {
     }
 
     pub fn end(&self) -> FeedPosition {
-        self.with_lineage(|_, applied| end(applied))
+        self.with_ancestry(|_, applied| end(applied))
     }
 
     /// Returns the revision of the store. While a large deletion is swept, it is beyond the
@@ -106,7 +115,7 @@ impl Feed {
 
     /// Returns the oldest revision that can be read.
     pub fn compacted(&self) -> Revision {
-        self.with_lineage(|_, applied| applied.compacted)
+        self.with_ancestry(|_, applied| applied.compacted)
     }
 
     /// Returns the oldest revision from which a reader can continue. Pins may keep it below the
@@ -135,12 +144,12 @@ impl Feed {
     pub fn after(&self, revision: Revision) -> Result<FeedPosition, FeedError> {
         // During a sweep, compacted changes still exist. The result must not depend on its pace.
         let compacted = self.sources.queue.oldest_start();
-        self.with_lineage(|lineage, applied| {
+        self.with_ancestry(|ancestry, applied| {
             let compacted = compacted.max(applied.compacted);
             if revision.next() < compacted {
                 return Err(FeedError::Compacted(compacted));
             }
-            let next = lineage.first_after(revision);
+            let next = ancestry.first_after(revision);
             Ok(next.map_or(end(applied), |next| FeedPosition { next, revision }))
         })
     }
@@ -244,8 +253,8 @@ impl Feed {
     }
 
     /// Returns a reader for the pairs before changes.
-    pub fn previous_pairs(&self, may_read_file: bool) -> PreviousPairs {
-        PreviousPairs { feed: self.clone(), may_read_file, file: None }
+    pub fn previous_pairs(&self, lookup: Lookup) -> PreviousPairs {
+        PreviousPairs { feed: self.clone(), lookup, file: None }
     }
 
     fn changes(&self, from: FeedPosition, records: Records) -> Changes {
@@ -254,10 +263,10 @@ impl Feed {
         let last = last.and_then(|(seq, record)| Some((seq + 1, record.decode()?.modified)));
         let (next, revision) = last.unwrap_or((from.next, from.revision));
 
-        changes.end = self.with_lineage(|lineage, applied| {
+        changes.end = self.with_ancestry(|ancestry, applied| {
             if next >= applied.next_seq {
                 end(applied)
-            } else if next == from.next || lineage.begins_revision(next) {
+            } else if next == from.next || ancestry.begins_revision(next) {
                 FeedPosition { next, revision }
             } else {
                 // The records end inside a revision, so only the one before is complete.
@@ -267,8 +276,8 @@ impl Feed {
         changes
     }
 
-    fn with_lineage<T>(&self, read: impl FnOnce(&Lineage, &Checkpoint) -> T) -> T {
-        self.sources.queue.with_lineage(read)
+    fn with_ancestry<T>(&self, read: impl FnOnce(&Ancestry, &Checkpoint) -> T) -> T {
+        self.sources.queue.with_ancestry(read)
     }
 }
 
@@ -359,8 +368,8 @@ fn pair(record: &Record<'_>) -> Option<KeyValue> {
 impl PreviousPairs {
     /// Returns the pair before the change with this number.
     pub fn get(&mut self, number: u64) -> Result<Previous, StoreError> {
-        let superseded = |lineage: &Lineage, _: &Checkpoint| lineage.superseded_by(number);
-        let Some(seq) = self.feed.with_lineage(superseded) else {
+        let superseded = |ancestry: &Ancestry, _: &Checkpoint| ancestry.superseded_by(number);
+        let Some(seq) = self.feed.with_ancestry(superseded) else {
             return Ok(Previous::Known(None));
         };
 
@@ -369,7 +378,7 @@ impl PreviousPairs {
             return Ok(Previous::Known(pair));
         }
 
-        if !self.may_read_file {
+        if self.lookup == Lookup::MemoryOnly {
             return Ok(Previous::InFile);
         }
         Ok(Previous::Known(self.feed.read_record(&mut self.file, seq, pair)?.flatten()))
@@ -381,19 +390,3 @@ impl From<StoreError> for FeedError {
         Self::Failed(error)
     }
 }
-
-impl fmt::Display for FeedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Compacted(oldest) => {
-                write!(
-                    f,
-                    "the changes before revision {oldest} are compacted: start from that revision"
-                )
-            }
-            Self::Failed(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for FeedError {}

@@ -85,15 +85,16 @@ mod sweep;
 mod tables;
 mod value_log;
 
-pub use apply::LeaseCounts;
+pub use apply::{AlarmClearing, LeaseCounts};
 pub use auth::{Auth, Need, SharedAuth};
 pub use change_search::ChangeSearch;
 pub use changed_keys::ChangedKey;
 pub use error::StoreError;
-pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Previous, PreviousPairs};
+pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Lookup, Previous, PreviousPairs};
 pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
 pub use observer::SizeChange;
+pub use read::Pinning;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;
 pub use read::scan::{SLICE_KEYS, Scan, ScanStep, StartedRead};

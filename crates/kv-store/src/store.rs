@@ -370,7 +370,7 @@ impl Store {
             store.leased_keys = store.find_leased_keys();
         }
 
-        let log = ValueLog::start(files, loaded, built.lineage, options, steps)?;
+        let log = ValueLog::start(files, loaded, built.ancestry, options, steps)?;
         store.values = Values::Disk(Box::new(log));
         Ok(store)
     }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use kv_proto::{Command, Compact, Range, Revision, RpcError};
 use kv_store::damaged::{Rebuilt, leave_to_log, remains};
-use kv_store::{FeedError, MANIFEST_FILE, Options, Previous, ScrubProgress, Store, StoreError};
+use kv_store::{
+    FeedError, Lookup, MANIFEST_FILE, Options, Previous, ScrubProgress, Store, StoreError,
+};
 use raft_storage::Disk;
 
 use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, new_disk};
@@ -266,7 +268,10 @@ fn a_watch_that_a_compaction_overtakes_reads_no_garbage_for_a_previous_pair() {
     node.apply(&encode(&Command::Compact(Compact::Keep(0))));
     node.step().unwrap();
     flip(&disk, &disk.list().unwrap()[0], 1_000);
-    assert_eq!(feed.previous_pairs(true).get(second_put).unwrap(), Previous::Known(None));
+    assert_eq!(
+        feed.previous_pairs(Lookup::MemoryAndFile).get(second_put).unwrap(),
+        Previous::Known(None)
+    );
     node.step().unwrap();
 }
 
@@ -276,8 +281,9 @@ fn the_scrub_has_files_replaced_whose_garbage_or_key_list_is_damaged() {
     let (listed, with_list) = large_values();
     let list_at = listed.content()[&with_list].len() - 2;
     for (disk, options, offset) in [(unlisted, options, 20), (listed, unscrubbed(), list_at)] {
-        let (name, node) =
-            (disk.list().unwrap().remove(0), Stepped::open(&disk, &options).unwrap());
+        let name = disk.list().unwrap().remove(0);
+        let node = Stepped::open(&disk, &options).unwrap();
+
         flip(&disk, &name, offset);
         Stepped::open(&disk_with(disk.content()), &options).expect("a start tolerates it too");
         assert!(node.store.scrub().unwrap());

@@ -8,7 +8,7 @@ use kv_proto::{
     Bytes, Command, Compact, Delete, Event, EventKind, KeyValue, Operation, Put, Range, Revision,
     Transaction, Write,
 };
-use kv_store::{ChangeSearch, Feed, FeedError, FeedPosition, Options, Previous, Store};
+use kv_store::{ChangeSearch, Feed, FeedError, FeedPosition, Lookup, Options, Previous, Store};
 
 use crate::support::sim_disk::{Dice, new_disk};
 use crate::support::workload::{command, forgetful};
@@ -67,7 +67,7 @@ pub(crate) fn read(
     step_bytes: usize,
 ) -> Result<Vec<Event>, FeedError> {
     let mut events = Vec::new();
-    let mut previous = feed.previous_pairs(true);
+    let mut previous = feed.previous_pairs(Lookup::MemoryAndFile);
     loop {
         let changes = feed.read(at, step_bytes)?;
         if changes.is_empty() {
@@ -111,7 +111,7 @@ fn read_only(
 ) -> Vec<Event> {
     let numbers = search.into_numbers();
     let mut events = Vec::new();
-    let mut previous = feed.previous_pairs(true);
+    let mut previous = feed.previous_pairs(Lookup::MemoryAndFile);
 
     while at.next < until.next {
         let changes = feed.read_only(&numbers, at, until, step_bytes).expect("it is not compacted");

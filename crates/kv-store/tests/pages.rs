@@ -6,7 +6,7 @@ use kv_proto::{
     Command, Compact, Direction, FEATURE_LEVEL, Filters, KeyValue, Limits, Range, RangeReply,
     Revision, RpcError, SortBy,
 };
-use kv_store::{Options, ScanStep, StartedRead, Store};
+use kv_store::{Options, Pinning, ScanStep, StartedRead, Store};
 
 use crate::support::sim_disk::new_disk;
 use crate::support::{Fed, at, text};
@@ -75,7 +75,7 @@ fn read(
     filters: &Filters,
     mut between: impl FnMut(&mut Fed),
 ) -> Result<(RangeReply, u64), RpcError> {
-    let mut scan = match fed.store.begin_read(range, filters, false)? {
+    let mut scan = match fed.store.begin_read(range, filters, Pinning::Unpinned)? {
         StartedRead::Found(found) => return Ok((found.complete().unwrap(), 0)),
         StartedRead::Scan(scan) => scan,
     };

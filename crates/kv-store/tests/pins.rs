@@ -1,6 +1,7 @@
 //! Pins keep compacted revisions for long reads, and change nothing that replicas must agree on.
 
 use kv_proto::{Command, Compact, Filters, Range, RangeReply, RpcError, RpcReply};
+use kv_store::AlarmClearing;
 
 use crate::support::{Fed, at};
 
@@ -92,7 +93,11 @@ fn a_pin_is_lost_before_it_raises_the_memory_alarm() {
         fed.put(&key, "");
         fed.delete(&key, "");
         fed.apply(Command::Compact(Compact::Keep(0)));
-        assert_eq!(fed.store.due_alarm(u64::MAX, 1, true), None, "after {number} keys");
+        assert_eq!(
+            fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Automatic),
+            None,
+            "after {number} keys"
+        );
     }
     assert!(matches!(read_pinned(&fed, &old), Err(RpcError::Compacted { .. })));
 }

@@ -5,7 +5,7 @@ use kv_proto::{
     AlarmCommand, ClusterCommand, Command, Compact, Delete, FEATURE_LEVEL, LeaseCommand, LeaseId,
     Operation, Put, RpcError, Transaction, Write,
 };
-use kv_store::{Options, Store};
+use kv_store::{AlarmClearing, Options, Store};
 
 use crate::support::{Fed, enclose};
 
@@ -28,16 +28,20 @@ fn the_size_in_use_falls_with_the_compaction_and_not_with_the_removal() {
     }
     assert_eq!(fed.store.size_in_use(), 10_000 * one);
 
-    let raise = fed.store.due_alarm(20 * one, 1, true).unwrap();
+    let raise = fed.store.due_alarm(20 * one, 1, AlarmClearing::Automatic).unwrap();
     change(&mut fed, raise);
-    assert_eq!(fed.store.due_alarm(20 * one, 1, true), None);
+    assert_eq!(fed.store.due_alarm(20 * one, 1, AlarmClearing::Automatic), None);
 
     fed.apply(Command::Compact(Compact::Keep(9)));
     assert!(fed.store.stats().overdue_versions > 0);
     assert_eq!(fed.store.size_in_use(), 10 * one);
-    assert_eq!(fed.store.due_alarm(10 * one, 1, true), None, "it is too close to the quota");
+    assert_eq!(
+        fed.store.due_alarm(10 * one, 1, AlarmClearing::Automatic),
+        None,
+        "it is too close to the quota"
+    );
     let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
-    assert_eq!(fed.store.due_alarm(20 * one, 1, true), Some(disarm));
+    assert_eq!(fed.store.due_alarm(20 * one, 1, AlarmClearing::Automatic), Some(disarm));
 
     fed.delete("k", "");
     fed.apply(Command::Compact(Compact::Keep(0)));
@@ -64,7 +68,10 @@ fn an_alarm_survives_a_restart_and_rejects_only_what_adds_data() {
     fed.store.flush().unwrap();
     drop(fed);
     let mut fed = open();
-    assert_eq!((fed.store.size_in_use(), fed.store.due_alarm(u64::MAX, 1, true)), (size, None));
+    assert_eq!(
+        (fed.store.size_in_use(), fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Automatic)),
+        (size, None)
+    );
 
     let put = Put::new(b"k", b"v");
     let delete = Delete { key: b"k", range_end: b"", prev: false };
@@ -90,16 +97,20 @@ fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be
     fed.store.limit_memory(3, 100_000);
 
     let mut keys = 0;
-    while fed.store.due_alarm(u64::MAX, 1, false).is_none() {
+    while fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Manual).is_none() {
         fed.put(&format!("key/{keys:0100}"), "");
         keys += 1;
     }
     assert!((350..450).contains(&keys), "{keys}");
-    let raise = fed.store.due_alarm(u64::MAX, 1, false).unwrap();
+    let raise = fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Manual).unwrap();
     change(&mut fed, raise);
 
     fed.delete("key/", "key0");
-    assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), None, "the history has the keys");
+    assert_eq!(
+        fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Manual),
+        None,
+        "the history has the keys"
+    );
 
     while let Some(oldest) = fed.store.excess(u64::MAX) {
         fed.apply(Command::Compact(Compact::Revision(oldest)));
@@ -110,7 +121,7 @@ fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be
     }
     assert_eq!(fed.store.memory_bytes(), 0);
     let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 3 };
-    assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), Some(disarm));
+    assert_eq!(fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Manual), Some(disarm));
 }
 
 #[test]
@@ -129,16 +140,20 @@ fn the_history_that_is_always_left_does_not_hold_an_alarm_up() {
             quota = u64::MAX;
         }
 
-        while fed.store.due_alarm(quota, 1, true).is_none() {
+        while fed.store.due_alarm(quota, 1, AlarmClearing::Automatic).is_none() {
             fed.put("key/0", "");
         }
-        let raise = fed.store.due_alarm(quota, 1, true).unwrap();
+        let raise = fed.store.due_alarm(quota, 1, AlarmClearing::Automatic).unwrap();
         change(&mut fed, raise);
 
         while let Some(oldest) = fed.store.excess(quota) {
             fed.apply(Command::Compact(Compact::Revision(oldest)));
         }
         let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
-        assert_eq!(fed.store.due_alarm(quota, 1, true), Some(disarm), "{is_of_memory}");
+        assert_eq!(
+            fed.store.due_alarm(quota, 1, AlarmClearing::Automatic),
+            Some(disarm),
+            "{is_of_memory}"
+        );
     }
 }

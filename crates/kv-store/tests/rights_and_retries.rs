@@ -66,8 +66,12 @@ impl Cluster {
     }
 }
 
-fn put(key: &str, prev: bool) -> Write<'_> {
-    Write::Command(Command::Put(Put { prev, ..Put::new(key.as_bytes(), b"secret") }))
+fn put(key: &str) -> Write<'_> {
+    Write::Command(Command::Put(Put::new(key.as_bytes(), b"secret")))
+}
+
+fn put_with_previous(key: &str) -> Write<'_> {
+    Write::Command(Command::Put(Put { prev: true, ..Put::new(key.as_bytes(), b"secret") }))
 }
 
 fn question(id: WriteId) -> Vec<u8> {
@@ -107,7 +111,7 @@ impl Client {
             }
 
             let resolves = retry.is_resolving();
-            let command = if resolves { question(id) } else { enclose(&put(key, false), Some(id)) };
+            let command = if resolves { question(id) } else { enclose(&put(key), Some(id)) };
             let result = self.attempt(cluster, by(self.principal, &command));
             let attempt =
                 result.as_ref().map_or(Attempt::NoResponse, |it| Attempt::Response(it.as_ref()));
@@ -197,8 +201,8 @@ fn secured() -> (Cluster, Principal, Principal) {
 fn a_client_number_belongs_to_its_first_user() {
     let (mut cluster, ann, bob) = secured();
     let id = WriteId::new(7, 1, 1, 1000);
-    cluster.apply(by(ann, &enclose(&put("k", false), Some(id)))).unwrap();
-    let erases = enclose(&put("other", false), Some(WriteId::new(7, 9, 9, 1000)));
+    cluster.apply(by(ann, &enclose(&put("k"), Some(id)))).unwrap();
+    let erases = enclose(&put("other"), Some(WriteId::new(7, 9, 9, 1000)));
     for command in [question(id), question(WriteId::new(7, 2, 1, 1000)), erases] {
         assert_eq!(cluster.apply(by(bob, &command)), Err(RpcError::NotPermitted));
         assert_eq!(cluster.apply(command), Err(AuthError::NoCredentials.into()));
@@ -209,8 +213,8 @@ fn a_client_number_belongs_to_its_first_user() {
 #[test]
 fn a_repeated_write_gets_its_outcome_but_no_pair_that_has_become_unreadable() {
     let (mut cluster, ann, _) = secured();
-    cluster.apply(by(ann, &enclose(&put("k", false), None))).unwrap();
-    let write = by(ann, &enclose(&put("k", true), Some(WriteId::new(7, 1, 1, 1000))));
+    cluster.apply(by(ann, &enclose(&put("k"), None))).unwrap();
+    let write = by(ann, &enclose(&put_with_previous("k"), Some(WriteId::new(7, 1, 1, 1000))));
     let first = cluster.apply(write.clone());
     assert!(matches!(first, Ok(RpcReply::Put(PutReply { prev: Some(_) }))));
     assert_eq!(cluster.apply(write.clone()), first);

@@ -10,7 +10,7 @@ use kv_proto::{
     SortBy, Transaction, Write,
 };
 use kv_store::snapshot::Restore;
-use kv_store::{Applied, ChangeSearch, Options, Previous, Store};
+use kv_store::{AlarmClearing, Applied, ChangeSearch, Lookup, Options, Previous, Store};
 
 use crate::rights::encoded;
 use crate::support::sim_disk::{Dice, SimDisk, disk_with, new_disk};
@@ -128,7 +128,7 @@ fn events(store: &Store, since: Revision) -> Vec<(u64, Event)> {
     let feed = store.feed().unwrap();
     let mut events = Vec::new();
     let mut from = feed.after(since).unwrap();
-    let mut previous = feed.previous_pairs(true);
+    let mut previous = feed.previous_pairs(Lookup::MemoryAndFile);
     while from.next < feed.end().next {
         let changes = feed.read(from, 1).unwrap();
         for change in changes.iter() {
@@ -374,7 +374,7 @@ fn during_a_sweep_a_compaction_ends_watches_and_an_excess_of_the_quota() {
     assert!(twins.deferring.has_sweeping());
     for store in [&twins.deferring, &twins.immediate] {
         assert!(store.feed().unwrap().after(kv_proto::Revision::FRESH).is_err());
-        assert_eq!(store.due_alarm(1_000, 1, false), None);
+        assert_eq!(store.due_alarm(1_000, 1, AlarmClearing::Manual), None);
     }
 }
 

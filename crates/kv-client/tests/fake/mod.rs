@@ -467,7 +467,7 @@ impl RunningWatch {
     /// Appends the changes since the last call.
     fn report(&mut self, server: &Server, out: &mut Vec<u8>) {
         let changes = self.feed.read(self.at, 1 << 20).expect("no test compacts");
-        let mut previous = self.feed.previous_pairs(true);
+        let mut previous = self.feed.previous_pairs(kv_store::Lookup::MemoryAndFile);
         let mut events = Vec::new();
 
         for change in changes.iter() {

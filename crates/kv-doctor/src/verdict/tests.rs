@@ -281,7 +281,7 @@ fn a_divergence_is_found_without_roots_digests_and_stops_writes_on_the_leader() 
 
     expect(Availability::Degraded, text, |it| it.difference = Some((3, difference(true))));
     expect(Availability::Degraded, "compare them", |it| {
-        it.difference = Some((3, difference(false)))
+        it.difference = Some((3, difference(false)));
     });
     expect(Availability::Degraded, "--rejoin", |it| it.metrics(3, "kv_state_corrupt 1"));
     expect(Availability::RejectsWrites, "--rejoin", |it| it.metrics(1, "kv_state_corrupt 1"));

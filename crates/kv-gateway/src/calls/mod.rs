@@ -34,6 +34,9 @@ use crate::leader::{Backlog, Leader, Target};
 use crate::message_limit::MessageLimit;
 use crate::node::{Audited, Node, Responder};
 
+/// Unlike a client, the gateway does not try other nodes when one is overloaded or shutting down.
+const CAN_FAIL_OVER: bool = false;
+
 /// Most writes fit in this size, so encoding them takes one allocation.
 const USUAL_WRITE_BYTES: usize = 512;
 
@@ -339,7 +342,7 @@ impl<N: Node> Calls<N> {
 
     /// Makes one attempt, for a caller that retries by itself.
     pub(crate) async fn call_once(&self, call: &Rpc<'_>, timeout: Duration) -> RpcResult {
-        let retry = Retry::new(call, false);
+        let retry = Retry::new(call, CAN_FAIL_OVER);
         let abandon =
             if may_start_over(call, retry) { Abandon::OnLeaderLoss } else { Abandon::OnSuccessor };
 
@@ -354,7 +357,7 @@ impl<N: Node> Calls<N> {
     /// Makes attempts until the policy stops, or the deadline passes. Returns `None` if the write
     /// needs a new ID.
     async fn execute(&self, call: &Rpc<'_>, deadline: Instant) -> Option<RpcResult> {
-        let mut retry = Retry::new(call, false);
+        let mut retry = Retry::new(call, CAN_FAIL_OVER);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let pause = {

@@ -186,7 +186,7 @@ impl Unsent {
         }
 
         Ok(if let Some(pieces) = &mut self.pieces {
-            pieces.next(&events, is_last)
+            if is_last { pieces.last(&events) } else { pieces.next(&events) }
         } else {
             let fragment = WatchResponse { fragment: !is_last, ..response.clone() };
             watch_events::encode(format, &fragment, &events).concat()

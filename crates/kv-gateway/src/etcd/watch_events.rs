@@ -38,7 +38,7 @@ impl Batch {
             Format::Grpc => self.push_grpc(response, events),
             // One part for each line, because some clients take each HTTP chunk for a line.
             Format::Json(method) => {
-                self.parts.push(Pieces::json(method, response).next(events, true).into());
+                self.parts.push(Pieces::json(method, response).last(events).into());
             }
         }
     }
@@ -138,7 +138,7 @@ impl Pieces {
     }
 
     /// Returns the piece with these events, of which there is at least one.
-    pub(super) fn next(&mut self, events: &[SharedEvent], is_last: bool) -> Vec<u8> {
+    pub(super) fn next(&mut self, events: &[SharedEvent]) -> Vec<u8> {
         let mut piece = std::mem::take(&mut self.head);
         piece.reserve_exact(encoded_bytes(self.format, events) + Self::JSON_END.len());
 
@@ -151,8 +151,13 @@ impl Pieces {
                 }
             }
         }
+        piece
+    }
 
-        if is_last && matches!(self.format, Format::Json(_)) {
+    /// As [`next`](Self::next), and ends the response.
+    pub(super) fn last(&mut self, events: &[SharedEvent]) -> Vec<u8> {
+        let mut piece = self.next(events);
+        if matches!(self.format, Format::Json(_)) {
             // The comma after the last event becomes the end of the array.
             piece.pop();
             piece.push(b']');
@@ -229,7 +234,10 @@ mod tests {
             {
                 let mut pieces =
                     Pieces::new(format, &others, encoded_bytes(format, events)).unwrap();
-                let each = events.chunks(1).zip(1..).map(|(it, at)| pieces.next(it, at == count));
+                let each = events
+                    .chunks(1)
+                    .zip(1..)
+                    .map(|(it, at)| if at == count { pieces.last(it) } else { pieces.next(it) });
                 assert_eq!(each.collect::<Vec<_>>().concat(), expected);
             }
         }

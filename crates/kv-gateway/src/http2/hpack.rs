@@ -102,17 +102,24 @@ pub(super) struct Decoder {
     skip_bytes: usize,
 }
 
-/// What the decoder expects next. A field that `is_added` enters the dynamic table.
+/// Whether a literal field enters the dynamic table (section 6.2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Indexing {
+    Incremental,
+    Without,
+}
+
+/// What the decoder expects next.
 #[derive(Debug)]
 enum Next {
     /// The table can change its size only before the first field (section 4.2).
     FirstField,
     Field,
     Name {
-        is_added: bool,
+        indexing: Indexing,
     },
     Value {
-        is_added: bool,
+        indexing: Indexing,
         name: Bytes,
     },
 }
@@ -181,14 +188,14 @@ impl Decoder {
     fn step(&mut self, block: &mut &[u8]) -> Result<Option<Field>, Stop> {
         let first = *block.first().ok_or(Stop::Incomplete)?;
         match (&mut self.next, first) {
-            (&mut Next::Name { is_added }, _) => {
+            (&mut Next::Name { indexing }, _) => {
                 let name = take_string(block, &mut self.skip_bytes)?;
-                self.next = Next::Value { is_added, name };
+                self.next = Next::Value { indexing, name };
             }
-            (Next::Value { is_added, name }, _) => {
+            (Next::Value { indexing, name }, _) => {
                 let value = take_string(block, &mut self.skip_bytes)?;
                 let field = Field { name: take(name), value };
-                if *is_added {
+                if *indexing == Indexing::Incremental {
                     self.size_bytes += field.size_bytes();
                     self.dynamic.push_front(field.clone());
                     self.evict();
@@ -201,7 +208,9 @@ impl Decoder {
                 self.next = Next::Field;
                 return Ok(Some(field));
             }
-            (_, LITERAL_TO_INDEX..) => self.begin_literal(take_integer(block, 6)?, true)?,
+            (_, LITERAL_TO_INDEX..) => {
+                self.begin_literal(take_integer(block, 6)?, Indexing::Incremental)?;
+            }
             (Next::FirstField, TABLE_SIZE..) => {
                 let size = take_integer(block, 5)?;
                 if size > TABLE_BYTES {
@@ -211,15 +220,15 @@ impl Decoder {
                 self.evict();
             }
             (_, TABLE_SIZE..) => return Err(Stop::Malformed),
-            (_, LITERAL..) => self.begin_literal(take_integer(block, 4)?, false)?,
+            (_, LITERAL..) => self.begin_literal(take_integer(block, 4)?, Indexing::Without)?,
         }
         Ok(None)
     }
 
-    fn begin_literal(&mut self, name_index: usize, is_added: bool) -> Result<(), Stop> {
+    fn begin_literal(&mut self, name_index: usize, indexing: Indexing) -> Result<(), Stop> {
         self.next = match name_index {
-            0 => Next::Name { is_added },
-            index => Next::Value { is_added, name: self.entry(index).ok_or(Stop::Malformed)?.name },
+            0 => Next::Name { indexing },
+            index => Next::Value { indexing, name: self.entry(index).ok_or(Stop::Malformed)?.name },
         };
         Ok(())
     }

@@ -38,7 +38,7 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
 use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
-use self::session::{STOPPING, Session};
+use self::session::{EndStream, STOPPING, Session};
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
 use crate::socket::Socket;
@@ -295,7 +295,8 @@ impl StreamHandle {
             let is_message = matches!(body, Body::Message(_));
             let fields = is_message.then_some(GRPC_TYPE).into_iter().chain(plain(&head.headers));
             let is_last = body.is_end_stream() || !self.wants_body;
-            self.session.lock().send_fields(self.id, Some(head.status), fields, is_last);
+            let end_stream = if is_last { EndStream::Yes } else { EndStream::No };
+            self.session.lock().send_fields(self.id, Some(head.status), fields, end_stream);
             if is_last {
                 return;
             }
@@ -304,12 +305,19 @@ impl StreamHandle {
 
         if let Body::Message(message) = &mut body {
             self.send_data(std::mem::take(message)).await;
-            return self.session.lock().send_fields(self.id, None, [GRPC_OK], true);
+            return self.session.lock().send_fields(self.id, None, [GRPC_OK], EndStream::Yes);
         }
 
         while let Some(Ok(frame)) = body.frame().await {
             let content = match frame.into_trailers() {
-                Ok(it) => return self.session.lock().send_fields(self.id, None, plain(&it), true),
+                Ok(it) => {
+                    return self.session.lock().send_fields(
+                        self.id,
+                        None,
+                        plain(&it),
+                        EndStream::Yes,
+                    );
+                }
                 Err(frame) => frame.into_data().unwrap_or_default(),
             };
             self.send_data(content).await;

@@ -15,7 +15,7 @@ use super::frame::{
 };
 use super::hpack::{Decoder, Field};
 use super::tests::{LIMITS, POST, frames};
-use super::{Limits, Memory, Session};
+use super::{EndStream, Limits, Memory, Session};
 use crate::seeded;
 
 static CONTENT: [u8; 200_000] = [0; 200_000];
@@ -153,11 +153,11 @@ impl Model {
             }
             Step::Respond(id, bytes) if is_sent(id) => {
                 self.streams.get_mut(&id)?.1 = bytes;
-                self.session.send_fields(id, Some(StatusCode::OK), [], false);
+                self.session.send_fields(id, Some(StatusCode::OK), [], EndStream::No);
                 self.session.send_data(id, Bytes::from_static(&CONTENT[..bytes]));
             }
             Step::Finish(id, true) if is_sent(id) => {
-                self.session.send_fields(id, None, [], true);
+                self.session.send_fields(id, None, [], EndStream::Yes);
             }
             Step::Finish(id, false) if is_sent(id) => self.session.send_end(id),
             Step::Message(id, bytes) if is_sent(id) => {

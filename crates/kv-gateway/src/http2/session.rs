@@ -124,6 +124,13 @@ enum Expected {
     Continuation(Box<Block>),
 }
 
+/// Whether header fields are the last that the server sends on their stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EndStream {
+    Yes,
+    No,
+}
+
 /// Header fields, which may come in several frames.
 #[derive(Debug)]
 struct Block {
@@ -485,7 +492,7 @@ impl Session {
             _ => return self.reset(id, Code::EnhanceYourCalm),
         };
 
-        self.put_fields(id, Some(status), plain(&fields), true);
+        self.put_fields(id, Some(status), plain(&fields), EndStream::Yes);
         if !is_whole {
             // The response is complete, so the client need not send the rest (section 8.1).
             self.reset(id, Code::NoError);
@@ -502,7 +509,7 @@ impl Session {
             Some(stream) if stream.is_request_complete => self.reset(id, Code::StreamClosed),
             Some(stream) => {
                 // Trailers must end the stream (section 8.1).
-                if is_last && head.is_valid_trailer() && stream.count_content(0, true) {
+                if is_last && head.is_valid_trailer() && stream.count_content(0, is_last) {
                     stream.is_request_complete = true;
                     wake(&mut stream.reader);
                 } else {
@@ -646,9 +653,9 @@ impl Session {
         spend([&mut self.window_bytes, &mut stream.window_bytes], message.len());
         self.early_resets = self.early_resets.saturating_sub(1);
 
-        self.put_fields(id, Some(StatusCode::OK), [GRPC_TYPE], false);
+        self.put_fields(id, Some(StatusCode::OK), [GRPC_TYPE], EndStream::No);
         self.put(frame::DATA, 0, id, message);
-        self.put_fields(id, None, [GRPC_OK], true);
+        self.put_fields(id, None, [GRPC_OK], EndStream::Yes);
         self.finish(id);
         true
     }
@@ -678,15 +685,15 @@ impl Session {
         id: StreamId,
         status: Option<StatusCode>,
         fields: impl IntoIterator<Item = Plain<'a>>,
-        is_last: bool,
+        end_stream: EndStream,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         if !std::mem::replace(&mut stream.has_response, true) {
             self.early_resets = self.early_resets.saturating_sub(1);
         }
 
-        self.put_fields(id, status, fields, is_last);
-        if is_last {
+        self.put_fields(id, status, fields, end_stream);
+        if end_stream == EndStream::Yes {
             self.finish(id);
         }
     }
@@ -696,13 +703,13 @@ impl Session {
         id: StreamId,
         status: Option<StatusCode>,
         fields: impl IntoIterator<Item = Plain<'a>>,
-        is_last: bool,
+        end_stream: EndStream,
     ) {
         let mut block = take(&mut self.block);
         self.encoder.encode(status, fields, &mut block);
 
         let mut kind = frame::HEADERS;
-        let mut flags = if is_last { frame::END_STREAM } else { 0 };
+        let mut flags = if end_stream == EndStream::Yes { frame::END_STREAM } else { 0 };
         let mut rest = block.as_slice();
         while let Some(part) = rest.split_off(..MAX_PAYLOAD_BYTES) {
             self.put(kind, flags, id, part);

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kv_node::replica::{RequestId, flow};
+use kv_node::replica::{FlowKind, RequestId, flow};
 use kv_proto::{
     Caller, Forward, HEADER_BYTES, LeaseCommand, Origin, Outcome, Rpc, RpcError, RpcRequest,
     RpcResult, Welcome, Write,
@@ -157,7 +157,8 @@ impl Backlog {
         waiter: impl FnOnce() -> Waiter,
     ) -> Result<(), RpcError> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let flow = flow(caller.source(), RequestId::GATEWAY, is_renewal(&call));
+        let kind = if is_renewal(&call) { FlowKind::Renewals } else { FlowKind::Ordinary };
+        let flow = flow(caller.source(), RequestId::GATEWAY, kind);
         // The leader adds the time, so that all times are of one clock.
         let origin = Origin::new(caller.principal(), caller.source(), 0);
 

@@ -24,8 +24,9 @@ use std::time::Duration;
 use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::{
-    AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Origin,
-    Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Transaction, Write, WriteId,
+    AdminCall, Caller, ClusterCommand, Command, Consistency, Forward, Limits, LogCommand,
+    MemberCommand, Origin, Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Transaction,
+    Write, WriteId,
 };
 use kv_store::{Auth, Need};
 use log::debug;
@@ -166,16 +167,18 @@ fn admit_as(context: &Context<'_>, operation: Operation<'_>) -> Result<Admitted,
     }
 }
 
-/// Admits an [`Operation::Inspect`], and sends it to the event loop. If it is rejected, or the loop
-/// has stopped, `inspector` is dropped without being called.
+/// Admits an [`Operation::Inspect`], and sends it to the event loop without waiting. The apply
+/// thread calls `inspector`. If the operation is rejected, or the loop has stopped, `inspector` is
+/// dropped without being called.
 pub fn inspect(
     caller: Caller,
     events: &Sender<Event>,
-    is_linearizable: bool,
+    consistency: Consistency,
     timeout: Duration,
     inspector: impl Fn(Inspection<'_>) + Send + Sync + 'static,
 ) {
     let inspector = Inspector(Arc::new(inspector));
+    let is_linearizable = consistency != Consistency::Stale;
     let operation = Operation::Inspect { inspector, is_linearizable, timeout };
 
     // An inspection has no size or date, and is open to everyone.
@@ -191,7 +194,7 @@ pub fn searcher(events: &Sender<Event>) -> Searcher {
     Box::new(move |search| {
         // An inspector is shared, and a search runs once.
         let search = std::sync::Mutex::new(Some(search));
-        inspect(Caller::Local, &events, false, Duration::from_secs(10), move |node| {
+        inspect(Caller::Local, &events, Consistency::Stale, Duration::from_secs(10), move |node| {
             if let Some(search) = search.lock().ok().and_then(|mut search| search.take()) {
                 search.run(node.store);
             }

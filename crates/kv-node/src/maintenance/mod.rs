@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kv_proto::auth::AUTH_LEVEL;
 use kv_proto::{AlarmCommand, Revision, Setting};
-use kv_store::Store;
+use kv_store::{AlarmClearing, Store};
 use log::warn;
 use raft_core::Time;
 
@@ -115,8 +115,10 @@ impl Upkeep {
             return None;
         }
 
+        let clearing =
+            if self.policy.keeps_alarms { AlarmClearing::Manual } else { AlarmClearing::Automatic };
         let quota_bytes = self.settings.get(Setting::Quota);
-        let due = store.due_alarm(quota_bytes, own, !self.policy.keeps_alarms);
+        let due = store.due_alarm(quota_bytes, own, clearing);
         let has_changed = std::mem::replace(&mut self.due_alarm, due) != due;
 
         let bytes = store.memory_bytes();

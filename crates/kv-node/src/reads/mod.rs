@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::{Bytes, Header, Query, Range, RpcError, RpcReply, Transaction};
-use kv_store::{PendingRange, Pin, StartedRead, StoreError};
+use kv_store::{PendingRange, Pin, Pinning, StartedRead, StoreError};
 use raft_core::Time;
 
 use self::continuations::{Continuations, EndedBy};
@@ -353,7 +353,8 @@ impl Reads {
                     query.is_pinned = self.continuations.pin_of(&query.range).is_some();
                 }
                 let Query { range, filters, is_pinned, .. } = query;
-                match in_time.and_then(|()| store.begin_read(range, filters, *is_pinned)) {
+                let pinning = if *is_pinned { Pinning::Pinned } else { Pinning::Unpinned };
+                match in_time.and_then(|()| store.begin_read(range, filters, pinning)) {
                     Ok(StartedRead::Found(found)) => Read::of(*request_id, header, Ok(found)),
                     Err(error) => Read::of(*request_id, header, Err(error)),
                     Ok(StartedRead::Scan(scan)) => {

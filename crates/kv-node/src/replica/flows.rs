@@ -6,11 +6,19 @@ use kv_proto::{LeaseCommand, LogCommand, Source, Write};
 
 use super::RequestId;
 
-/// Returns the flow of a client's connection. Its renewals have a flow of their own: they are
-/// small, so they overtake every backlog, and a flood of them still gets only one share.
-pub fn flow(source: Source, connection: u64, is_renewal: bool) -> u64 {
+/// The two flows of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlowKind {
+    /// Lease renewals are small, so in a flow of their own they overtake every backlog. A flood of
+    /// them still gets only one share.
+    Renewals,
+    Ordinary,
+}
+
+/// Returns the id of a flow of a client's connection.
+pub fn flow(source: Source, connection: u64, kind: FlowKind) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (source, connection, is_renewal).hash(&mut hasher);
+    (source, connection, kind == FlowKind::Renewals).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -18,7 +26,7 @@ pub fn flow(source: Source, connection: u64, is_renewal: bool) -> u64 {
 pub(super) fn of_write(waiter: &RequestId, command: &[u8]) -> Option<u64> {
     let is_plain = LogCommand::feature_level(command) == 0 || LogCommand::is_plain(command);
     if is_plain {
-        return Some(flow(waiter.source, waiter.connection, false));
+        return Some(flow(waiter.source, waiter.connection, FlowKind::Ordinary));
     }
 
     let is_renewal = match LogCommand::decode(command) {
@@ -28,5 +36,6 @@ pub(super) fn of_write(waiter: &RequestId, command: &[u8]) -> Option<u64> {
         }
         _ => false,
     };
-    Some(flow(waiter.source, waiter.connection, is_renewal))
+    let kind = if is_renewal { FlowKind::Renewals } else { FlowKind::Ordinary };
+    Some(flow(waiter.source, waiter.connection, kind))
 }

@@ -45,7 +45,7 @@ use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 
 pub use cluster_commands::ClusterCommands;
 use divergence::Divergence;
-pub use flows::flow;
+pub use flows::{FlowKind, flow};
 use lease_commands::LeaseCommands;
 pub use member_addresses::MemberAddresses;
 use members::MemberChanges;

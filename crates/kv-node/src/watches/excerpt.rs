@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use kv_proto::{EventKind, Revision};
-use kv_store::{Feed, FeedError, FeedPosition, Previous};
+use kv_store::{Feed, FeedError, FeedPosition, Lookup, Previous};
 
 use super::kept_history::Claim;
 use super::key_index::Keys;
@@ -41,7 +41,7 @@ impl Excerpt {
     pub fn read(&mut self, max_bytes: usize) -> Result<Vec<SharedEvent>, FeedError> {
         self.renew();
         let feed = self.feed.upgrade().ok_or(FeedError::Compacted(self.revision.next()))?;
-        let mut pairs = feed.previous_pairs(true);
+        let mut pairs = feed.previous_pairs(Lookup::MemoryAndFile);
 
         let mut events = Vec::new();
         let mut bytes = 0;

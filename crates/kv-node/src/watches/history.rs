@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use kv_store::{Feed, FeedError, FeedPosition, StoreError};
+use kv_store::{Feed, FeedError, FeedPosition, Lookup, StoreError};
 
 use super::handle::{Message, Signal};
 use super::route::Route;
@@ -128,7 +128,7 @@ impl Job {
 
 impl Completion {
     fn load(&self) -> Result<(), StoreError> {
-        let mut pairs = self.feed.previous_pairs(true);
+        let mut pairs = self.feed.previous_pairs(Lookup::MemoryAndFile);
         while self.loaded_bytes.load(Ordering::Relaxed) < MAX_BATCH_BYTES
             && let Some(found) =
                 self.batch.nth_needing_previous(self.next.fetch_add(1, Ordering::Relaxed))

@@ -22,7 +22,8 @@ use kv_proto::{
     Watch, WatchEnd,
 };
 use kv_store::{
-    Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Need, Pins, StoreError,
+    Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Lookup, Need, Pins,
+    StoreError,
 };
 
 use super::event_cache::{EventCache, Found};
@@ -737,7 +738,7 @@ impl Hub {
     /// Reports a batch if its previous pairs are loaded or in memory, and returns whether they are.
     fn complete(&mut self, id: ScanId, mut batch: Batch) -> bool {
         let Some(scan) = self.scans.get_mut(&id) else { return false };
-        let mut pairs = self.feed.previous_pairs(false);
+        let mut pairs = self.feed.previous_pairs(Lookup::MemoryOnly);
         match batch.add_previous(&mut pairs, &mut self.cache, &self.signal) {
             Ok(true) => {
                 self.report(id, &batch);

@@ -230,7 +230,13 @@ mod tests {
             let changes = feed.read(scan.matched, usize::MAX).unwrap();
             let mut batch = scan.matches(&changes, &mut cache, |_| true);
             assert!(
-                batch.add_previous(&mut feed.previous_pairs(true), &mut cache, &signal).unwrap()
+                batch
+                    .add_previous(
+                        &mut feed.previous_pairs(kv_store::Lookup::MemoryAndFile),
+                        &mut cache,
+                        &signal
+                    )
+                    .unwrap()
             );
             assert!(batch.found.iter().map(|it| it.number).eq(scan.matched.next..batch.end.next));
             assert!(batch.found.iter().all(|found| found.with_previous().unwrap().prev.is_some()));

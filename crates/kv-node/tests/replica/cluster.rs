@@ -406,8 +406,12 @@ impl Cluster {
         self.settle();
     }
 
-    pub(crate) fn lose_entries(&mut self, are_lost: bool) {
-        self.are_entries_lost = are_lost;
+    pub(crate) fn lose_entries(&mut self) {
+        self.are_entries_lost = true;
+    }
+
+    pub(crate) fn stop_losing_entries(&mut self) {
+        self.are_entries_lost = false;
     }
 
     pub(crate) fn delay_votes(&mut self) {
@@ -458,6 +462,7 @@ impl Cluster {
             let node = self.node(id);
             match effect {
                 Effect::Send(message) => self.network.push_back(message),
+
                 Effect::Persist(write) => {
                     node.log_writes += 1;
                     node.log.append(std::slice::from_ref(&write)).expect("it follows");
@@ -473,9 +478,11 @@ impl Cluster {
                 }
                 Effect::Compact(upto) => node.cut = Some(upto),
                 Effect::FreeLogRoom => node.log_rooms_freed += 1,
+
                 Effect::Apply(work) => {
                     let before = node.store.clock();
                     node.apply(work);
+
                     let clock = node.store.clock();
                     let term = node.store.position().term;
                     self.event(id, Event::Notice(Notice::AppliedTerm(term)));
@@ -484,6 +491,7 @@ impl Cluster {
                     }
                 }
                 Effect::Fail(request_id, error) => node.answered(request_id, Err(error)),
+
                 Effect::RoleChanged(_)
                 | Effect::Trace(_)
                 | Effect::DiscardSnapshot
@@ -620,6 +628,7 @@ impl Node {
                 panic!("nobody asks for this here")
             }
         };
+
         self.answered(query.waiter, reply.map(|reply| Answer { header, reply }));
     }
 

@@ -209,12 +209,12 @@ fn a_few_commands_of_an_earlier_term_are_accepted_so_that_a_new_leader_serves_re
     cluster.put(1, 1, "key", "value");
     cluster.pass(Duration::from_millis(200));
 
-    cluster.lose_entries(true);
+    cluster.lose_entries();
     cluster.put(1, 2, "key", "other");
     for node in [2, 3] {
         cluster.set_room(node, Room::Scarce);
     }
-    cluster.lose_entries(false);
+    cluster.stop_losing_entries();
     cluster.set_room(1, Room::Low);
 
     // The leader is disconnected for a while. Another node could lead, but the same one is elected
@@ -246,11 +246,11 @@ fn repeated_commands_do_not_use_up_the_budget_again() {
     }
 
     cluster.cut_off(1);
-    cluster.lose_entries(true);
+    cluster.lose_entries();
     assert_eq!(cluster.wait_for_other_leader(1), 3, "the other's log is behind");
 
     cluster.hold_disk(2);
-    cluster.lose_entries(false);
+    cluster.stop_losing_entries();
     cluster.pass(Duration::from_secs(1));
     cluster.release_disk(2);
     cluster.pass(Duration::from_secs(1));
@@ -270,14 +270,14 @@ fn nodes_with_little_space_accept_the_first_entry_of_a_leader_before_a_refused_c
     cluster.pass(Duration::from_millis(200));
 
     cluster.cut_off(1);
-    cluster.lose_entries(true);
+    cluster.lose_entries();
     let leader = cluster.wait_for_other_leader(1);
     cluster.put(leader, 2, "key", "other");
     for node in (1..=3).filter(|node| *node != leader) {
         cluster.set_room(node, Room::Scarce);
     }
 
-    cluster.lose_entries(false);
+    cluster.stop_losing_entries();
     cluster.pass(Duration::from_millis(500));
     assert_eq!(cluster.leader(), Some(leader));
 
@@ -300,7 +300,8 @@ fn a_probe_of_a_follower_that_is_behind_waits_until_its_deadline() {
 
     let (sender, events) = handoff::unbounded();
     let timeout = Duration::from_secs(7);
-    kv_node::admission::inspect(kv_proto::Caller::Local, &sender, true, timeout, |_| ());
+    let consistency = kv_proto::Consistency::Linearizable;
+    kv_node::admission::inspect(kv_proto::Caller::Local, &sender, consistency, timeout, |_| ());
     cluster.event(2, events.recv().expect("it is admitted"));
 
     assert!(cluster.wait_for_answer(2, 0) >= timeout);

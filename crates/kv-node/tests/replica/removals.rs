@@ -14,14 +14,14 @@ use crate::disk::put_large;
 fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones() {
     let mut cluster = Cluster::with_leader(1);
     // Node 2 is elected, but cannot commit the first entry of its term.
-    cluster.lose_entries(true);
+    cluster.lose_entries();
     cluster.transfer(1, 1, 2);
     assert_eq!(cluster.role(2), RoleKind::Leader);
 
     cluster.remove(2, 2, 3);
     assert_eq!(cluster.error(2, 2), RpcError::Busy);
 
-    cluster.lose_entries(false);
+    cluster.stop_losing_entries();
     cluster.pass(2 * HEARTBEAT);
     cluster.remove(2, 3, 3);
     cluster.answer(2, 3).expect("it is recorded");

@@ -10,7 +10,7 @@ use crossbeam_channel::bounded;
 use handoff::Sender;
 use kv_client::{Answer, Connection, ConnectionError, Deadline};
 use kv_gateway::Relay;
-use kv_node::admission;
+use kv_node::admission::inspect;
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Event, Inspection};
 use kv_proto::{
@@ -124,19 +124,6 @@ fn is_earlier_member(welcome: &Welcome, cluster_id: u64, node_id: u64) -> bool {
     welcome.cluster_id == cluster_id
         && welcome.node_id == node_id
         && welcome.version < TIMELINE_SINCE_VERSION
-}
-
-/// Lets the apply thread call `inspector`, without waiting for it. If the node cannot respond,
-/// `inspector` is dropped without being called.
-pub(crate) fn inspect(
-    caller: Caller,
-    events: &Sender<Event>,
-    consistency: Consistency,
-    timeout: Duration,
-    inspector: impl Fn(Inspection<'_>) + Send + Sync + 'static,
-) {
-    let is_linearizable = consistency != Consistency::Stale;
-    admission::inspect(caller, events, is_linearizable, timeout, inspector);
 }
 
 /// Inspects the node for one of its own threads, and waits for the result. Returns `None` if the

@@ -9,7 +9,7 @@ use addresses::{Address, AddressError};
 use flags::Size;
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, NewMember};
-use kv_store::{MANIFEST_FILE, released};
+use kv_store::{MANIFEST_FILE, Retention, released};
 use raft_core::ClusterConfig;
 use raft_node::Bootstrap;
 use raft_node::life_cycle::Markers;
@@ -121,6 +121,20 @@ impl Settings {
     /// Returns the address at which the other nodes reach this one. Its host may be unspecified.
     pub(crate) fn own_address(&self) -> Address {
         self.members.address(self.node_id).cloned().unwrap_or_else(|| self.raft_bind.into())
+    }
+
+    /// Returns the options with which this node opens its state, or restores a snapshot.
+    pub(crate) fn store_options(&self) -> kv_store::Options {
+        let limited = |retention: Retention| {
+            let revisions = self.keep_revisions.unwrap_or(retention.revisions);
+            Retention { revisions, ..retention }
+        };
+        kv_store::Options {
+            retention: limited(Retention::default()),
+            retention_by_log: limited(Retention::BY_LOG),
+            retired_for: Duration::from_secs(5),
+            ..kv_store::Options::default()
+        }
     }
 
     /// Returns true if the node stands in for an etcd.

@@ -15,6 +15,7 @@ use crossbeam_channel::bounded;
 use handoff::Sender;
 use kv_console::{DemoControl, Peer};
 use kv_gateway::Responder;
+use kv_node::admission::inspect;
 use kv_node::audit::{AuditLog, Client};
 use kv_node::replica::Event;
 use kv_proto::{Caller, Consistency, Member, Principal, Rpc, RpcError, RpcResult};
@@ -22,7 +23,6 @@ use kv_store::{Need, SharedAuth, Store};
 use log::debug;
 
 pub(crate) use self::members::Members;
-use crate::cluster::node_calls::inspect;
 
 /// The maximum number of concurrent calls. A browser sends up to six.
 const MAX_CALLS: usize = 32;

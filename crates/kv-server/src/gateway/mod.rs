@@ -16,7 +16,7 @@ use kv_gateway::{
     Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin,
     Report, Responder, WatchCall,
 };
-use kv_node::admission::Action;
+use kv_node::admission::{Action, inspect};
 use kv_node::admission::{Admitted, Operation, admit};
 use kv_node::audit::Client;
 use kv_node::known_timeline::BootstrapKind;
@@ -34,7 +34,7 @@ use log::debug;
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
 pub(crate) use self::sampler::Sampler;
-use crate::cluster::node_calls::{NodeCalls, inspect};
+use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;
 use crate::system::unix_millis;

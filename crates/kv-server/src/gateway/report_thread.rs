@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use handoff::Sender;
 use kv_console::Steps;
+use kv_node::admission::inspect;
 use kv_node::apply::ReportTask;
 use kv_node::replica::Event;
 use kv_node::reply::{Replies, Reply};
@@ -18,7 +19,6 @@ use kv_proto::{AdminReply, Caller, Consistency, Principal, RpcError};
 
 use super::report::{self, Reporter};
 use super::sampler::{SAMPLE_INTERVAL, Sampler};
-use crate::cluster::node_calls::inspect;
 use crate::cluster::round_trips::RoundTrips;
 use crate::system::unix_millis;
 

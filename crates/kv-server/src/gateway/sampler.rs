@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_console::{Moment, Replicated, Situation, Totals, Trends};
+use kv_node::admission::inspect;
 use kv_node::replica::{Event, Inspection};
 use kv_node::shared::SharedState;
 use kv_proto::{Caller, Consistency};
@@ -13,7 +14,6 @@ use raft_core::{NodeId, PeerStatus};
 use raft_node::replica::DiskState;
 
 use crate::clients::ClientCounters;
-use crate::cluster::node_calls::inspect;
 use crate::config::Timing;
 use crate::system::unix_millis;
 

@@ -28,7 +28,7 @@ impl Listeners {
 
 fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
     Listener::bind(bind)
-        .map_err(|source| StartError::ClientPort { address: bind.to_string(), source })
+        .map_err(|cause| StartError::ClientPort { address: bind.to_string(), cause })
 }
 
 /// The ports that serve only metrics and health probes.

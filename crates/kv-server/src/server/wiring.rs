@@ -11,7 +11,7 @@ use std::time::Duration;
 use handoff::Sender;
 use kv_console::Steps;
 use kv_gateway::Gateway;
-use kv_node::admission::searcher;
+use kv_node::admission::{inspect, searcher};
 use kv_node::apply::{Completeness, ReportTask, version};
 use kv_node::auth::Tokens;
 use kv_node::maintenance::Policy;
@@ -36,7 +36,7 @@ use raft_storage::{FileDisk, Log};
 
 use crate::clients::{Bounds, Clients, HELLO_TIMEOUT, Listener, Services};
 use crate::cluster::changed_flags::ChangedFlags;
-use crate::cluster::node_calls::{NodeCalls, inspect, inspect_now};
+use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::round_trips::RoundTrips;
 use crate::config::{ClientPortTls, Settings, memory_defaults};
 use crate::console::{Console, Members};

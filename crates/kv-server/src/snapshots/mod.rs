@@ -12,7 +12,6 @@ use raft_node::{SnapshotError, SnapshotFiles};
 use raft_storage::{FileDisk, OpenError};
 
 use crate::config::Settings;
-use crate::startup::store_options;
 
 pub(crate) use outbound::{OutboundSnapshots, Pieces};
 
@@ -35,7 +34,7 @@ impl StateFile {
         Ok(Self {
             dir: settings.data_dir.clone(),
             disk,
-            options: kv_store::Options { waits_for_descriptors: true, ..store_options(settings) },
+            options: kv_store::Options { waits_for_descriptors: true, ..settings.store_options() },
             bootstrap_members: settings.bootstrap_members(),
         })
     }

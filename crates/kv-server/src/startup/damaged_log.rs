@@ -12,7 +12,7 @@ use log::{error, warn};
 use raft_core::{ClusterConfig, Position};
 use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 
-use super::load::{has_peers, store_options};
+use super::load::has_peers;
 use super::start_error::StartError;
 use crate::config::Settings;
 use crate::offline::new_cluster::recover::corrected_remains;
@@ -114,7 +114,7 @@ fn intact_state_position(settings: &Settings, recovered: &Recovered) -> Option<P
     }
 
     let log_start = recovered.start.index.get().max(1);
-    let options = kv_store::Options { log_start, ..store_options(settings) };
+    let options = kv_store::Options { log_start, ..settings.store_options() };
     let store = Store::open(&settings.data_dir, &options).ok()?;
 
     // The log is about to lose what the state could be rebuilt from.

@@ -132,7 +132,7 @@ impl EarlyPorts {
 }
 
 fn listen_to_probes(address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|source| StartError::MetricsPort { address, source })
+    TcpListener::bind(address).map_err(|cause| StartError::MetricsPort { address, cause })
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

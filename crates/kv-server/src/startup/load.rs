@@ -12,7 +12,7 @@ use kv_node::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica}
 use kv_node::snapshots::boot;
 use kv_store::damaged::{self, Rebuilt};
 use kv_store::snapshot::remove_partial;
-use kv_store::{Retention, Store, StoreError, released};
+use kv_store::{Store, StoreError, released};
 use log::{info, warn};
 use raft_core::{Boot, Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
@@ -60,19 +60,6 @@ pub(crate) fn raft_config(settings: &Settings) -> Config {
     config.seed = seed(config.id);
     config.limits = super::peers::core_limits();
     config
-}
-
-pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
-    let limited = |retention: Retention| {
-        let revisions = settings.keep_revisions.unwrap_or(retention.revisions);
-        Retention { revisions, ..retention }
-    };
-    kv_store::Options {
-        retention: limited(Retention::default()),
-        retention_by_log: limited(Retention::BY_LOG),
-        retired_for: Duration::from_secs(5),
-        ..kv_store::Options::default()
-    }
 }
 
 /// Opens the log and the store, and creates the replica. The entries after the end of the stored
@@ -250,7 +237,7 @@ fn open_store(
     }
 
     let log_start = recovered.start.index.get();
-    let options = kv_store::Options { log_start, ..store_options(settings) };
+    let options = kv_store::Options { log_start, ..settings.store_options() };
     let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
 
     // Mark the node as incomplete before a new state is created: after a crash, nothing else would

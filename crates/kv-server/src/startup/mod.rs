@@ -55,9 +55,7 @@ mod takeover;
 mod waiting;
 
 pub use early_ports::EarlyPorts;
-pub(crate) use load::{
-    LoadedNode, OpenedLog, has_peers, load, open_log, raft_config, store_options,
-};
+pub(crate) use load::{LoadedNode, OpenedLog, has_peers, load, open_log, raft_config};
 pub(crate) use peers::{directory, discovery, follow_records, network_config};
 pub(crate) use protection::PortProtection;
 pub use sequence::{PreparedStart, prepare_start};

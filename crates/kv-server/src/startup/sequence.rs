@@ -413,7 +413,7 @@ impl Sequence<'_> {
     /// cannot start, would have to be removed by hand.
     fn check_client_ports(&self) -> Result<(), StartError> {
         self.settings.client_ports().try_for_each(|address| {
-            let taken = |source| StartError::ClientPort { address: address.to_string(), source };
+            let taken = |cause| StartError::ClientPort { address: address.to_string(), cause };
             TcpListener::bind(address).map(drop).map_err(taken)
         })
     }

@@ -110,7 +110,8 @@ fn sizes_and_searches_continue_across_slices() {
     while found == 0 || !from.is_null() {
         // "99"
         let page = send("search", json!({ "text": "OTk=", "from": from }));
-        (found, from) = (found + page["rows"].as_array().unwrap().len(), page["next"].clone());
+        found += page["rows"].as_array().unwrap().len();
+        from = page["next"].clone();
     }
     assert_eq!(found, keys.iter().filter(|key| key.contains("99")).count());
 }

@@ -51,11 +51,13 @@ fn main() {
     let place = arguments.next().unwrap_or_else(|| "memory".into());
     let what = arguments.next();
     let count = arguments.next().and_then(|count| count.parse().ok());
+
     let path = (place != "memory").then(|| PathBuf::from(place).join("measure"));
     let path = path.as_deref();
     if path.is_some_and(Path::exists) {
         return eprintln!("measure is there already: name a directory without it");
     }
+
     let keys = count.unwrap_or(1_000_000);
     match (what.as_deref(), path) {
         (None, Some(path)) => {
@@ -73,6 +75,7 @@ fn main() {
         }
         (Some(other), _) => eprintln!("{other} is not measured here: see what is above"),
     }
+
     if let Some(path) = path {
         let _ = std::fs::remove_dir_all(path);
     }
@@ -135,8 +138,10 @@ fn measure(path: Option<&Path>, order: &str, keys: u64, name: impl Fn(u64) -> u6
     println!("{order} keys, {keys} of them");
     let meter = Meter::new(path);
     let mut store = open(path);
+
     let cost = put_all(&mut store, keys, &name);
     meter.report(&store, "first put", cost);
+
     if path.is_some() {
         drop(store);
         let started = Instant::now();
@@ -147,20 +152,25 @@ fn measure(path: Option<&Path>, order: &str, keys: u64, name: impl Fn(u64) -> u6
         let wall = started.elapsed().as_secs_f64();
         println!("  opened again     {wall:.2} s to the first read, {cpu:.2} s of processor time");
     }
+
     let cost = get_all(&store, keys, &name);
     meter.report(&store, "get", cost);
-    // Not in the order in which they were put, so that what is read lies everywhere.
+
+    // Another order than that of the puts spreads the reads over the files.
     let shuffled = |number| name(number * 7_919 % keys);
     let cost = get_all(&store, keys, shuffled);
     meter.report(&store, "get anywhere", cost);
+
     if let Some(path) = path {
         copy(&store, &path.with_extension("copy"));
     }
-    // So that what dies lies everywhere.
+
+    // The shuffled order spreads the superseded records over the files too.
     let cost = put_all(&mut store, keys, shuffled);
     meter.report(&store, "second put", cost);
     let cost = put_all(&mut store, keys, &name);
     meter.report(&store, "third put", cost);
+
     scan(&store);
     let cost = delete_all(&mut store, keys, &name);
     meter.report(&store, "delete", cost);

@@ -23,8 +23,10 @@ pub(crate) fn measure(path: &Path, time: Duration) {
     put_all(&mut store, KEYS, scatter);
     let full_rate = full_load(&mut store);
     println!("{KEYS} keys, overwritten; at full load {full_rate:.0} puts a second");
+
     let half = Duration::from_secs_f64(2.0 / full_rate);
     paced(&mut store, time, half, 0).report("alone");
+
     let snapshots = store.snapshots().expect("it has a file");
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -43,6 +45,7 @@ pub(crate) fn measure(path: &Path, time: Duration) {
             }
             made
         });
+
         let puts = paced(&mut store, time, half, 1 << 60);
         is_over.store(true, Ordering::Relaxed);
         puts.report("beside snapshots");

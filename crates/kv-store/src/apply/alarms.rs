@@ -20,6 +20,15 @@ pub(crate) enum Pressure {
     HoldsAlarm,
 }
 
+/// How an alarm for the quota ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlarmClearing {
+    /// The alarm clears itself once the store has shrunk enough.
+    Automatic,
+    /// The alarm stays until an operator disarms it.
+    Manual,
+}
+
 impl Store {
     pub fn alarms(&self) -> &Alarms {
         &self.replicated.alarms
@@ -37,7 +46,7 @@ impl Store {
         &self,
         quota_bytes: u64,
         member: u64,
-        clears_itself: bool,
+        clearing: AlarmClearing,
     ) -> Option<AlarmCommand> {
         // The first size is an upper bound, and costs nothing.
         let exceeds = |bytes| {
@@ -53,6 +62,7 @@ impl Store {
         // The keys of a compacted deletion count until they are swept.
         let shrinks = self.index.oldest_unswept().is_some_and(|at| at <= self.links.compacted());
         if !shrinks && exceeds(quota_bytes) {
+            let clears_itself = clearing == AlarmClearing::Automatic;
             return Some(AlarmCommand::Raise { kind, member, clears_itself });
         }
 

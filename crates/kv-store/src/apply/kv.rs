@@ -102,8 +102,8 @@ impl Store {
         }
 
         let removed = || self.index.live(span);
-        let (count, bytes) = removed()
-            .fold((0, 0), |(count, bytes), found| (count + 1, bytes + found.size_bytes(false)));
+        let (count, bytes) =
+            removed().fold((0, 0), |(count, bytes), found| (count + 1, bytes + found.pair_bytes()));
         if count > 1 && bytes > limits.max_reply_bytes as usize {
             return Err(too_large(Part::PreviousPairs, bytes, limits.max_reply_bytes).into());
         }

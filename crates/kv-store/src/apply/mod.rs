@@ -28,6 +28,7 @@ use kv_proto::{
 use crate::error::{Failure, StoreError};
 use crate::store::Store;
 
+pub use alarms::AlarmClearing;
 pub(crate) use alarms::history_share;
 pub use lease::LeaseCounts;
 pub(crate) use transaction::first_key_of_transaction;

@@ -331,7 +331,7 @@ impl<'s, 't> Plan<'s, 't> {
 
             reply.deleted += 1;
             if delete.prev {
-                self.budget.add_to_reply(found.size_bytes(false))?;
+                self.budget.add_to_reply(found.pair_bytes())?;
                 reply.prev.push(found.to_key_value(found.value(&values)?));
             }
             self.change(found.key, None);
@@ -610,7 +610,7 @@ impl Budget {
         const MIN_BYTES: usize = 4 << 10;
         match found {
             KeyAt::Latest(_) => Ok(()),
-            KeyAt::Superseded { .. } => self.load_bytes(found.size_bytes(false).max(MIN_BYTES)),
+            KeyAt::Superseded { .. } => self.load_bytes(found.pair_bytes().max(MIN_BYTES)),
         }
     }
 

@@ -8,7 +8,7 @@ use kv_proto::Revision;
 use super::index::Index;
 use super::links::Links;
 use super::version::Version;
-use crate::value_log::lineage::Lineage;
+use crate::value_log::ancestry::Ancestry;
 use crate::value_log::{BadRecord, Checkpoint, LiveRecord};
 
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(crate) struct Builder {
     index: Index,
     /// `None` until the first record that needs a link.
     links: Option<Links>,
-    lineage: Lineage,
+    ancestry: Ancestry,
     has_leases: bool,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Builder {
 pub(crate) struct Built {
     pub(crate) index: Index,
     pub(crate) links: Links,
-    pub(crate) lineage: Lineage,
+    pub(crate) ancestry: Ancestry,
     /// Whether a key may be attached to a lease.
     pub(crate) has_leases: bool,
 }
@@ -60,7 +60,7 @@ impl Builder {
 
             let is_recent = revision >= checkpoint.compacted;
             if is_recent {
-                self.lineage.push(seq, revision, superseded);
+                self.ancestry.push(seq, revision, superseded);
             }
             self.has_leases |= record.put.is_some_and(|put| put.lease.is_some());
 
@@ -77,10 +77,10 @@ impl Builder {
     }
 
     pub(crate) fn finish(self, checkpoint: &Checkpoint) -> Built {
-        let Self { index, links, lineage, has_leases } = self;
+        let Self { index, links, ancestry, has_leases } = self;
         let Checkpoint { compacted, next_seq, .. } = *checkpoint;
         let mut links = links.unwrap_or_else(|| Links::new(compacted, next_seq));
         links.pad(next_seq);
-        Built { index, links, lineage, has_leases }
+        Built { index, links, ancestry, has_leases }
     }
 }

@@ -45,7 +45,7 @@ pub(super) const OVERHEAD_BYTES: u64 = 48;
 const MAX_PINNED_BYTES: u64 = 4 << 30;
 const MAX_PINNED_MEMORY_BYTES: u64 = 192 << 20;
 
-/// What a record takes in memory: its link here, and its lineage in the value log.
+/// What a record takes in memory: its link here, and its ancestry in the value log.
 const RECORD_BYTES: u64 = size_of::<PackedLink>() as u64 + 8;
 
 /// The number of versions that every entry may remove.

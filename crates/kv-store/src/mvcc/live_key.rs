@@ -18,8 +18,12 @@ pub(crate) struct LiveKey<'a> {
 impl LiveKey<'_> {
     /// The bytes that count towards the size limit of a reply.
     pub(crate) fn size_bytes(&self, keys_only: bool) -> usize {
-        let value_bytes = if keys_only { 0 } else { self.live.value_bytes as usize };
-        self.key.len() + value_bytes
+        if keys_only { self.key.len() } else { self.pair_bytes() }
+    }
+
+    /// The size of the key and the value.
+    pub(crate) fn pair_bytes(&self) -> usize {
+        self.key.len() + self.live.value_bytes as usize
     }
 
     pub(crate) fn value_in_memory(&self, values: &Reader<'_>) -> Option<Bytes> {
@@ -66,9 +70,13 @@ impl<'a> KeyAt<'a> {
 
     /// The bytes that count towards the size limit of a reply.
     pub(crate) fn size_bytes(&self, keys_only: bool) -> usize {
+        if keys_only { self.key().len() } else { self.pair_bytes() }
+    }
+
+    /// The size of the key and the value.
+    pub(crate) fn pair_bytes(&self) -> usize {
         match self {
-            Self::Latest(live) => live.size_bytes(keys_only),
-            Self::Superseded { key, .. } if keys_only => key.len(),
+            Self::Latest(live) => live.pair_bytes(),
             Self::Superseded { size_bytes, .. } => *size_bytes as usize,
         }
     }

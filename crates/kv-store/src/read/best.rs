@@ -32,7 +32,7 @@ impl Candidate {
             KeyAt::Superseded { seq, .. } => (*seq, None),
         };
         // A key and its value fit into one request, so their size fits into a `u32`.
-        let size_bytes = u32::try_from(found.size_bytes(false)).unwrap_or(u32::MAX);
+        let size_bytes = u32::try_from(found.pair_bytes()).unwrap_or(u32::MAX);
         Self { key: found.key().into(), seq, size_bytes, metadata, value: None }
     }
 

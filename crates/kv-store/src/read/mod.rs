@@ -30,6 +30,14 @@ use crate::store::Store;
 /// The maximum total size of the values that a sort compares.
 pub(crate) const MAX_SORT_BYTES: u64 = 64 << 20;
 
+/// Whether the caller of a read holds a [`Pin`](crate::Pin).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pinning {
+    /// A compacted revision can be read, as long as its versions are still there.
+    Pinned,
+    Unpinned,
+}
+
 impl Store {
     /// Returns the pairs of a range at one revision. The header of the reply has the current
     /// [`revision`](Self::revision), even if an older one was read.
@@ -67,13 +75,13 @@ impl Store {
         range: &Range,
         filters: &Filters,
     ) -> Result<PendingRange, RpcError> {
-        self.finish_read(self.begin_read(range, filters, false)?)
+        self.finish_read(self.begin_read(range, filters, Pinning::Unpinned)?)
     }
 
     /// As [`find_filtered`](Self::find_filtered), for a later step of a read that holds a
     /// [`Pin`](crate::Pin): its revision may be compacted, as long as its versions are still there.
     pub fn find_pinned(&self, range: &Range, filters: &Filters) -> Result<PendingRange, RpcError> {
-        self.finish_read(self.begin_read(range, filters, true)?)
+        self.finish_read(self.begin_read(range, filters, Pinning::Pinned)?)
     }
 
     /// Runs all remaining steps of a read on this thread.
@@ -100,10 +108,10 @@ impl Store {
         &self,
         range: &Range,
         filters: &Filters,
-        is_pinned: bool,
+        pinning: Pinning,
     ) -> Result<StartedRead, RpcError> {
         let oldest = match range.options.revision {
-            Some(asked) if is_pinned && asked >= self.links.intact() => asked,
+            Some(asked) if pinning == Pinning::Pinned && asked >= self.links.intact() => asked,
             _ => self.compacted_revision(),
         };
         self.begin_from(range, filters, oldest).map_err(Failure::of_read)

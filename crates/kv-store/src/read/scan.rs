@@ -296,7 +296,7 @@ impl Scan {
             return Ok(());
         }
 
-        let value_bytes = (found.size_bytes(false) - found.key().len()) as u64;
+        let value_bytes = (found.pair_bytes() - found.key().len()) as u64;
         if sort_by == SortBy::Value {
             self.sorted_bytes += value_bytes;
             check_sortable(self.sorted_bytes)?;

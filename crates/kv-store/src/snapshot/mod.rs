@@ -131,6 +131,7 @@ impl fmt::Display for SnapshotError {
     }
 }
 
+// Not derived: `thiserror` would return the `Arc`, which does not downcast to an `io::Error`.
 impl std::error::Error for SnapshotError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use super::lineage::Lineage;
+use super::ancestry::Ancestry;
 use super::queue::{Changes, add_journal};
 use super::recent::Chunk;
 use super::record::Record;
@@ -24,9 +24,9 @@ const PIECE_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Held {
     /// Consecutive records, by the number of the first.
-    pub(super) pieces: BTreeMap<u64, (Chunk, Lineage)>,
-    /// The lineage of the records that were written ahead.
-    pub(super) lineage: Lineage,
+    pub(super) pieces: BTreeMap<u64, (Chunk, Ancestry)>,
+    /// The ancestry of the records that were written ahead.
+    pub(super) ancestry: Ancestry,
     pub(super) journal: Vec<JournalRow>,
     /// The number of the first record in [`Changes`].
     open: u64,
@@ -39,8 +39,8 @@ pub(super) struct Held {
 impl Held {
     /// Removes the first records if they begin with the number `next`.
     pub(super) fn take_piece(&mut self, next: u64) -> Option<Chunk> {
-        let (chunk, lineage) = self.pieces.first_entry().filter(|it| *it.key() == next)?.remove();
-        self.lineage.append(lineage);
+        let (chunk, ancestry) = self.pieces.first_entry().filter(|it| *it.key() == next)?.remove();
+        self.ancestry.append(ancestry);
         Some(chunk)
     }
 }
@@ -56,12 +56,12 @@ impl Changes {
         }
 
         let first = end - self.records.len() as u64;
-        let mut lineage = Lineage::default();
+        let mut ancestry = Ancestry::default();
         for (seq, (revision, superseded)) in (first..).zip(self.superseded.drain(..)) {
-            lineage.push(seq, revision, superseded);
+            ancestry.push(seq, revision, superseded);
         }
 
-        held.pieces.insert(first, (self.records.numbered_from(first), lineage));
+        held.pieces.insert(first, (self.records.numbered_from(first), ancestry));
         self.records.clear();
     }
 

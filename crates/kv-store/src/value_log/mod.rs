@@ -21,7 +21,7 @@
 //!   reports to. `reserve`: its space for a full disk. `retired`: the files that it keeps for
 //!   a copy of the directory. `steps`: moves it in a simulation.
 //! * `reader`: reads records from a `view` of the files. `read_cache` and `shared_values` keep
-//!   values in memory. `lineage`: which record superseded which, for watches.
+//!   values in memory. `ancestry`: which record superseded which, for watches.
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
 //!   `remains`: reads what is left of a damaged one.
 //! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
@@ -44,6 +44,7 @@
 //! The exception is a full disk: then the writer waits for space, and the apply thread waits as
 //! well once too much is unwritten.
 
+pub(crate) mod ancestry;
 mod any_disk;
 pub(crate) mod bit_flips;
 mod checkpoint;
@@ -55,7 +56,6 @@ mod draft;
 mod files;
 mod frame;
 mod held;
-pub(crate) mod lineage;
 mod listeners;
 mod load;
 mod manifest;
@@ -82,7 +82,7 @@ use std::thread::JoinHandle;
 
 use kv_proto::{Bytes, Revision};
 
-use self::lineage::Lineage;
+use self::ancestry::Ancestry;
 use self::queue::{Changes, Queue};
 use self::writer::Writer;
 use crate::error::StoreError;
@@ -130,12 +130,12 @@ impl ValueLog {
     pub(crate) fn start(
         files: &Files,
         loaded: Loaded,
-        lineage: Lineage,
+        ancestry: Ancestry,
         options: &Options,
         steps: Option<Steps>,
     ) -> Result<Self, StoreError> {
         let queue = Queue::new(loaded.view.state.checkpoint, options, steps.clone());
-        queue.set_loaded(&loaded.view.state.tables, lineage);
+        queue.set_loaded(&loaded.view.state.tables, ancestry);
         let writer = Writer::new(files.clone(), loaded, options, queue)?;
         let sources = writer.sources();
 

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use kv_proto::{Bytes, Revision};
 
+use super::ancestry::Ancestry;
 use super::checkpoint::{Checkpoint, Position};
 use super::held::Held;
-use super::lineage::Lineage;
 use super::recent::{Chunk, Recent};
 use super::record::{EncodedRecord, Record};
 use super::schedule::Schedule;
@@ -108,7 +108,7 @@ pub(crate) struct Queue {
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct QueueState {
     recent: Recent,
-    lineage: Lineage,
+    ancestry: Ancestry,
     /// The state after the last entry.
     applied: Checkpoint,
     /// The state after the last entry that is or was [held](super::held).
@@ -166,7 +166,7 @@ impl Queue {
     pub(crate) fn new(durable: Checkpoint, options: &Options, steps: Option<Steps>) -> Self {
         let inner = QueueState {
             recent: Recent::new(durable.next_seq, options.cache_bytes),
-            lineage: Lineage::default(),
+            ancestry: Ancestry::default(),
             applied: durable,
             held: durable,
             allowance_bytes: 0,
@@ -234,7 +234,7 @@ impl Queue {
         }
         inner.waiting_bytes += changes.memory_bytes();
         inner.waiting_records += changes.records.len();
-        inner.add_lineage(changes, checkpoint);
+        inner.add_ancestry(changes, checkpoint);
         inner.recent.append(&changes.records);
         changes.records.clear();
         inner.garbage.append(&mut changes.garbage);
@@ -444,11 +444,11 @@ impl Queue {
         self.lock().durable.position
     }
 
-    /// Sets the tables that are in the files, and the lineage of their records.
-    pub(super) fn set_loaded(&self, tables: &Tables, lineage: Lineage) {
+    /// Sets the tables that are in the files, and the ancestry of their records.
+    pub(super) fn set_loaded(&self, tables: &Tables, ancestry: Ancestry) {
         let mut inner = self.lock();
         inner.follow(tables);
-        inner.lineage = lineage;
+        inner.ancestry = ancestry;
     }
 
     /// Returns how far an import is after the last entry.
@@ -475,10 +475,10 @@ impl Queue {
         self.lock().recent.record(seq).map(|record| read(&record))
     }
 
-    /// Passes the lineage of the records to `read`, with the state after the last entry.
-    pub(crate) fn with_lineage<T>(&self, read: impl FnOnce(&Lineage, &Checkpoint) -> T) -> T {
+    /// Passes the ancestry of the records to `read`, with the state after the last entry.
+    pub(crate) fn with_ancestry<T>(&self, read: impl FnOnce(&Ancestry, &Checkpoint) -> T) -> T {
         let inner = self.lock();
-        read(&inner.lineage, &inner.applied)
+        read(&inner.ancestry, &inner.applied)
     }
 
     /// Returns the next batch if one is due, and whether it is the last. The changes since a
@@ -639,16 +639,16 @@ impl QueueState {
         self.schedule.add_garbage(std::mem::take(&mut changes.garbage_bytes));
     }
 
-    /// Adds the lineage of the records of an entry, before the records themselves.
-    fn add_lineage(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
+    /// Adds the ancestry of the records of an entry, before the records themselves.
+    fn add_ancestry(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         self.applied = checkpoint;
         let first = checkpoint.next_seq - changes.records.len() as u64;
         for (seq, (revision, superseded)) in (first..).zip(changes.superseded.drain(..)) {
-            self.lineage.push(seq, revision, superseded);
+            self.ancestry.push(seq, revision, superseded);
         }
 
         self.oldest_changes = self.oldest_changes.max(changes.oldest_kept);
-        self.lineage.forget(self.oldest_changes, self.recent.first());
+        self.ancestry.forget(self.oldest_changes, self.recent.first());
     }
 
     #[cold]
@@ -671,7 +671,7 @@ impl QueueState {
         let bytes = journal_bytes + std::mem::take(&mut self.ahead_bytes);
         self.journal.append(&mut held.journal);
         self.waiting_records += self.recent.untaken().map(|chunk| chunk.len()).sum::<usize>();
-        self.lineage.append(held.lineage);
+        self.ancestry.append(held.ancestry);
         self.is_ahead_stopped = false;
         self.waiting_bytes += bytes;
 

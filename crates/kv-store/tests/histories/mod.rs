@@ -116,6 +116,7 @@ impl Run {
                 let result = naive.import(&import);
                 (enclose(&Write::Import(import), None), result)
             }
+
             Step::Identified { client, unanswered, valid_millis, is_delayed, ref change } => {
                 let place = self.identified.len();
                 let until_millis = naive.now + valid_millis;
@@ -132,6 +133,7 @@ impl Run {
             Step::Repeat { write, asks } => {
                 return self.deliver(write.index(self.identified.len()), asks);
             }
+
             Step::Read(ref range, filters) => {
                 let found = self.store.find_filtered(range, &filters);
                 let found = found.map(|found| found.complete().expect("the disk works"));
@@ -141,10 +143,12 @@ impl Run {
                 let after = naive.keys.revision().saturating_sub(revisions);
                 return self.check_feed(after, step_bytes);
             }
+
             Step::Save => return self.writer.step(),
             Step::Crash { writes, seed } => return self.crash(writes, Dice(seed)),
             Step::Snapshot => return self.install_snapshot(),
         };
+
         self.check_command(command, &self.naive.applied(result));
     }
 

@@ -109,8 +109,8 @@ pub(crate) struct Stepped {
 
 impl Stepped {
     pub(crate) fn open(disk: &SimDisk, options: &Options) -> Result<Self, StoreError> {
-        let (steps, options) =
-            (Steps::default(), Options { max_unwritten_bytes: usize::MAX, ..*options });
+        let steps = Steps::default();
+        let options = Options { max_unwritten_bytes: usize::MAX, ..*options };
         Ok(Self { store: Store::open_in_steps(disk.clone(), &options, &steps)?, steps })
     }
 

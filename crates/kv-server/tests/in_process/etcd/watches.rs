@@ -306,7 +306,8 @@ fn watch_twice(served: &mut Served, options: &WatchCreateRequest) -> [Result<usi
         }
         if response.canceled {
             assert_eq!(*result, Ok(0), "a part of a revision has come");
-            (*result, open) = (Err(response.cancel_reason), open - 1);
+            *result = Err(response.cancel_reason);
+            open -= 1;
         }
     }
     results

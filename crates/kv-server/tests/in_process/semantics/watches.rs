@@ -38,16 +38,21 @@ fn no_watch_overlaps_an_import() {
                 let WatchReply::Ended(WatchEnd::Failed(why)) = reply else { panic!("{reply:?}") };
                 assert_eq!(kv_proto::RpcError::from(why), kv_proto::RpcError::Importing);
             };
+
+            // An import ends the existing watches, and rejects new ones.
             let mut before = Watching::start(servers, Watch::key("second"));
             servers.write(&Write::Import(import(0, b"first"))).unwrap();
             assert_ended(before.next().1);
             assert_ended(Watching::ask(servers, Watch::key("second")).next().1);
+
             servers.write(&Write::Import(import(1, b"second").last())).unwrap();
             let pair = servers.get("second").unwrap();
             assert_eq!(
                 (pair.create_revision.get(), pair.mod_revision, pair.version),
                 (7, revision, 9)
             );
+
+            // After the last part of the import, watches work again.
             let mut after = Watching::start(servers, Watch::key("second"));
             assert_eq!(
                 [servers.put("second", "own"), after.expect(&["second"])],

@@ -1,7 +1,7 @@
-//! The *lineage* of a record: its revision, and the record that it superseded.
+//! The *ancestry* of a record: its revision, and the record that it superseded.
 //!
 //! A watch may ask for the pair before a change, but the record of the change does not point to it.
-//! So [`Lineage`] keeps that pointer, in eight bytes, for each record at which a watch may still
+//! So [`Ancestry`] keeps that pointer, in eight bytes, for each record at which a watch may still
 //! begin. It is rebuilt from the records when a store is opened.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ const NONE: u64 = BEGINS_REVISION - 1;
 
 /// What is known of the records since the compacted revision, and of those in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Lineage(VecDeque<Block>);
+pub(crate) struct Ancestry(VecDeque<Block>);
 
 /// Records with consecutive numbers, whose revisions have no gaps either.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ struct Block {
     records: Vec<u64>,
 }
 
-impl Lineage {
+impl Ancestry {
     /// Adds the record `seq`, which must come after all others, and the record that it superseded.
     pub(crate) fn push(&mut self, seq: u64, revision: Revision, superseded: Option<u64>) {
         let superseded = superseded.unwrap_or(NONE);
@@ -127,56 +127,56 @@ mod tests {
 
     /// 5000 records from number 100 on, three of each revision from 10 on. Every fifth supersedes
     /// nothing, the others the record 50 before.
-    fn sample() -> Lineage {
-        let mut lineage = Lineage::default();
+    fn sample() -> Ancestry {
+        let mut ancestry = Ancestry::default();
         for place in 0..5000 {
             let superseded = (place % 5 > 0).then_some(50 + place);
-            lineage.push(100 + place, Revision::new(10 + place / 3), superseded);
+            ancestry.push(100 + place, Revision::new(10 + place / 3), superseded);
         }
-        lineage
+        ancestry
     }
 
     #[test]
     fn every_record_is_found_by_number_and_by_revision() {
-        let lineage = sample();
+        let ancestry = sample();
         for place in 0..5000 {
             let seq = 100 + place;
-            assert_eq!(lineage.superseded_by(seq), (place % 5 > 0).then_some(50 + place));
-            assert_eq!(lineage.begins_revision(seq), place % 3 == 0, "{seq}");
+            assert_eq!(ancestry.superseded_by(seq), (place % 5 > 0).then_some(50 + place));
+            assert_eq!(ancestry.begins_revision(seq), place % 3 == 0, "{seq}");
         }
 
         for revision in 0..1676 {
             let first = 100 + 3 * (revision + 1_u64).saturating_sub(10);
-            assert_eq!(lineage.first_after(Revision::new(revision)), Some(first), "{revision}");
+            assert_eq!(ancestry.first_after(Revision::new(revision)), Some(first), "{revision}");
         }
-        assert_eq!(lineage.first_after(Revision::new(1676)), None);
-        assert_eq!((lineage.superseded_by(99), lineage.superseded_by(5100)), (None, None));
+        assert_eq!(ancestry.first_after(Revision::new(1676)), None);
+        assert_eq!((ancestry.superseded_by(99), ancestry.superseded_by(5100)), (None, None));
     }
 
     #[test]
     fn revisions_and_numbers_may_have_gaps() {
-        let mut lineage = Lineage::default();
+        let mut ancestry = Ancestry::default();
         for (seq, revision) in [(7, 3), (8, 9), (20, 9), (21, 10)] {
-            lineage.push(seq, Revision::new(revision), Some(revision));
+            ancestry.push(seq, Revision::new(revision), Some(revision));
         }
 
-        let first = |revision| lineage.first_after(Revision::new(revision));
+        let first = |revision| ancestry.first_after(Revision::new(revision));
         assert_eq!([2, 3, 8, 9, 10].map(first), [Some(7), Some(8), Some(8), Some(21), None]);
         assert_eq!(
-            [7, 8, 20, 21].map(|seq| lineage.begins_revision(seq)),
+            [7, 8, 20, 21].map(|seq| ancestry.begins_revision(seq)),
             [true, true, false, true]
         );
-        assert_eq!([7, 9, 20].map(|seq| lineage.superseded_by(seq)), [Some(3), None, Some(9)]);
+        assert_eq!([7, 9, 20].map(|seq| ancestry.superseded_by(seq)), [Some(3), None, Some(9)]);
     }
 
     #[test]
     fn only_what_is_compacted_and_not_in_memory_is_forgotten() {
-        let mut lineage = sample();
-        lineage.forget(Revision::new(1000), 2000);
-        assert_eq!(lineage.superseded_by(101), None);
-        assert_eq!(lineage.superseded_by(2001), Some(1951), "it is in memory");
+        let mut ancestry = sample();
+        ancestry.forget(Revision::new(1000), 2000);
+        assert_eq!(ancestry.superseded_by(101), None);
+        assert_eq!(ancestry.superseded_by(2001), Some(1951), "it is in memory");
 
-        lineage.forget(Revision::new(1000), 5000);
-        assert_eq!(lineage.first_after(Revision::new(999)), Some(3070));
+        ancestry.forget(Revision::new(1000), 5000);
+        assert_eq!(ancestry.first_after(Revision::new(999)), Some(3070));
     }
 }
