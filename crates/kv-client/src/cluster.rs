@@ -82,8 +82,8 @@ impl Client {
         self.at_node(address, Duration::MAX, digests)
     }
 
-    /// Returns the health of the node at `address`, even if it belongs to another cluster. For an
-    /// older release, the reply is `None` and the header holds only the cluster and node IDs.
+    /// Returns the health of the node at `address`, even if it belongs to another cluster. For a
+    /// node before 0.1.2, the reply is `None` and the header holds only the cluster and node IDs.
     ///
     /// # Errors
     ///

@@ -337,7 +337,8 @@ impl Session {
 
     /// Makes attempts until the policy stops, or the deadline passes.
     async fn execute(&mut self, call: &Rpc<'_>, deadline: &Deadline) -> Result<Ending, Error> {
-        let mut retry = Retry::new(call, true);
+        let can_fail_over = true;
+        let mut retry = Retry::new(call, can_fail_over);
         let mut route = Route::Direct;
         let mut free_redirects = FREE_REDIRECTS;
         let mut most_informative: Option<FailedAttempt> = None;

@@ -77,7 +77,7 @@ impl Limits {
     /// As [`of`](Self::of), for the values of `max-request-bytes` and `max-txn-ops`.
     #[inline]
     pub fn of_values(request_bytes: u64, txn_ops: u64) -> Self {
-        // A leader of an earlier release stores a value without checking it.
+        // A leader of 0.2.0 or earlier does not know `max-request-bytes`, and stores it unchecked.
         let narrow = |value| u32::try_from(value).unwrap_or(u32::MAX);
         let bytes = narrow(request_bytes).clamp(DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES);
         let steps = LISTS_PER_TXN * narrow(txn_ops).min(HIGHEST_TXN_OPS);

@@ -503,8 +503,9 @@ impl<'a> EmptyNode<'a> {
     fn is_unexplained(&self, caller: &Caller) -> bool {
         let intent = self.intent;
         let is_for_this = caller.to.is_some_and(|to| to == intent.id || intent.is_id_derived);
-        // An earlier release can be a fellow founder, or a new node that waits to be added. If it
-        // knows this node with another directory, it says so in the handshake.
+        // Releases before 0.1.2 announce no address. Such a caller can be another initial member,
+        // or a new node that waits to be added. If it knows this node with another directory, it
+        // says so in the handshake.
         let is_harmless = caller.address.is_empty()
             && (!intent.listed.is_empty() || !intent.is_cluster_id_derived);
 

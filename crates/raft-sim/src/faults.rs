@@ -176,17 +176,12 @@ impl fmt::Display for Faults {
 }
 
 /// A name that no kind of fault has.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "there is no fault called {0:?}: give some of {names}, or none",
+    names = Fault::ALL.map(Fault::name).join(", ")
+)]
 pub struct UnknownFault(String);
-
-impl fmt::Display for UnknownFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = Fault::ALL.map(Fault::name).join(", ");
-        write!(f, "there is no fault called {:?}: give some of {names}, or none", self.0)
-    }
-}
-
-impl std::error::Error for UnknownFault {}
 
 impl FromStr for Faults {
     type Err = UnknownFault;

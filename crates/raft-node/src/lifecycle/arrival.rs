@@ -83,7 +83,7 @@ impl Arrival {
 
     /// Waits until every other member responds and none is connected to another process with this
     /// id. Without a `timeout`, it waits indefinitely. Afterwards [`peers`](Self::peers) holds the
-    /// current members, unless all run an older release.
+    /// current members, unless all run a release before 0.1.2.
     ///
     /// # Errors
     ///

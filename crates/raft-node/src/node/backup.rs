@@ -104,7 +104,7 @@ pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, B
     let mut checkpoint = Checkpoint::at_the_beginning(cluster_id, settings.bootstrap_members());
     checkpoint.at.at = old.at.at;
     if old.feature_level > SUBMISSIONS {
-        // The state holds data that earlier versions cannot read.
+        // The state holds data that releases before 0.2.0 cannot read.
         checkpoint.feature_level = old.feature_level;
     }
     checkpoint.records = with_timeline(&old, &checkpoint);
@@ -133,7 +133,10 @@ fn with_timeline(old: &Checkpoint, new: &Checkpoint) -> Records {
     let timeline = new.cluster_id.unwrap_or(0) ^ u64::from(low);
 
     let mut records = Records::default();
-    records.record(TIMELINE, Member::default().with_context(timeline.to_le_bytes()), true);
+    let member = Member::default().with_context(timeline.to_le_bytes());
+    // The timeline never joins the cluster, and only a new record is kept without a membership.
+    let is_new = true;
+    records.record(TIMELINE, member, is_new);
     records
 }
 
@@ -175,7 +178,9 @@ pub fn recover<S: StateStore>(
 ) -> Result<Recovery, BackupError> {
     let (replicated, log) = replay(dir.as_ref(), state).map_err(in_file(dir.as_ref()))?;
     let Position { term: last_term, index: last } = replicated.checkpoint.at.at;
-    let save = Save::begin(&replicated, StateFile::at(backup.as_ref()), true);
+
+    let reads_back = true;
+    let save = Save::begin(&replicated, StateFile::at(backup.as_ref()), reads_back);
     if S::READ_BACK.is_some() {
         // The state that is read back needs the memory.
         drop(replicated);
@@ -291,4 +296,5 @@ impl fmt::Display for BackupError {
     }
 }
 
+// Not derived: `thiserror` would return the field `source` as a cause, which the message includes.
 impl std::error::Error for BackupError {}

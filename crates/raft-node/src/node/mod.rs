@@ -314,7 +314,8 @@ impl<S: StateStore> Node<S> {
         if !self.is_member(id)? {
             return Err(RequestError::Rejected(Rejection::UnknownMember { node: id }));
         }
-        self.record(id, &member.into(), false, self.dispatcher.deadline())
+        let is_new = false;
+        self.record(id, &member.into(), is_new, self.dispatcher.deadline())
     }
 
     /// Transfers leadership from this node to the given voter, or by default to the most up-to-date

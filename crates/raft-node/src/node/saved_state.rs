@@ -240,7 +240,8 @@ impl Checkpoint {
         );
 
         let mut bytes = Vec::new();
-        // Earlier releases ignore what follows the header.
+        // A release ignores the fields after those that it knows: 0.1.2 reads up to the feature
+        // level, and 0.2.0 one field more.
         let all = (header, self.cluster_id, self.feature_level, self.is_first_state_logged);
         codec::encode(&mut bytes, &all).map_err(io::Error::other)?;
         if let Some(summary) = &self.first_database {

@@ -112,6 +112,7 @@ impl fmt::Display for StartError {
     }
 }
 
+// Not derived: `thiserror` would return each field `source` as a cause, which the message includes.
 impl std::error::Error for StartError {}
 
 impl From<OpenLogError> for StartError {

@@ -158,11 +158,16 @@ impl DiskHealth {
         }
     }
 
-    /// Notes whether the disk had space for a snapshot.
-    pub(crate) fn on_snapshot(&mut self, now: Time, had_room: bool) {
+    /// Notes that the disk had no space for a snapshot.
+    pub(crate) fn on_snapshot_without_space(&mut self, now: Time) {
         /// Longer than the pause before the next attempt.
         const REPORTED_FOR: Duration = Duration::from_secs(30);
-        self.lacks_snapshot_until = if had_room { Time::ZERO } else { now + REPORTED_FOR };
+        self.lacks_snapshot_until = now + REPORTED_FOR;
+    }
+
+    /// Notes that the disk had space for a snapshot.
+    pub(crate) fn on_snapshot_stored(&mut self) {
+        self.lacks_snapshot_until = Time::ZERO;
     }
 
     /// Returns how long the oldest write has been in flight.

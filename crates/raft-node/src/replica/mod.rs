@@ -315,7 +315,7 @@ impl<A: Application> Replica<A> {
             }
             Event::LogRoom(room) => effects.extend(self.disk.on_log_room(room).map(Effect::Disk)),
             Event::SnapshotHasNoRoom => {
-                self.disk.on_snapshot(now, false);
+                self.disk.on_snapshot_without_space(now);
                 effects.push(Effect::FreeLogRoom);
             }
             Event::StateRoom(waits) => {
@@ -748,7 +748,7 @@ impl<A: Application> Replica<A> {
     /// Offers the snapshot that has arrived to the core, and discards it if the core does not need
     /// it.
     fn on_snapshot_arrived(&mut self, now: Time, message: Message, effects: &mut Vec<Effect<A>>) {
-        self.disk.on_snapshot(now, true);
+        self.disk.on_snapshot_stored();
         self.is_snapshot_accepted = false;
         self.step(now, Input::Message(message), effects);
         if !self.is_snapshot_accepted {

@@ -140,7 +140,8 @@ fn scalar(kind: Kind, value: u64, is_blank: bool) -> Part {
 }
 
 fn nothing() -> Part {
-    scalar(Kind::Nothing, 0, true)
+    let is_blank = true;
+    scalar(Kind::Nothing, 0, is_blank)
 }
 
 /// A value with parts.
@@ -402,7 +403,9 @@ impl ser::SerializeMap for Compound<'_> {
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let hash = self.hasher.hash(value)?;
-        self.add(combine(self.key, hash), false);
+        // A map with an entry is not blank, whatever the value is.
+        let is_blank = false;
+        self.add(combine(self.key, hash), is_blank);
         Ok(())
     }
 
