@@ -22,7 +22,7 @@ use raft_core::{
 enum Event {
     /// A message from another node.
     Message(Message),
-    /// A client has a proposal or a read, under this ticket, and waits to be told the count.
+    /// A client's proposal or read, with the channel on which the client waits for the count.
     Request(Ticket, Input, Sender<u64>),
     /// The node crashes, without notifying anybody.
     Kill,
@@ -111,6 +111,7 @@ impl Node {
                     self.log.truncate(self.log.partition_point(kept));
                     self.log.extend_from_slice(&write.entries);
                 }
+
                 // A real driver responds after the sync, which may run on another thread.
                 return Some(Input::Persisted(write.id));
             }
@@ -206,14 +207,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     let leader = count(&nodes, 1..=5).ok_or("no node counts")?;
 
     println!("{leader} leads, and is killed");
-    nodes.remove(&leader).ok_or("it is gone already")?.send(Event::Kill)?;
+    let victim = nodes.remove(&leader).ok_or("it is gone already")?;
+    victim.send(Event::Kill)?;
     count(&nodes, 6..=10).ok_or("the two that are left do not count")?;
 
+    // A confirmed read is linearizable on a follower too.
     for (id, node) in nodes {
         let only = Nodes::from([(id, node)]);
         let ticket = Ticket::new(11);
-        let (_, count) = ask(&only, ticket, &Input::Read(ticket, ReadMode::Confirmed))
-            .ok_or("it does not answer")?;
+        let read = Input::Read(ticket, ReadMode::Confirmed);
+        let (_, count) = ask(&only, ticket, &read).ok_or("it does not answer")?;
+
         println!("{id} reads {count}");
         assert_eq!(count, 10, "a read sees all that was counted, on whatever node");
     }

@@ -1,10 +1,10 @@
-//! Two elections, step by step, for someone who learns Raft: who asks whom, what is written to
-//! which disk before what is said, who votes and who leads.
+//! Two elections, step by step, for someone who is learning Raft. The transcript shows every
+//! message, every vote, and which writes must be durable before a message is sent.
 //!
-//! `cargo run -p raft-core --example election` prints them. There are no threads, no clock and no
-//! chance: the core is a state machine, and so this is a script. What it prints is kept in
-//! `election.txt` beside it. Sections are those of the paper (Ongaro and Ousterhout, 2014); a
-//! position such as 1/2 is term 1, index 2.
+//! `cargo run -p raft-core --example election` prints it, and `election.txt` holds a copy. The core
+//! is a deterministic state machine, so this script needs neither threads nor a clock. Section
+//! numbers refer to the Raft paper (Ongaro and Ousterhout, 2014). A position such as 1/2 is term 1,
+//! index 2.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -75,7 +75,7 @@ impl Stage {
         loop {
             if let Some(message) = self.network.pop_front() {
                 let Message { from, to, .. } = message;
-                if ![from, to].iter().any(|id| self.is_unreachable(*id)) {
+                if !self.is_unreachable(from) && !self.is_unreachable(to) {
                     let said = message_in_words(&message);
                     self.step(to, &format!("hears {from}: {said}"), Input::Message(message));
                 }
@@ -220,6 +220,7 @@ fn two_elections() -> String {
     assert_eq!(stage.nodes[&n2].status().role, RoleKind::Leader);
     let last = stage.nodes[&n3].status().last;
     assert!(last > Position::ORIGIN && last == stage.nodes[&n2].status().last);
+
     stage.say("\nn2 leads, and n3 was given what it lacked. The logs are equal.");
     stage.transcript
 }
@@ -229,7 +230,7 @@ fn main() {
 }
 
 #[test]
-fn the_elections_go_as_they_were_written_down() {
+fn the_transcript_matches_election_txt() {
     let now = two_elections();
     let written = include_str!("election.txt");
 

@@ -42,9 +42,12 @@ impl Cluster {
             applied: 0,
         };
 
-        (0..ids.len()).for_each(|node| cluster.step(node, Input::Wake));
+        for node in 0..ids.len() {
+            cluster.step(node, Input::Wake);
+        }
         cluster.settle();
 
+        // Only the first node's election timer expires, so that node wins.
         let deadline = cluster.nodes[0].deadline();
         cluster.step_at(deadline, 0, Input::Wake);
         cluster.settle();
@@ -73,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// Lets everything arrive and become durable.
+    /// Delivers messages and completes writes until none is left.
     fn settle(&mut self) {
         loop {
             if let Some(message) = self.messages.pop_front() {

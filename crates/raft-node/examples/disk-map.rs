@@ -25,10 +25,13 @@ impl DiskMap {
     pub(crate) fn open(dir: &Path) -> Result<Self, redb::Error> {
         std::fs::create_dir_all(dir)?;
         let database = Database::create(dir.join("map.redb"))?;
+
+        // Create the tables, because a read transaction cannot.
         let transaction = database.begin_write()?;
         transaction.open_table(PAIRS)?;
         transaction.open_table(CHECKPOINT)?;
         transaction.commit()?;
+
         Ok(Self(database))
     }
 
@@ -47,6 +50,7 @@ impl DiskMap {
             let mut transaction = self.0.begin_write()?;
             // The commands are durable in the node's log until it calls `sync`.
             transaction.set_durability(Durability::None)?;
+
             let result = change(&mut transaction.open_table(PAIRS)?)?;
             transaction.open_table(CHECKPOINT)?.insert((), checkpoint)?;
             transaction.commit()?;
@@ -55,11 +59,13 @@ impl DiskMap {
     }
 }
 
+/// Applies a line `key=value`, and returns the key's old value.
 fn insert(pairs: &mut Pairs<'_>, line: &str) -> Result<Option<String>, redb::Error> {
     let Some((key, value)) = line.split_once('=') else { return Ok(None) };
     Ok(pairs.insert(key, value)?.map(|old| old.value().to_owned()))
 }
 
+/// Runs database operations, and converts their error into the type that [`StateStore`] returns.
 fn with_io_error<T>(run: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
     run().map_err(|error| match error {
         redb::Error::Io(error) => error,
@@ -97,7 +103,10 @@ impl StateStore for DiskMap {
     fn load(&mut self, snapshot: &mut dyn Read, checkpoint: &[u8]) -> io::Result<()> {
         self.change(checkpoint, |pairs| {
             pairs.retain(|_, _| false)?;
-            BufReader::new(snapshot).lines().try_for_each(|line| insert(pairs, &line?).map(drop))
+            for line in BufReader::new(snapshot).lines() {
+                insert(pairs, &line?)?;
+            }
+            Ok(())
         })
     }
 
@@ -118,18 +127,22 @@ fn respond(node: &Node<DiskMap>, line: String) -> Result<Option<String>, Box<dyn
     if line.contains('=') {
         Ok(node.submit(line.into_bytes()).wait()?)
     } else {
-        Ok(node.read(move |map| map.get(&line))??)
+        // The outer error is the node's, and the inner one the database's.
+        let lookup = node.read(move |map| map.get(&line))?;
+        Ok(lookup?)
     }
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [id, dir, ..] = args.as_slice() else { return Err("usage: disk-map ID DIR".into()) };
+
     let port = std::env::var("DISK_MAP_PORT").map_or(Ok(7400), |port| port.parse::<u64>())?;
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", port + id)));
     let mut settings = Settings::new("disk map", id.parse()?, members, dir);
     settings.may_have_old_members = false;
     let node = Node::start(settings, DiskMap::open(Path::new(dir))?)?;
+
     for line in io::stdin().lines() {
         match respond(&node, line?) {
             Ok(value) => println!("{}", value.as_deref().unwrap_or("nothing")),

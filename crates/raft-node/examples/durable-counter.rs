@@ -57,16 +57,21 @@ impl StateMachine for Counter {
     }
 
     fn restore(file: &mut impl Read) -> io::Result<Self> {
-        let mut number = || {
-            let mut bytes = [0; 8];
-            file.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
-        };
-        Ok(Self { count: number()?, last_request: number()? })
+        let count = read_u64(file)?;
+        let last_request = read_u64(file)?;
+        Ok(Self { count, last_request })
     }
 }
 
+fn read_u64(file: &mut impl Read) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    file.read_exact(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
 pub(crate) fn main() -> ExitCode {
-    match run(&std::env::args().skip(1).collect::<Vec<_>>()) {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("durable-counter: {error}");
@@ -84,9 +89,12 @@ fn run(args: &[String]) -> Result<(), Box<dyn Error>> {
         [dir, times, a, b, c] => (dir, Some(number(times)?), [number(a)?, number(b)?, number(c)?]),
         _ => return Err(USAGE.into()),
     };
+
     let nodes = start(dir.as_ref(), ports)?;
     let (_, before) = ask(&nodes, |node| node.read(|counter| counter.count))?;
     println!("the count is {before}");
+
+    // Each request is numbered with the count that it must produce.
     let last = times.map_or(u64::MAX, |times: u64| before.saturating_add(times));
     for request in before + 1..=last {
         let command = request.to_le_bytes();
@@ -94,6 +102,7 @@ fn run(args: &[String]) -> Result<(), Box<dyn Error>> {
         if count != request {
             return Err(format!("{id} returned {count}, expected {request}").into());
         }
+
         println!("{id} counts to {count}");
         thread::sleep(PAUSE);
     }
@@ -106,12 +115,14 @@ fn number<T: FromStr<Err = ParseIntError>>(word: &str) -> Result<T, String> {
 
 /// Starts the nodes 1, 2 and 3.
 fn start(dir: &Path, ports: [u16; 3]) -> Result<Vec<Node<Counter>>, Box<dyn Error>> {
+    // Bind first, because every node needs the addresses of all members.
     let listeners = ports.map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)));
     let listeners: Vec<TcpListener> = listeners.into_iter().collect::<Result<_, _>>()?;
     let addresses: Vec<String> = listeners
         .iter()
         .map(|listener| Ok(listener.local_addr()?.to_string()))
         .collect::<io::Result<_>>()?;
+
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
         let members = (1..).zip(addresses.clone());
@@ -126,11 +137,11 @@ fn start(dir: &Path, ports: [u16; 3]) -> Result<Vec<Node<Counter>>, Box<dyn Erro
 /// safe because requests are idempotent: see [`Counter`].
 fn ask(
     nodes: &[Node<Counter>],
-    ask: impl Fn(&Node<Counter>) -> Result<u64, RequestError>,
+    request: impl Fn(&Node<Counter>) -> Result<u64, RequestError>,
 ) -> Result<(NodeId, u64), String> {
     let mut last_error = String::new();
     for node in nodes.iter().cycle().take(MAX_ATTEMPTS) {
-        match ask(node) {
+        match request(node) {
             Ok(count) => return Ok((node.id(), count)),
             Err(why) => last_error = format!("all nodes failed: {why}"),
         }

@@ -70,10 +70,12 @@ impl TypedState for Ledger {
     fn apply(&mut self, command: Command) -> Receipt {
         match command {
             Command::Transfer { from, to, amount, fee } => {
-                let (amount, fee) = (i128::from(amount), i128::from(fee));
+                let amount = i128::from(amount);
+                let fee = i128::from(fee);
                 if from != "bank" && self.balance(&from) < amount + fee {
                     return Receipt::InsufficientFunds;
                 }
+
                 self.add(&from, -amount - fee);
                 self.add(&to, amount);
                 // The first version would not create this account.
@@ -92,7 +94,8 @@ impl TypedState for Ledger {
 }
 
 fn respond(node: &Node<Typed<Ledger>>, line: &str) -> Result<String, Box<dyn Error>> {
-    let (name, command) = match line.split_whitespace().collect::<Vec<_>>()[..] {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let (name, command) = match words[..] {
         ["compare"] => return Ok(node.compare_states()?.to_string()),
         [account] => {
             let account = account.to_owned();
@@ -100,25 +103,33 @@ fn respond(node: &Node<Typed<Ledger>>, line: &str) -> Result<String, Box<dyn Err
         }
         [name, "close", account] => (name, Command::Close { close: account.into() }),
         [name, from, to, amount, ref fee @ ..] if fee.len() <= 1 => {
-            let (amount, fee) = (amount.parse()?, fee.first().map_or(Ok(0), |it| it.parse())?);
+            let amount = amount.parse()?;
+            let fee = fee.first().map_or(Ok(0), |fee| fee.parse())?;
             (name, Command::Transfer { from: from.into(), to: to.into(), amount, fee })
         }
         _ => {
             return Err("expected NAME FROM TO AMOUNT [FEE], NAME close ACCOUNT, or ACCOUNT".into());
         }
     };
-    Ok(format!("{:?}", node.execute_once(name, &command).wait()?))
+
+    let receipt = node.execute_once(name, &command).wait()?;
+    Ok(format!("{receipt:?}"))
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [id, dir] = args.as_slice() else { return Err("usage: ledger-v2 ID DIR".into()) };
+
     let port = std::env::var("LEDGER_PORT").map_or(Ok(7300), |port| port.parse::<u64>())?;
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", port + id)));
     let settings = Settings::new("ledger", id.parse()?, members, dir);
     let node = Node::start_typed(settings, Ledger::default())?;
+
     for line in std::io::stdin().lines() {
-        println!("{}", respond(&node, &line?).unwrap_or_else(|why| format!("error: {why}")));
+        match respond(&node, &line?) {
+            Ok(response) => println!("{response}"),
+            Err(why) => println!("error: {why}"),
+        }
     }
     Ok(())
 }

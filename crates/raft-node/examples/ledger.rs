@@ -48,6 +48,7 @@ impl TypedState for Ledger {
         if from != "bank" && self.balance(&from) < amount {
             return Receipt::InsufficientFunds;
         }
+
         *self.0.entry(from.clone()).or_default() -= amount;
         *self.0.entry(to).or_default() += amount;
         Receipt::Paid { left: self.balance(&from) }
@@ -55,15 +56,18 @@ impl TypedState for Ledger {
 }
 
 fn respond(node: &Node<Typed<Ledger>>, line: &str) -> Result<String, Box<dyn Error>> {
-    match line.split_whitespace().collect::<Vec<_>>()[..] {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    match words[..] {
         [name, from, to, amount] => {
             let transfer = Transfer { from: from.into(), to: to.into(), amount: amount.parse()? };
             // An async program writes `.await` in place of `.wait()`.
-            Ok(format!("{:?}", node.execute_once(name, &transfer).wait()?))
+            let receipt = node.execute_once(name, &transfer).wait()?;
+            Ok(format!("{receipt:?}"))
         }
         [account] => {
             let account = account.to_owned();
-            Ok(node.read(move |ledger| ledger.balance(&account))?.to_string())
+            let balance = node.read(move |ledger| ledger.balance(&account))?;
+            Ok(balance.to_string())
         }
         _ => Err("expected NAME FROM TO AMOUNT, or ACCOUNT".into()),
     }
@@ -72,12 +76,17 @@ fn respond(node: &Node<Typed<Ledger>>, line: &str) -> Result<String, Box<dyn Err
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [id, dir] = args.as_slice() else { return Err("usage: ledger ID DIR".into()) };
+
     let port = std::env::var("LEDGER_PORT").map_or(Ok(7300), |port| port.parse::<u64>())?;
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", port + id)));
     let settings = Settings::new("ledger", id.parse()?, members, dir);
     let node = Node::start_typed(settings, Ledger::default())?;
+
     for line in std::io::stdin().lines() {
-        println!("{}", respond(&node, &line?).unwrap_or_else(|why| format!("error: {why}")));
+        match respond(&node, &line?) {
+            Ok(response) => println!("{response}"),
+            Err(why) => println!("error: {why}"),
+        }
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! The replicated map of `map.rs`, called from tokio: many clients at once, and no thread waits.
+//! The replicated map of `map.rs` on tokio: it serves concurrent clients without blocking a thread.
 //!
 //! ```text
 //! MAP_CLIENTS=127.0.0.1:7201 cargo run --example tokio -- 1 data/map1
 //! nc 127.0.0.1 7201
 //! ```
 //!
-//! A client sends the same lines as in `map.rs`, and gets the same answers.
+//! A client sends the same lines as in `map.rs`, and gets the same responses.
 
 #[allow(dead_code, reason = "this program has its own `main`")]
 #[path = "map.rs"]
@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use map::Map;
 
 /// Writes a value, or reads one.
-async fn ask(node: &Node<Map>, line: String) -> Result<Option<String>, RequestError> {
+async fn execute(node: &Node<Map>, line: String) -> Result<Option<String>, RequestError> {
     if line.contains('=') {
         node.submit(line.into_bytes()).await
     } else {
@@ -31,14 +31,15 @@ async fn ask(node: &Node<Map>, line: String) -> Result<Option<String>, RequestEr
 async fn serve_client(node: Arc<Node<Map>>, mut client: TcpStream) -> std::io::Result<()> {
     let (reader, mut writer) = client.split();
     let mut lines = BufReader::new(reader).lines();
+
     while let Some(line) = lines.next_line().await? {
-        let answer = map::describe(ask(&node, line).await);
-        writer.write_all(format!("{answer}\n").as_bytes()).await?;
+        let response = map::describe(execute(&node, line).await);
+        writer.write_all(format!("{response}\n").as_bytes()).await?;
     }
     Ok(())
 }
 
-/// Serves clients for ever.
+/// Accepts clients, and serves each one in its own task.
 pub(crate) async fn serve(node: Arc<Node<Map>>, clients: TcpListener) -> std::io::Result<()> {
     loop {
         let (client, _) = clients.accept().await?;

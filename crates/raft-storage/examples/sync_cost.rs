@@ -1,14 +1,16 @@
-//! What the log costs beyond the disk itself: appends of 1, 16 and 256 entries of 256 bytes,
-//! against a plain write and `fdatasync` of as many bytes in a file that was made the same way.
-//! Also, how fast a log of a million entries is read when it is opened, and how a segment should
-//! be made: at the end of a growing file, reserved, or full of zeros.
+//! Measures three costs of the log:
+//!
+//! 1. Its overhead over the disk: appends of 1, 16 and 256 entries of 256 bytes, against a plain
+//!    write and `fdatasync` of as many bytes in a file that was created in the same way.
+//! 2. The time to open a log of a million entries.
+//! 3. A sync in each kind of file that a segment could be: growing, reserved, or filled with zeros.
 //!
 //! ```text
 //! cargo xtask bench storage log --directory DIRECTORY
 //! cargo run --release -p raft-storage --example sync_cost [DIRECTORY]
 //! ```
 //!
-//! All kinds take turns within one run, and medians are compared: the figures of a disk wander.
+//! A disk's latency drifts, so the variants alternate within one run, and medians are compared.
 
 use std::error::Error;
 use std::fs::{File, OpenOptions};
@@ -70,16 +72,18 @@ fn compare_with_the_disk(directory: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// A log, with a generator of consecutive entries for it.
 struct Appender {
     log: Log<FileDisk>,
     path: PathBuf,
+    /// The index of the next entry.
     next: u64,
     command: Command,
 }
 
 impl Appender {
     fn new(path: &Path) -> Result<Self, Box<dyn Error>> {
-        // One segment for the whole run: what rolling costs is paid in the background.
+        // One segment is enough for the whole run. New segments are prepared in the background.
         let options = Options {
             segment_bytes: FILE_BYTES as u64,
             ..Options::new(NodeId::new(1), 1, "1=a:1")
@@ -93,6 +97,7 @@ impl Appender {
         Ok(Self { log, path: path.to_owned(), next: 1, command })
     }
 
+    /// Appends one batch with `entries` divided among `writes`. Returns how long that took.
     fn append(&mut self, entries: usize, writes: usize) -> Result<Duration, Box<dyn Error>> {
         let batch: Vec<Write> = (0..writes).map(|_| self.write_of(entries / writes)).collect();
         let begin = Instant::now();
@@ -118,7 +123,7 @@ impl Appender {
         }
     }
 
-    /// How many bytes such a batch takes, from what it leaves in the file.
+    /// Measures how many bytes such a batch takes in the segment.
     fn bytes_of(&mut self, entries: usize, writes: usize) -> Result<usize, Box<dyn Error>> {
         self.append(entries, writes)?;
         let before = self.written()?;
@@ -126,6 +131,7 @@ impl Appender {
         Ok(self.written()? - before)
     }
 
+    /// Returns the used length of the segment, whose remainder is zeros.
     fn written(&self) -> Result<usize, Box<dyn Error>> {
         let bytes = std::fs::read(self.path.join("00000001.log"))?;
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -133,8 +139,8 @@ impl Appender {
     }
 }
 
-/// How fast a log is read back, checks and all. The system still has its bytes in memory, so this
-/// is what the processor allows; the disk may be slower.
+/// Measures how fast a log is opened and verified. Its bytes are still in the page cache, so this
+/// is the limit of the CPU; the disk may be slower.
 fn open_a_million(path: &Path) -> Result<(), Box<dyn Error>> {
     const ENTRIES: usize = 256;
     const BATCHES: usize = 4096;
