@@ -7,9 +7,9 @@ use kv_proto::Setting;
 use kv_proto::levels::DEFAULT_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 
-use super::asked::What;
 use super::clients::Fate;
 use super::ledger::KEPT_MILLIS;
+use super::request::ClientRequest;
 use super::sessions::Sessions;
 use super::world::World;
 use crate::violation::{Checked, check};
@@ -23,8 +23,8 @@ impl World {
             self.stay_silent()?;
         }
 
-        self.ask_leader(20_000, Sessions::repetition)?;
-        let left = self.sessions.repetition();
+        self.ask_leader(20_000, Sessions::next_retry)?;
+        let left = self.sessions.next_retry();
         check(left.is_none(), "every client learns its outcomes", || format!("{left:?}"))?;
         self.ask_leader(10, Sessions::late_duplicate)?;
 
@@ -44,8 +44,9 @@ impl World {
         })?;
 
         let revision = self.ledger.copy().revision().get();
-        let [revisions, time, quota] = [Setting::KeepRevisions, Setting::KeepTime, Setting::Quota]
-            .map(|setting| self.ledger.setting(setting));
+        let revisions = self.ledger.setting(Setting::KeepRevisions);
+        let time = self.ledger.setting(Setting::KeepTime);
+        let quota = self.ledger.setting(Setting::Quota);
         let kept = if time == 0 { revisions } else { 0 };
         self.wait_for("old revisions are compacted", MINUTE, |world| {
             world.ledger.copy().compacted_revision().get().max(1) + kept >= revision
@@ -57,21 +58,22 @@ impl World {
         let memory_limit = self.plan.policy.memory_bytes.unwrap_or(u64::MAX);
         self.wait_for("the alarm is raised above a limit, and only there", MINUTE, |world| {
             let leader = world.leader().and_then(|at| world.nodes[at].process.as_ref());
-            leader.map(|it| it.applier.store()).is_some_and(|store| {
-                let uses = [(store.size_in_use(), quota), (store.memory_bytes(), memory_limit)];
-                if store.alarms().is_empty() {
-                    return uses.iter().all(|(bytes, limit)| bytes <= limit);
-                }
-                uses.iter().any(|(bytes, limit)| *bytes > limit / 10 * 9)
-                    || world.plan.policy.keeps_alarms
-            })
+            let Some(leader) = leader else { return false };
+
+            let store = leader.applier.store();
+            let uses = [(store.size_in_use(), quota), (store.memory_bytes(), memory_limit)];
+            if store.alarms().is_empty() {
+                return uses.iter().all(|(bytes, limit)| bytes <= limit);
+            }
+            let is_near_limit = uses.iter().any(|(bytes, limit)| *bytes > limit / 10 * 9);
+            is_near_limit || world.plan.policy.keeps_alarms
         })
     }
 
     /// Waits until the leader's own ticks have ended all leases and outcomes.
     fn stay_silent(&mut self) -> Checked {
-        self.pass(3 * MINUTE)?;
-        self.ask_leader(3, Sessions::repetition)?;
+        self.run_for(3 * MINUTE)?;
+        self.ask_leader(3, Sessions::next_retry)?;
 
         // The store's clock stands still while nothing waits for it, so the ID of a retried write
         // may have all of its validity left. Idle ticks are less than a minute apart.
@@ -81,34 +83,40 @@ impl World {
         })?;
 
         // The last lease may have ended a moment ago, and left a revision to compact.
-        self.pass(MINUTE)?;
+        self.run_for(MINUTE)?;
         let entries = self.ledger.len();
-        self.pass(MINUTE)?;
+        self.run_for(MINUTE)?;
         self.tally.reach("long silences");
         check(self.ledger.len() == entries, "an idle cluster writes nothing", || {
             format!("the log has grown from {entries} to {}", self.ledger.len())
         })
     }
 
-    /// Sends up to `most` requests, each after the answer to the one before.
-    fn ask_leader(&mut self, most: usize, next: fn(&mut Sessions) -> Option<What>) -> Checked {
-        for _ in 0..most {
+    /// Sends up to `max_requests` requests, each after the response to the one before.
+    fn ask_leader(
+        &mut self,
+        max_requests: usize,
+        next: fn(&mut Sessions) -> Option<ClientRequest>,
+    ) -> Checked {
+        for _ in 0..max_requests {
             let Some(what) = next(&mut self.sessions) else { break };
             self.wait_for("a sound cluster has a leader", MINUTE, |it| it.leader().is_some())?;
             let leader = self.leader().unwrap_or_default();
-            if let Some(number) = self.ask_of(leader, what, Duration::from_secs(2))? {
+
+            if let Some(number) = self.request_from(leader, what, Duration::from_secs(2))? {
                 self.wait_for("a request is answered", MINUTE, |it| {
                     it.clients.fate(number) != Fate::Open
                 })?;
                 // Clients back off. A stale report of a full disk needs time to expire.
                 if self.clients.fate(number) == Fate::Refused {
-                    self.pass(Duration::from_millis(20))?;
+                    self.run_for(Duration::from_millis(20))?;
                 }
             }
         }
         Ok(())
     }
 
+    /// Runs until `is_reached` holds. The `rule` is broken if that takes longer than `limit`.
     fn wait_for(
         &mut self,
         rule: &'static str,

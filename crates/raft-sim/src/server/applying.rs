@@ -48,10 +48,11 @@ impl World {
             process.apply_queue.push_back(work);
         }
 
-        self.set_alarm(at, Timer::Apply, Duration::ZERO, Duration::from_micros(800));
+        self.wake_thread(at, Timer::Apply, Duration::ZERO, Duration::from_micros(800));
         Ok(())
     }
 
+    /// Runs one step of the thread whose timer has expired.
     pub(super) fn timer_step(&mut self, at: usize, timer: Timer) -> Checked {
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
         match timer {
@@ -64,10 +65,12 @@ impl World {
                 self.schedule_check(at);
             }
             Timer::Read => {
+                // Reader threads finish in any order.
                 let mut jobs = lock(&process.queues.reads);
                 let place = self.rng.place(jobs.len());
                 let job = (place < jobs.len()).then(|| jobs.swap_remove(place));
                 drop(jobs);
+
                 if let Some(job) = job {
                     self.tally.reach("reads that waited for the disk");
                     process.queues.run(job);
@@ -87,7 +90,7 @@ impl World {
             }
         }
 
-        self.collect(at, Vec::new())
+        self.dispatch_queued(at, Vec::new())
     }
 
     /// Drains the queue of a node's apply thread, and reports the progress to the event loop.
@@ -107,7 +110,7 @@ impl World {
         }
 
         self.schedule_check(at);
-        self.collect(at, events)
+        self.dispatch_queued(at, events)
     }
 
     /// Executes all work in the queue, and flushes. Returns the events for the loop, in order.
@@ -153,17 +156,17 @@ impl World {
         Ok(events)
     }
 
-    /// Lets the apply thread sleep for as long as it would.
+    /// Schedules the next check of an idle apply thread, after the pause that a real one takes.
     pub(super) fn schedule_check(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let applier = &process.applier;
         let pause = if applier.is_storing() { STORED_PAUSE } else { applier.next_check_in() };
-        self.set_alarm(at, Timer::Check, pause, self.plan.slice_time);
+        self.wake_thread(at, Timer::Check, pause, self.plan.slice_time);
     }
 
     /// Passes on what a step has left in the queues: responses to the clients, `events` and the
     /// notices to the loop, and work to the other threads.
-    pub(super) fn collect(&mut self, at: usize, mut events: Vec<Event>) -> Checked {
+    pub(super) fn dispatch_queued(&mut self, at: usize, mut events: Vec<Event>) -> Checked {
         self.deliver_replies(at)?;
 
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
@@ -186,13 +189,13 @@ impl World {
         let must_save = process.applier.stored() < process.applier.applied() || process.state_waits;
         let password = process.applier.host_mut().passwords.due_in();
         if has_reads {
-            self.set_alarm(at, Timer::Read, Duration::ZERO, Duration::from_millis(2));
+            self.wake_thread(at, Timer::Read, Duration::ZERO, Duration::from_millis(2));
         }
         if must_save {
             self.wake_writer(at);
         }
         if let Some(pause) = password {
-            self.set_alarm(at, Timer::Password, pause, Duration::from_millis(20));
+            self.wake_thread(at, Timer::Password, pause, Duration::from_millis(20));
         }
         self.wake_hub(at);
 
@@ -236,17 +239,17 @@ impl World {
     }
 
     pub(super) fn wake_writer(&mut self, at: usize) {
-        self.set_alarm(at, Timer::Save, Duration::ZERO, Duration::from_millis(300));
+        self.wake_thread(at, Timer::Save, Duration::ZERO, Duration::from_millis(300));
     }
 
     pub(super) fn wake_hub(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let has_jobs = process.history.has_work();
         let pause = if has_jobs { Duration::ZERO } else { process.hub.due_in(self.now) };
-        self.set_alarm(at, Timer::Hub, pause, Duration::from_millis(20));
+        self.wake_thread(at, Timer::Hub, pause, Duration::from_millis(20));
     }
 
-    /// The store's writer makes what was applied durable, or looks for space.
+    /// Runs one step of the store's writer, which saves the state or checks for free space.
     fn save_step(&mut self, at: usize) -> Checked {
         let Some(process) = self.nodes[at].process.as_mut() else { return Ok(()) };
         process.steps.step();
@@ -258,8 +261,8 @@ impl World {
         let events = process.reports.newly_stored(stored, 1).map(Event::Stored);
         if stored < process.applier.applied() || process.state_waits {
             let pause = if process.state_waits { SPACE_CHECK_INTERVAL } else { self.sync_time(at) };
-            self.set_alarm(at, Timer::Save, pause, Duration::from_millis(300));
+            self.wake_thread(at, Timer::Save, pause, Duration::from_millis(300));
         }
-        self.collect(at, events.into_iter().collect())
+        self.dispatch_queued(at, events.into_iter().collect())
     }
 }

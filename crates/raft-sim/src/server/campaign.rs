@@ -10,7 +10,7 @@ use crate::violation::Violation;
 /// The number of seeds that reach all [`PATHS`].
 pub const ENOUGH_SEEDS: u64 = 150;
 
-/// What a campaign has to reach: a simulation that does not get there proves nothing.
+/// The code paths that a campaign must reach. Its checks say nothing about a path that it misses.
 pub const PATHS: [&str; 82] = [
     "alarms cleared",
     "alarms raised",
@@ -96,6 +96,7 @@ pub const PATHS: [&str; 82] = [
     "writes unknown: leadership lost",
 ];
 
+/// One run for each of `seeds` consecutive seeds, beginning with `from`.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     pub from: u64,
@@ -108,6 +109,7 @@ pub struct Campaign {
     pub mistake: Option<Mistake>,
 }
 
+/// The totals of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     pub runs: u64,

@@ -1,4 +1,4 @@
-//! The certificates of users, their revocation, and rotations of their authority.
+//! The certificates of users, their revocation, and rotations of their CA.
 //!
 //! They have no keys, and no handshake checks them. So it is as if no node had ever updated its
 //! revocation list, and only the rights of the principal decide.
@@ -13,6 +13,7 @@ use super::users::{Credential, NAMES};
 /// The model has one bit for each serial number.
 pub(super) const MAX_SERIAL: u64 = 127;
 
+/// A [`KeyringCommand`] without its key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyringChange {
     Revoke { serial: u64 },
@@ -50,7 +51,7 @@ impl Certificate {
 }
 
 impl KeyringChange {
-    /// Returns the step that founds the authority, or brings its rotation forward.
+    /// Returns the step that creates the CA, or advances its rotation.
     pub(super) fn next_step(keyring: &Keyring) -> Self {
         let epoch = keyring.epoch;
         let last = keyring.authorities.last().and_then(Authority::number);
@@ -63,6 +64,7 @@ impl KeyringChange {
         }
     }
 
+    /// Whether a node proposes this step, and not the administrator.
     pub(super) fn is_for_nodes(self) -> bool {
         matches!(self, Self::Found | Self::Provide { .. } | Self::Advance { .. })
     }

@@ -8,11 +8,11 @@ use kv_proto::{AdminReply, Caller, Consistency, Revision, RpcError, RpcReply, Rp
 use kv_store::Applied;
 use raft_core::{NodeId, Time};
 
-use super::asked::What;
 use super::driver_mutations::DriverMutation;
-use super::entrance::{CONNECTION, Relayed};
+use super::entrance::{CONNECTION, Relayed, Route};
 use super::plan::Plan;
 use super::read::{Read, Selection};
+use super::request::ClientRequest;
 use super::schedule::ScheduledEvent;
 use super::users::{Sender, UserChange};
 use super::world::World;
@@ -23,7 +23,7 @@ use crate::violation::{Checked, Violation, check};
 /// How long a client keeps waiting after the timeout of its request.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// All clients, and all that they ever asked.
+/// All clients, and every request that they have sent.
 #[derive(Debug)]
 pub(super) struct Clients {
     rng: Rng,
@@ -34,16 +34,18 @@ pub(super) struct Clients {
     lists: Vec<Option<(Read, usize)>>,
 }
 
+/// A request that was sent, with the circumstances that its response is checked against.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) number: usize,
-    pub(super) what: What,
+    pub(super) what: ClientRequest,
     pub(super) user: u8,
     pub(super) sender: Sender,
-    /// The number of the users' state when it was sent.
+    /// The number of the state of the permissions when the request was sent.
     pub(super) rights: usize,
-    /// The revision of its node then, and the cluster's feature level.
+    /// The revision of its node at that time.
     pub(super) base: Revision,
+    /// The feature level that its node had to know at that time.
     pub(super) level: u32,
     /// The client that waits for the response, if any.
     client: Option<usize>,
@@ -53,19 +55,33 @@ pub(super) struct Asked {
     relayed: Option<Relayed>,
     /// The step at which the node must have begun to keep its revision, if it continues a list.
     pub(super) pinned_since: Option<u64>,
+    /// The step at which the request was sent.
     pub(super) invoked: u64,
+    /// The time at which the request was sent.
     pub(super) since: Time,
     pub(super) timeout: Duration,
     fate: Fate,
 }
 
+/// The request that a client has chosen to send next.
+struct NextRequest {
+    at: usize,
+    user: u8,
+    what: ClientRequest,
+    /// See [`Asked::pinned_since`].
+    pinned_since: Option<u64>,
+}
+
+/// What has become of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
+    /// There is no response yet.
     Open,
+    /// The request has succeeded.
     Answered,
-    /// The store has answered it with an error.
+    /// The store has executed the request, and returned an error.
     Failed,
-    /// It never took and will never take effect.
+    /// The request was rejected: it has not taken effect, and never will.
     Refused,
     /// The server has reported an unknown outcome, or has crashed.
     Unknown,
@@ -82,7 +98,7 @@ impl Clients {
         self.leaders.len()
     }
 
-    pub(super) fn asked(&self) -> usize {
+    pub(super) fn request_count(&self) -> usize {
         self.asked.len()
     }
 
@@ -94,7 +110,7 @@ impl Clients {
         self.asked[number].timeout
     }
 
-    pub(super) fn open(&self) -> usize {
+    pub(super) fn open_count(&self) -> usize {
         self.asked.iter().filter(|asked| asked.fate == Fate::Open).count()
     }
 
@@ -104,17 +120,19 @@ impl Clients {
 }
 
 impl World {
+    /// Schedules a client's next request, after its think time.
     pub(super) fn think(&mut self, client: usize) {
         let think = self.clients.rng.around(self.plan.workload.think);
         self.schedule_after(think, ScheduledEvent::Ask(client));
     }
 
+    /// Lets a client choose and send its next request.
     pub(super) fn ask(&mut self, client: usize) -> Checked {
         if self.recovery.as_ref().is_some_and(|recovery| !recovery.is_loaded()) {
             return Ok(());
         }
 
-        let (at, user, what, pinned_since) = self.next_request(client);
+        let NextRequest { at, user, what, pinned_since } = self.next_request(client);
         let Some((caller, sender)) = self.identify(at, user)? else {
             self.clients.leaders[client] = None;
             self.think(client);
@@ -128,40 +146,44 @@ impl World {
         self.schedule_after(timeout + GRACE, ScheduledEvent::ClientTimeout(number));
 
         // Only the node that has served a page keeps the rest of its list.
-        let is_forwarded = !matches!(what, What::Read(Read { selection: Selection::Page(_), .. }))
-            && self.clients.rng.chance(self.plan.workload.forwarded_per_mille);
-        self.send_as(at, caller, number, is_forwarded)
+        let is_page =
+            matches!(what, ClientRequest::Read(Read { selection: Selection::Page(_), .. }));
+        let is_forwarded =
+            !is_page && self.clients.rng.chance(self.plan.workload.forwarded_per_mille);
+        let route = if is_forwarded { Route::Forwarded } else { Route::Direct };
+        self.send_as(at, caller, number, route)
     }
 
-    /// Returns the node, the user and the request, and since when the node keeps its revision.
-    fn next_request(&mut self, client: usize) -> (usize, u8, What, Option<u64>) {
+    /// Continues the client's paginated list, or draws a new request.
+    fn next_request(&mut self, client: usize) -> NextRequest {
         if let Some((page, last)) = self.clients.lists[client].take() {
             let Asked { at, start, user, invoked, .. } = self.clients.asked[last];
-            return (at, user, What::Read(page), self.nodes[at].runs(start).then_some(invoked));
+            let pinned_since = self.nodes[at].runs(start).then_some(invoked);
+            return NextRequest { at, user, what: ClientRequest::Read(page), pinned_since };
         }
 
         let workload = &self.plan.workload;
         let rng = &mut self.clients.rng;
-        let anybody = rng.place(self.nodes.len());
-        let is_faithful = rng.chance(900 - workload.forwarded_per_mille);
-        let at = self.clients.leaders[client].filter(|_| is_faithful).unwrap_or(anybody);
+        let any_node = rng.place(self.nodes.len());
+        let uses_known_leader = rng.chance(900 - workload.forwarded_per_mille);
+        let at = self.clients.leaders[client].filter(|_| uses_known_leader).unwrap_or(any_node);
 
         let what = workload.request(rng, self.ledger.copy().revision());
         let is_identified = rng.chance(workload.identified_per_mille);
         let user = self.users.any();
         let what = match self.due_login(user).unwrap_or(what) {
-            What::Write(change) if is_identified => self.sessions.request(client, change),
+            ClientRequest::Write(change) if is_identified => self.sessions.request(client, change),
             other => other,
         };
-        (at, what.owner().unwrap_or(user), what, None)
+        NextRequest { at, user: what.owner().unwrap_or(user), what, pinned_since: None }
     }
 
-    /// Asks this of a node, as root or as the owner of the write. Returns the number of the
+    /// Sends a request to a node, as root or as the owner of the write. Returns the number of the
     /// request, unless the node is down.
-    pub(super) fn ask_of(
+    pub(super) fn request_from(
         &mut self,
         at: usize,
-        what: What,
+        what: ClientRequest,
         timeout: Duration,
     ) -> Result<Option<usize>, Violation> {
         if self.nodes[at].serving().is_none() {
@@ -170,24 +192,28 @@ impl World {
 
         let user = what.owner().unwrap_or(0);
         let (caller, sender) = match what {
-            What::Users(UserChange::Keyring(change)) if change.is_for_nodes() => {
+            ClientRequest::Users(UserChange::Keyring(change)) if change.is_for_nodes() => {
                 (Caller::Local, None)
             }
             _ => self.logged_in(user),
         };
+
         let number = self.open(at, (user, sender), what, timeout);
-        self.send_as(at, caller, number, false).map(|()| Some(number))
+        self.send_as(at, caller, number, Route::Direct)?;
+        Ok(Some(number))
     }
 
+    /// Records a new request, and returns its number.
     fn open(
         &mut self,
         at: usize,
         (user, sender): (u8, Sender),
-        what: What,
+        what: ClientRequest,
         timeout: Duration,
     ) -> usize {
         let number = self.clients.asked.len();
         self.ledger.open(number, what, sender, self.now);
+
         self.clients.asked.push(Asked {
             number,
             what,
@@ -206,6 +232,7 @@ impl World {
             timeout,
             fate: Fate::Open,
         });
+
         self.note(|| format!("#{number} asks node {} for {what:?} as {sender:?}", at + 1));
         number
     }
@@ -214,27 +241,29 @@ impl World {
     /// cluster's: clients retry what another node rejects for its outdated one.
     fn level_known_at(&self, at: usize) -> u32 {
         let committed = self.ledger.copy().position().term;
-        let other = self.nodes[at]
+        let non_leader = self.nodes[at]
             .serving()
-            .filter(|it| !it.leads || it.replica.raft().term().get() < committed);
-        other.map_or(self.ledger.copy(), |it| it.applier.store()).cluster().feature_level
+            .filter(|process| !process.leads || process.replica.raft().term().get() < committed);
+
+        let store = non_leader.map_or(self.ledger.copy(), |process| process.applier.store());
+        store.cluster().feature_level
     }
 
     pub(super) fn revision_of(&self, at: usize) -> Revision {
         self.nodes[at].process.as_ref().map_or(Revision::ZERO, |it| it.applier.store().revision())
     }
 
-    fn send_as(&mut self, at: usize, caller: Caller, number: usize, is_forwarded: bool) -> Checked {
+    fn send_as(&mut self, at: usize, caller: Caller, number: usize, route: Route) -> Checked {
         let mut what = self.clients.asked[number].what;
         if self.plan.has(DriverMutation::StaleRead)
-            && let What::Read(read) = &mut what
+            && let ClientRequest::Read(read) = &mut what
         {
             read.consistency = Consistency::Stale;
         }
-        self.send_request(at, caller, number, what, is_forwarded)
+        self.send_request(at, caller, number, what, route)
     }
 
-    /// A client has waited for long enough; its request may still be answered.
+    /// Lets a client stop waiting. Its request may still get a response.
     pub(super) fn time_out(&mut self, number: usize) {
         if let Some(client) = self.clients.asked[number].client.take() {
             self.tally.reach("answers not waited for");
@@ -255,6 +284,7 @@ impl World {
 
         let number = usize::try_from(request_id.request).unwrap_or(usize::MAX);
         self.note(|| format!("#{number} node {} answers {}", at + 1, brief(&result)));
+
         let asked = self.clients.asked.get(number).cloned();
         let asked = asked.filter(|asked| asked.at == at && asked.start == self.nodes[at].starts);
         let asked = asked.ok_or_else(|| Violation {
@@ -284,14 +314,14 @@ impl World {
         }
 
         let revision = result.as_ref().map_or(Revision::ZERO, |(header, _)| header.revision);
-        let answer = Applied { revision, result: result.map(|(_, reply)| reply) };
-        let fate = self.check_response(&asked, &answer)?;
-        self.ledger.close(number, fate == Fate::Refused)?;
-        self.learn(&asked, answer);
+        let response = Applied { revision, result: result.map(|(_, reply)| reply) };
+        let fate = self.check_response(&asked, &response)?;
+        self.ledger.close(number, fate)?;
+        self.learn(&asked, response);
         self.clients.asked[number].fate = fate;
 
         if let Some(client) = self.clients.asked[number].client.take() {
-            // If the store has answered, the node works.
+            // A client stays with a node whose store has executed its request.
             let works = matches!(fate, Fate::Answered | Fate::Failed);
             self.clients.leaders[client] = hint.or(works.then_some(at));
             self.think(client);
@@ -299,24 +329,25 @@ impl World {
         Ok(())
     }
 
-    /// The client of a request keeps what the response tells it.
+    /// Updates the client's session, login and list from a response.
     fn learn(&mut self, asked: &Asked, Applied { revision, result }: Applied) {
-        if let What::Identified(write) | What::Outcome(write) = asked.what {
-            self.sessions.hear(&write.identity, &result);
+        if let ClientRequest::Identified(write) | ClientRequest::Outcome(write) = asked.what {
+            self.sessions.observe(&write.identity, &result);
         }
+
         match (asked.what, result, asked.client) {
             (_, Err(error), _) if error.needs_login() => {
                 self.users.log_out(asked.user, asked.sender);
             }
-            (What::Login { user, password }, Ok(RpcReply::Admin(reply)), _) => {
+            (ClientRequest::Login { user, password }, Ok(RpcReply::Admin(reply)), _) => {
                 if let AdminReply::Auth(AuthReply::LoggedIn { token, principal }) = *reply {
                     self.users.log_in(asked, (user, password), (token, principal), self.now);
                 }
             }
-            (What::Time, Ok(RpcReply::Time(time)), Some(client)) => {
+            (ClientRequest::Time, Ok(RpcReply::Time(time)), Some(client)) => {
                 self.sessions.learn_time(client, time);
             }
-            (What::Read(read), Ok(RpcReply::Range(reply)), Some(client)) => {
+            (ClientRequest::Read(read), Ok(RpcReply::Range(reply)), Some(client)) => {
                 let page = read.next_page(revision, &reply);
                 self.clients.lists[client] = page.map(|page| (page, asked.number));
             }
@@ -324,11 +355,12 @@ impl World {
         }
     }
 
-    /// A server that has stopped has answered everybody. Only logins may be left: to wait for the
-    /// pauses of their throttle would delay the stop.
-    pub(super) fn check_all_answered(&mut self, at: usize) -> Checked {
+    /// Checks that a server has responded to every request before it shut down. Logins are exempt,
+    /// because waiting for their throttle would delay the shutdown.
+    pub(super) fn check_no_request_open(&mut self, at: usize) -> Checked {
         let start = self.nodes[at].starts;
-        let asked = self.clients.asked.iter().filter(|it| !matches!(it.what, What::Login { .. }));
+        let asked =
+            self.clients.asked.iter().filter(|it| !matches!(it.what, ClientRequest::Login { .. }));
         let open = asked.filter(|it| it.at == at && it.start == start && it.fate == Fate::Open);
         let open: Vec<_> = open.map(|asked| asked.number).collect();
         check(open.is_empty(), "a server that stops has answered everybody", || {
@@ -342,7 +374,7 @@ impl World {
         for asked in &mut self.clients.asked {
             if asked.at == at && asked.start == start && asked.fate == Fate::Open {
                 asked.fate = Fate::Unknown;
-                self.ledger.close(asked.number, false)?;
+                self.ledger.close(asked.number, Fate::Unknown)?;
                 free.extend(asked.client.take());
             }
         }
@@ -355,6 +387,7 @@ impl World {
     }
 }
 
+/// Describes a result in one short line of the trace.
 fn brief(result: &RpcResult) -> String {
     match result {
         Ok((header, reply)) => {

@@ -22,8 +22,9 @@ const RESTART_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogDamage {
+    /// The node has not started since the bit flipped.
     Unseen,
-    /// A start has set it aside, or has found it in a part that is not in use.
+    /// A start has repaired the damage, or has found it in a part that is not in use.
     Checked,
 }
 
@@ -51,6 +52,7 @@ impl World {
         let has_draft = files.iter().any(|(name, _)| name == DRAFT_FILE);
         // A node that has lost entries does not vote, so the members must stay as they are.
         let is_in_log = self.plan.spares == 0 && self.rng.chance(300);
+
         let is_in_state =
             |name: &str| name == MANIFEST_FILE || is_state_file(name) && name.contains(".seg");
         files.retain(|(name, file)| {
@@ -78,9 +80,9 @@ impl World {
         self.nodes.iter().position(|node| node.is_used && node.has_damage())
     }
 
-    /// The scrub of a node gets to the damage, if nothing else has found it.
+    /// Runs a scrub on a damaged node, and repeats it every second until the damage is gone.
     pub(super) fn scrub(&mut self, at: usize) -> Checked {
-        // Also a node that is out of use for now: it may still be added.
+        // A node that is out of use is scrubbed too, because it may still be added.
         if !self.nodes[at].has_damage() {
             return Ok(());
         }
@@ -136,7 +138,7 @@ impl World {
 
     fn restart(&mut self, at: usize) -> Checked {
         self.end(at, End::Kill)?;
-        self.schedule_after(RESTART_TIME, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        self.schedule_start(at, RESTART_TIME);
         Ok(())
     }
 
@@ -154,6 +156,7 @@ impl World {
 
         self.nodes[at].is_damaged = false;
         self.tally.reach("states fetched from a member");
+
         let Some(process) = self.process(at) else { return Ok(()) };
         process.is_stopping = true;
         if process.replica.raft().last() > position {
@@ -162,14 +165,11 @@ impl World {
         Ok(())
     }
 
-    /// Lets a node stop that has its new state.
+    /// Shuts a node down once it has fetched its new state, and schedules its restart.
     pub(super) fn stop_if_repaired(&mut self, at: usize, events: &mut Vec<Event>) {
         if self.process(at).is_some_and(|process| process.is_repairing && process.is_stopping) {
             events.push(Event::Stop);
-            self.schedule_after(
-                Duration::from_secs(2),
-                ScheduledEvent::FaultEnd(FaultEnd::Start(at)),
-            );
+            self.schedule_start(at, Duration::from_secs(2));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Mistakes of what drives a replica.
+//! Bugs that can be injected into the simulated driver of a replica, to test the checks.
 
 use mutations::Level;
 
@@ -8,7 +8,7 @@ use crate::mistake::driver_mutations;
 pub type Mistake = crate::mistake::Mistake<DriverMutation>;
 
 driver_mutations! {
-    /// A mistake of what drives a replica.
+    /// A bug in the code that drives a replica.
     in Level::Servers:
     AnsweredUnapplied: "a write is answered when it is committed, before it is applied",
     FailureUntold: "a request that fails when leadership is lost is not answered",

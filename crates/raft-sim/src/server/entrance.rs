@@ -8,12 +8,21 @@ use kv_node::replica::{Event, Request, RequestId};
 use kv_node::reply::Reply;
 use kv_proto::{Caller, Forward, Limits, Origin, Principal, Rpc, RpcError, RpcRequest};
 
-use super::asked::What;
+use super::request::ClientRequest;
 use super::world::World;
 use crate::violation::{Checked, check};
 
 /// The connection of all clients. The requests of a node itself have another one.
 pub(super) const CONNECTION: u64 = 1;
+
+/// How a client's request reaches the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// A follower responds with a redirect.
+    Direct,
+    /// The client cannot reach the leader, so a follower forwards the request.
+    Forwarded,
+}
 
 /// A request that a node forwards if it turns out not to lead.
 #[derive(Clone, Debug)]
@@ -28,7 +37,7 @@ pub(super) fn client(user: u8, principal: Principal) -> Caller {
 }
 
 impl World {
-    /// Has a node admit a request. A node that is down is shutting down, as far as anyone can tell.
+    /// Passes a request through a node's admission. A node that is down counts as shutting down.
     pub(super) fn admit(
         &self,
         at: usize,
@@ -41,23 +50,24 @@ impl World {
         admit(caller, operation, &Limits::default(), &shared.auth.get(), &now)
     }
 
-    /// Sends the request with this number. With `is_forwarded`, the client cannot reach the leader.
+    /// Encodes and sends the request with this number.
     pub(super) fn send_request(
         &mut self,
         at: usize,
         caller: Caller,
         number: usize,
-        what: What,
-        is_forwarded: bool,
+        what: ClientRequest,
+        route: Route,
     ) -> Checked {
         let id = number as u64;
         let timeout = self.clients.timeout(number);
         let Some(body) = what.body(id) else {
+            // No real client can send this request, so it bypasses admission.
             let waiter = RequestId { connection: CONNECTION, request: id, ..RequestId::default() };
             let request = Request { waiter, timeout, call: what.call(id) };
             return self.turn(at, vec![Event::Requests(vec![request])]);
         };
-        if !is_forwarded {
+        if route == Route::Direct {
             return self.submit(at, caller, number, decode(&body));
         }
 

@@ -19,10 +19,11 @@ pub enum ServerFault {
     Crashes,
     /// A process is killed; what it wrote stays.
     Kills,
+    /// A server shuts down gracefully.
     Stops,
     FullDisks,
     SlowDisks,
-    /// A process stands still, and does not know it afterwards.
+    /// A process is suspended, and does not notice that afterwards.
     Pauses,
     /// A bit flips in the state or the log of a node.
     Flips,
@@ -41,6 +42,7 @@ impl ServerFault {
     ];
 }
 
+/// The scheduled end of a fault.
 #[derive(Debug)]
 pub(super) enum FaultEnd {
     Links(Links),
@@ -50,7 +52,7 @@ pub(super) enum FaultEnd {
     Room(usize),
     /// The disk of this node returns to its normal speed.
     Quick(usize),
-    /// The process of this node goes on.
+    /// The paused process of this node resumes.
     Resume(usize),
     /// The scrub of this node makes a pass.
     Scrub(usize),
@@ -67,7 +69,7 @@ const LASTS_MILLIS: [u64; 5] = [50, 300, 1000, 4000, 12_000];
 
 impl World {
     /// Injects a random fault, and schedules the next one.
-    pub(super) fn strike(&mut self) -> Checked {
+    pub(super) fn inject_fault(&mut self) -> Checked {
         if self.recovery.is_some() || self.plan.fault_kinds.is_empty() {
             return Ok(());
         }
@@ -91,17 +93,17 @@ impl World {
 
         match fault {
             ServerFault::Cuts => self.cut(at, lasts),
-            ServerFault::Crashes => self.strike_down(at, End::Power, lasts)?,
-            ServerFault::Kills => self.strike_down(at, End::Kill, lasts)?,
+            ServerFault::Crashes => self.take_down(at, End::Power, lasts)?,
+            ServerFault::Kills => self.take_down(at, End::Kill, lasts)?,
             ServerFault::Stops => self.ask_to_stop(at, lasts)?,
             ServerFault::Pauses => self.pause(at, lasts),
             ServerFault::Flips => self.flip_bit(at, lasts),
             ServerFault::FullDisks => self.fill(at, lasts),
             ServerFault::SlowDisks => {
                 // A sync outlasts an election timeout, or the fault outlasts a leader's patience.
-                let (millis, longer) = self.rng.pick(&[(120, 10), (1500, 0)]);
-                self.nodes[at].slow_sync = Some(Duration::from_millis(millis));
-                self.schedule_end(lasts + Duration::from_secs(longer), FaultEnd::Quick(at));
+                let (sync_millis, extra_secs) = self.rng.pick(&[(120, 10), (1500, 0)]);
+                self.nodes[at].slow_sync = Some(Duration::from_millis(sync_millis));
+                self.schedule_end(lasts + Duration::from_secs(extra_secs), FaultEnd::Quick(at));
             }
         }
         Ok(())
@@ -109,12 +111,17 @@ impl World {
 
     /// Draws the node that a fault hits: the leader, more often than not.
     fn victim(&mut self) -> usize {
-        let anybody = self.rng.place(self.nodes.len());
-        if self.rng.coin() { self.leader().unwrap_or(anybody) } else { anybody }
+        let any_node = self.rng.place(self.nodes.len());
+        if self.rng.coin() { self.leader().unwrap_or(any_node) } else { any_node }
     }
 
     fn schedule_end(&mut self, after: Duration, end: FaultEnd) {
         self.schedule_after(after, ScheduledEvent::FaultEnd(end));
+    }
+
+    /// Schedules a start of this node's process.
+    pub(super) fn schedule_start(&mut self, at: usize, after: Duration) {
+        self.schedule_end(after, FaultEnd::Start(at));
     }
 
     fn cut(&mut self, at: usize, lasts: Duration) {
@@ -123,16 +130,17 @@ impl World {
         self.schedule_end(lasts, FaultEnd::Links(links));
     }
 
-    pub(super) fn strike_down(&mut self, at: usize, end: End, lasts: Duration) -> Checked {
+    /// Terminates a node's process, and restarts it when the fault is over.
+    pub(super) fn take_down(&mut self, at: usize, end: End, lasts: Duration) -> Checked {
         if self.nodes[at].process.is_some() {
             self.end(at, end)?;
-            self.schedule_end(lasts, FaultEnd::Start(at));
+            self.schedule_start(at, lasts);
         }
         Ok(())
     }
 
     pub(super) fn pause(&mut self, at: usize, lasts: Duration) {
-        // A server that stops must be gone when its next start is due.
+        // A server that is shutting down is not paused: it must exit before its next start is due.
         if let Some(process) = self.process(at).filter(|process| !process.is_stopping) {
             process.pause.get_or_insert_default();
             self.schedule_end(lasts, FaultEnd::Resume(at));
@@ -161,9 +169,10 @@ impl World {
 
         for nth in 0..count {
             let node = (at + nth) % self.nodes.len();
-            let room = self.rng.pick(&FULL_DISK_FREE_BYTES);
-            self.note(|| format!("node {} has room for {room} bytes", node + 1));
-            self.nodes[node].set_room(Some(room));
+            let free_bytes = self.rng.pick(&FULL_DISK_FREE_BYTES);
+            self.note(|| format!("node {} has room for {free_bytes} bytes", node + 1));
+            self.nodes[node].set_free_space(Some(free_bytes));
+
             let lasts = self.rng.around(lasts);
             self.schedule_end(lasts, FaultEnd::Room(node));
         }
@@ -178,10 +187,10 @@ impl World {
             FaultEnd::Scrub(at) => self.scrub(at)?,
             FaultEnd::Quick(at) => self.nodes[at].slow_sync = None,
             FaultEnd::Room(at) => {
-                let is_left = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));
-                if !is_left {
-                    let room = self.draw_free_space();
-                    self.nodes[at].set_room(room);
+                let stays_full = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));
+                if !stays_full {
+                    let free_bytes = self.draw_free_space();
+                    self.nodes[at].set_free_space(free_bytes);
                 }
             }
         }

@@ -46,7 +46,7 @@ impl World {
     fn accepts(&self, id: NodeId, bytes: usize) -> bool {
         let process = self.nodes[index_of(id)].process.as_ref();
         let left =
-            process.and_then(|it| it.room.earlier_bytes_left(self.plan.sizes.full_disk_budget));
+            process.and_then(|it| it.space.earlier_bytes_left(self.plan.sizes.full_disk_budget));
         left.is_none_or(|left| bytes <= left)
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
     use crate::faults::Faults;
     use crate::network::Links;
-    use crate::server::asked::{Change, What};
+    use crate::server::request::{Change, ClientRequest};
     use crate::server::{Plan, Tally};
     use crate::violation::Violation;
 
@@ -80,14 +80,14 @@ mod tests {
         let mut world = World::new(&plan, false);
         let second = Duration::from_secs(1);
         (0..3).try_for_each(|at| world.start(at))?;
-        world.pass(second)?;
+        world.run_for(second)?;
         let leader = world.leader().expect("nothing prevents an election");
 
         let all = Links::between(|_| true, |_| true);
         world.network.cut(all);
         let put = Change::Put { key: 0, value_bytes: 3000, lease: LeaseChange::Detach };
         for _ in 0..puts {
-            world.ask_of(leader, What::Write(put), second)?;
+            world.request_from(leader, ClientRequest::Write(put), second)?;
         }
         while world.leader().is_some() {
             world.handle_next_event()?;

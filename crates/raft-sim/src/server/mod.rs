@@ -41,12 +41,20 @@
 //!
 //! # The way through the code
 //!
-//! [`Plan`] is what a seed draws, `world` the loop. `node` starts and ends processes; `threads` and
-//! `applying` schedule their parts, which get their time and queues from `host`; `snapshots` is how
-//! they send each other their state. `clients` send the requests of `asked` and `read` through the
-//! `entrance`, as `workload`, `sessions` and `users` choose them; `operator` changes the members;
-//! `verdicts`, `ledger` and `recovery` judge; `faults` is what goes wrong, and [`Mistake`] what
-//! could be done wrong. [`campaign`] runs many seeds.
+//! | modules | role |
+//! | --- | --- |
+//! | [`Plan`], [`campaign`] | the parameters that a seed draws; runs of many seeds |
+//! | `world`, `schedule` | the main loop, and its queue of events |
+//! | `node`, `host` | a process and its disk; the clock and queues that `kv-node` is given |
+//! | `threads`, `applying`, `snapshots` | a server's threads and snapshot transfers, as steps |
+//! | `workload`, `sessions`, `users` | choose the next request |
+//! | `request`, `read` | the kinds of requests, and their encoding |
+//! | `clients`, `entrance` | send a request through admission, and track it until its response |
+//! | `operator`, `faults`, [`Mistake`] | membership changes, injected faults, and injected bugs |
+//! | `verdicts`, `ledger`, `recovery` | the checks |
+//!
+//! Throughout, a parameter `at` is the index of a node, which is its id minus one. `start` numbers
+//! the incarnations of a node's process, and `number` is the index of a request.
 //!
 //! Not simulated: sockets, backups, the files of the audit log, and the threads themselves. The
 //! writer of a store has a real thread, because a commit cannot be suspended otherwise, but it
@@ -54,7 +62,6 @@
 
 mod aftermath;
 mod applying;
-mod asked;
 pub mod campaign;
 mod certificates;
 mod clients;
@@ -70,6 +77,7 @@ mod operator;
 mod plan;
 mod read;
 mod recovery;
+mod request;
 mod schedule;
 mod sessions;
 mod slow_hardware;
@@ -91,6 +99,7 @@ pub use raft_node_sim::Tally;
 use self::world::World;
 use crate::violation::{Violation, catch_panics};
 
+/// The result and the statistics of one run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The rule that was broken, if one was.
@@ -102,14 +111,16 @@ pub struct Report {
     pub trace: Vec<String>,
 }
 
+/// Simulates one plan. A panic counts as a broken rule.
 pub fn run(plan: &Plan, is_traced: bool) -> Report {
     Mistake::select(plan.mistake);
     let mut world = World::new(plan, is_traced);
     let result = catch_panics(|| world.run());
+
     Report {
         result,
         steps: world.steps,
-        requests: world.clients.asked(),
+        requests: world.clients.request_count(),
         tally: std::mem::take(&mut world.tally),
         trace: std::mem::take(&mut world.trace).into_lines(),
     }

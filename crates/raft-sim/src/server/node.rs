@@ -17,7 +17,7 @@ use kv_node::replica::{
     ApplyWork, ClusterCommands, Event, KvApplication, MemberAddresses, Replica,
 };
 use kv_node::settings::SettingsInForce;
-use kv_node::shared::Shared;
+use kv_node::shared::SharedState;
 use kv_node::snapshots::boot;
 use kv_node::watches::{HistoryReader, WatchOptions, WatchRunner};
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, Header, Revision};
@@ -39,6 +39,7 @@ use crate::disk::SimDisk;
 use crate::rng::Rng;
 use crate::violation::Violation;
 
+/// How a process terminates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// The power fails: what was not synced may be lost.
@@ -57,6 +58,7 @@ pub(super) struct Node {
     pub(super) process: Option<Process>,
     /// Whether the node is a member or about to join. Such a node is restarted after every exit.
     pub(super) is_used: bool,
+    /// How often its process has started.
     pub(super) starts: u64,
     /// The feature level of its release.
     pub(super) level: u32,
@@ -73,6 +75,7 @@ pub(super) struct Node {
     pub(super) was_damaged: bool,
 }
 
+/// A running server: the real parts of `kv-node`, and the state of their simulated threads.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they belong to its parts, one or two to each")]
 pub(super) struct Process {
@@ -91,7 +94,7 @@ pub(super) struct Process {
     pub(super) history: HistoryReader,
     pub(super) pause: Option<Pause>,
     pub(super) applier: Applier<SimHost>,
-    pub(super) shared: Shared,
+    pub(super) shared: SharedState,
     pub(super) queues: Arc<Queues>,
     /// What the other threads have sent to the loop.
     pub(super) events: handoff::Receiver<Event>,
@@ -113,11 +116,12 @@ pub(super) struct Process {
     pub(super) is_stopping: bool,
     /// It has no state, and serves no client. Its applier has an empty store on another disk.
     pub(super) is_repairing: bool,
-    pub(super) room: SpaceView,
+    pub(super) space: SpaceView,
     /// Whether the replica has last reported a full disk.
     pub(super) is_full: bool,
 }
 
+/// A large response that occupies memory until its client reads it.
 #[derive(Debug)]
 pub(super) struct Unread {
     pub(super) charge: Charge,
@@ -151,13 +155,14 @@ pub(super) struct AcceptedCommand {
 }
 
 impl SpaceView {
-    pub(super) fn hear(&mut self, event: &Event) {
+    pub(super) fn observe(&mut self, event: &Event) {
         match event {
             Event::LogRoom(room) => self.is_log_scarce = *room == Room::Scarce,
             Event::StateRoom(waits) => self.state_waits = *waits,
             Event::Stored(upto) => self.stored = *upto,
             _ => return,
         }
+
         // A stored command takes no memory any more, but still takes the log's reserve.
         if !self.is_log_scarce {
             self.taken.retain(|it| it.index > self.stored);
@@ -169,7 +174,7 @@ impl SpaceView {
         self.is_log_scarce || self.state_waits
     }
 
-    /// How many more bytes of commands of earlier terms it has to accept, if there is a limit.
+    /// How many more bytes of commands of earlier terms the node must accept, if there is a limit.
     pub(super) fn earlier_bytes_left(&self, budget: FullDiskBudget) -> Option<usize> {
         let held_bytes = if self.is_log_scarce { 0 } else { budget.held_bytes };
         // Commands of the current term use only the other budgets.
@@ -179,7 +184,7 @@ impl SpaceView {
     }
 }
 
-/// What names a timeline. No cluster here is restored, so none needs a name.
+/// The command that begins a timeline. No simulated cluster is restored, so the id can be constant.
 const BEGIN_TIMELINE: ClusterCommand =
     ClusterCommand::BeginTimeline { id: 0, revision: Revision::FRESH };
 
@@ -243,7 +248,7 @@ impl Node {
         }
     }
 
-    /// Returns whether this start of its process still runs.
+    /// Returns whether this incarnation of the node's process is still running.
     pub(super) fn runs(&self, start: u64) -> bool {
         self.process.as_ref().is_some_and(|process| process.start == start)
     }
@@ -281,7 +286,8 @@ impl Node {
         }
     }
 
-    /// Opens the state. If it must be fetched, returns an empty one, and the remains of its own.
+    /// Opens the state. If it must be fetched from a member, returns an empty placeholder, and the
+    /// remains of the damaged state.
     fn open_state(
         &mut self,
         plan: &Plan,
@@ -305,7 +311,7 @@ impl Node {
     }
 
     /// Sets the free disk space, or removes the limit.
-    pub(super) fn set_room(&mut self, more_bytes: Option<usize>) {
+    pub(super) fn set_free_space(&mut self, more_bytes: Option<usize>) {
         self.disk.set_room(more_bytes);
         self.is_bounded = more_bytes.is_some();
         self.was_small |= more_bytes.is_some_and(|bytes| bytes < ENOUGH_BYTES);
@@ -360,7 +366,7 @@ impl Node {
         let (to_loop, events) = handoff::unbounded();
         let memory = ResponseMemory::default();
         let settings = SettingsInForce::new(&plan.sizes.flags());
-        let shared = Shared::new(clock.clone(), settings, memory.clone());
+        let shared = SharedState::new(clock.clone(), settings, memory.clone());
         let queues = Arc::new(Queues {
             clock: Arc::clone(clock),
             memory,
@@ -428,13 +434,13 @@ impl Node {
             deposed_at: 0,
             is_stopping: false,
             is_repairing: remains.is_some(),
-            room: SpaceView::default(),
+            space: SpaceView::default(),
             is_full: false,
         });
         Ok(())
     }
 
-    /// Ends the process, as far as that is seen on its disk.
+    /// Terminates the process, and leaves the disk as that kind of exit would.
     pub(super) fn end(&mut self, end: End, rng: &mut Rng) {
         let Some(mut process) = self.process.take() else { return };
         if end != End::Stop {
@@ -485,8 +491,8 @@ pub(super) fn open_store(
     Ok((Store::open_in_steps(disk.clone(), &options, &steps)?, steps))
 }
 
-/// Puts the members into a state that has none: its sender knew them from its start. The real
-/// server waits for the disk here, so this does not go in steps, and there is room.
+/// Stores the members in a state that has none, because its sender knew them from its flags. The
+/// real server blocks on the disk here, so this is one step, with unlimited disk space.
 pub(super) fn adopt_members(
     disk: &SimDisk,
     plan: &Plan,
@@ -499,7 +505,7 @@ pub(super) fn adopt_members(
     Ok(())
 }
 
-/// The members with which a node is started: those of the beginning, and itself.
+/// Returns the member list with which a node is started: the initial members, and itself.
 fn members(plan: &Plan, own: NodeId) -> Members {
     let first = 1..=plan.nodes as u64;
     let own = Some(own.get()).filter(|own| !first.contains(own));
@@ -508,7 +514,7 @@ fn members(plan: &Plan, own: NodeId) -> Members {
     list.join(",").parse().unwrap_or_else(|_| unreachable!("every name is well formed"))
 }
 
-/// The members with which the cluster began, as far as this node knows them from its start.
+/// Returns the initial members, or an empty configuration for a node that joins later.
 pub(super) fn bootstrap_members(plan: &Plan, own: NodeId) -> ClusterConfig {
     let is_initial_member = own.get() <= plan.nodes as u64;
     if is_initial_member { members(plan, own).to_config() } else { ClusterConfig::default() }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kv_proto::{Setting, Wanted};
 
-use super::asked::What;
 use super::node::End;
+use super::request::ClientRequest;
 use super::world::World;
 use crate::server::schedule::ScheduledEvent;
 use crate::violation::Checked;
@@ -18,7 +18,7 @@ use crate::violation::Checked;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl World {
-    /// Asks the leader for a change, and comes back after a while.
+    /// Requests a membership change from the leader, and schedules the next one.
     pub(super) fn operate(&mut self) -> Checked {
         if self.recovery.is_some() {
             return Ok(());
@@ -28,16 +28,16 @@ impl World {
 
         self.follow_records()?;
         let Some((leader, what)) = self.next_change() else { return Ok(()) };
-        if let What::AddMember { id, .. } = what {
+        if let ClientRequest::AddMember { id, .. } = what {
             // The node starts before it is a member, as with `kv-server --join`.
             let at = place(id);
             self.nodes[at].is_used = true;
             self.start(at)?;
         }
-        self.ask_of(leader, what, TIMEOUT).map(drop)
+        self.request_from(leader, what, TIMEOUT).map(drop)
     }
 
-    /// Asks the leader to change a limit, and comes back after a while.
+    /// Requests a change of a cluster setting from the leader, and schedules the next one.
     pub(super) fn configure(&mut self) -> Checked {
         let pause = self.operator.around(Duration::from_secs(2));
         self.schedule_after(pause, ScheduledEvent::Configure);
@@ -48,11 +48,12 @@ impl World {
             (Setting::KeepTime, [2000, 0]),
             (Setting::Quota, [8 << 10, 1 << 40]),
         ]);
-        let what = What::Set(setting, self.operator.pick(&values));
-        self.ask_of(leader, what, TIMEOUT).map(drop)
+        let what = ClientRequest::Set(setting, self.operator.pick(&values));
+        self.request_from(leader, what, TIMEOUT).map(drop)
     }
 
-    fn next_change(&mut self) -> Option<(usize, What)> {
+    /// Draws a membership change. Also returns the leader, which must receive it.
+    fn next_change(&mut self) -> Option<(usize, ClientRequest)> {
         let leader = self.leader()?;
         let members = self.process(leader)?.replica.raft().cluster().clone();
         let voters: Vec<u64> = members.voters.iter().map(|id| id.get()).collect();
@@ -66,16 +67,16 @@ impl World {
         let what = match new {
             Some(id) if !leaves || voters.len() < 3 => {
                 let replaces = self.operator.coin().then_some(other);
-                What::AddMember { id, replaces }
+                ClientRequest::AddMember { id, replaces }
             }
             // A removal could take away the last intact copy.
             _ if self.damaged().is_some() => return None,
-            _ => What::RemoveMember { id: other },
+            _ => ClientRequest::RemoveMember { id: other },
         };
         Some((leader, what))
     }
 
-    /// Starts the nodes that were added, and ends those that have left.
+    /// Starts the nodes that were added, and kills those that have left.
     pub(super) fn follow_records(&mut self) -> Checked {
         for at in 0..self.nodes.len() {
             let id = self.nodes[at].id;

@@ -23,7 +23,7 @@ pub struct Plan {
     /// Number of further nodes, which an operator can add as members. If it is zero, the members do
     /// not change.
     pub spares: usize,
-    /// How long things go wrong.
+    /// How long faults are injected.
     pub span: Duration,
     pub fault_kinds: Vec<ServerFault>,
     /// The faults of individual messages.
@@ -42,7 +42,7 @@ pub struct Plan {
     /// Whether an operator keeps changing the limits of the history and the quota.
     pub changes_settings: bool,
     pub policy: Policy,
-    /// The feature level of the release that each founder begins with.
+    /// The feature level of the release that each initial member begins with.
     pub levels: Vec<u32>,
     /// The mean time of a slice of background work. Long ones let sweeps and reads meet faults.
     pub slice_time: Duration,
@@ -64,7 +64,7 @@ pub struct Workload {
     pub identified_per_mille: u64,
     /// The share of requests that a follower is to forward, in thousandths.
     pub forwarded_per_mille: u64,
-    /// Whether minutes pass at once now and then.
+    /// Whether the store's clock occasionally jumps ahead by minutes.
     pub skips_time: bool,
     /// The longest value, in bytes.
     pub value_bytes: u64,
@@ -84,12 +84,14 @@ pub struct Sizes {
     pub segment_bytes: u64,
     /// The size of the log's reserve.
     pub reserve_bytes: u64,
+    /// How many revisions are kept.
     pub revisions: u64,
     /// How long revisions are kept. Zero means for ever.
     pub keep_time: Duration,
     /// With a limit, the quota and the disks shorten the history too.
     pub history_bytes: u64,
     pub quota_bytes: u64,
+    /// The memory budget for responses.
     pub memory_bytes: u64,
     pub cache_bytes: u64,
     pub token_ttl: Duration,
@@ -97,10 +99,11 @@ pub struct Sizes {
     pub write_window_bytes: u64,
 }
 
-/// The reserve, in bytes.
+/// The size of the log's reserve, in bytes.
 const RESERVE: usize = 128 << 10;
 
 impl Plan {
+    /// Draws a plan. The order of the draws defines what each seed means.
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, "plan");
         let nodes = rng.pick(&[1, 3, 3, 3, 3, 5]);
@@ -118,7 +121,7 @@ impl Plan {
         };
 
         let spares = rng.pick(&[0, 0, 1, 2]);
-        // These are the feature levels of earlier releases.
+        // These are the feature levels of 0.1.0, 0.1.1 and 0.1.2.
         let older = rng.chance(250).then(|| rng.pick(&[0, 3, 5]));
         let levels = (0..nodes).map(|_| older.filter(|_| rng.chance(700)).unwrap_or(FEATURE_LEVEL));
         let levels: Vec<_> = levels.collect();
@@ -134,7 +137,7 @@ impl Plan {
             gap: millis(rng.pick(&[300, 1000, 3000])),
             workload: Workload::draw(&mut rng),
             sizes: Sizes::draw(&mut rng),
-            // Who has to have room for a write depends on the members.
+            // Disks stay full only with fixed members, where it is clear which nodes a write needs.
             left_full: if spares == 0 { rng.place(nodes + 1) } else { 0 },
             has_long_silence: rng.chance(40),
             has_users: rng.chance(400),

@@ -14,10 +14,10 @@ use kv_proto::{Consistency, LeaseChange};
 use raft_core::Time;
 use raft_storage::Room;
 
-use super::asked::{Change, What};
 use super::clients::Fate;
 use super::node::Node;
 use super::read::{Read, Selection};
+use super::request::{Change, ClientRequest};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -26,7 +26,7 @@ use crate::violation::{Checked, Violation, check};
 /// full disk may wait between two attempts to transfer its leadership.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// How long clients go on where disks stay full.
+/// How long clients continue while disks stay full.
 const LOAD: Duration = Duration::from_secs(4);
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,9 +46,9 @@ enum Phase {
     Loaded(Vec<usize>),
     /// A probe must succeed although the disks of these nodes are full.
     LeftFull(Vec<usize>),
-    /// A write by whoever leads.
+    /// A write to the leader must succeed.
     Write,
-    /// A read of each node, from this one on.
+    /// A read must succeed on each node, beginning with this one.
     Read(usize),
     /// All nodes must converge and become idle.
     Quiet,
@@ -63,12 +63,12 @@ enum ProbeRequest {
 }
 
 impl Recovery {
-    /// Whether this node is to have no room yet.
+    /// Whether this node's disk must stay full for now.
     pub(super) fn leaves_full(&self, at: usize) -> bool {
         matches!(&self.phase, Phase::Loaded(full) | Phase::LeftFull(full) if full.contains(&at))
     }
 
-    /// Whether clients go on.
+    /// Whether the clients still send requests.
     pub(super) fn is_loaded(&self) -> bool {
         matches!(self.phase, Phase::Loaded(_))
     }
@@ -87,11 +87,12 @@ impl World {
         for at in 0..self.nodes.len() {
             self.upgrade(at)?;
             self.nodes[at].slow_sync = None;
-            let room = if full.contains(&at) { Some(0) } else { self.draw_free_space() };
-            self.nodes[at].set_room(room);
-            // One that is down may need room to start.
+            let free_bytes = if full.contains(&at) { Some(0) } else { self.draw_free_space() };
+            self.nodes[at].set_free_space(free_bytes);
+
+            // A node that is down may need disk space to start.
             if self.nodes[at].process.is_none() {
-                self.nodes[at].set_room(None);
+                self.nodes[at].set_free_space(None);
                 self.start(at)?;
             }
         }
@@ -124,10 +125,9 @@ impl World {
             Phase::LeftFull(_) if self.damaged().is_some() && recovery.pending.is_none() => true,
             Phase::LeftFull(full) => {
                 let has_majority = 2 * full.len() < self.nodes.len();
-                self.send_probe(
-                    &mut recovery,
-                    if has_majority { ProbeRequest::Write } else { ProbeRequest::Read(None) },
-                )?
+                let request =
+                    if has_majority { ProbeRequest::Write } else { ProbeRequest::Read(None) };
+                self.send_probe(&mut recovery, request)?
             }
             Phase::Write => self.send_probe(&mut recovery, ProbeRequest::Write)?,
             Phase::Read(at) if !self.nodes[*at].is_used => true,
@@ -148,8 +148,8 @@ impl World {
                         "what can be done with full disks was done"
                     });
                     for at in full {
-                        let room = self.draw_free_space();
-                        self.nodes[at].set_room(room);
+                        let free_bytes = self.draw_free_space();
+                        self.nodes[at].set_free_space(free_bytes);
                     }
                     recovery.since = self.now;
                     Phase::Write
@@ -179,7 +179,7 @@ impl World {
         if let Some(number) = recovery.pending {
             match self.clients.fate(number) {
                 Fate::Open => return Ok(false),
-                // Only an alarm makes the store reject these, and it has done so through the log.
+                // Only an alarm makes the store reject a probe, and that also needs a commit.
                 Fate::Answered | Fate::Failed => {
                     recovery.pending = None;
                     return Ok(true);
@@ -189,20 +189,24 @@ impl World {
         }
 
         recovery.tries += 1;
-        let somebody = recovery.tries % self.nodes.len();
+        let any_node = recovery.tries % self.nodes.len();
         let (at, what) = match request {
             ProbeRequest::Write => {
                 let put = Change::Put { key: 0, value_bytes: 100, lease: LeaseChange::Detach };
-                (self.leader().unwrap_or(somebody), What::Write(put))
+                (self.leader().unwrap_or(any_node), ClientRequest::Write(put))
             }
             ProbeRequest::Read(at) => {
                 let consistency = Consistency::Linearizable;
-                let what =
-                    What::Read(Read { selection: Selection::All, revision: None, consistency });
-                (at.unwrap_or(somebody), what)
+                let what = ClientRequest::Read(Read {
+                    selection: Selection::All,
+                    revision: None,
+                    consistency,
+                });
+                (at.unwrap_or(any_node), what)
             }
         };
-        recovery.pending = self.ask_of(at, what, Duration::from_secs(2))?;
+
+        recovery.pending = self.request_from(at, what, Duration::from_secs(2))?;
         Ok(false)
     }
 
@@ -225,7 +229,7 @@ impl World {
         let mut used = self.nodes.iter().filter(|node| node.is_used);
         used.all(is_done)
             && self.damaged().is_none()
-            && self.clients.open() == 0
+            && self.clients.open_count() == 0
             && self.ledger.has_wanted_members(&self.plan)
     }
 
@@ -252,10 +256,11 @@ impl World {
         };
 
         let nodes: Vec<String> = self.nodes.iter().map(of_node).collect();
-        format!("{phase:?}, {} open requests; {}", self.clients.open(), nodes.join("; "))
+        format!("{phase:?}, {} open requests; {}", self.clients.open_count(), nodes.join("; "))
     }
 }
 
+/// Returns the rule that is broken if this phase does not finish in time.
 fn rule(phase: &Phase) -> &'static str {
     match phase {
         Phase::Loaded(_) | Phase::LeftFull(_) => {

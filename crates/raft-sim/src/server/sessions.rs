@@ -11,8 +11,8 @@ use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{Rpc, RpcError, RpcReply, WriteId};
 
-use super::asked::{Change, Identified, What};
 use super::plan::Plan;
+use super::request::{Change, ClientRequest, Identified};
 use crate::rng::Rng;
 
 /// The maximum number of pending writes in a session.
@@ -21,7 +21,7 @@ const MAX_UNANSWERED: usize = 4;
 #[derive(Debug)]
 pub(super) struct Sessions {
     rng: Rng,
-    /// By the numbers that they have in identities.
+    /// All sessions, by the client id in their [`WriteId`]s.
     all: BTreeMap<u64, Session>,
     /// The current session of each client.
     current: Vec<u64>,
@@ -58,10 +58,10 @@ impl Sessions {
 
     /// Returns the request of a client that wants to make this change. Earlier writes may come
     /// first.
-    pub(super) fn request(&mut self, client: usize, change: Change) -> What {
+    pub(super) fn request(&mut self, client: usize, change: Change) -> ClientRequest {
         let late = match self.rng.below(20) {
             0 => self.late_duplicate(),
-            1 => self.repetition(),
+            1 => self.next_retry(),
             _ => None,
         };
         if let Some(late) = late {
@@ -71,12 +71,13 @@ impl Sessions {
         let client = self.current[client];
         let session = self.all.entry(client).or_default();
         if session.unanswered.len() > self.rng.place(MAX_UNANSWERED) {
-            return session.repeat(&mut self.rng);
+            return session.retry_oldest(&mut self.rng);
         }
-        let Some(time) = session.time else { return What::Time };
+        let Some(time) = session.time else { return ClientRequest::Time };
 
         self.last_name += 1;
         let (name, change) = session.not_applied.pop().unwrap_or((self.last_name, change));
+
         session.last_number += 1;
         let number = session.last_number;
         let lowest_unanswered = session.unanswered.keys().next().copied().unwrap_or(number);
@@ -85,38 +86,40 @@ impl Sessions {
         let write = Identified { identity, name, change };
 
         // Native clients can fail over, and the gateway cannot.
-        let retry = Retry::new(&Rpc::WriteOnce(identity, &[]), self.rng.coin());
+        let can_fail_over = self.rng.coin();
+        let retry = Retry::new(&Rpc::WriteOnce(identity, &[]), can_fail_over);
         session.unanswered.insert(number, Pending { write, retry, is_in_flight: true });
         self.sent.push(write);
-        What::Identified(write)
+        ClientRequest::Identified(write)
     }
 
     /// Returns a copy of any earlier write.
-    pub(super) fn late_duplicate(&mut self) -> Option<What> {
+    pub(super) fn late_duplicate(&mut self) -> Option<ClientRequest> {
         let write = *self.sent.get(self.rng.place(self.sent.len()))?;
         let WriteId { client, number, .. } = write.identity;
-        // A client knows of every copy that may still arrive: it had no response to it.
+
+        // A copy can still arrive only if it got no response, so the policy must know of that.
         if let Some(pending) = self.all.get_mut(&client)?.unanswered.get_mut(&number) {
             pending.retry.after(Attempt::NoResponse);
         }
-        Some(What::Identified(write))
+        Some(ClientRequest::Identified(write))
     }
 
-    /// Returns the next request of any session that lacks an answer.
-    pub(super) fn repetition(&mut self) -> Option<What> {
+    /// Returns the next attempt of a random session with a pending write.
+    pub(super) fn next_retry(&mut self) -> Option<ClientRequest> {
         let mut waiting: Vec<_> =
             self.all.values_mut().filter(|it| !it.unanswered.is_empty()).collect();
         let place = self.rng.place(waiting.len());
-        Some(waiting.get_mut(place)?.repeat(&mut self.rng))
+        Some(waiting.get_mut(place)?.retry_oldest(&mut self.rng))
     }
 
     pub(super) fn learn_time(&mut self, client: usize, time: Option<u64>) {
         self.all.entry(self.current[client]).or_default().time = time;
     }
 
-    /// Takes a response about a write, unless it is lost.
-    pub(super) fn hear(&mut self, identity: &WriteId, answer: &Result<RpcReply, RpcError>) {
-        let is_temporary = answer.as_ref().is_err_and(RpcError::is_temporary);
+    /// Passes the response to a write to its retry policy. Some responses are lost instead.
+    pub(super) fn observe(&mut self, identity: &WriteId, response: &Result<RpcReply, RpcError>) {
+        let is_temporary = response.as_ref().is_err_and(RpcError::is_temporary);
         if !is_temporary && self.rng.chance(100) {
             // The client goes on with a new session, and the old one is cut off.
             let current = self.current.iter_mut().find(|it| **it == identity.client);
@@ -130,7 +133,8 @@ impl Sessions {
         let Some(pending) = session.unanswered.get_mut(&identity.number) else { return };
         pending.is_in_flight = false;
         let write = pending.write;
-        match pending.retry.after(Attempt::Response(answer.as_ref())) {
+
+        match pending.retry.after(Attempt::Response(response.as_ref())) {
             Decision::Retry => return,
             Decision::NewId => {
                 session.time = None;
@@ -150,7 +154,7 @@ impl Sessions {
 
 impl Session {
     /// Makes the next attempt for the oldest pending write.
-    fn repeat(&mut self, rng: &mut Rng) -> What {
+    fn retry_oldest(&mut self, rng: &mut Rng) -> ClientRequest {
         let Pending { write, retry, is_in_flight } =
             self.unanswered.values_mut().next().expect("the caller has checked");
         if std::mem::replace(is_in_flight, true) {
@@ -161,6 +165,6 @@ impl Session {
         write.identity.lowest_unanswered = write.identity.number;
         // A program may also request the outcome by itself.
         let resolves = retry.is_resolving() || retry.is_in_doubt() && rng.chance(400);
-        if resolves { What::Outcome(write) } else { What::Identified(write) }
+        if resolves { ClientRequest::Outcome(write) } else { ClientRequest::Identified(write) }
     }
 }

@@ -6,10 +6,10 @@ use kv_proto::{Consistency, LeaseChange};
 use raft_core::{Term, Time};
 use raft_node_sim::parts::conditions::{Conditions, SlowCluster, check_progress};
 
-use super::asked::{Change, What};
 use super::clients::Fate;
 use super::node::End;
 use super::read::{Read, Selection};
+use super::request::{Change, ClientRequest};
 use super::world::World;
 use crate::violation::{Checked, Violation};
 
@@ -51,18 +51,18 @@ impl SlowRun<'_> {
         let (node, what) = match self.stage {
             Stage::Write => {
                 let put = Change::Put { key: 0, value_bytes: 100, lease: LeaseChange::Detach };
-                (self.world.leader().unwrap_or(any_node), What::Write(put))
+                (self.world.leader().unwrap_or(any_node), ClientRequest::Write(put))
             }
             Stage::Read => {
                 let consistency = Consistency::Linearizable;
                 let read = Read { selection: Selection::All, revision: None, consistency };
-                (any_node, What::Read(read))
+                (any_node, ClientRequest::Read(read))
             }
             Stage::Done => return Ok(()),
         };
 
         self.next_request_at = self.world.now + RETRY_AFTER;
-        self.request = self.world.ask_of(node, what, REQUEST_TIMEOUT)?;
+        self.request = self.world.request_from(node, what, REQUEST_TIMEOUT)?;
         Ok(())
     }
 }
@@ -85,7 +85,7 @@ impl SlowCluster for SlowRun<'_> {
 
     fn kill_leader(&mut self, downtime: Duration) -> Checked {
         let Some(leader) = self.world.leader() else { return Ok(()) };
-        self.world.strike_down(leader, End::Kill, downtime)
+        self.world.take_down(leader, End::Kill, downtime)
     }
 
     fn pause_leader(&mut self, duration: Duration) {

@@ -10,7 +10,6 @@ use raft_core::{Message, NodeId, Position, SendSnapshot, Snapshot, Term, Time};
 use raft_node::SnapshotBackoff;
 
 use super::driver_mutations::DriverMutation;
-use super::faults::FaultEnd;
 use super::node::{End, NodeFailure, adopt_members, bootstrap_members, open_store};
 use super::schedule::ScheduledEvent;
 use super::world::World;
@@ -18,6 +17,7 @@ use crate::disk::SimDisk;
 use crate::node::index_of;
 use crate::violation::{Checked, Violation};
 
+/// A snapshot on its way from one node to another.
 #[derive(Debug)]
 pub(super) struct Transfer {
     from: usize,
@@ -30,7 +30,7 @@ pub(super) struct Transfer {
     has_begun: bool,
 }
 
-/// Where snapshots arrive: one at a time.
+/// The receiving side of a node, which accepts one snapshot at a time.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotReceiver {
     stage: Stage,
@@ -84,20 +84,20 @@ impl World {
 
         let message = request.message(offered.clone());
         let starts = (process.start, receiver.start);
-        self.sent += 1;
+        self.last_transfer += 1;
         let from = at;
         let transfer = Transfer { from, to, starts, message, offered, content, has_begun: false };
         self.note(|| {
             format!("node {} sends node {} a snapshot of {}", at + 1, to + 1, transfer.offered.at)
         });
 
-        self.transfers.insert(self.sent, transfer);
+        self.transfers.insert(self.last_transfer, transfer);
         self.tally.reach("snapshots sent");
-        self.next_piece(self.sent);
+        self.schedule_piece(self.last_transfer);
         None
     }
 
-    fn next_piece(&mut self, transfer: u64) {
+    fn schedule_piece(&mut self, transfer: u64) {
         let gap = self.rng.around(Duration::from_millis(20));
         self.schedule_after(gap, ScheduledEvent::Piece(transfer));
     }
@@ -113,7 +113,7 @@ impl World {
     }
 
     /// The next piece of a snapshot arrives, or the connection turns out to be broken.
-    pub(super) fn piece(&mut self, number: u64) -> Checked {
+    pub(super) fn deliver_piece(&mut self, number: u64) -> Checked {
         let Some(mut transfer) = self.transfers.remove(&number) else { return Ok(()) };
         if !self.is_connected(&transfer) {
             self.end_transfer(number, &transfer, None);
@@ -122,7 +122,7 @@ impl World {
 
         let piece = match transfer.content.next_piece() {
             Ok(piece) => piece,
-            // The store has failed too, and its node will notice. But it may be a replaced one.
+            // The sender notices the damage through its store, unless that was replaced meanwhile.
             Err(error) if error.is_damage() && self.nodes[transfer.from].was_damaged => {
                 self.tally.reach("damage found while sending a snapshot");
                 self.end_transfer(number, &transfer, None);
@@ -138,7 +138,7 @@ impl World {
             Ok(()) if piece.is_none() => self.complete_transfer(number, transfer),
             Ok(()) => {
                 self.transfers.insert(number, transfer);
-                self.next_piece(number);
+                self.schedule_piece(number);
                 Ok(())
             }
             Err(PieceError::Unwanted) => {
@@ -213,7 +213,7 @@ impl World {
         }
         remove_draft(&self.nodes[at].disk);
 
-        let SnapshotError::NoRoom { .. } = error else {
+        let SnapshotError::NoSpace { .. } = error else {
             let rule = "only room keeps a snapshot out";
             return Err(Violation { rule, detail: error.to_string() });
         };
@@ -250,9 +250,11 @@ impl World {
                 disk.omit_syncs(false, true);
             }
             process.applier.install(received, |members| {
-                members.map_or(Ok(()), |members| adopt_members(&disk, plan, members))?;
-                let store;
-                (store, process.steps) = open_store(&disk, plan, 0)?;
+                if let Some(members) = members {
+                    adopt_members(&disk, plan, members)?;
+                }
+                let (store, steps) = open_store(&disk, plan, 0)?;
+                process.steps = steps;
                 Ok::<_, NodeFailure>(store)
             })?;
             if is_unsynced {
@@ -279,7 +281,7 @@ impl World {
         self.abandon(vec![number]);
     }
 
-    /// The process of a node has ended, and every connection with it.
+    /// Fails the transfers from and to a node whose process has exited.
     pub(super) fn break_transfers(&mut self, at: usize) {
         let broken = self.transfers.iter().filter(|(_, it)| it.from == at || it.to == at);
         self.abandon(broken.map(|(number, _)| *number).collect());
@@ -311,6 +313,7 @@ impl World {
         Ok(())
     }
 
+    /// Discards whatever a receiver holds of this transfer.
     fn clear_snapshot_receiver(&mut self, number: u64) {
         for node in &mut self.nodes {
             let Some(process) = &mut node.process else { continue };
@@ -334,7 +337,7 @@ impl World {
         runs(from, starts.0) && runs(to, starts.1) && carries((from, to)) && carries((to, from))
     }
 
-    /// A node cannot go on with its state: its process ends, and is started again later.
+    /// Kills a node that cannot continue with its state, and schedules its restart.
     pub(super) fn give_up(&mut self, at: usize, failure: NodeFailure) -> Checked {
         let why = match failure {
             NodeFailure::System(why) => why,
@@ -344,7 +347,7 @@ impl World {
 
         self.note(|| format!("node {} gives up: {why}", at + 1));
         self.end(at, End::Kill)?;
-        self.schedule_after(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
+        self.schedule_start(at, Duration::from_secs(1));
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ impl World {
 
         let mut effects = Vec::new();
         for event in events {
-            process.room.hear(&event);
+            process.space.observe(&event);
             process.replica.handle(now, event, &mut effects);
         }
         if now >= process.replica.deadline() {
@@ -53,11 +53,12 @@ impl World {
         if stops {
             return self.finish(at);
         }
-        self.set_timer(at);
+        self.schedule_wake(at);
         Ok(())
     }
 
-    fn set_timer(&mut self, at: usize) {
+    /// Schedules the next iteration of a node's event loop for the replica's deadline.
+    fn schedule_wake(&mut self, at: usize) {
         let Some(process) = &mut self.nodes[at].process else { return };
         // Time passes before the next iteration, even if something is overdue.
         let due = process.replica.deadline().max(self.now + Duration::from_micros(10));
@@ -87,7 +88,8 @@ impl World {
                 let is_untold = matches!(error, kv_proto::RpcError::LeadershipLost)
                     && self.plan.has(DriverMutation::FailureUntold);
                 let is_stopping = self.process(at).is_some_and(|it| it.is_stopping);
-                if !(is_untold || is_stopping && self.plan.has(DriverMutation::StoppedUntold)) {
+                let is_untold_at_stop = is_stopping && self.plan.has(DriverMutation::StoppedUntold);
+                if !is_untold && !is_untold_at_stop {
                     self.handle_response(at, Reply::failed(request_id, error))?;
                 }
             }
@@ -143,7 +145,7 @@ impl World {
             DiskNotice::Full => process.is_full = true,
             DiskNotice::HasRoom => {
                 process.is_full = false;
-                process.room.taken.clear();
+                process.space.taken.clear();
             }
             DiskNotice::TransfersLeadership(_) | DiskNotice::Stalled(_) | DiskNotice::Slow(_) => {}
         }
@@ -152,13 +154,14 @@ impl World {
     /// Checks that the commands which a node accepts on a full disk stay within their budget.
     fn check_full_disk_budget(&mut self, at: usize, entries: &Entries) -> Checked {
         let full_disk_budget = self.plan.sizes.full_disk_budget;
-        let Some(process) = self.process(at).filter(|process| process.room.is_short()) else {
+        let Some(process) = self.process(at).filter(|process| process.space.is_short()) else {
             return Ok(());
         };
 
         let commands = entries.iter().filter(|it| matches!(it.payload, Payload::Command(_)));
         let term = process.replica.raft().term();
-        let taken = &mut process.room.taken;
+        let taken = &mut process.space.taken;
+        // The new entries may overwrite commands that were counted earlier.
         taken.retain(|it| entries.first().is_none_or(|first| it.index < first.at.index));
         taken.extend(commands.map(|entry| AcceptedCommand {
             index: entry.at.index,
@@ -167,14 +170,16 @@ impl World {
         }));
 
         let taken: usize = taken.iter().map(|it| it.bytes).sum();
-        // The last part is for the commands that free space.
         let FullDiskBudget { held_bytes, earlier_bytes } = full_disk_budget;
-        let most = held_bytes + earlier_bytes + held_bytes / 32;
+        // Commands that free space have an allowance of their own.
+        let freeing_bytes = held_bytes / 32;
+        let limit = held_bytes + earlier_bytes + freeing_bytes;
+
         if process.leads && entries.iter().any(|it| matches!(it.payload, Payload::Command(_))) {
             self.tally.reach("commands proposed without room");
         }
-        check(taken <= most, "a node without room takes what it can afford", || {
-            format!("node {} has taken {taken} bytes of commands of at most {most}", at + 1)
+        check(taken <= limit, "a node without room takes what it can afford", || {
+            format!("node {} has taken {taken} bytes of commands of at most {limit}", at + 1)
         })
     }
 
@@ -182,6 +187,7 @@ impl World {
         self.nodes[at].process.as_mut()
     }
 
+    /// Runs a scheduled step, or defers it while the process is paused.
     pub(super) fn step(&mut self, at: usize, step: Step) -> Checked {
         if let Some(pause) = self.process(at).and_then(|process| process.pause.as_mut()) {
             pause.steps.push(step);
@@ -222,8 +228,9 @@ impl World {
         }
     }
 
-    /// Wakes a thread `after` this time, and about `lateness` later, unless it wakes by then.
-    pub(super) fn set_alarm(
+    /// Wakes a thread `after` this time plus a random delay of about `lateness`. Does nothing if
+    /// the thread is already due by then.
+    pub(super) fn wake_thread(
         &mut self,
         at: usize,
         timer: Timer,
@@ -255,7 +262,7 @@ impl World {
             return conditions.sync_time(&mut self.rng);
         }
 
-        // Both are drawn, so that a disk that is slow does not change everything that follows.
+        // Both are always drawn, so that a slow disk does not shift all later random draws.
         let usual = self.rng.around(Duration::from_millis(1));
         let slow = self.rng.around(self.nodes[at].slow_sync.unwrap_or(usual));
         if self.nodes[at].slow_sync.is_some() { slow } else { usual }
@@ -341,7 +348,7 @@ impl World {
         process.applier.finish_sweeps();
         process.applier.reject_pending();
         self.deliver_replies(at)?;
-        self.check_all_answered(at)?;
+        self.check_no_request_open(at)?;
 
         self.note(|| format!("node {} has stopped", at + 1));
         self.end(at, End::Stop)

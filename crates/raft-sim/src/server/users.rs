@@ -10,12 +10,12 @@ use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::{Caller, Principal, Revision};
 use raft_core::Time;
 
-use super::asked::What;
 use super::certificates::{Certificate, KeyringChange, MAX_SERIAL};
 use super::clients::Asked;
 use super::entrance::client;
 use super::ledger::Needs;
 use super::plan::Plan;
+use super::request::ClientRequest;
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::rng::Rng;
@@ -75,12 +75,17 @@ pub(super) struct Users {
 struct Token {
     secret: Secret,
     credential: Credential,
-    /// The node and its start, and whom the connection of the login acts as there.
-    session: ((usize, u64), Principal),
+    /// The index and the incarnation of the node that has served the login.
+    node: usize,
+    start: u64,
+    /// Whom the connection of the login acts as on that node.
+    principal: Principal,
     /// When it was issued, or last accepted by any node.
     used_at: Time,
-    /// The time of the request for it, and the revision of its node then.
-    asked: (Time, Revision),
+    /// When the login was sent.
+    requested_at: Time,
+    /// The revision of the node at that time.
+    base: Revision,
 }
 
 impl Users {
@@ -107,16 +112,20 @@ impl Users {
     ) {
         let claims = BASE64_URL_SAFE_NO_PAD.decode(secret.expose()).expect("a node has made it");
         let changes = u64::from_le_bytes(*claims[9..].first_chunk().expect("a node has made it"));
+
         self.tokens[usize::from(user)] = Some(Token {
             secret,
             credential: Credential::Token(password, changes),
-            session: ((asked.at, asked.start), principal),
+            node: asked.at,
+            start: asked.start,
+            principal,
             used_at: now,
-            asked: (asked.since, asked.base),
+            requested_at: asked.since,
+            base: asked.base,
         });
     }
 
-    /// Gives up what a node has rejected. A certificate is often tried again.
+    /// Discards a credential that a node has rejected. A certificate is usually tried again.
     pub(super) fn log_out(&mut self, user: u8, sender: Sender) {
         if !matches!(sender, Some((_, Credential::Certificate { .. }))) {
             self.tokens[usize::from(user)] = None;
@@ -127,7 +136,7 @@ impl Users {
 }
 
 impl World {
-    /// The administrator asks the leader for a change, and comes back after a while.
+    /// Requests a change of the users from the leader, and schedules the next one.
     pub(super) fn administer(&mut self) -> Checked {
         if self.recovery.is_some() {
             return Ok(());
@@ -138,6 +147,7 @@ impl World {
         let rights = self.ledger.rights().current();
         let user = rng.pick(&[1, 2]);
         let auth = self.ledger.copy().auth();
+
         let certificate = &mut certificates[usize::from(user)];
         if certificate.is_none() && *last_serial < MAX_SERIAL {
             *certificate =
@@ -151,7 +161,7 @@ impl World {
             _ if !rights.is_enabled => UserChange::Enable(true),
             0 => UserChange::Enable(false),
             1..4 => UserChange::SetPassword(rng.pick(&[0, 1, 2]), *last_password),
-            // Below that level, a node that lags does not know of a revocation.
+            // Below `PROOF_LEVEL`, a node that lags does not know of a revocation.
             4..14 if self.ledger.copy().cluster().feature_level >= PROOF_LEVEL => {
                 UserChange::Keyring(match (certificate, rng.below(5)) {
                     (Some(it), 0) => KeyringChange::Revoke { serial: it.serial },
@@ -168,17 +178,19 @@ impl World {
 
         self.schedule_after(pause, ScheduledEvent::Administer);
         let Some(leader) = self.leader() else { return Ok(()) };
-        self.ask_of(leader, What::Users(change), Duration::from_secs(2)).map(drop)
+        self.request_from(leader, ClientRequest::Users(change), Duration::from_secs(2)).map(drop)
     }
 
     /// Returns the login that a user without a token usually begins with. Some use an old password.
-    pub(super) fn due_login(&mut self, user: u8) -> Option<What> {
+    pub(super) fn due_login(&mut self, user: u8) -> Option<ClientRequest> {
         let rights = self.ledger.rights();
         let rng = &mut self.users.rng;
         let is_due = rights.current().is_enabled && self.users.tokens[usize::from(user)].is_none();
         let passwords = rights.passwords(user).filter(|_| is_due);
-        let password = passwords.take(if rng.chance(200) { 2 } else { 1 }).last()?;
-        rng.chance(800).then_some(What::Login { user, password })
+
+        let recent_count = if rng.chance(200) { 2 } else { 1 };
+        let password = passwords.take(recent_count).last()?;
+        rng.chance(800).then_some(ClientRequest::Login { user, password })
     }
 
     /// Presents a user's certificate or token to a node, or uses the connection of its login.
@@ -190,33 +202,35 @@ impl World {
     ) -> Result<Option<(Caller, Sender)>, Violation> {
         let Some(process) = self.nodes[at].serving() else { return Ok(None) };
         let Users { rng, tokens, certificates, .. } = &mut self.users;
-        if let Some(it) = certificates[usize::from(user)].as_ref().filter(|_| rng.chance(400)) {
-            let principal = process.shared.auth.get().certified(&it.user);
-            return Ok(principal.map(|found| (client(user, found), Some((user, it.credential)))));
+        if let Some(certificate) = &certificates[usize::from(user)]
+            && rng.chance(400)
+        {
+            let principal = process.shared.auth.get().certified(&certificate.user);
+            let sender = Some((user, certificate.credential));
+            return Ok(principal.map(|principal| (client(user, principal), sender)));
         }
 
         let Some(token) = &mut tokens[usize::from(user)] else {
             return Ok(Some((client(user, Principal::Anonymous), None)));
         };
         let sender = Some((user, token.credential));
-        let ((node, start), principal) = token.session;
-        if node == at && self.nodes[at].runs(start) && rng.coin() {
-            return Ok(Some((client(user, principal), sender)));
+        let is_still_connected = token.node == at && self.nodes[at].runs(token.start);
+        if is_still_connected && rng.coin() {
+            return Ok(Some((client(user, token.principal), sender)));
         }
 
         let Some(principal) = process.shared.identify(token.secret.expose().as_bytes()) else {
             return Ok(None);
         };
+
         // Tokens count whole milliseconds.
         let ttl = self.plan.sizes.token_ttl;
         let rounding = Duration::from_millis(1);
         if principal == Principal::Invalid {
-            let is_void = self.now.since(token.asked.0) + rounding >= ttl
-                || self
-                    .ledger
-                    .rights()
-                    .from(token.asked.1)
-                    .any(|it| !it.is_enabled || !it.permit(sender, Needs::Login));
+            let may_have_expired = self.now.since(token.requested_at) + rounding >= ttl;
+            let mut states = self.ledger.rights().since_revision(token.base);
+            let is_void = may_have_expired
+                || states.any(|it| !it.is_enabled || !it.permits(sender, Needs::Login));
             check(is_void, "a new token is accepted", || format!("not by node {}", at + 1))?;
             self.tally.reach("tokens rejected");
             return Ok(Some((client(user, principal), None)));
@@ -233,11 +247,11 @@ impl World {
     /// Returns a user as if it had just logged in, for requests that must not wait for that.
     pub(super) fn logged_in(&self, user: u8) -> (Caller, Sender) {
         let known = self.ledger.copy().auth().user(NAMES[usize::from(user)]);
+        let principal = known.map(|user| user.0).unwrap_or_default();
+
         let password = self.ledger.rights().passwords(user).next();
-        (
-            client(user, known.map(|it| it.0).unwrap_or_default()),
-            password.map(|it| (user, Credential::Password(it))),
-        )
+        let sender = password.map(|password| (user, Credential::Password(password)));
+        (client(user, principal), sender)
     }
 }
 
@@ -272,7 +286,7 @@ impl UserChange {
     }
 }
 
-/// Returns a hash with the lowest cost, and always the same one.
+/// Hashes a password with bcrypt's lowest cost. The salt is fixed to keep runs deterministic.
 fn hash(password: Password) -> Secret {
     let parts = bcrypt::hash_with_salt(password.to_string(), 4, [0; 16]);
     parts.expect("the cost is valid").format_for_version(bcrypt::Version::TwoA).into()

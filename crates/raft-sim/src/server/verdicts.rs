@@ -9,11 +9,11 @@ use kv_proto::{Consistency, FEATURE_LEVEL, LeaseReply, Outcome, RpcError, RpcRep
 use kv_store::Applied;
 use raft_core::NodeId;
 
-use super::asked::What;
 use super::clients::{Asked, Fate};
 use super::ledger::Needs;
 use super::node::client_address;
 use super::read::{Read, Selection};
+use super::request::ClientRequest;
 use super::users::Credential;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -25,11 +25,11 @@ impl World {
     pub(super) fn check_response(
         &mut self,
         asked: &Asked,
-        answer: &Applied,
+        response: &Applied,
     ) -> Result<Fate, Violation> {
-        let Err(error) = &answer.result else {
-            self.check_permitted(asked, answer)?;
-            return self.check_reply(asked, answer).map(|()| Fate::Answered);
+        let Err(error) = &response.result else {
+            self.check_permitted(asked, response)?;
+            return self.check_reply(asked, response).map(|()| Fate::Answered);
         };
 
         self.check_denial(asked, error)?;
@@ -38,7 +38,7 @@ impl World {
             self.tally.reach("writes rejected by an alarm");
         }
 
-        if self.ledger.allows(asked.number, answer) {
+        if self.ledger.allows(asked.number, response) {
             return Ok(Fate::Failed);
         }
         self.check_failure(asked, error)
@@ -46,43 +46,44 @@ impl World {
 
     pub(super) fn check_redirect(&self, leader: u64, address: Option<&String>) -> Checked {
         let is_node = (1..=self.nodes.len() as u64).contains(&leader);
-        let right = is_node.then(|| client_address(NodeId::new(leader)));
-        check(
-            is_node && (address.is_none() || address == right.as_ref()),
-            "a redirect leads to a node",
-            || format!("node {leader} at {address:?}"),
-        )
+        let expected = is_node.then(|| client_address(NodeId::new(leader)));
+        let is_valid = is_node && (address.is_none() || address == expected.as_ref());
+        check(is_valid, "a redirect leads to a node", || format!("node {leader} at {address:?}"))
     }
 
     /// Checks the content of a successful response.
-    fn check_reply(&mut self, asked: &Asked, answer: &Applied) -> Checked {
+    fn check_reply(&mut self, asked: &Asked, response: &Applied) -> Checked {
         let Asked { number, what, .. } = *asked;
-        let detail = || format!("#{number} {what:?} is answered with {answer:?}");
-        match (what, &answer.result) {
-            (What::Status, Ok(RpcReply::Status(_))) | (What::Time, Ok(RpcReply::Time(_))) => {
+        let detail = || format!("#{number} {what:?} is answered with {response:?}");
+
+        match (what, &response.result) {
+            (ClientRequest::Status, Ok(RpcReply::Status(_)))
+            | (ClientRequest::Time, Ok(RpcReply::Time(_))) => {
                 return Ok(());
             }
-            (What::Login { user, password }, Ok(RpcReply::Admin(_))) => {
+            (ClientRequest::Login { user, password }, Ok(RpcReply::Admin(_))) => {
                 self.tally.reach("logins");
-                let mut states = self.ledger.rights().from(asked.base).filter(|it| it.is_enabled);
-                let is_right = states.any(|it| {
-                    it.permit(Some((user, Credential::Password(password))), Needs::Login)
-                });
+                let mut states =
+                    self.ledger.rights().since_revision(asked.base).filter(|it| it.is_enabled);
+                let sender = Some((user, Credential::Password(password)));
+                let is_right = states.any(|rights| rights.permits(sender, Needs::Login));
                 return check(is_right, "only the right password logs in", detail);
             }
-            (What::Digests, Ok(RpcReply::Digests(digests))) => {
-                let mut all = digests.checkpoints.iter().chain([&digests.applied]);
-                return all
-                    .try_for_each(|it| self.ledger.check_digest(asked.at, (it.index, it.digest)));
+            (ClientRequest::Digests, Ok(RpcReply::Digests(digests))) => {
+                for point in digests.checkpoints.iter().chain([&digests.applied]) {
+                    self.ledger.check_digest(asked.at, (point.index, point.digest))?;
+                }
+                return Ok(());
             }
-            (What::Read(read), Ok(RpcReply::Range(reply))) => {
-                let revision = read.revision.unwrap_or(answer.revision);
+            (ClientRequest::Read(read), Ok(RpcReply::Range(reply))) => {
+                let revision = read.revision.unwrap_or(response.revision);
                 let is_right = read.selection.is_result(self.ledger.history().at(revision), reply);
                 check(is_right, "a read shows one state that there was", detail)?;
-                if revision < answer.revision {
+
+                if revision < response.revision {
                     self.tally.reach("old revisions read");
                 }
-                // The single copy keeps nothing for the rest of a list.
+                // A node pins the revision of a list, but the single copy has compacted it.
                 if let Read { selection: Selection::Page(_), revision: Some(_), .. } = read
                     && revision < self.ledger.copy().compacted_revision()
                 {
@@ -94,10 +95,10 @@ impl World {
                     return Ok(());
                 }
             }
-            (What::Write(_), Ok(RpcReply::Transaction(reply))) => {
+            (ClientRequest::Write(_), Ok(RpcReply::Transaction(reply))) => {
                 self.tally.reach(if reply.succeeded { "guards held" } else { "guards failed" });
             }
-            (What::Renew(id), Ok(RpcReply::Lease(LeaseReply::Renewed { ttl_millis }))) => {
+            (ClientRequest::Renew(id), Ok(RpcReply::Lease(LeaseReply::Renewed { ttl_millis }))) => {
                 if self.ledger.copy().clock().is_frozen {
                     self.tally.reach("leases renewed during a freeze");
                 }
@@ -113,20 +114,20 @@ impl World {
             ("linearizable reads", LINEARIZABLE)
         };
         self.tally.reach(reached);
-        check(self.ledger.allows(number, answer), rule, detail)
+        check(self.ledger.allows(number, response), rule, detail)
     }
 
     /// Checks that a successful read was permitted. The ledger checks the permissions of writes.
-    fn check_permitted(&self, asked: &Asked, answer: &Applied) -> Checked {
+    fn check_permitted(&self, asked: &Asked, response: &Applied) -> Checked {
         let Some(needs) = Needs::of(asked.what).filter(|_| !asked.what.is_write()) else {
             return Ok(());
         };
 
         let rights = self.ledger.rights();
-        let revision = answer.revision;
-        let in_state = rights.during(revision, revision).any(|it| it.permit(asked.sender, needs));
+        let revision = response.revision;
+        let in_state = rights.during(revision, revision).any(|it| it.permits(asked.sender, needs));
         let in_time = asked.what.is_local()
-            || rights.since(asked.rights).any(|it| it.permit(asked.sender, needs));
+            || rights.since(asked.rights).any(|it| it.permits(asked.sender, needs));
         check(in_state && in_time, "nobody reads without the right", || format!("{asked:?}"))
     }
 
@@ -134,33 +135,37 @@ impl World {
     fn check_denial(&mut self, asked: &Asked, error: &RpcError) -> Checked {
         let rights = self.ledger.rights();
         let is_true = match (asked.what, Needs::of(asked.what), error) {
-            (What::Login { user, password }, _, RpcError::Auth(_)) => {
+            (ClientRequest::Login { user, password }, _, RpcError::Auth(_)) => {
                 let sender = Some((user, Credential::Password(password)));
-                rights.from(asked.base).any(|it| !it.is_enabled || !it.permit(sender, Needs::Login))
+                rights
+                    .since_revision(asked.base)
+                    .any(|it| !it.is_enabled || !it.permits(sender, Needs::Login))
             }
             _ if !error.is_denial() => return Ok(()),
-            // Rights are not all that decides about leases, and about the IDs of writes.
+            // Leases and write IDs have access rules that this model does not cover.
             (what, Some(needs), RpcError::NotPermitted)
                 if what.owner().is_some() || matches!(needs, Needs::Login) =>
             {
-                rights.from(asked.base).any(|it| it.is_enabled)
+                rights.since_revision(asked.base).any(|it| it.is_enabled)
             }
             (what, Some(needs), _) if what.is_local() => {
-                rights.from(asked.base).any(|it| !it.permit(asked.sender, needs))
+                rights.since_revision(asked.base).any(|it| !it.permits(asked.sender, needs))
             }
             (_, Some(needs), _) => {
                 self.tally.reach("requests not permitted");
-                rights.since(asked.rights).any(|it| !it.permit(asked.sender, needs))
+                rights.since(asked.rights).any(|it| !it.permits(asked.sender, needs))
             }
-            (_, None, _) => rights.from(asked.base).any(|it| it.is_enabled),
+            (_, None, _) => rights.since_revision(asked.base).any(|it| it.is_enabled),
         };
+
         check(is_true, "nobody is denied who has the right", || format!("{asked:?}: {error:?}"))
     }
 
     /// A read keeps its revision from one slice or page to the next, unless a snapshot replaces the
     /// state. Otherwise it is "busy" only after it has waited for memory.
     fn check_pin(&self, asked: &Asked, error: &RpcError) -> Checked {
-        let (What::Read(_), Some(process)) = (asked.what, &self.nodes[asked.at].process) else {
+        let (ClientRequest::Read(_), Some(process)) = (asked.what, &self.nodes[asked.at].process)
+        else {
             return Ok(());
         };
 
@@ -179,7 +184,7 @@ impl World {
         check(may_be_lost, "a long read keeps its revision", || format!("{asked:?}: {error:?}"))
     }
 
-    /// The request failed, for a reason that the single copy does not know.
+    /// Checks that the node's circumstances justify an error which the single copy did not return.
     fn check_failure(&mut self, asked: &Asked, error: &RpcError) -> Result<Fate, Violation> {
         let Asked { number, what, .. } = *asked;
         let is_write = what.is_write();
@@ -205,28 +210,28 @@ impl World {
                 Some(Fate::Refused)
             }
             // Also the response of a node that has lacked the permission when it admitted it.
-            RpcError::Overwritten if is_write || what == What::Time => {
+            RpcError::Overwritten if is_write || what == ClientRequest::Time => {
                 self.tally.reach("writes overwritten");
                 Some(Fate::Refused)
             }
             _ if error.is_denial() => Some(Fate::Refused),
             RpcError::Auth(AuthError::LoginFailed | AuthError::NotEnabled) => {
                 self.tally.reach("logins failed");
-                matches!(what, What::Login { .. }).then_some(Fate::Refused)
+                matches!(what, ClientRequest::Login { .. }).then_some(Fate::Refused)
             }
             RpcError::Timeout { outcome: Outcome::NotApplied, .. } if is_late || stops => {
                 Some(Fate::Refused)
             }
             RpcError::Timeout { outcome: Outcome::Unknown, .. } if is_write => {
                 // The response to a removal waits until that is final, but not for ever.
-                let is_held = matches!(what, What::RemoveMember { .. });
+                let is_held = matches!(what, ClientRequest::RemoveMember { .. });
                 (is_late || stops || deposed || is_held).then_some(Fate::Unknown)
             }
             RpcError::LeadershipLost if is_write && deposed => {
                 self.tally.reach("writes unknown: leadership lost");
                 Some(Fate::Unknown)
             }
-            // Such as too few voters that run.
+            // A leader rejects a change if, for example, too few voters would be running.
             RpcError::InvalidArgument { .. } if what.changes_members() => {
                 self.tally.reach("changes of members refused");
                 Some(Fate::Failed)

@@ -2,7 +2,7 @@
 //! on other nodes, which may be far behind.
 //!
 //! 1. A watch gets every event once, in order, after the confirmation of its creation.
-//! 2. The revision of an answer never falls, and no event at or below it comes later.
+//! 2. The revision of a response never falls, and no event at or below it comes later.
 //! 3. A watch ends as compacted only if a revision that it needs is compacted.
 //! 4. A watch ends before the first event after its user has lost the right.
 
@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use kv_node::admission::Admitted;
-use kv_node::watches::{Answer, ClientId};
+use kv_node::watches::{ClientId, WatchUpdate};
 use kv_proto::{
     Caller, Event, EventKind, Revision, Rpc, RpcError, RpcRequest, Watch, WatchEnd, WatchReply,
 };
@@ -26,7 +26,7 @@ use super::world::World;
 use crate::rng::Rng;
 use crate::violation::{Checked, check};
 
-/// The number of watchers. Two at a time are one client, and share its window on a node.
+/// The number of watchers. Each pair is one client, and shares its flow-control window on a node.
 pub(super) const WATCHERS: usize = 4;
 
 #[derive(Debug)]
@@ -34,8 +34,8 @@ pub(super) struct Watchers {
     rng: Rng,
     all: [Option<Watcher>; WATCHERS],
     last_id: u64,
-    outlet: Sender<Answer>,
-    answers: Receiver<Answer>,
+    outlet: Sender<WatchUpdate>,
+    responses: Receiver<WatchUpdate>,
 }
 
 /// One watch on one process.
@@ -52,16 +52,16 @@ struct Watcher {
     watch: Watch,
     /// The number of events that have arrived from there on.
     received: usize,
-    /// The revision of the last answer; zero after the first. `None` before that.
+    /// The revision of the last response. `None` before the confirmation, and zero right after it.
     reported: Option<Revision>,
-    unfetched: VecDeque<Answer>,
+    unfetched: VecDeque<WatchUpdate>,
 }
 
 impl Watchers {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (outlet, answers) = channel();
+        let (outlet, responses) = channel();
         let rng = Rng::new(plan.seed, "watchers");
-        Self { rng, all: Default::default(), last_id: 0, outlet, answers }
+        Self { rng, all: Default::default(), last_id: 0, outlet, responses }
     }
 
     /// Returns whether every watcher has all its events.
@@ -69,11 +69,11 @@ impl Watchers {
         self.all.iter().flatten().all(|watcher| watcher.missing(ledger).next().is_none())
     }
 
-    /// Passes the answers of all hubs on, and drops those of abandoned watches.
+    /// Passes the responses of all hubs to their watchers, and drops those of abandoned watches.
     fn deliver(&mut self) {
-        for answer in self.answers.try_iter() {
-            if let Some(watcher) = self.all.iter_mut().flatten().find(|it| it.id == answer.id) {
-                watcher.unfetched.push_back(answer);
+        for response in self.responses.try_iter() {
+            if let Some(watcher) = self.all.iter_mut().flatten().find(|it| it.id == response.id) {
+                watcher.unfetched.push_back(response);
             }
         }
     }
@@ -83,7 +83,8 @@ impl World {
     /// Lets a watcher fetch its responses, and decide what to do next.
     pub(super) fn watch(&mut self, slot: usize) -> Checked {
         let rng = &mut self.watchers.rng;
-        // In the end watchers only wait, so that nothing wakes a hub that has forgotten them.
+        // During the recovery, watchers only wait: a request would wake a hub that has forgotten
+        // them, and hide that bug.
         let choice = self.recovery.is_none().then(|| rng.below(20));
         let stalls = choice.is_none() || rng.chance(50);
         let pause = rng.around(Duration::from_millis(if stalls { 1000 } else { 50 }));
@@ -122,7 +123,7 @@ impl World {
         let oldest = if was_full { compacted.next() } else { compacted };
 
         while let Some(watcher) = &mut self.watchers.all[slot]
-            && let Some(Answer { id, header, reply, .. }) = watcher.unfetched.pop_front()
+            && let Some(WatchUpdate { id, header, reply, .. }) = watcher.unfetched.pop_front()
         {
             let revision = header.revision;
             let reply = WatchReply::from(reply);
@@ -144,7 +145,9 @@ impl World {
         let rng = &mut self.watchers.rng;
         let copy = self.ledger.copy();
         let key = self.plan.workload.key(rng);
-        let mut watch = Watch::new([key], rng.pick(&[&[][..], &[key + 2], &[0], &[0]]));
+        // One key, two keys, or all keys from this one on.
+        let range_ends: [&[u8]; 4] = [&[], &[key + 2], &[0], &[0]];
+        let mut watch = Watch::new([key], rng.pick(&range_ends));
 
         let near = revision_near(rng, copy.revision());
         watch.options.from = rng.pick(&[None, Some(near), Some(copy.compacted_revision())]);
@@ -190,13 +193,13 @@ impl World {
         let Some(Watcher { id, at, caller, .. }) = self.watchers.all[slot] else { return };
         let Some(process) = &self.nodes[at].process else { return };
         let Ok(Admitted::Watch(call)) = self.admit(at, caller, RpcRequest::new(id, 0, call)) else {
-            // It is denied, and the watcher tries something else.
+            // Admission has denied the call. The watcher draws a new watch in its next turn.
             self.watchers.all[slot] = None;
             return;
         };
 
         let outlet = self.watchers.outlet.clone();
-        let outlet = Box::new(move |answer| _ = outlet.send(answer));
+        let outlet = Box::new(move |response| _ = outlet.send(response));
         process.hub.watches().call(ClientId::Connection(slot as u64 / 2), id, call, outlet);
     }
 }
@@ -239,11 +242,8 @@ impl Watcher {
                 // The node has not caught up with its cluster in time.
                 RpcError::Timeout { .. } => is_first,
                 error => {
-                    error.is_denial()
-                        && ledger
-                            .rights()
-                            .from(self.base)
-                            .any(|it| !it.permit(self.sender, self.needs()))
+                    let mut states = ledger.rights().since_revision(self.base);
+                    error.is_denial() && states.any(|it| !it.permits(self.sender, self.needs()))
                 }
             };
             if !is_first {
@@ -261,9 +261,9 @@ impl Watcher {
             WatchReply::Ended(end) => {
                 tally.reach("watches compacted");
                 let lost = from.next()..=oldest;
-                let must =
+                let is_lost =
                     matches!(end, WatchEnd::Compacted { compacted } if lost.contains(compacted));
-                return check(must, "a watch ends only if its history is compacted", detail);
+                return check(is_lost, "a watch ends only if its history is compacted", detail);
             }
             WatchReply::Events { events, continues } => {
                 tally.reach("answers with events");
@@ -293,15 +293,18 @@ impl Watcher {
         Ok(())
     }
 
+    /// Checks that the watcher may see these events, and that they are the next ones due.
     fn check_events(&self, events: &[Event], ledger: &Ledger) -> Checked {
         if let Some(last) = events.last() {
             let mut later = ledger.rights().during(last.kv.mod_revision, ledger.copy().revision());
-            let may = later.any(|it| it.permit(self.sender, self.needs()));
-            check(may, "nobody watches without the right", || format!("watch {}", self.id))?;
+            let is_permitted = later.any(|it| it.permits(self.sender, self.needs()));
+            check(is_permitted, "nobody watches without the right", || {
+                format!("watch {}", self.id)
+            })?;
         }
 
         let mut missing = self.missing(ledger).cloned();
-        events.iter().try_for_each(|event| {
+        for event in events {
             let mut due = missing.next();
             let is_compacted = event.kv.mod_revision <= ledger.copy().compacted_revision();
             if let Some(due) = &mut due
@@ -309,10 +312,12 @@ impl Watcher {
             {
                 due.prev = None;
             }
+
             check(due.as_ref() == Some(event), "a watch gets every event once, in order", || {
                 format!("watch {} gets {event:?} instead of {due:?}", self.id)
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 }
 

@@ -2,14 +2,14 @@
 
 use kv_proto::{Compact, Consistency, LeaseChange, LeaseId, Revision};
 
-use super::asked::{Change, LEASES, What};
 use super::plan::Workload;
 use super::read::{Read, Selection};
+use super::request::{Change, ClientRequest, LEASES};
 use crate::rng::Rng;
 
 impl Workload {
     /// Draws a request to a cluster whose revision is `current`.
-    pub(super) fn request(&self, rng: &mut Rng, current: Revision) -> What {
+    pub(super) fn request(&self, rng: &mut Rng, current: Revision) -> ClientRequest {
         let key = self.key(rng);
         let seen = revision_near(rng, current);
         if rng.chance(self.read_per_mille) {
@@ -17,14 +17,14 @@ impl Workload {
         }
 
         let lease = LeaseId::new(1 + rng.below(LEASES));
-        What::Write(match rng.below(100) {
+        ClientRequest::Write(match rng.below(100) {
             // Beyond the `until` of every write so far, or beyond the ten minutes after that.
             0 if self.skips_time => {
-                return What::SkipTime { millis: rng.pick(&[130_000, 730_000]) };
+                return ClientRequest::SkipTime { millis: rng.pick(&[130_000, 730_000]) };
             }
-            1 => return What::Compact(Compact::Keep(rng.below(100))),
-            2..4 => return What::Compact(Compact::Revision(seen)),
-            4..12 => return What::Renew(lease),
+            1 => return ClientRequest::Compact(Compact::Keep(rng.below(100))),
+            2..4 => return ClientRequest::Compact(Compact::Revision(seen)),
+            4..12 => return ClientRequest::Renew(lease),
             12..17 => Change::Grant(lease),
             17 => Change::Revoke(lease),
             18..26 => Change::Delete { key: Some(key) },
@@ -50,7 +50,7 @@ impl Workload {
     }
 }
 
-fn read(rng: &mut Rng, key: u8, seen: Revision) -> What {
+fn read(rng: &mut Rng, key: u8, seen: Revision) -> ClientRequest {
     let consistency = match rng.below(5) {
         0 => Consistency::Stale,
         1 => Consistency::Lease,
@@ -58,16 +58,20 @@ fn read(rng: &mut Rng, key: u8, seen: Revision) -> What {
     };
 
     match rng.below(20) {
-        0 => What::Status,
-        1 => What::Digests,
-        2 => What::Leases,
-        3..5 => What::GuardedRead { key, seen },
+        0 => ClientRequest::Status,
+        1 => ClientRequest::Digests,
+        2 => ClientRequest::Leases,
+        3..5 => ClientRequest::GuardedRead { key, seen },
         _ => {
             let all = Selection::All;
             let page = Selection::Page(0);
             let one = Selection::Key(key);
             let selection = rng.pick(&[all, all, Selection::Sorted, page, page, one, one, one]);
-            What::Read(Read { selection, revision: rng.chance(300).then_some(seen), consistency })
+            ClientRequest::Read(Read {
+                selection,
+                revision: rng.chance(300).then_some(seen),
+                consistency,
+            })
         }
     }
 }

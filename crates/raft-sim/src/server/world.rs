@@ -10,7 +10,7 @@ use raft_node_sim::parts::conditions::Conditions;
 
 use super::Tally;
 use super::clients::Clients;
-use super::faults::{self, FaultEnd};
+use super::faults;
 use super::host::{SimClock, lock};
 use super::ledger::Ledger;
 use super::node::{End, Node, NodeFailure, broken, client_address};
@@ -35,7 +35,7 @@ const MAX_STEPS: u64 = 3_000_000;
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) now: Time,
-    /// Shows `now` to the nodes.
+    /// The nodes' view of `now`.
     clock: Arc<SimClock>,
     pub(super) steps: u64,
     pub(super) schedule: Schedule,
@@ -54,7 +54,7 @@ pub(super) struct World {
     /// The snapshot transfers in progress, by number.
     pub(super) transfers: BTreeMap<u64, Transfer>,
     /// The number of the latest snapshot transfer.
-    pub(super) sent: u64,
+    pub(super) last_transfer: u64,
     pub(super) receipts: Vec<Receipt>,
     /// Set once the faults have stopped.
     pub(super) recovery: Option<Recovery>,
@@ -86,7 +86,7 @@ impl World {
             rng: faults::rng(plan.seed),
             operator: Rng::new(plan.seed, "operator"),
             transfers: BTreeMap::new(),
-            sent: 0,
+            last_transfer: 0,
             receipts: Vec::new(),
             recovery: None,
             conditions: None,
@@ -105,7 +105,9 @@ impl World {
         for client in 0..self.clients.count() {
             self.think(client);
         }
-        (0..WATCHERS).try_for_each(|watcher| self.watch(watcher))?;
+        for watcher in 0..WATCHERS {
+            self.watch(watcher)?;
+        }
 
         self.schedule_after(self.plan.gap, ScheduledEvent::Strike);
         if self.plan.spares > 0 {
@@ -119,7 +121,7 @@ impl World {
         }
         self.schedule_after(self.plan.span / 6, ScheduledEvent::Upgrade);
 
-        self.pass(self.plan.span)?;
+        self.run_for(self.plan.span)?;
         self.begin_recovery()?;
         while !self.handle_next_event()? {}
         self.aftermath()?;
@@ -132,7 +134,7 @@ impl World {
     }
 
     /// Handles events until this much simulated time has passed.
-    pub(super) fn pass(&mut self, span: Duration) -> Checked {
+    pub(super) fn run_for(&mut self, span: Duration) -> Checked {
         let ends = self.now + span;
         while self.now < ends {
             self.handle_next_event()?;
@@ -156,7 +158,7 @@ impl World {
         }
 
         match event {
-            ScheduledEvent::Arrival { message, sent } => self.arrive(message, sent)?,
+            ScheduledEvent::Arrival { message, sent } => self.deliver_message(message, sent)?,
             ScheduledEvent::Step { at, start, step } => {
                 if self.nodes[at].runs(start) {
                     self.step(at, step)?;
@@ -165,12 +167,12 @@ impl World {
             ScheduledEvent::Ask(client) => self.ask(client)?,
             ScheduledEvent::Watch(watcher) => self.watch(watcher)?,
             ScheduledEvent::ClientTimeout(number) => self.time_out(number),
-            ScheduledEvent::Piece(transfer) => self.piece(transfer)?,
+            ScheduledEvent::Piece(transfer) => self.deliver_piece(transfer)?,
             ScheduledEvent::Operate => self.operate()?,
             ScheduledEvent::Configure => self.configure()?,
             ScheduledEvent::Administer => self.administer()?,
             ScheduledEvent::Upgrade => self.upgrade_next()?,
-            ScheduledEvent::Strike => self.strike()?,
+            ScheduledEvent::Strike => self.inject_fault()?,
             ScheduledEvent::FaultEnd(end) => self.heal(&end)?,
             ScheduledEvent::Probe => return self.probe(),
         }
@@ -184,6 +186,7 @@ impl World {
         self.schedule.push(self.now + after, event);
     }
 
+    /// Adds a line to the trace, if the run is traced.
     pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
         self.trace.note(self.now, line);
     }
@@ -197,17 +200,18 @@ impl World {
         }
     }
 
-    fn arrive(&mut self, message: Message, sent: Time) -> Checked {
+    fn deliver_message(&mut self, message: Message, sent: Time) -> Checked {
         let from = index_of(message.from);
         let to = index_of(message.to);
         if !self.network.delivers((from, to), sent) {
             return Ok(());
         }
+
         self.trace.note(self.now, || format!("{} hears {}", message.to, show::message(&message)));
         self.turn(to, vec![Event::Message(message)])
     }
 
-    /// The node that leads the latest term, as far as it knows.
+    /// Returns the node with the highest term among those that consider themselves the leader.
     pub(super) fn leader(&self) -> Option<usize> {
         let leads = |at: &usize| {
             let process = self.nodes[*at].process.as_ref();
@@ -228,12 +232,9 @@ impl World {
                 self.tally.reach("starts without room");
                 self.note(|| format!("node {} does not start: {why}", at + 1));
                 if self.recovery.is_some() {
-                    self.nodes[at].set_room(None);
+                    self.nodes[at].set_free_space(None);
                 }
-                self.schedule_after(
-                    Duration::from_millis(500),
-                    ScheduledEvent::FaultEnd(FaultEnd::Start(at)),
-                );
+                self.schedule_start(at, Duration::from_millis(500));
                 return Ok(());
             }
             Err(NodeFailure::System(detail)) => {
@@ -253,7 +254,7 @@ impl World {
 
         self.schedule_check(at);
         // The notice of the settings is always queued, so the event loop gets its first turn.
-        self.collect(at, Vec::new())?;
+        self.dispatch_queued(at, Vec::new())?;
         self.connect(at)
     }
 
@@ -272,6 +273,7 @@ impl World {
         Ok(())
     }
 
+    /// Terminates a node's process, along with its snapshot transfers and pending requests.
     pub(super) fn end(&mut self, at: usize, end: End) -> Checked {
         let Some(start) = self.nodes[at].process.as_ref().map(|process| process.start) else {
             return Ok(());
@@ -305,7 +307,7 @@ impl World {
         }
     }
 
-    /// Adds what the reads of a process have reached to the tally, at its end.
+    /// Adds the read counters of a process to the tally. Call this once, when the process ends.
     fn count_reads(&mut self, at: usize) {
         let Some(process) = &self.nodes[at].process else { return };
         let counts = process.applier.read_counts();
@@ -322,10 +324,7 @@ impl World {
     pub(super) fn ask_to_stop(&mut self, at: usize, lasts: Duration) -> Checked {
         let Some(process) = self.process(at).filter(|it| it.pause.is_none()) else { return Ok(()) };
         process.is_stopping = true;
-        self.schedule_after(
-            Duration::from_secs(3) + lasts,
-            ScheduledEvent::FaultEnd(FaultEnd::Start(at)),
-        );
+        self.schedule_start(at, Duration::from_secs(3) + lasts);
         self.turn(at, vec![Event::Stop])
     }
 }

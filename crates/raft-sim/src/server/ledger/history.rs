@@ -19,8 +19,10 @@ impl History {
     pub(super) fn push(&mut self, revision: Revision, pairs: Vec<KeyValue>, now: Time) {
         let before = self.states.values().next_back().map_or(&[][..], Vec::as_slice);
         let keys: BTreeSet<_> = before.iter().chain(&pairs).map(|pair| &pair.key).collect();
+
         for key in keys {
-            let [old, new] = [before, &pairs].map(|all| all.iter().find(|it| it.key == *key));
+            let old = before.iter().find(|pair| pair.key == *key);
+            let new = pairs.iter().find(|pair| pair.key == *key);
             let (kind, pair) = match new {
                 _ if new == old => continue,
                 Some(new) => (EventKind::Put, new.clone()),

@@ -1,7 +1,7 @@
 //! The rules of time and leases.
 //!
 //! 1. The clock of the store never falls, and never runs ahead of real time.
-//! 2. No lease expires before its time to live has passed since its last renewal was sent.
+//! 2. No lease expires before its TTL has passed since its last renewal was sent.
 //! 3. No key outlives its lease.
 //! 4. No two leases expire in the same revision.
 
@@ -14,7 +14,7 @@ use raft_core::Time;
 
 use super::requests::Origin;
 use crate::server::Tally;
-use crate::server::asked::{Change, Identified, LEASES, What};
+use crate::server::request::{Change, ClientRequest, Identified, LEASES};
 use crate::violation::{Checked, check};
 
 /// The leases as their holders see them.
@@ -24,6 +24,7 @@ pub(super) struct Leases {
     promised: BTreeMap<LeaseId, Duration>,
     /// The real time at which each lease was granted last.
     granted: BTreeMap<LeaseId, Duration>,
+    /// The clock of the store after the previous command.
     clock: Duration,
     /// The time that has passed without being simulated.
     skipped: Duration,
@@ -43,10 +44,10 @@ impl Leases {
         tally: &mut Tally,
     ) -> Checked {
         let what = origin.map(|origin| match origin.what {
-            What::Identified(Identified { change, .. }) => What::Write(change),
+            ClientRequest::Identified(Identified { change, .. }) => ClientRequest::Write(change),
             other => other,
         });
-        if let Some(What::SkipTime { millis }) = what {
+        if let Some(ClientRequest::SkipTime { millis }) = what {
             self.skipped += Duration::from_millis(millis);
         }
 
@@ -61,17 +62,19 @@ impl Leases {
         for id in (1..=LEASES).map(LeaseId::new) {
             let lease = store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 0);
             if let LeaseReply::Remaining { granted_millis, .. } = lease {
-                if !self.promised.contains_key(&id) {
+                let is_new = !self.promised.contains_key(&id);
+                if is_new {
                     self.granted.insert(id, now);
                 }
-                let starts = what == Some(What::Renew(id)) || !self.promised.contains_key(&id);
-                if let Some(origin) = origin.filter(|_| starts) {
+
+                let restarts_ttl = is_new || what == Some(ClientRequest::Renew(id));
+                if let Some(origin) = origin.filter(|_| restarts_ttl) {
                     tally.reach("leases renewed");
                     let until = self.promised.entry(id).or_default();
                     *until = (origin.sent + Duration::from_millis(granted_millis)).max(*until);
                 }
             } else if let Some(until) = self.promised.remove(&id)
-                && what != Some(What::Write(Change::Revoke(id)))
+                && what != Some(ClientRequest::Write(Change::Revoke(id)))
             {
                 tally.reach("leases ended");
                 check(now >= until, "a lease lives as long as its client counts on it", || {
@@ -82,9 +85,9 @@ impl Leases {
         Ok(())
     }
 
-    /// Notes the answer to a renewal, which has no entry while the leases are frozen.
+    /// Notes the response to a renewal, which has no entry while the leases are frozen.
     pub(super) fn promise(&mut self, id: LeaseId, sent: Duration, ttl: Duration) {
-        // Otherwise the answer may be about an earlier lease with this id.
+        // A renewal that was sent before the grant may be about an earlier lease with this id.
         let is_same = self.granted.get(&id).is_some_and(|granted| *granted < sent);
         if let Some(until) = self.promised.get_mut(&id).filter(|_| is_same) {
             *until = (sent + ttl).max(*until);

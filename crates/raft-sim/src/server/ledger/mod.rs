@@ -14,8 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_node::snapshots::{read_members, write_members};
-use kv_proto::levels::OWN_REVISION_LEVEL;
-use kv_proto::levels::PROOF_LEVEL;
+use kv_proto::levels::{OWN_REVISION_LEVEL, PROOF_LEVEL};
 use kv_proto::{
     ClusterSettings, Compact, LeaseId, Limits, LogCommand, MemberRecord, MemberRecords, Principal,
     Proof, Revision, RpcError, RpcReply, Setting, Wanted, Write,
@@ -30,19 +29,20 @@ use self::outcomes::Outcomes;
 use self::requests::{Origin, Requests};
 pub(super) use self::rights::{ALL_KEYS, Needs, RightsHistory};
 use super::Tally;
-use super::asked::What;
+use super::clients::Fate;
 use super::node::bootstrap_members;
 use super::plan::Plan;
 use super::read::Selection;
+use super::request::ClientRequest;
 use super::users::{Credential, Sender};
 use crate::violation::{Checked, Violation, check};
 
 #[derive(Debug)]
 pub(super) struct Ledger {
-    /// Applies every entry when the first node does.
+    /// The single copy. It applies each entry when the first node does.
     copy: Store,
     entries: Vec<Entry>,
-    /// The digest after each of them.
+    /// The digest after each entry.
     digests: Vec<u64>,
     requests: Requests,
     history: History,
@@ -53,9 +53,18 @@ pub(super) struct Ledger {
     has_memory_limit: bool,
     /// The settings that were in force in the term of the last entry, the current ones last.
     settings: Vec<ClusterSettings>,
-    /// A new feature level that was not checked yet, and whether it came with the first command.
-    rise: Option<(u32, bool)>,
+    /// A new feature level that was not checked yet.
+    rise: Option<LevelRise>,
+    /// The id of the leader of each term.
     leaders: BTreeMap<u64, u64>,
+}
+
+/// A rise of the cluster's feature level.
+#[derive(Debug)]
+pub(super) struct LevelRise {
+    pub(super) level: u32,
+    /// Whether the level came with the first command of the cluster.
+    pub(super) is_bootstrap: bool,
 }
 
 impl Ledger {
@@ -93,6 +102,7 @@ impl Ledger {
                 self.add(node, entry, now, tally)?;
                 continue;
             };
+
             let rule = "all nodes apply one log";
             check(known == entry, rule, || {
                 format!("node {} applies {} for {}", node + 1, entry.at, known.at)
@@ -101,6 +111,7 @@ impl Ledger {
         Ok(())
     }
 
+    /// Appends an entry that `node` is the first to apply.
     fn add(&mut self, node: usize, entry: &Entry, now: Time, tally: &mut Tally) -> Checked {
         let due = self.entries.len() as u64 + 1;
         check(entry.at.index.get() == due, "entries are applied one after the other", || {
@@ -111,6 +122,7 @@ impl Ledger {
         if at.term != self.copy.position().term {
             self.settings.drain(..self.settings.len() - 1);
         }
+
         if let Payload::Command(command) = &entry.payload {
             self.apply(at, command, now, tally)?;
         } else if let Payload::Config(members) = &entry.payload {
@@ -132,7 +144,7 @@ impl Ledger {
         let had_alarm = !self.copy.alarms().is_empty();
         let needed = LogCommand::feature_level(command);
 
-        let answer = self.copy.apply(at, command).map_err(broken)?;
+        let response = self.copy.apply(at, command).map_err(broken)?;
         let revision = self.copy.revision();
         let origin = self.requests.origin(command);
         self.follow_level(level, needed, origin)?;
@@ -149,8 +161,8 @@ impl Ledger {
         }
 
         self.check_alarm(had_alarm, before, tally)?;
-        self.requests.observe(command, &answer, &self.copy)?;
-        let is_denied = answer.result.as_ref().is_err_and(RpcError::is_denial);
+        self.requests.observe(command, &response, &self.copy)?;
+        let is_denied = response.result.as_ref().is_err_and(RpcError::is_denial);
         self.leases.observe(&self.copy, origin.filter(|_| !is_denied), now, tally)?;
         self.leases.check_keys(self.history.at(revision))?;
 
@@ -163,15 +175,15 @@ impl Ledger {
         };
 
         let has_changed = revision != before || self.leases.count() != leases_before;
-        if has_changed || answer.result.is_ok() && what.owner().is_none() {
+        if has_changed || response.result.is_ok() && what.owner().is_none() {
             self.check_sender(command, what)?;
         }
-        if let (What::Users(change), Ok(RpcReply::Applied)) = (what, &answer.result)
+        if let (ClientRequest::Users(change), Ok(RpcReply::Applied)) = (what, &response.result)
             && self.rights.push(revision, change, self.copy.auth())
         {
             tally.reach("authorities replaced");
         }
-        if let (What::Set(..), Ok(_)) = (what, &answer.result) {
+        if let (ClientRequest::Set(..), Ok(_)) = (what, &response.result) {
             tally.reach("settings changed");
             self.settings.push(self.copy.settings().or(&self.flags));
         }
@@ -181,28 +193,31 @@ impl Ledger {
             tally.reach("writes denied when they were applied");
             let has_certificate =
                 matches!(Principal::split(command).0.proof(), Some(Proof::Certificate(_)));
-            if has_certificate && answer.result.as_ref().is_err_and(RpcError::needs_login) {
+            if has_certificate && response.result.as_ref().is_err_and(RpcError::needs_login) {
                 tally.reach("writes with a revoked certificate in the log");
             }
             return check(!has_changed, "a denied write changes nothing", || format!("{what:?}"));
         }
-        self.outcomes.observe(what, &answer, has_changed, self.copy.clock().now, tally)
+        self.outcomes.observe(what, &response, has_changed, self.copy.clock().now, tally)
     }
 
     /// Checks the level that a client's command has needed, and notes a rise.
     fn follow_level(&mut self, before: u32, needed: u32, origin: Option<Origin>) -> Checked {
         let level = self.copy.cluster().feature_level;
         if level > before {
-            let is_first = !self.entries.iter().any(|it| matches!(it.payload, Payload::Command(_)));
-            self.rise = Some((level, is_first));
+            let has_commands =
+                self.entries.iter().any(|it| matches!(it.payload, Payload::Command(_)));
+            self.rise = Some(LevelRise { level, is_bootstrap: !has_commands });
         }
+
         let rule = "no command enters the log before its feature level";
         check(origin.is_none() || needed <= level, rule, || format!("{origin:?} at level {level}"))
     }
 
-    /// Checks the revisions after `before`, which were created with an alarm or without.
+    /// Checks that no revision after `before` has put a key, if an alarm was raised beforehand.
     fn check_alarm(&self, had_alarm: bool, before: Revision, tally: &mut Tally) -> Checked {
-        if had_alarm == self.copy.alarms().is_empty() {
+        let is_raised = !self.copy.alarms().is_empty();
+        if is_raised != had_alarm {
             tally.reach(if had_alarm { "alarms cleared" } else { "alarms raised" });
         }
 
@@ -211,14 +226,12 @@ impl Ledger {
         check(put.is_none(), "nothing is put while the alarm is raised", || format!("{put:?}"))
     }
 
-    /// Checks a command of a leader, if it is a compaction.
+    /// Checks that a leader's own compaction respects the retention settings.
     fn check_own_compaction(&self, command: &Command, now: Time, tally: &mut Tally) -> Checked {
-        let Ok(LogCommand::Write(Write::Command(kv_proto::Command::Compact(Compact::Revision(
-            oldest,
-        ))))) = LogCommand::decode(command)
-        else {
+        let Ok(LogCommand::Write(Write::Command(command))) = LogCommand::decode(command) else {
             return Ok(());
         };
+        let kv_proto::Command::Compact(Compact::Revision(oldest)) = command else { return Ok(()) };
 
         let limits = |setting| self.settings.iter().filter_map(move |it| it.get(setting));
         let behind = self.copy.revision().get() - oldest.get();
@@ -239,13 +252,14 @@ impl Ledger {
     }
 
     /// Checks that somebody with the right has sent a command that took effect.
-    fn check_sender(&self, command: &Command, what: What) -> Checked {
+    fn check_sender(&self, command: &Command, what: ClientRequest) -> Checked {
         // A leader may propose the same compaction or removal by itself.
-        let may_be_own = Principal::split(command).0 == Principal::Node && !what.is_only_asked();
+        let may_be_own = Principal::split(command).0 == Principal::Node && !what.is_client_only();
         let Some(needs) = Needs::of(what).filter(|_| !may_be_own) else { return Ok(()) };
+
         let rights = self.rights.current();
         let senders = self.requests.senders(command);
-        let is_permitted = senders.iter().any(|sender| rights.permit(*sender, needs));
+        let is_permitted = senders.iter().any(|sender| rights.permits(*sender, needs));
         check(is_permitted, "nobody writes without the right", || {
             format!("{what:?} of {senders:?} takes effect with {rights:?}")
         })
@@ -256,7 +270,7 @@ impl Ledger {
         self.settings[self.settings.len() - 1].limit(setting)
     }
 
-    pub(super) fn take_rise(&mut self) -> Option<(u32, bool)> {
+    pub(super) fn take_rise(&mut self) -> Option<LevelRise> {
         self.rise.take()
     }
 
@@ -275,7 +289,7 @@ impl Ledger {
         self.copy.member_records()
     }
 
-    /// Whether every change that was recorded is finished.
+    /// Whether every recorded membership change is finished.
     pub(super) fn has_wanted_members(&self, plan: &Plan) -> bool {
         let members = self.members(plan);
         let is_done = |(id, record): (&u64, &MemberRecord)| {
@@ -302,7 +316,7 @@ impl Ledger {
         self.entries.len() as u64
     }
 
-    /// A node has applied everything up to `index`, with this digest.
+    /// Checks the digest of a node that has applied everything up to `index`.
     pub(super) fn check_digest(&self, node: usize, (index, digest): (u64, u64)) -> Checked {
         let place = usize::try_from(index).unwrap_or(usize::MAX).checked_sub(1);
         let known = place.and_then(|place| self.digests.get(place));
@@ -311,9 +325,11 @@ impl Ledger {
         })
     }
 
-    pub(super) fn open(&mut self, number: usize, what: What, sender: Sender, now: Time) {
+    /// Begins to collect the responses that a new request may get.
+    pub(super) fn open(&mut self, number: usize, what: ClientRequest, sender: Sender, now: Time) {
         let origin = Origin { what, sent: self.leases.real_time(now) };
-        // Below that level, only the node that receives a write knows of the key of its token.
+
+        // Below `PROOF_LEVEL`, only the node that receives a write checks the key of its token.
         let sender = match sender {
             Some((user, Credential::Token(password, _)))
                 if self.copy.cluster().feature_level < PROOF_LEVEL =>
@@ -325,12 +341,12 @@ impl Ledger {
         self.requests.open(number, origin, sender, &self.copy);
     }
 
-    /// Returns whether this answer to an open request is linearizable.
-    pub(super) fn allows(&self, number: usize, answer: &Applied) -> bool {
-        self.requests.allows(number, answer)
+    /// Returns whether this response to an open request is linearizable.
+    pub(super) fn allows(&self, number: usize, response: &Applied) -> bool {
+        self.requests.allows(number, response)
     }
 
-    /// A client has learned that a lease lives for `ttl` from the time at which it asked.
+    /// Records that a client counts on a lease for `ttl` from when it sent its request.
     pub(super) fn promise(&mut self, number: usize, id: LeaseId, ttl: Duration) {
         if let Some(sent) = self.requests.sent_at(number) {
             self.leases.promise(id, sent, ttl);
@@ -338,10 +354,11 @@ impl Ledger {
     }
 
     /// Closes a request. A rejected request must never take effect.
-    pub(super) fn close(&mut self, number: usize, is_rejected: bool) -> Checked {
-        self.requests.close(number, is_rejected)
+    pub(super) fn close(&mut self, number: usize, fate: Fate) -> Checked {
+        self.requests.close(number, fate)
     }
 
+    /// Records an election, and checks that its term has no other leader.
     pub(super) fn elect(&mut self, node: usize, term: u64) -> Checked {
         let id = node as u64 + 1;
         let leader = *self.leaders.entry(term).or_insert(id);

@@ -1,7 +1,7 @@
-//! The rules of writes with an identity. Unlike the store, this forgets nothing.
+//! The rules of writes with an identity. Unlike the store, this model forgets no outcome.
 //!
 //! 1. A write is applied at most once, under whichever identity, and never after its `until`.
-//! 2. Every other copy changes nothing, and gets the first answer.
+//! 2. A duplicate changes nothing, and gets the first response.
 //! 3. "Not applied" is true, and stays true.
 //! 4. An outcome is forgotten only if its client has it, or ten minutes after `until`.
 
@@ -11,7 +11,7 @@ use kv_proto::{RpcReply, WriteId, WriteOutcome};
 use kv_store::Applied;
 
 use crate::server::Tally;
-use crate::server::asked::{Identified, What};
+use crate::server::request::{ClientRequest, Identified};
 use crate::violation::{Checked, check};
 
 /// How long an outcome must be kept after its `until`.
@@ -19,7 +19,7 @@ pub(in crate::server) const KEPT_MILLIS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
-    /// The first answer about each identity, by client and number.
+    /// The first response about each identity, by client and number.
     first: BTreeMap<(u64, u64), Applied>,
     /// The names of the writes that were applied.
     applied: BTreeSet<u64>,
@@ -28,41 +28,48 @@ pub(super) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Checks the answer to a command, applied at the time `clock` of the store. `has_changed`
+    /// Checks the response to a command, applied at the time `clock` of the store. `has_changed`
     /// tells whether it has changed a key, or created or ended a lease.
     pub(super) fn observe(
         &mut self,
-        what: What,
-        answer: &Applied,
+        what: ClientRequest,
+        response: &Applied,
         has_changed: bool,
         clock: u64,
         tally: &mut Tally,
     ) -> Checked {
-        let (What::Identified(write) | What::Outcome(write)) = what else { return Ok(()) };
+        let (ClientRequest::Identified(write) | ClientRequest::Outcome(write)) = what else {
+            return Ok(());
+        };
         let Identified { identity, name, .. } = write;
         let WriteId { client, number, lowest_unanswered, until_millis, .. } = identity;
         let confirmed = self.confirmed.entry(client).or_default();
         *confirmed = lowest_unanswered.max(*confirmed);
 
         let first = self.first.get(&(client, number)).cloned();
-        let detail = || format!("{what:?} at {clock} ms gets {answer:?}, and first got {first:?}");
+        let detail =
+            || format!("{what:?} at {clock} ms gets {response:?}, and first got {first:?}");
         let not_applied = Ok(RpcReply::Outcome(WriteOutcome::NotApplied));
         let was_applied = first.as_ref().is_some_and(|first| first.result != not_applied);
         let is_late = clock > until_millis;
 
-        match (&answer.result, &first) {
+        match (&response.result, &first) {
             (Ok(RpcReply::Outcome(WriteOutcome::Forgotten)), _) => {
                 let is_confirmed = number < *confirmed;
                 if was_applied && !is_confirmed {
                     tally.reach("applied writes repeated after ten minutes");
                 }
-                let may = is_confirmed || clock >= until_millis + KEPT_MILLIS;
-                check(may, "an outcome is kept until its client has it, or it is old", detail)?;
+                let may_forget = is_confirmed || clock >= until_millis + KEPT_MILLIS;
+                check(
+                    may_forget,
+                    "an outcome is kept until its client has it, or it is old",
+                    detail,
+                )?;
             }
             (Ok(RpcReply::Outcome(WriteOutcome::NotApplied)), _) => {
                 tally.reach(if is_late { "writes too late" } else { "writes settled unapplied" });
                 check(!was_applied, "\"not applied\" is never said of an applied write", detail)?;
-                self.first.insert((client, number), answer.clone());
+                self.first.insert((client, number), response.clone());
             }
             (result, Some(first)) => {
                 tally.reach(if is_late {
@@ -71,19 +78,22 @@ impl Outcomes {
                     "applied writes repeated in time"
                 });
                 check(was_applied, "\"not applied\" is final", detail)?;
+
                 let is_short = matches!(result, Ok(RpcReply::Outcome(_))) && first.result.is_ok();
-                // The answer of a write that failed has no revision.
+                // The response of a write that failed has no revision.
                 let is_same = (is_short || *result == first.result)
-                    && (result.is_err() || answer.revision == first.revision);
+                    && (result.is_err() || response.revision == first.revision);
                 check(is_same, "every copy of a write gets the first answer", detail)?;
             }
             (_, None) => {
                 check(!is_late, "no write is applied after its time", detail)?;
-                let is_new = matches!(what, What::Identified(_)) && self.applied.insert(name);
-                self.first.insert((client, number), answer.clone());
+                let is_new =
+                    matches!(what, ClientRequest::Identified(_)) && self.applied.insert(name);
+                self.first.insert((client, number), response.clone());
                 return check(is_new, "a write is applied once", detail);
             }
         }
+
         check(!has_changed, "a duplicate changes nothing", detail)
     }
 }

@@ -12,39 +12,49 @@ use kv_node::replica::{Call, Query};
 use kv_proto::{LeaseCommand, LogCommand, Principal, RpcReply, Transaction, Write};
 use kv_store::{Applied, Store};
 
-use crate::server::asked::What;
+use crate::server::clients::Fate;
+use crate::server::request::ClientRequest;
 use crate::server::users::Sender;
 use crate::violation::{Checked, check};
 
 /// The open requests, and all commands that were ever sent.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// The open requests by number, each with its permitted responses.
-    open: BTreeMap<usize, (Origin, Call, Vec<Applied>)>,
-    /// By their bytes, without the envelope that names the sender.
+    /// The open requests, by number.
+    open: BTreeMap<usize, OpenRequest>,
+    /// The commands by their bytes, without the envelope that names the sender.
     commands: BTreeMap<Vec<u8>, Sent>,
 }
 
 #[derive(Debug)]
+struct OpenRequest {
+    origin: Origin,
+    call: Call,
+    /// The responses that would be linearizable so far.
+    responses: Vec<Applied>,
+}
+
+/// A command that one or more requests have carried.
+#[derive(Debug)]
 struct Sent {
     origin: Origin,
-    /// The number of its copies that were neither refused nor applied.
+    /// The number of its copies that were neither rejected nor applied.
     copies: u64,
     senders: Vec<Sender>,
 }
 
-/// The first request with some command.
+/// The request that a command comes from. Of several with an equal command, the first one counts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
-    pub(super) what: What,
-    /// In real time.
+    pub(super) what: ClientRequest,
+    /// When the request was sent, including the time that was skipped.
     pub(super) sent: Duration,
 }
 
 impl Requests {
     pub(super) fn open(&mut self, number: usize, origin: Origin, sender: Sender, copy: &Store) {
         let call = origin.what.call(number as u64);
-        let answers = match &call {
+        let responses = match &call {
             Call::Read(Query::Auth(_)) => return,
             Call::Read(query) => vec![read(copy, query)],
             Call::Write(command) => {
@@ -54,14 +64,15 @@ impl Requests {
                 sent.senders.push(sender);
                 renew_frozen(copy, &call).into_iter().collect()
             }
-            // A node answers from its own state, however old that is.
+            // A node responds to the other calls from its own state, however old that is.
             _ => return,
         };
-        self.open.insert(number, (origin, call, answers));
+
+        self.open.insert(number, OpenRequest { origin, call, responses });
     }
 
     pub(super) fn sent_at(&self, number: usize) -> Option<Duration> {
-        self.open.get(&number).map(|(origin, ..)| origin.sent)
+        self.open.get(&number).map(|request| request.origin.sent)
     }
 
     pub(super) fn origin(&self, command: &[u8]) -> Option<Origin> {
@@ -74,36 +85,27 @@ impl Requests {
     }
 
     /// Notes that the single copy has applied a command.
-    pub(super) fn observe(&mut self, command: &[u8], answer: &Applied, copy: &Store) -> Checked {
-        for (_, call, answers) in self.open.values_mut() {
-            answers.extend(renew_frozen(copy, call));
+    pub(super) fn observe(&mut self, command: &[u8], response: &Applied, copy: &Store) -> Checked {
+        for OpenRequest { call, responses, .. } in self.open.values_mut() {
+            responses.extend(renew_frozen(copy, call));
             match call {
-                Call::Read(query) => answers.push(read(copy, query)),
-                Call::Write(own) if bare(own) == bare(command) => answers.push(answer.clone()),
+                Call::Read(query) => responses.push(read(copy, query)),
+                Call::Write(own) if bare(own) == bare(command) => responses.push(response.clone()),
                 _ => {}
             }
         }
         self.use_up(command)
     }
 
-    /// Returns whether an open request may get this answer. An error has no revision.
-    pub(super) fn allows(&self, number: usize, answer: &Applied) -> bool {
-        let is_same = |it: &Applied| {
-            (answer.result.is_err() || it.revision == answer.revision)
-                && match (&it.result, &answer.result) {
-                    // Each replica removes compacted versions at its own pace.
-                    (Ok(RpcReply::Compact(one)), Ok(RpcReply::Compact(other))) => {
-                        one.compacted == other.compacted
-                    }
-                    (one, other) => one == other,
-                }
-        };
-        self.open.get(&number).is_some_and(|(.., answers)| answers.iter().any(is_same))
+    /// Returns whether an open request may get this response.
+    pub(super) fn allows(&self, number: usize, response: &Applied) -> bool {
+        let Some(request) = self.open.get(&number) else { return false };
+        request.responses.iter().any(|allowed| is_equivalent(allowed, response))
     }
 
-    pub(super) fn close(&mut self, number: usize, is_rejected: bool) -> Checked {
-        match self.open.remove(&number) {
-            Some((_, Call::Write(command), _)) if is_rejected => self.use_up(&command),
+    pub(super) fn close(&mut self, number: usize, fate: Fate) -> Checked {
+        match self.open.remove(&number).map(|request| request.call) {
+            Some(Call::Write(command)) if fate == Fate::Refused => self.use_up(&command),
             _ => Ok(()),
         }
     }
@@ -111,7 +113,8 @@ impl Requests {
     /// Accounts for one sent copy of a command, which was applied or rejected.
     fn use_up(&mut self, command: &[u8]) -> Checked {
         // The copies of a command that leaders issue as well cannot be counted.
-        let sent = self.commands.get_mut(bare(command)).filter(|it| it.origin.what.is_only_asked());
+        let sent =
+            self.commands.get_mut(bare(command)).filter(|it| it.origin.what.is_client_only());
         let Some(Sent { origin, copies, .. }) = sent else { return Ok(()) };
 
         let rule = "a request enters the log at most once, and never if it was refused";
@@ -121,19 +124,40 @@ impl Requests {
     }
 }
 
+/// Compares a response of the single copy with the one that a client has received.
+fn is_equivalent(allowed: &Applied, received: &Applied) -> bool {
+    // An error carries no revision.
+    if received.result.is_ok() && allowed.revision != received.revision {
+        return false;
+    }
+
+    match (&allowed.result, &received.result) {
+        // Each replica removes compacted versions at its own pace.
+        (Ok(RpcReply::Compact(one)), Ok(RpcReply::Compact(other))) => {
+            one.compacted == other.compacted
+        }
+        (one, other) => one == other,
+    }
+}
+
 /// Strips the envelope that names the sender.
 fn bare(command: &[u8]) -> &[u8] {
     Principal::split(command).1
 }
 
-/// Returns the answer that a renewal may get without an entry.
+/// Returns the response that a renewal may get without a log entry, while leases are frozen.
 fn renew_frozen(copy: &Store, call: &Call) -> Option<Applied> {
-    let Call::Write(command) = copy.clock().is_frozen.then_some(call)? else { return None };
+    if !copy.clock().is_frozen {
+        return None;
+    }
+
+    let Call::Write(command) = call else { return None };
     let Ok(LogCommand::Write(Write::Lease(LeaseCommand::Renew { ids }))) =
         LogCommand::decode(command)
     else {
         return None;
     };
+
     let result = Ok(RpcReply::Lease(copy.renew_frozen(&ids)?));
     Some(Applied { revision: copy.revision(), result })
 }

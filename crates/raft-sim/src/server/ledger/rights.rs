@@ -1,7 +1,7 @@
 //! The rules of users. This is a model of its own, which shares no code with the store's decision.
 //!
-//! 1. A write takes effect only if its sender is permitted at its entry. So none does that
-//!    begins after its password, token or certificate was revoked.
+//! 1. A write takes effect only if its sender is permitted at its entry. So a write has no effect
+//!    if it begins after its password, token or certificate was revoked.
 //! 2. A read shows only a state in which its sender was permitted. Unless it is stale, that holds
 //!    at some moment after it was sent.
 //! 3. A watch gets no event that was created after its sender had lost the right for good.
@@ -13,9 +13,9 @@ use kv_proto::keyring::Authority;
 use kv_proto::{LeaseChange, Revision};
 use kv_store::Auth;
 
-use crate::server::asked::{Change, Identified, What};
 use crate::server::certificates::KeyringChange;
 use crate::server::read::{Read, Selection};
+use crate::server::request::{Change, ClientRequest, Identified};
 use crate::server::users::{Credential, NAMES, NARROW_END, Password, Sender, UserChange};
 
 /// All states of the users, each with the revision at which it began.
@@ -26,7 +26,7 @@ pub(in crate::server) struct RightsHistory(Vec<(Revision, Rights)>);
 pub(in crate::server) struct Rights {
     pub(in crate::server) is_enabled: bool,
     users: [User; NAMES.len()],
-    /// The first and the last authority; 0 if there is none.
+    /// The numbers of the oldest and the newest trusted CA; 0 if there is none.
     authorities: (u32, u32),
     /// One bit for each revoked serial number.
     revoked: u128,
@@ -39,16 +39,19 @@ struct User {
     password: Option<Password>,
     role_exists: bool,
     has_role: bool,
+    /// The permission for the keys below [`NARROW_END`].
     narrow: Option<Right>,
+    /// The permission for all keys.
     wide: Option<Right>,
     /// How often all its certificates were revoked.
     revocations: u32,
 }
 
+/// What a request requires of its sender.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Needs {
     Root,
-    /// In a cluster with an authority, even while authentication is disabled.
+    /// Root. A cluster with a CA requires that even while authentication is disabled.
     AlwaysRoot,
     /// At least a login. The rules of leases may ask for more.
     Login,
@@ -70,7 +73,7 @@ impl Default for RightsHistory {
 
 impl RightsHistory {
     /// Notes a change that has succeeded at this revision, and has led to `auth`. Returns whether
-    /// it has dropped an authority.
+    /// the change has dropped a CA.
     pub(super) fn push(&mut self, revision: Revision, change: UserChange, auth: &Auth) -> bool {
         let mut rights = self.current();
         let users = &mut rights.users;
@@ -97,9 +100,11 @@ impl RightsHistory {
         let number =
             |authority: Option<&Authority>| authority.and_then(Authority::number).unwrap_or(0);
         let all = &auth.keyring().authorities;
-        let before =
-            std::mem::replace(&mut rights.authorities, (number(all.first()), number(all.last())));
-        let has_dropped = before.0 > 0 && rights.authorities.0 > before.0;
+        let (oldest_before, _) = rights.authorities;
+        let oldest = number(all.first());
+        rights.authorities = (oldest, number(all.last()));
+
+        let has_dropped = oldest_before > 0 && oldest > oldest_before;
         if has_dropped || change == UserChange::Enable(false) {
             rights.tokens_from = auth.changes() + 1;
         }
@@ -133,7 +138,10 @@ impl RightsHistory {
     }
 
     /// Returns the states that a node can have, from when it had this revision.
-    pub(in crate::server) fn from(&self, revision: Revision) -> impl Iterator<Item = &Rights> {
+    pub(in crate::server) fn since_revision(
+        &self,
+        revision: Revision,
+    ) -> impl Iterator<Item = &Rights> {
         self.during(revision, Revision::new(u64::MAX))
     }
 
@@ -147,19 +155,31 @@ impl RightsHistory {
 
 impl Rights {
     /// Returns whether the sender has a valid credential and the needed rights. User 0 is root.
-    pub(in crate::server) fn permit(&self, sender: Sender, needs: Needs) -> bool {
-        if !(self.is_enabled || matches!(needs, Needs::AlwaysRoot) && self.authorities.0 > 0) {
+    pub(in crate::server) fn permits(&self, sender: Sender, needs: Needs) -> bool {
+        let has_ca = self.authorities.0 > 0;
+        let is_enforced = self.is_enabled || (has_ca && matches!(needs, Needs::AlwaysRoot));
+        if !is_enforced {
             return true;
         }
 
         let Some((number, credential)) = sender else { return false };
         let user = self.users[usize::from(number)];
-        let has = |wanted, last: u8| {
-            let grants = |right| right == Some(wanted) || right == Some(Right::ReadWrite);
-            grants(user.wide) || last < NARROW_END && grants(user.narrow)
-        };
+        if !self.is_valid(user, credential) {
+            return false;
+        }
 
-        let is_valid = match credential {
+        match needs {
+            _ if number == 0 => true,
+            Needs::Root | Needs::AlwaysRoot => false,
+            Needs::Login => true,
+            Needs::Keys { read, write } => {
+                user.has(Right::Read, read) && write.is_none_or(|last| user.has(Right::Write, last))
+            }
+        }
+    }
+
+    fn is_valid(&self, user: User, credential: Credential) -> bool {
+        match credential {
             Credential::Password(password) => user.password == Some(password),
             Credential::Token(password, changes) => {
                 user.password == Some(password) && changes >= self.tokens_from
@@ -169,17 +189,7 @@ impl Rights {
                     && revocations == user.revocations
                     && self.revoked >> serial & 1 == 0
             }
-        };
-
-        is_valid
-            && match needs {
-                _ if number == 0 => true,
-                Needs::Root | Needs::AlwaysRoot => false,
-                Needs::Login => true,
-                Needs::Keys { read, write } => {
-                    has(Right::Read, read) && write.is_none_or(|last| has(Right::Write, last))
-                }
-            }
+        }
     }
 
     pub(in crate::server) fn revocations(&self, user: u8) -> u32 {
@@ -197,43 +207,61 @@ impl Rights {
     }
 }
 
+impl User {
+    /// Returns whether the user has the `wanted` right for the keys up to `last`.
+    fn has(self, wanted: Right, last: u8) -> bool {
+        let grants = |right| right == Some(wanted) || right == Some(Right::ReadWrite);
+        grants(self.wide) || (last < NARROW_END && grants(self.narrow))
+    }
+}
+
 impl Needs {
     /// Returns what a request needs, or `None` if anyone may send it.
-    pub(in crate::server) fn of(what: What) -> Option<Self> {
+    pub(in crate::server) fn of(what: ClientRequest) -> Option<Self> {
         let reads = |read| Self::Keys { read, write: None };
         let changes = |last| Self::Keys { read: last, write: Some(last) };
+
         Some(match what {
-            What::Write(change) | What::Identified(Identified { change, .. }) => match change {
-                Change::Put { lease: LeaseChange::Attach(_), .. }
-                | Change::Grant(_)
-                | Change::Revoke(_) => Self::Login,
-                Change::Put { key, .. } | Change::CompareAndSwap { key, .. } => changes(key),
-                Change::Delete { key } => changes(key.unwrap_or(ALL_KEYS)),
-                Change::GuardedDelete { .. } => changes(ALL_KEYS),
-                Change::Nested { key, .. } => Self::Keys { read: ALL_KEYS, write: Some(key + 1) },
-            },
-            // kv-client finds the oldest revision so. The first revision holds no key.
-            What::Read(Read {
+            ClientRequest::Write(change) | ClientRequest::Identified(Identified { change, .. }) => {
+                match change {
+                    Change::Put { lease: LeaseChange::Attach(_), .. }
+                    | Change::Grant(_)
+                    | Change::Revoke(_) => Self::Login,
+                    Change::Put { key, .. } | Change::CompareAndSwap { key, .. } => changes(key),
+                    Change::Delete { key } => changes(key.unwrap_or(ALL_KEYS)),
+                    Change::GuardedDelete { .. } => changes(ALL_KEYS),
+                    Change::Nested { key, .. } => {
+                        Self::Keys { read: ALL_KEYS, write: Some(key + 1) }
+                    }
+                }
+            }
+            // kv-client finds the oldest revision with this read. It reveals nothing, because the
+            // first revision holds no key.
+            ClientRequest::Read(Read {
                 selection: Selection::Key(0),
                 revision: Some(Revision::FRESH),
                 ..
-            }) => Self::Login,
-            What::Read(read) => reads(read.selection.last_key()),
-            What::GuardedRead { .. } => reads(ALL_KEYS),
-            What::Renew(_) | What::Leases | What::Outcome(_) | What::Time | What::Status => {
-                Self::Login
+            })
+            | ClientRequest::Renew(_)
+            | ClientRequest::Leases
+            | ClientRequest::Outcome(_)
+            | ClientRequest::Time
+            | ClientRequest::Status => Self::Login,
+            ClientRequest::Read(read) => reads(read.selection.last_key()),
+            ClientRequest::GuardedRead { .. } => reads(ALL_KEYS),
+            ClientRequest::Users(UserChange::Keyring(change)) if change.is_for_nodes() => {
+                return None;
             }
-            What::Users(UserChange::Keyring(change)) if change.is_for_nodes() => return None,
-            What::Users(
+            ClientRequest::Users(
                 UserChange::Keyring(_) | UserChange::SetPassword(0, _) | UserChange::GrantRole(0),
             ) => Self::AlwaysRoot,
-            What::Compact(_)
-            | What::AddMember { .. }
-            | What::RemoveMember { .. }
-            | What::Users(_)
-            | What::Set(..)
-            | What::Digests => Self::Root,
-            What::SkipTime { .. } | What::Login { .. } => return None,
+            ClientRequest::Compact(_)
+            | ClientRequest::AddMember { .. }
+            | ClientRequest::RemoveMember { .. }
+            | ClientRequest::Users(_)
+            | ClientRequest::Set(..)
+            | ClientRequest::Digests => Self::Root,
+            ClientRequest::SkipTime { .. } | ClientRequest::Login { .. } => return None,
         })
     }
 }

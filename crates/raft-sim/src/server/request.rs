@@ -22,8 +22,9 @@ const KEYS: u8 = 6;
 /// The leases of the clients have the ids from 1 to this one.
 pub(super) const LEASES: u64 = 3;
 
+/// What a client, the operator or the administrator requests of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum ClientRequest {
     Write(Change),
     /// One copy of a write with an identity.
     Identified(Identified),
@@ -31,7 +32,8 @@ pub(super) enum What {
     Outcome(Identified),
     Compact(Compact),
     Renew(LeaseId),
-    /// Lets minutes pass at once, which would take long to simulate. No real client can ask this.
+    /// Advances the store's clock by minutes, which would be slow to simulate. No real client can
+    /// request this.
     SkipTime {
         millis: u64,
     },
@@ -59,7 +61,7 @@ pub(super) enum What {
     /// Asks for the time of the store.
     Time,
     Status,
-    /// Asks for earlier digests of its state.
+    /// Asks a node for the digests of its earlier states.
     Digests,
 }
 
@@ -94,6 +96,7 @@ pub(super) enum Change {
     Revoke(LeaseId),
 }
 
+/// A write with a [`WriteId`], by which the store detects duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Identified {
     pub(super) identity: WriteId,
@@ -102,17 +105,17 @@ pub(super) struct Identified {
     pub(super) change: Change,
 }
 
-impl What {
+impl ClientRequest {
     pub(super) fn changes_members(self) -> bool {
         matches!(self, Self::AddMember { .. } | Self::RemoveMember { .. })
     }
 
-    /// Whether only a client proposes it, and never a leader by itself.
-    pub(super) fn is_only_asked(self) -> bool {
+    /// Whether only clients propose this request. Leaders also compact and change members unasked.
+    pub(super) fn is_client_only(self) -> bool {
         !self.changes_members() && !matches!(self, Self::Compact(_))
     }
 
-    /// Whether it enters the log.
+    /// Whether the request enters the log.
     pub(super) fn is_write(self) -> bool {
         !self.is_local()
             && !matches!(
@@ -132,13 +135,13 @@ impl What {
         )
     }
 
-    /// Returns the user of a write with an identity: the store gives each client number to one.
+    /// Returns the user of a write with an identity. The store ties each client id to one user.
     pub(super) fn owner(self) -> Option<u8> {
         let (Self::Identified(write) | Self::Outcome(write)) = self else { return None };
         u8::try_from(write.identity.client % NAMES.len() as u64).ok()
     }
 
-    /// Returns the call that a cluster without users makes of the request with this number.
+    /// Returns the call that admission makes of this request while authentication is disabled.
     pub(super) fn call(self, number: u64) -> Call {
         if let Self::SkipTime { millis } = self {
             return Call::Write(encoded(|out| ClusterCommand::Tick { millis }.encode(out)).into());
@@ -152,8 +155,8 @@ impl What {
         }
     }
 
-    /// Returns the bytes of the request with this number, if a real client can send it. Where a
-    /// command has room for the number, it contains it, so that few commands of the log are equal.
+    /// Encodes the request, if a real client can send it. Where possible, a command contains the
+    /// request's `number`, so that few commands in the log are equal.
     pub(super) fn body(self, number: u64) -> Option<Vec<u8>> {
         Some(match self {
             Self::SkipTime { .. } => return None,
@@ -166,7 +169,7 @@ impl What {
                 write(&Write::Lease(LeaseCommand::Renew { ids }), None)
             }
             Self::AddMember { id, replaces } => {
-                of_cluster(&ClusterCommand::Members(MemberCommand::Add {
+                cluster_write(&ClusterCommand::Members(MemberCommand::Add {
                     id,
                     raft_address: raft_address(id),
                     client_address: client_address(NodeId::new(id)),
@@ -174,19 +177,18 @@ impl What {
                 }))
             }
             Self::RemoveMember { id } => {
-                of_cluster(&ClusterCommand::Members(MemberCommand::Remove { id }))
+                cluster_write(&ClusterCommand::Members(MemberCommand::Remove { id }))
             }
-            Self::Users(change) => of_cluster(&ClusterCommand::Auth(change.command())),
-            Self::Set(setting, value) => of_cluster(&ClusterCommand::Settings(
-                [(setting, Some(value))].into_iter().collect(),
-            )),
+            Self::Users(change) => cluster_write(&ClusterCommand::Auth(change.command())),
+            Self::Set(setting, value) => {
+                let change = [(setting, Some(value))].into_iter().collect();
+                cluster_write(&ClusterCommand::Settings(change))
+            }
             Self::Login { user, password } => {
                 let user = NAMES[usize::from(user)].into();
                 let password = password.to_string().into();
-                body(&Rpc::Auth(Box::new(AuthCall::Login(Credentials::Password {
-                    user,
-                    password,
-                }))))
+                let login = AuthCall::Login(Credentials::Password { user, password });
+                body(&Rpc::Auth(Box::new(login)))
             }
             Self::Read(read) => body(&Rpc::Range(read.range())),
             Self::GuardedRead { key, seen } => {
@@ -204,6 +206,7 @@ impl What {
 }
 
 impl Change {
+    /// Encodes the write. `number` goes into a value, a range end or a TTL, to tell commands apart.
     fn body(self, number: u64, identity: Option<WriteId>) -> Vec<u8> {
         let name = &number.to_le_bytes()[..];
         let command = |command: Command<'_>| write(&Write::Command(command), identity);
@@ -241,7 +244,7 @@ impl Change {
                 transaction(Transaction::new([], [read.into(), put.into(), toggle.into()]))
             }
             Self::Grant(id) => {
-                // At least the shortest time to live, so the leader leaves the command as it is.
+                // This is at least the minimum TTL, so the leader leaves the command as it is.
                 let ttl_millis = 1000 + number % 500;
                 write(&Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis }), identity)
             }
@@ -259,7 +262,7 @@ fn write(write: &Write<'_>, identity: Option<WriteId>) -> Vec<u8> {
     body(&identity.map_or(Rpc::Write(bytes), |identity| Rpc::WriteOnce(identity, bytes)))
 }
 
-fn of_cluster(command: &ClusterCommand) -> Vec<u8> {
+fn cluster_write(command: &ClusterCommand) -> Vec<u8> {
     body(&Rpc::Write(&encoded(|out| command.encode(out))))
 }
 
