@@ -155,7 +155,7 @@ fn the_checksum_of_a_snapshot_is_compared() {
 }
 
 #[test]
-fn other_files_are_refused() {
+fn other_files_are_rejected() {
     for file in [b"".as_slice(), b"hello", &[0; 9000], &vec![0xff; 70_000]] {
         assert!(matches!(read(file), Err(ReadError::Damaged(_))));
     }

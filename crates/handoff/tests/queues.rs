@@ -80,7 +80,7 @@ fn a_wakeup_from_before_does_not_shorten_a_timeout() {
 }
 
 #[test]
-fn a_full_queue_gives_back_what_it_has_no_room_for() {
+fn a_full_queue_gives_back_what_it_has_no_space_for() {
     let (sender, receiver) = handoff::bounded(1);
     assert_eq!(sender.try_send(1), Ok(()));
     assert_eq!(sender.try_send(2), Err(TrySendError::Full(2)));

@@ -309,7 +309,7 @@ fn a_connection_that_ended_while_idle_costs_no_write() -> Result<(), Error> {
 }
 
 #[test]
-fn a_write_without_an_answer_is_unknown_when_its_time_is_over() {
+fn a_write_without_a_response_is_unknown_when_its_time_is_over() {
     let server = Fake::start(|_| Play::Hang);
 
     let began = Instant::now();
@@ -340,7 +340,7 @@ fn a_read_has_no_unknown_outcome() {
 }
 
 #[test]
-fn a_server_that_speaks_another_version_is_reported_at_once() {
+fn a_server_that_speaks_another_version_is_reported_immediately() {
     let error = kv_proto::Error::UnsupportedVersion { server_min: 7, server_max: 9 };
     let server = Fake::start_with(1, Greeting::Refuse(error.clone()), |_| Play::Hang);
     let failure = client(&[&server.address]).get(b"k").expect_err("no common version");
@@ -399,7 +399,7 @@ fn a_range_keeps_its_options_on_the_way() -> Result<(), Error> {
 }
 
 #[test]
-fn addresses_that_cannot_be_are_refused_before_anything_else() {
+fn addresses_that_cannot_be_are_rejected_before_anything_else() {
     let bad = Client::new(["nowhere"], Options::default()).expect_err("no port");
     assert_eq!(bad.exit_code(), ExitCode::Usage);
     assert_eq!(
@@ -423,7 +423,7 @@ fn with_write_ids<const N: usize>(first: [Play; N]) -> Fake {
 }
 
 #[test]
-fn a_write_without_an_answer_is_repeated_under_its_identity() -> Result<(), Error> {
+fn a_write_without_a_response_is_repeated_under_its_identity() -> Result<(), Error> {
     let server = with_write_ids([Play::Drop]);
     let mut client = client(&[&server.address]);
 
@@ -463,7 +463,7 @@ fn a_write_whose_outcome_is_forgotten_is_not_repeated() {
 }
 
 #[test]
-fn the_refusal_of_a_copy_does_not_hide_that_an_earlier_one_was_applied() -> Result<(), Error> {
+fn the_rejection_of_a_copy_does_not_hide_that_an_earlier_one_was_applied() -> Result<(), Error> {
     let rejection = kv_proto::Error::InvalidOptions { reason: "a limit was lowered".into() };
     let server = with_write_ids([Play::Drop, Play::Fail(rejection)]);
 

@@ -96,8 +96,8 @@ fn many_requests_share_a_connection_and_every_one_is_answered() -> Result<(), Co
 }
 
 #[test]
-fn a_request_above_the_limit_is_refused_and_the_connection_goes_on() -> Result<(), ConnectionError>
-{
+fn a_request_above_the_limit_is_rejected_and_the_connection_continues()
+-> Result<(), ConnectionError> {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
 
@@ -113,7 +113,7 @@ fn a_request_above_the_limit_is_refused_and_the_connection_goes_on() -> Result<(
 }
 
 #[test]
-fn a_wait_that_timed_out_can_go_on() -> Result<(), ConnectionError> {
+fn a_wait_that_timed_out_can_continue() -> Result<(), ConnectionError> {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
 

@@ -43,7 +43,7 @@ fn a_hundred_threads_share_one_connection() {
 
 /// Many requests wait at the server concurrently: none waits for the response to another.
 #[test]
-fn answers_find_the_threads_that_wait_for_them() {
+fn responses_find_the_threads_that_wait_for_them() {
     const THREADS: usize = 20;
     // The fake server has one thread per connection, so it cannot delay a response without
     // delaying the later ones. It omits the first responses instead.
@@ -212,7 +212,7 @@ fn the_changes_up_to_now_contain_no_later_one() {
 
 /// A node that is cut off reports the same progress again and again, and fails linearizable reads.
 #[test]
-fn a_watch_leaves_a_node_whose_progress_stands_still() {
+fn a_watch_leaves_a_node_whose_progress_stalls() {
     let watches = Arc::new(AtomicUsize::new(0));
     let server = Fake::single({
         let watches = Arc::clone(&watches);

@@ -44,7 +44,7 @@ pub(crate) fn lease_with_keys() -> AnyResponse {
 }
 
 #[test]
-fn every_request_comes_back_and_earlier_decoders_refuse_it() {
+fn every_request_comes_back_and_earlier_decoders_reject_it() {
     let mut query = Query::from(Range::prefix(b"a"));
     let mut filters = Filters::default();
     filters.min_mod_revision = Some(Revision::new(4));
@@ -76,7 +76,7 @@ fn every_request_comes_back_and_earlier_decoders_refuse_it() {
 }
 
 #[test]
-fn every_answer_comes_back_and_earlier_decoders_refuse_it() {
+fn every_response_comes_back_and_earlier_decoders_reject_it() {
     let ids = vec![LeaseId::new(1), LeaseId::new(2)];
     let leases = [
         LeaseReply::Granted { id: LeaseId::new(1), ttl_millis: 2000 },

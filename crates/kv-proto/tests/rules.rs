@@ -35,7 +35,7 @@ fn one_of_each() -> Vec<Error> {
 }
 
 #[test]
-fn an_empty_key_is_refused() {
+fn an_empty_key_is_rejected() {
     let put = Command::Put(Put::new(b"", b"v"));
     assert_eq!(put.validate(&limits()), Err(Error::EmptyKey));
     let delete = Command::Delete(Delete::key(b""));
@@ -80,14 +80,14 @@ fn the_successor_of_the_longest_key_can_end_a_range() {
 }
 
 #[test]
-fn a_range_limited_to_nothing_is_refused() {
+fn a_range_limited_to_nothing_is_rejected() {
     let mut range = Range::key(b"k");
     range.options.limit = Some(0);
     assert!(matches!(range.validate(&limits()), Err(Error::InvalidOptions { .. })));
 }
 
 #[test]
-fn a_put_that_keeps_the_value_and_brings_one_is_refused() {
+fn a_put_that_keeps_the_value_and_brings_one_is_rejected() {
     let put = Command::Put(Put { key: b"k", value: None, lease: LeaseChange::Keep, prev: false });
     let mut bytes = Vec::new();
     put.encode(&mut bytes).expect("the key is short");

@@ -28,13 +28,15 @@ fn writes(actions: &[Action]) -> Vec<Write> {
     actions.iter().filter_map(write).collect()
 }
 
+/// Returns the first of these voters, after the others have elected it and stored its first entry.
 fn leader_of(ids: &[NodeId]) -> Raft {
     let limits = Limits { max_append_bytes: MAX_APPEND_BYTES, ..Limits::default() };
     let config = Config { limits, ..Config::new(ids[0]) };
     let boot = Boot::new(ClusterConfig::of_voters(ids.iter().copied()));
     let mut raft = Raft::restore(config, boot, Time::ZERO).expect("the configuration fits");
-    let mut inputs = vec![Input::Wake, Input::Campaign];
-    inputs.reverse();
+
+    // The next input is the last one, so writes complete only after all replies.
+    let mut inputs = vec![Input::Campaign, Input::Wake];
     while let Some(input) = inputs.pop() {
         for action in step(&mut raft, input) {
             match action {
@@ -55,6 +57,7 @@ fn leader_of(ids: &[NodeId]) -> Raft {
             }
         }
     }
+
     assert_eq!(raft.status().role, RoleKind::Leader);
     raft
 }

@@ -38,10 +38,12 @@ fn a_leader_keeps_what_one_follower_lacks_until_that_has_it() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.isolate(n(3));
+
     commit_128_kib(&mut cluster);
     commit_128_kib(&mut cluster);
     assert!(cached_bytes(&cluster, 1) >= 256 << 10, "node 3 lacks all of it");
     assert!(cached_bytes(&cluster, 2) <= SPARE_BYTES, "that is up to the leader");
+
     cluster.heal();
     cluster.run(Duration::from_millis(200));
     assert_eq!(cluster.status(n(3)).commit, cluster.status(n(1)).last.index);
@@ -55,16 +57,19 @@ fn entries_for_a_paused_state_machine_wait_on_disk_and_so_do_reads() {
         cluster.nodes.get_mut(&n(3)).unwrap().raft.as_mut().unwrap().pause_apply(is_paused);
     };
     cluster.elect(n(1));
+
     pause(&mut cluster, true);
     let before = cluster.status(n(3)).handed_out;
     commit_128_kib(&mut cluster);
     let read = cluster.read(n(3));
     cluster.run(Duration::from_millis(200));
+
     let status = cluster.status(n(3));
     let last = cluster.status(n(1)).last.index;
     assert_eq!((status.commit, status.handed_out), (last, before));
     assert!(status.cached_bytes <= 16 << 10, "{}", status.cached_bytes);
     assert_eq!(cluster.outcome(read), None);
+
     pause(&mut cluster, false);
     cluster.run(Duration::from_millis(200));
     assert_eq!(cluster.nodes[&n(3)].applied, cluster.nodes[&n(1)].applied);

@@ -27,19 +27,23 @@ fn check(size: u64, working: &[Link], led_by: Option<NodeId>) {
     if let Some(leader) = led_by {
         cluster.elect(leader);
     }
+
     for link in all_links(size) {
         if !working.contains(&link) {
             cluster.cut(link);
         }
     }
     let terms_before = cluster.oracle.leaders().len();
+
     // A node that reaches nobody notices within an election timeout, the others in the next; then
     // there may be a few elections that the wrong node begins.
     cluster.run(Duration::from_secs(4));
     let terms_at_rest = cluster.oracle.leaders().len();
     let leader = cluster.leader().unwrap_or_else(|| panic!("no leader with {working:?}"));
+
     let ticket = cluster.propose(leader, &["x"])[0];
     cluster.run(Duration::from_secs(3));
+
     let outcome = cluster.outcome(ticket);
     assert!(matches!(outcome, Some(Outcome::Committed(_))), "{outcome:?} with {working:?}");
     assert_eq!(cluster.leader(), Some(leader), "the leader flaps with {working:?}");
@@ -77,8 +81,8 @@ fn every_undirected_graph_of_five_nodes_with_a_reachable_majority_has_a_stable_l
     }
 }
 
-/// Between a leader and one follower nothing gets through any more, for a long time. The others see
-/// both. (Without pre-votes, that follower would depose one leader after the other.)
+/// The link between the leader and one follower fails for a long time, while the others reach
+/// both. Without pre-votes, that follower would depose one leader after the other.
 #[test]
 fn one_cut_link_does_not_make_leaders_come_and_go() {
     for size in [3, 5] {
@@ -86,6 +90,7 @@ fn one_cut_link_does_not_make_leaders_come_and_go() {
         cluster.elect(n(1));
         cluster.run(Duration::from_millis(50));
         let terms = cluster.oracle.leaders().len();
+
         cluster.cut_between(&[1], &[2]);
         for second in 0..10 {
             cluster.run(Duration::from_secs(1));
@@ -93,6 +98,7 @@ fn one_cut_link_does_not_make_leaders_come_and_go() {
             cluster.settle();
             assert!(matches!(cluster.outcome(ticket), Some(Outcome::Committed(_))), "{second}");
         }
+
         assert_eq!(cluster.oracle.leaders().len(), terms, "nobody else was elected");
     }
 }

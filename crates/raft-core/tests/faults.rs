@@ -35,6 +35,7 @@ fn a_follower_that_lost_its_tail_does_not_hurt_the_leader() {
     cluster.elect(n(1));
     cluster.propose(n(1), &["a", "b", "c"]);
     cluster.settle();
+
     // n3 says that it has nothing of what it acknowledged, then acknowledges less.
     let term = 1;
     for prev in [4, 3, 2, 1] {
@@ -43,6 +44,7 @@ fn a_follower_that_lost_its_tail_does_not_hurt_the_leader() {
     }
     cluster.receive(message(3, 1, term, Body::Appended { matched: Index::ZERO }));
     cluster.receive(message(3, 1, term, Body::Appended { matched: Index::new(2) }));
+
     let status = cluster.status(n(1));
     assert_eq!((status.role, status.commit), (RoleKind::Leader, Index::new(4)));
     assert_eq!(status.peers[1].matched, Index::new(2));
@@ -80,10 +82,12 @@ fn a_delayed_append_does_not_remove_what_came_after_it() {
     cluster.elect(n(1));
     cluster.propose(n(1), &["a"]);
     let first = cluster.network.queued((n(1), n(2))).next().cloned().expect("an append");
+
     cluster.propose(n(1), &["b", "c"]);
     cluster.deliver_kind("Append");
     cluster.persist(n(2), usize::MAX);
     assert_eq!(cluster.status(n(2)).last, at(1, 4));
+
     cluster.receive(first);
     assert_eq!(cluster.status(n(2)).last, at(1, 4));
     assert_eq!(cluster.status(n(2)).durable, Index::new(4));
@@ -100,6 +104,7 @@ fn the_entry_before_the_retained_log_keeps_its_term() {
         ..Boot::new(ClusterConfig::of_voters([n(1), n(2)]))
     };
     let mut raft = Raft::restore(Config::new(n(1)), boot, Time::ZERO).expect("it fits");
+
     let mut actions = Vec::new();
     let now = Time::from_millis(400);
     raft.step(now, Input::Wake, &mut actions);
@@ -108,6 +113,7 @@ fn the_entry_before_the_retained_log_keeps_its_term() {
     raft.step(now, grant(4, Body::PreVoteReply { granted: true }), &mut actions);
     raft.step(now, Input::Persisted(PersistId::new(2)), &mut actions);
     raft.step(now, grant(4, Body::VoteReply { granted: true }), &mut actions);
+
     let shown: Vec<_> = actions.iter().map(show::action).collect();
     let append = "n1 -> n2 Append t4 prev=3/10 [4/11 noop] commit=10".to_owned();
     assert!(shown.contains(&append), "{shown:#?}");
@@ -121,9 +127,10 @@ fn windows_do_not_leak_whatever_is_lost() {
     };
     let mut cluster = Cluster::configured(3, change);
     cluster.elect(n(1));
+
     for round in 0..200 {
         cluster.propose(n(1), &[&format!("{round}")]);
-        // Every other append to n3 is lost, and every third answer.
+        // Every other append to n3 is lost, and every third response.
         if round % 2 == 0 {
             cluster.network.lose_all_to(n(3));
         }
@@ -135,6 +142,7 @@ fn windows_do_not_leak_whatever_is_lost() {
         }
         cluster.run(Duration::from_millis(20));
     }
+
     cluster.run(SECOND);
     for peer in cluster.status(n(1)).peers {
         assert_eq!((peer.inflight_messages, peer.matched), (0, Index::new(201)));
@@ -161,7 +169,8 @@ fn a_write_that_was_replaced_while_under_way_acknowledges_nothing() {
     cluster.elect(n(1));
     cluster.propose(n(1), &["x", "y"]);
     cluster.deliver((n(1), n(3)), 0);
-    // The write with x and y is under way when the leader of term 3 replaces them.
+
+    // The write with x and y is in flight when the leader of term 3 replaces them.
     let entry = raft_core::Entry { at: at(3, 2), payload: raft_core::Payload::Noop };
     let entries = Entries::from(vec![entry]);
     let append = Body::Append { prev: at(1, 1), entries, commit: Index::new(1) };
@@ -170,11 +179,13 @@ fn a_write_that_was_replaced_while_under_way_acknowledges_nothing() {
     let now = cluster.now;
     raft.step(now, Input::Message(message(2, 3, 3, append)), &mut actions);
     assert_eq!(raft.status().durable, Index::new(1));
+
     actions.clear();
     let pending: Vec<_> = cluster.nodes[&n(3)].disk.pending.iter().map(|write| write.id).collect();
     for id in pending {
         raft.step(now, Input::Persisted(id), &mut actions);
     }
+
     assert_eq!(raft.status().durable, Index::new(1), "x was durable, but x is no longer there");
     let appended = |action: &raft_core::Action| show::action(action).contains("Appended");
     assert!(!actions.iter().any(appended), "{actions:?}");
@@ -188,9 +199,11 @@ fn an_acknowledgement_from_before_the_log_was_rewritten_makes_no_quorum() {
     cluster.deliver((n(1), n(3)), 0);
     cluster.persist(n(3), usize::MAX);
     let late = cluster.network.take((n(3), n(1)), 0).expect("the acknowledgement of x");
+
     cluster.settle();
     cluster.elect(n(2));
     cluster.elect(n(1));
+
     let before = cluster.status(n(1));
     cluster.receive(late);
     assert_eq!(cluster.status(n(1)), before, "it is of a term that is over");
@@ -202,8 +215,10 @@ fn a_vote_and_a_log_reach_the_disk_in_one_order() {
     cluster.elect(n(1));
     cluster.propose(n(1), &["x"]);
     cluster.deliver((n(1), n(3)), 0);
+
     cluster.now = cluster.now + Duration::from_millis(300);
     cluster.receive(message(2, 3, 2, Body::Vote { last: at(1, 9) }));
+
     // The vote is in a later write than x: a disk with the vote has x as well.
     cluster.persist(n(3), 1);
     assert_eq!(cluster.nodes[&n(3)].disk.durable.last(), at(1, 2));
@@ -217,20 +232,25 @@ fn an_answer_to_an_earlier_run_is_not_taken_for_one_to_this_run() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.run(Duration::from_millis(50));
+
+    // The response to a read is held back until after a restart.
     cluster.read(n(3));
     cluster.deliver_kind("ReadIndex");
     cluster.deliver_kind("Heartbeat");
     cluster.deliver_kind("HeartbeatReply");
     let late = cluster.network.take((n(1), n(3)), 0).expect("the answer");
     assert_eq!(show::kind(&late.body), "ReadIndexReply");
+
     cluster.crash(n(3), 0);
     cluster.propose(n(1), &["x"]);
     cluster.settle();
     cluster.restart(n(3));
     cluster.run(Duration::from_millis(50));
+
     let read = cluster.read(n(3));
     cluster.receive(late);
     assert_eq!(cluster.outcome(read), None);
+
     cluster.settle();
     assert_eq!(cluster.outcome(read), Some(Outcome::ReadAt(Index::new(2))));
 }
@@ -239,15 +259,17 @@ fn an_answer_to_an_earlier_run_is_not_taken_for_one_to_this_run() {
 fn a_leader_that_was_paused_does_not_answer_reads_from_the_past() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
-    // n1 stands still. The others elect another leader, which commits a write.
+
+    // n1 is paused. The others elect another leader, which commits a write.
     cluster.now = cluster.now + Duration::from_millis(300);
     cluster.time_out(n(2));
     cluster.settle_among(&[n(2), n(3)]);
     cluster.propose(n(2), &["x"]);
     cluster.settle_among(&[n(2), n(3)]);
     assert_eq!(cluster.oracle.commit(), Index::new(3));
+
     cluster.now = cluster.now + 10 * SECOND;
-    // n1 goes on, and the first thing it does is to read.
+    // n1 resumes, and its first input is a read.
     let read = cluster.read(n(1));
     cluster.settle();
     let outcome = cluster.outcome(read);
@@ -268,11 +290,13 @@ fn a_single_voter_waits_for_its_own_disk() {
 fn a_leader_that_can_send_but_not_receive_gives_way() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     cluster.cut((n(2), n(1)));
     cluster.cut((n(3), n(1)));
     cluster.run(2 * SECOND);
     let leader = cluster.leader().expect("another leads");
     assert_ne!(leader, n(1));
+
     let ticket = cluster.propose(leader, &["x"])[0];
     cluster.settle();
     assert!(matches!(cluster.outcome(ticket), Some(Outcome::Committed(_))));
@@ -320,13 +344,15 @@ fn what_was_read_from_a_log_that_is_no_more_is_not_used() {
         raft.step(now, input, &mut actions);
         actions.iter().map(show::action).collect()
     };
+
     assert_eq!(step(&mut raft, Time::ZERO, Input::Wake)[0], "read log 1..=2 to apply");
     let answer = |terms: &[u64]| {
         let entries = log_of_terms(terms).into_iter().collect();
         Input::LogRead(LogRead { purpose: ReadPurpose::Apply, first: Index::new(1), entries })
     };
     assert!(step(&mut raft, Time::ZERO, answer(&[1, 1])).is_empty());
-    // It asks again, but not in a loop.
+
+    // The node retries the read, but only after a pause.
     assert!(step(&mut raft, Time::ZERO, Input::Wake).is_empty());
     let later = raft.deadline();
     assert_eq!(later, Time::from_millis(50), "long before an election is due");
@@ -334,17 +360,19 @@ fn what_was_read_from_a_log_that_is_no_more_is_not_used() {
     assert_eq!(step(&mut raft, later, answer(&[2, 2])), ["apply [2/1 'old', 2/2 'old']"]);
 }
 
-/// A leader that lost its quorum had its uncommitted bytes forgotten with its role: elected again,
-/// it took in as much once more, and so on, without bound.
+/// A leader that lost its quorum forgot the count of its uncommitted bytes. Each time that it was
+/// elected again, it accepted the full limit once more.
 #[test]
 fn a_leader_that_is_elected_again_counts_what_it_took_in_before() {
     let mut cluster = Cluster::configured(3, |config| config.limits.max_uncommitted_bytes = 100);
     cluster.elect(n(1));
+
     cluster.isolate(n(1));
     cluster.cut_between(&[2], &[3]);
     cluster.propose(n(1), &["a command that nobody else ever gets, of so many bytes"]);
     cluster.run(Duration::from_millis(700));
     assert_ne!(cluster.status(n(1)).role, RoleKind::Leader);
+
     cluster.heal();
     cluster.time_out(n(1));
     for kind in ["PreVote", "PreVoteReply", "Vote", "VoteReply"] {
@@ -352,8 +380,10 @@ fn a_leader_that_is_elected_again_counts_what_it_took_in_before() {
         cluster.deliver_kind(kind);
     }
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader);
+
     let refused = cluster.propose(n(1), &["another one, which would be too much at once"])[0];
     assert_eq!(cluster.outcome(refused), Some(Outcome::Rejected(Rejection::Busy)));
+
     cluster.settle();
     let taken = cluster.propose(n(1), &["the same again, when the first is committed"])[0];
     cluster.settle();

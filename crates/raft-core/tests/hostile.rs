@@ -208,11 +208,13 @@ proptest! {
         let (mut raft, mut writes) = if is_leader { a_leader(size) } else { (a_node(size), 0) };
         let mut millis = 400_u64;
         let mut actions = Vec::new();
+
         for (pause, input) in inputs {
             millis = millis.saturating_add(pause);
             let before = raft.clone();
             actions.clear();
             raft.step(Time::from_millis(millis), input, &mut actions);
+
             prop_assert_eq!(invariants::check(&before, &raft), Ok(()));
             for action in &actions {
                 if let Action::Persist(write) = action {
@@ -230,13 +232,15 @@ proptest! {
         let mut millis = 0_u64;
         let mut actions = Vec::new();
         let mut others = Vec::new();
+
         for (pause, input) in inputs {
             millis = millis.saturating_add(pause);
             let now = Time::from_millis(millis);
             one.step(now, input.clone(), &mut actions);
-            // A copy made on the way is as good as the original.
+// A clone must behave like the original.
             other = other.clone();
             other.step(now, input, &mut others);
+
             prop_assert_eq!(&actions, &others);
             prop_assert_eq!(&one, &other);
         }

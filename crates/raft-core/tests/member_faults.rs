@@ -21,6 +21,7 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
 fn one_server_changes_across_terms_do_not_elect_two_leaders() {
     let by_first = [ConfigChange::Promote(n(5)), ConfigChange::Remove(n(4))];
     let by_second = [ConfigChange::Promote(n(6)), ConfigChange::Remove(n(1))];
+
     for first in &by_first {
         for second in &by_second {
             let mut cluster = Cluster::with_joining(4, 2);
@@ -30,20 +31,24 @@ fn one_server_changes_across_terms_do_not_elect_two_leaders() {
                 cluster.settle();
             }
             cluster.run(Duration::from_millis(50));
+
             // n1's change reaches n5 alone.
             cluster.cut_between(&[1, 5], &[2, 3, 4, 6]);
             cluster.change(n(1), first.clone());
             cluster.settle();
+
             // n2 is elected by n3 and n4, and begins a change in the same step in which it can.
             cluster.now = cluster.now + ELECTION_TIMEOUT_MAX;
             cluster.win(n(2));
             let early = cluster.change(n(2), second.clone());
             assert_eq!(cluster.rejection(early), Some(Rejection::NotReady));
+
             cluster.run(2 * Duration::from_millis(50));
             let ticket = cluster.change(n(2), second.clone());
             cluster.settle();
             assert!(cluster.is_committed(ticket), "{second:?}: {:?}", cluster.outcome(ticket));
-            // n1 tries what it can, with n5 and whoever would listen.
+
+            // n1 campaigns among all nodes that it can reach, and must not win.
             cluster.heal();
             cluster.isolate(n(2));
             cluster.now = cluster.now + ELECTION_TIMEOUT_MAX;
@@ -52,6 +57,7 @@ fn one_server_changes_across_terms_do_not_elect_two_leaders() {
                 cluster.settle_among(&[n(1), n(3), n(4), n(5)]);
                 assert_ne!(cluster.status(n(1)).role, RoleKind::Leader);
             }
+
             cluster.heal();
             cluster.run(3 * SECOND);
             assert!(cluster.leader().is_some(), "{first:?}, then {second:?}");
@@ -81,6 +87,7 @@ fn a_joint_configuration_is_left_once_however_often_the_leader_changes() {
         cluster.change(n(1), ConfigChange::AddLearner(n(id)));
         cluster.settle();
     }
+
     // The joint configuration is committed at n1, which dies before anybody has the next one.
     cluster.change(n(1), replace(&[3, 4, 5]));
     cluster.deliver_kind("Append");
@@ -89,6 +96,7 @@ fn a_joint_configuration_is_left_once_however_often_the_leader_changes() {
     assert_eq!(*cluster.members(n(1)), voters(&[3, 4, 5]));
     cluster.network.lose_all_to(n(2));
     cluster.crash(n(1), 0);
+
     let mut leaders = vec![];
     for _ in 0..3 {
         cluster.run(2 * SECOND);
@@ -98,9 +106,11 @@ fn a_joint_configuration_is_left_once_however_often_the_leader_changes() {
         cluster.run(2 * SECOND);
         cluster.heal();
     }
+
     cluster.run(SECOND);
     cluster.restart(n(1));
     cluster.run(2 * SECOND);
+
     let is_config = |entry: &&Entry| matches!(entry.payload, Payload::Config(_));
     let configs = cluster.oracle.committed().iter().filter(is_config).count();
     assert_eq!(configs, 4, "two learners, one joint, one left; led by {leaders:?}");
@@ -114,10 +124,13 @@ fn a_recovered_leader_leaves_a_joint_configuration_only_when_it_is_committed() {
     let disk = |id| if id == n(1) { disk_with(&joint, 0) } else { Disk::default() };
     let mut cluster = Cluster::with_disks(4, |_| {}, disk);
     cluster.settle();
+
     cluster.win(n(1));
     assert_eq!(*cluster.members(n(1)), joint);
+
     cluster.persist_everywhere();
     assert_eq!(*cluster.members(n(1)), joint, "its own disk is no majority");
+
     cluster.settle();
     assert_eq!(*cluster.members(n(1)), voters(&[2, 3, 4]));
 }
@@ -128,12 +141,14 @@ fn a_promoted_learner_votes_though_it_does_not_know_that_it_may() {
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(3)));
     cluster.run(SECOND);
+
     // n3 does not hear that it was promoted.
     cluster.cut((n(1), n(3)));
     let ticket = cluster.change(n(1), ConfigChange::Promote(n(3)));
     cluster.settle();
     assert!(cluster.is_committed(ticket));
     assert!(!cluster.members(n(3)).is_voter(n(3)));
+
     // n1 dies. Of the three voters, n2 and n3 are left.
     cluster.crash(n(1), 0);
     cluster.run(2 * SECOND);
@@ -147,6 +162,7 @@ fn a_change_that_cannot_be_made_is_refused_and_never_silently_nothing() {
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.settle();
+
     let crowd: BTreeSet<NodeId> = (10..300_000).map(n).collect();
     let unknown = |id| Rejection::UnknownMember { node: n(id) };
     let cases = [
@@ -167,13 +183,16 @@ fn a_change_that_cannot_be_made_is_refused_and_never_silently_nothing() {
             Rejection::TooLarge { size_bytes: 32 + 8 * 299_993, limit_bytes: 2 << 20 },
         ),
     ];
+
     for (change, why) in cases {
         let ticket = cluster.change(n(1), change);
         assert_eq!(cluster.rejection(ticket), Some(why));
     }
+
     let elsewhere = cluster.change(n(2), ConfigChange::Remove(n(4)));
     let why = Rejection::NotLeader { leader: Some(n(1)) };
     assert_eq!(cluster.rejection(elsewhere), Some(why));
+
     let mut alone = Cluster::new(1);
     alone.run(SECOND);
     for change in [ConfigChange::Remove(n(1)), ConfigChange::Demote(n(1))] {
@@ -187,10 +206,12 @@ fn a_node_that_is_down_can_be_removed() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.crash(n(3), 0);
+
     let ticket = cluster.change(n(1), ConfigChange::Remove(n(3)));
     cluster.settle();
     assert!(cluster.is_committed(ticket));
-    // It is back, knows of nothing, and is not listened to.
+
+    // n3 returns without knowing of its removal, and does not disturb the leader.
     cluster.restart(n(3));
     cluster.run(3 * SECOND);
     assert_eq!(cluster.leader(), Some(n(1)));
@@ -239,18 +260,20 @@ fn a_joining_node_waits_without_a_vote() {
 }
 
 /// A node that joined, and stopped before it had received the entry that names the members, was
-/// refused when it started again: "there is nobody who votes".
+/// rejected when it started again: "there is nobody who votes".
 #[test]
 fn a_joining_node_may_stop_before_it_knows_the_members() {
     let mut cluster = Cluster::configured(1, |config| config.limits.max_append_bytes = 50);
     cluster.run(Duration::from_millis(10));
     cluster.propose(n(1), &["a", "b", "c"]);
     cluster.settle();
+
     let mut config = Config::new(n(2));
     config.limits.max_append_bytes = 50;
     cluster.add_joining(config);
     cluster.restart(n(2));
     cluster.change(n(1), ConfigChange::AddLearner(n(2)));
+
     for _ in 0..10 {
         if cluster.status(n(2)).last == Position::ORIGIN {
             let link = cluster.network.busy_links()[0];
@@ -260,6 +283,7 @@ fn a_joining_node_may_stop_before_it_knows_the_members() {
     }
     assert_ne!(cluster.status(n(2)).last, Position::ORIGIN, "it has begun to receive");
     assert_eq!(cluster.members(n(2)).members().count(), 0);
+
     cluster.crash(n(2), usize::MAX);
     cluster.restart(n(2));
     cluster.run(SECOND);
@@ -273,13 +297,15 @@ fn a_node_that_was_added_and_removed_in_one_term_is_followed_afresh() {
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.settle();
-    // What was in flight to it when it was removed no longer counts.
+
+    // The appends in flight to n4 at its removal must not count when it returns.
     cluster.isolate(n(4));
     cluster.propose(n(1), &["a", "b"]);
     cluster.settle();
     cluster.change(n(1), ConfigChange::Remove(n(4)));
     cluster.settle();
     assert_eq!(cluster.status(n(1)).peers.len(), 2);
+
     cluster.heal();
     cluster.join(n(1), n(4));
     let status = cluster.status(n(1));
@@ -293,6 +319,7 @@ fn entries_that_are_read_back_for_a_node_that_left_are_not_sent() {
     cluster.run(Duration::from_millis(10));
     cluster.propose(n(1), &["a"]);
     cluster.settle();
+
     cluster.add_joining(Config::new(n(2)));
     cluster.restart(n(2));
     cluster.persist_everywhere();
@@ -302,12 +329,15 @@ fn entries_that_are_read_back_for_a_node_that_left_are_not_sent() {
         cluster.deliver(link, 0);
         cluster.persist_everywhere();
     }
+
     let ticket = cluster.change(n(1), ConfigChange::Remove(n(2)));
     cluster.persist_everywhere();
     assert!(cluster.is_committed(ticket));
+
     cluster.answer_log_read(n(1), usize::MAX);
     assert_eq!(cluster.network.queued((n(1), n(2))).count(), 0);
-    // What it still says is a stranger's.
+
+    // Further messages of n2 are dropped, like those of any unknown node.
     cluster.receive(message(2, 1, 1, Body::HeartbeatReply { round: 1 }));
     assert_eq!(cluster.status(n(1)).dropped_messages, 1);
 }

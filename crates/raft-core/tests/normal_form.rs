@@ -35,20 +35,23 @@ fn vote(term: u64) -> Input {
 fn when_things_happened_and_in_how_many_writes_is_forgotten() {
     let mut one = node();
     let mut other = node();
+
     step(&mut one, 0, Input::Wake);
     step(&mut one, 10, heartbeat(1));
     step(&mut one, 11, Input::Persisted(PersistId::new(2)));
+
     step(&mut other, 400, heartbeat(1));
     step(&mut other, 500, Input::Persisted(PersistId::new(1)));
     step(&mut other, 510, heartbeat(1));
     assert_ne!(one, other);
+
     one.normalise();
     other.normalise();
     assert_eq!(one, other);
 }
 
 #[test]
-fn what_waits_for_a_write_goes_on_waiting_for_it() {
+fn what_waits_for_a_write_continues_waiting_for_it() {
     let mut raft = node();
     step(&mut raft, 0, Input::Wake);
     step(&mut raft, 1, vote(1));

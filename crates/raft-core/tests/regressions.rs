@@ -20,13 +20,16 @@ fn a_held_pre_vote_is_forgotten_when_its_term_begins() {
     let mut cluster = Cluster::new(3);
     cluster.time_out(n(3));
     assert!(cluster.network.busy_links().is_empty(), "its first write is not durable");
+
     cluster.settle_among(&[n(1), n(2)]);
     cluster.time_out(n(1));
     cluster.settle_among(&[n(1), n(2)]);
+
     // n3 learns of the leader of term 1 before its disk is done.
     assert_eq!(cluster.leader(), Some(n(1)));
     cluster.advance(Duration::from_millis(50));
     cluster.deliver_kind("Heartbeat");
+
     cluster.persist(n(3), usize::MAX);
     let is_pre_vote = |message: &Message| show::kind(&message.body) == "PreVote";
     assert!(!cluster.network.queued((n(3), n(1))).any(is_pre_vote));
@@ -57,6 +60,7 @@ fn a_removed_proposal_is_not_called_dead_while_another_node_may_bring_it_back() 
     cluster.persist_everywhere();
     cluster.deliver_kind("VoteReply");
     assert_eq!(cluster.status(n(3)).role, RoleKind::Leader);
+
     cluster.isolate(n(4));
     cluster.isolate(n(5));
     cluster.deliver_kind("Append");
@@ -78,7 +82,7 @@ fn a_removed_proposal_is_not_called_dead_while_another_node_may_bring_it_back() 
 /// counted as proven only when a follower answered them, so in a cluster of one, where nobody
 /// answers, every read after the first heartbeat waited for ever.
 #[test]
-fn a_single_node_answers_reads_after_its_first_heartbeat() {
+fn a_single_node_serves_reads_after_its_first_heartbeat() {
     let mut cluster = Cluster::new(1);
     cluster.run(Duration::from_millis(500));
     let ticket = cluster.read(n(1));
@@ -99,16 +103,17 @@ fn a_read_that_comes_while_a_question_is_open_is_asked_about_next() {
     assert_eq!(cluster.outcome(second), Some(Outcome::ReadAt(Index::new(1))));
 }
 
-/// A follower that had waited two heartbeat intervals asked again, and from then on ignored the
-/// answer to its first question. Where a round trip took longer than that, it asked for ever and
-/// never listened.
+/// A follower retried its request after two heartbeat intervals, and then ignored the response to
+/// the first attempt. If a round trip took longer than that, no read ever finished.
 #[test]
 fn a_follower_reads_through_a_network_slower_than_its_patience() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.run(Duration::from_millis(50));
+
     let ticket = cluster.read(n(2));
     let late = cluster.network.take((n(2), n(1)), 0).expect("its first question");
+
     let mut times_asked_again = 0;
     for _ in 0..3 {
         cluster.advance(Duration::from_millis(60));
@@ -118,6 +123,7 @@ fn a_follower_reads_through_a_network_slower_than_its_patience() {
         cluster.network.lose_all_to(n(1));
     }
     assert_eq!(times_asked_again, 1);
+
     cluster.receive(late);
     cluster.settle();
     assert_eq!(cluster.outcome(ticket), Some(Outcome::ReadAt(Index::new(1))));
@@ -130,6 +136,7 @@ fn a_follower_reads_through_a_network_slower_than_its_patience() {
 fn requests_for_votes_end_with_the_campaign() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     // n3 and n1 campaign for term 2 together. n3's disk is slow, n1's is not.
     cluster.now = cluster.now + Duration::from_millis(300);
     cluster.crash(n(1), 0);
@@ -141,6 +148,7 @@ fn requests_for_votes_end_with_the_campaign() {
         cluster.deliver_kind("PreVoteReply");
     }
     assert_eq!(cluster.status(n(3)).role, RoleKind::Candidate);
+
     cluster.settle_among(&[n(1), n(2)]);
     assert_eq!(cluster.leader(), Some(n(1)));
     cluster.deliver_kind("Append");
@@ -151,14 +159,14 @@ fn requests_for_votes_end_with_the_campaign() {
     assert!(!cluster.network.queued((n(3), n(2))).any(is_vote));
 }
 
-/// A node that asked round for pre-votes and then voted for another in its own term kept counting
-/// the answers to its own question. When they were enough it campaigned for the next term, against
-/// the leader that it had just helped into office.
+/// A pre-candidate that voted for another node in its own term kept counting its pre-votes. With a
+/// majority of them, it campaigned against the leader that it had just helped to elect.
 #[test]
 fn a_node_that_votes_for_another_gives_up_its_own_pre_vote() {
     let mut cluster = Cluster::new(3);
     cluster.settle();
-    // n1 campaigns for term 1. Its requests are delayed, but n2 hears of the term from a refusal.
+
+    // n1 campaigns for term 1. Its requests are delayed, but a rejection tells n2 of the term.
     cluster.time_out(n(1));
     cluster.deliver_kind("PreVote");
     cluster.deliver((n(3), n(1)), 0);
@@ -179,14 +187,15 @@ fn a_node_that_votes_for_another_gives_up_its_own_pre_vote() {
     cluster.deliver((n(2), n(3)), 0);
     cluster.deliver((n(3), n(2)), 0);
     assert_eq!(cluster.status(n(2)).role, RoleKind::Follower);
+
     cluster.settle();
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader);
     assert_eq!(cluster.status(n(1)).term, Term::new(1));
 }
 
 /// A follower that has lost what it had acknowledged (somebody emptied its disk) rejects a probe
-/// right after what it had matched. The leader probed at the same place again at once, and the two
-/// kept each other busy as fast as the network could carry it.
+/// right after what it had matched. The leader immediately probed the same position again, and the
+/// two kept each other busy as fast as the network allowed.
 #[test]
 fn a_follower_that_forgot_what_it_acknowledged_is_not_probed_in_a_loop() {
     let mut cluster = Cluster::new(3);
@@ -194,11 +203,13 @@ fn a_follower_that_forgot_what_it_acknowledged_is_not_probed_in_a_loop() {
     cluster.unreachable(n(1), n(3));
     cluster.propose(n(1), &["x"]);
     assert!(cluster.network.take((n(1), n(3)), 0).is_some(), "the probe");
+
     for _ in 0..3 {
         let hint = Position::ORIGIN;
         let body = Body::AppendRejected { prev: Index::new(1), hint };
         cluster.receive(Message { from: n(3), to: n(1), term: Term::new(1), body });
     }
+
     let sent = cluster.network.queued((n(1), n(3))).count();
     assert_eq!(sent, 2, "the notice of the loss, and everything from the beginning");
 }
@@ -215,9 +226,11 @@ fn a_node_that_is_added_again_with_an_empty_disk_is_sent_everything() {
         let remove = cluster.change(n(1), ConfigChange::Remove(n(4)));
         cluster.settle();
         assert!(cluster.is_committed(remove));
-        // The old one still runs, and answers.
+
+        // The old process is still running, and acknowledges entries.
         cluster.change(n(1), ConfigChange::AddLearner(n(4)));
         cluster.run(Duration::from_millis(100));
+
         cluster.crash(n(4), usize::MAX);
         cluster.succeed(n(4));
         if !is_idle {
@@ -225,6 +238,7 @@ fn a_node_that_is_added_again_with_an_empty_disk_is_sent_everything() {
         }
         cluster.run(Duration::from_millis(200));
         assert_eq!(cluster.status(n(4)).last, cluster.status(n(1)).last);
+
         let promoted = cluster.change(n(1), ConfigChange::Promote(n(4)));
         cluster.settle();
         assert!(cluster.is_committed(promoted));
@@ -243,11 +257,12 @@ fn entries_read_back_in_vain_do_not_stop_replication() {
     cluster.isolate(n(3));
     cluster.propose(n(1), &["a", "b", "c", "d", "e", "f"]);
     cluster.settle();
+
     cluster.heal();
     cluster.run(Duration::from_millis(60));
     assert_eq!(cluster.status(n(3)).last, cluster.status(n(1)).last);
 
-    // The connection breaks, with the acknowledgement of more still under way.
+    // The connection breaks while the acknowledgement of more entries is in flight.
     cluster.propose(n(1), &["g", "h"]);
     cluster.deliver((n(1), n(3)), 0);
     cluster.settle_among(&[n(1), n(2)]);
@@ -255,6 +270,7 @@ fn entries_read_back_in_vain_do_not_stop_replication() {
     cluster.unreachable(n(1), n(3));
     cluster.propose(n(1), &["i"]);
     assert!(!cluster.nodes[&n(1)].log_reads.is_empty(), "g is read back");
+
     cluster.deliver((n(3), n(1)), 0);
     cluster.answer_log_read(n(1), usize::MAX);
     cluster.settle();
@@ -268,10 +284,12 @@ fn only_members_are_counted_in_an_election() {
     let mut cluster = Cluster::new(3);
     cluster.settle();
     cluster.time_out(n(1));
+
     let stranger = |body, term| Message { from: n(9), to: n(1), term: Term::new(term), body };
     cluster.receive(stranger(Body::PreVoteReply { granted: true }, 1));
     cluster.receive(stranger(Body::PreVoteReply { granted: false }, 0));
     assert_eq!(cluster.status(n(1)).dropped_messages, 2);
+
     cluster.deliver_kind("PreVote");
     cluster.deliver_kind("PreVoteReply");
     assert_eq!(cluster.status(n(1)).role, RoleKind::Candidate);
@@ -290,14 +308,17 @@ fn reads_that_wait_to_be_applied_count_as_pending() {
     cluster.run(Duration::from_millis(10));
     cluster.propose(n(1), &["a"]);
     cluster.settle();
+
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
     while !cluster.nodes[&n(1)].disk.pending.is_empty() {
         cluster.persist(n(1), 1);
     }
+
     let reads: Vec<_> = (0..3).map(|_| cluster.read(n(1))).collect();
     assert_eq!(cluster.status(n(1)).pending_reads, 2);
     assert_eq!(cluster.outcome(reads[2]), Some(Outcome::Rejected(Rejection::Busy)));
+
     cluster.settle();
     assert_eq!(cluster.outcome(reads[0]), Some(Outcome::ReadAt(Index::new(3))));
 }
@@ -319,19 +340,21 @@ fn what_waits_for_a_disk_is_bounded() {
 }
 
 /// A leader asks a follower whose disk is slow, at every heartbeat, whether its appends arrived.
-/// Each question left an acknowledgement waiting for the disk, all of them with the same words.
+/// Each time, another identical acknowledgement was left waiting for the disk.
 #[test]
 fn acknowledgements_that_wait_for_one_write_are_one() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.propose(n(1), &["x"]);
     cluster.deliver_kind("Append");
+
     for _ in 0..5 {
         cluster.advance(Duration::from_millis(50));
         cluster.deliver_kind("Heartbeat");
         cluster.deliver_kind("HeartbeatReply");
         assert_eq!(cluster.deliver_kind("Append"), 2, "asked again");
     }
+
     cluster.persist(n(3), usize::MAX);
     assert_eq!(cluster.network.queued((n(3), n(1))).count(), 1);
 }
@@ -349,12 +372,14 @@ fn reads_before_the_first_commit_share_one_round() {
         }
         cluster.persist_everywhere();
     }
+
     let reads = [cluster.read(n(1)), cluster.read(n(1)), cluster.read(n(1))];
     cluster.deliver_kind("Append");
     cluster.persist_everywhere();
     cluster.deliver_kind("Appended");
     cluster.deliver_kind("Heartbeat");
     cluster.deliver_kind("HeartbeatReply");
+
     for read in reads {
         assert_eq!(cluster.outcome(read), Some(Outcome::ReadAt(Index::new(1))));
     }
@@ -369,23 +394,26 @@ fn an_append_that_begins_within_the_committed_is_used_from_there_on() {
     cluster.propose(n(1), &["a"]);
     cluster.settle();
     cluster.run(Duration::from_millis(60));
-    // n1 hears none of n3's answers, so it goes on from where it last did.
+
+    // n1 receives none of n3's responses, so it probes from the last acknowledgement.
     cluster.cut((n(3), n(1)));
     cluster.propose(n(1), &["b"]);
     cluster.settle();
     cluster.run(Duration::from_millis(60));
     assert_eq!(cluster.status(n(3)).commit, Index::new(2), "as far as n1 knows that it has it");
+
     cluster.propose(n(1), &["c"]);
     cluster.settle();
     assert_eq!(cluster.status(n(3)).commit, Index::new(3));
+
     cluster.unreachable(n(1), n(3));
     cluster.propose(n(1), &["d"]);
     cluster.settle();
     assert_eq!(cluster.status(n(3)).last.index, Index::new(5));
 }
 
-/// A leader that lost its office while entries were being read back for a follower, and regained
-/// it, asked for them a second time, though one read of each purpose at a time was the promise.
+/// A leader that was deposed during a log read for a follower, and was elected again, requested
+/// the entries a second time. The core promises one read of each purpose at a time.
 #[test]
 fn a_leader_that_returns_waits_for_the_log_read_of_its_last_term() {
     let mut cluster = Cluster::configured(3, |config| config.limits.max_cached_bytes = 0);
@@ -393,13 +421,15 @@ fn a_leader_that_returns_waits_for_the_log_read_of_its_last_term() {
     cluster.isolate(n(3));
     cluster.propose(n(1), &["a"]);
     cluster.settle();
+
     cluster.heal();
     cluster.advance(Duration::from_millis(50));
     while cluster.nodes[&n(1)].log_reads.is_empty() {
         let link = cluster.network.busy_links()[0];
         cluster.deliver(link, 0);
     }
-    // n1 steps down and leads again with the question still open.
+
+    // n1 steps down and leads again while the read is still pending.
     let body = Body::HeartbeatReply { round: 0 };
     cluster.receive(Message { from: n(2), to: n(1), term: Term::new(5), body });
     cluster.network.lose_all_to(n(3));
@@ -412,19 +442,21 @@ fn a_leader_that_returns_waits_for_the_log_read_of_its_last_term() {
         }
         cluster.persist_everywhere();
     }
+
     assert_eq!(cluster.status(n(1)).term, Term::new(6));
     assert_eq!(cluster.nodes[&n(1)].log_reads.len(), 1);
+
     cluster.settle();
     assert_eq!(cluster.status(n(3)).last, cluster.status(n(1)).last);
 }
 
-/// One message with a term just below the last one there is, from whoever reached a node's port,
-/// was taken at its word, made durable, and passed on. Nobody could campaign in a higher term any
-/// more: the cluster never elected a leader again.
+/// One forged message with a term just below the maximum was accepted, made durable, and passed on.
+/// No node could campaign in a higher term, so the cluster never elected a leader again.
 #[test]
 fn a_forged_term_does_not_use_up_all_terms() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     let body = Body::Heartbeat { commit: Index::ZERO, round: 1 };
     for term in [u64::MAX - 1, u64::MAX / 2, 1 << 40] {
         let term = Term::new(term);
@@ -432,28 +464,28 @@ fn a_forged_term_does_not_use_up_all_terms() {
     }
     assert_eq!(cluster.status(n(3)).dropped_messages, 3);
     assert_eq!(cluster.status(n(3)).term, Term::new(1));
-    // Far ahead, but not impossibly so: it is believed, and the cluster finds a leader beyond it.
+
+    // A term that is far ahead but possible is accepted, and a leader is elected after it.
     let term = Term::new(1 << 31);
     cluster.receive(Message { from: n(2), to: n(3), term, body });
     cluster.run(Duration::from_secs(3));
     assert!(cluster.leader().is_some_and(|id| cluster.status(id).term > term));
 }
 
-/// A forged snapshot that ended one place before the last index there is was taken at its word. The
-/// node, by that snapshot the only voter, elected itself, and its first entry took the last index:
-/// the next command was put in the same place again. With debug assertions that was a panic. Half
-/// as far was too far as well: a node that had taken it in could not start any more, because a
-/// start asks for room in the log.
+/// A forged snapshot that ended just below the maximum index was accepted. It made the node the
+/// only voter, so the node elected itself, and its first entry took the last index. The next
+/// command reused that index, or panicked with debug assertions. Half the maximum is too high as
+/// well: a node does not start with an index that is near overflow.
 #[test]
 fn a_forged_index_does_not_use_up_all_indexes() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     let term = Term::new(1);
     let alone = Arc::new(ClusterConfig::of_voters([n(3)]));
     for last in [u64::MAX, u64::MAX - 1, u64::MAX / 2] {
-        let at = Index::new(last);
-        let prev = Index::new(last - 1);
-        let [at, prev] = [at, prev].map(|index| Position::new(term, index));
+        let at = Position::new(term, Index::new(last));
+        let prev = Position::new(term, Index::new(last - 1));
         let snapshot = Body::Snapshot(Snapshot { at, cluster: Arc::clone(&alone) });
         let entries = Entries::from(Entry { at, payload: Payload::Noop });
         let append = Body::Append { prev, entries, commit: at.index };
@@ -461,8 +493,10 @@ fn a_forged_index_does_not_use_up_all_indexes() {
             cluster.receive(Message { from: n(1), to: n(3), term, body });
         }
     }
+
     let status = cluster.status(n(3));
     assert_eq!((status.dropped_messages, status.installing), (6, None));
+
     cluster.propose(n(1), &["x"]);
     cluster.settle();
     assert_eq!(cluster.status(n(3)).last, Position::new(term, Index::new(2)));
@@ -482,6 +516,7 @@ fn a_node_whose_committed_entries_are_contradicted_vouches_for_nothing() {
     }
     cluster.run(Duration::from_millis(100));
     assert_eq!(cluster.status(n(2)).commit, Index::new(4));
+
     let term = Term::new(9);
     let prev = Position::new(Term::new(1), Index::new(1));
     let probe = Body::Append { prev, entries: Entries::empty(), commit: Index::new(1) };
@@ -495,9 +530,11 @@ fn a_node_whose_committed_entries_are_contradicted_vouches_for_nothing() {
             })
             .max()
     };
+
     cluster.receive(to_n2(probe));
     cluster.persist_everywhere();
     assert_eq!(matched(&cluster), Some(1), "no more than the probe proved");
+
     let prev = Position::new(Term::new(2), Index::new(2));
     let elsewhere = Body::Append { prev, entries: Entries::empty(), commit: Index::new(2) };
     cluster.receive(to_n2(elsewhere));
@@ -507,38 +544,43 @@ fn a_node_whose_committed_entries_are_contradicted_vouches_for_nothing() {
     assert_eq!(cluster.status(n(2)).last, Position::new(Term::new(1), Index::new(4)));
 }
 
-/// A leader sent its first probe to a follower that did not hear it, cut its log beyond that place,
-/// and from then on could neither ask again (it no longer knew the term there) nor send anything
-/// else (it waited for the answer). The follower was left behind until the next election.
+/// A leader's first probe was lost, and the leader compacted its log beyond that position. Then it
+/// could neither retry the probe (it no longer knew the term there) nor send anything else (it
+/// waited for the response). The follower was left behind until the next election.
 #[test]
 fn a_follower_whose_probe_was_lost_before_the_log_was_cut_gets_a_snapshot() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     cluster.isolate(n(1));
     cluster.now = cluster.now + Duration::from_millis(300);
     cluster.time_out(n(2));
     cluster.settle_among(&[n(2), n(3)]);
     assert_eq!(cluster.leader(), Some(n(2)));
+
     cluster.propose(n(2), &["a", "b"]);
     cluster.settle_among(&[n(2), n(3)]);
     cluster.compact(n(2), 0);
+
     cluster.heal();
     cluster.run(Duration::from_millis(200));
     assert_eq!(cluster.nodes[&n(1)].applied, cluster.oracle.committed());
 }
 
 /// The leader of two removes itself. The other has written that, restarts, and finds that it is the
-/// only voter: it elects itself at once, although it has just answered a heartbeat. The old leader,
-/// which does not know yet, must not answer reads by its clock.
+/// only voter: it elects itself immediately, although it has just acknowledged a heartbeat. The old
+/// leader does not know that yet, and must not serve reads from its lease.
 #[test]
 fn a_leader_that_is_leaving_relies_on_no_lease_of_a_voter_that_is_left_alone() {
     let mut cluster =
         Cluster::configured(2, |config| config.lease_drift = Some(Duration::from_millis(20)));
     cluster.elect(n(1));
     cluster.run(Duration::from_millis(60));
+
     cluster.change(n(1), ConfigChange::Remove(n(1)));
     cluster.deliver_kind("Append");
     cluster.isolate(n(1));
+
     cluster.persist(n(2), usize::MAX);
     cluster.crash(n(2), 0);
     cluster.restart(n(2));
@@ -549,7 +591,8 @@ fn a_leader_that_is_leaving_relies_on_no_lease_of_a_voter_that_is_left_alone() {
         cluster.propose(n(2), &["x"]);
         cluster.settle();
     }
-    // The oracle knows whether an answer misses what was committed.
+
+    // The oracle panics if this read misses a committed entry.
     cluster.read_by(n(1), ReadMode::Lease);
 }
 
@@ -563,10 +606,12 @@ fn a_log_read_that_a_snapshot_makes_needless_wakes_nobody() {
     cluster.propose(n(1), &["a"]);
     cluster.settle();
     cluster.run(Duration::from_millis(60));
+
     cluster.crash(n(3), 0);
     cluster.propose(n(1), &["b"]);
     cluster.settle();
     cluster.compact(n(1), 0);
+
     // n3 is told what is committed, and cannot read it back.
     cluster.restart(n(3));
     cluster.persist(n(3), usize::MAX);
@@ -575,9 +620,11 @@ fn a_log_read_that_a_snapshot_makes_needless_wakes_nobody() {
     cluster.deliver_kind("Heartbeat");
     assert!(!cluster.nodes[&n(3)].log_reads.is_empty());
     cluster.answer_log_read(n(3), 0);
+
     // The snapshot comes before it would try again.
     cluster.settle();
     assert_eq!(cluster.nodes[&n(3)].applied, cluster.oracle.committed());
+
     cluster.now = cluster.now + Duration::from_millis(60);
     cluster.wake(n(3));
 }
@@ -593,10 +640,12 @@ fn a_follower_that_lost_more_than_the_leader_has_left_gets_a_snapshot() {
     cluster.settle();
     cluster.run(Duration::from_millis(60));
     cluster.compact(n(1), 0);
+
     cluster.crash(n(3), 0);
     cluster.damage(n(3), Index::new(1));
     cluster.restart(n(3));
     cluster.run(Duration::from_millis(300));
+
     assert_eq!(cluster.nodes[&n(3)].applied, cluster.oracle.committed());
     assert!(!cluster.status(n(3)).recovering);
 }
@@ -609,6 +658,7 @@ fn the_last_whole_voter_does_not_leave_one_that_recovers() {
     cluster.elect(n(1));
     cluster.propose(n(1), &["a", "b"]);
     cluster.settle();
+
     cluster.crash(n(2), 0);
     cluster.damage(n(2), Index::new(2));
     cluster.restart(n(2));
@@ -616,10 +666,12 @@ fn the_last_whole_voter_does_not_leave_one_that_recovers() {
     cluster.time_out(n(1));
     cluster.deliver_kind("Heartbeat");
     cluster.deliver_kind("Recover");
+
     let leave = ConfigChange::Remove(n(1));
     let refused = cluster.change(n(1), leave.clone());
     let why = Rejection::NotCaughtUp { node: n(2), behind: 2 };
     assert_eq!(cluster.outcome(refused), Some(Outcome::Rejected(why)));
+
     cluster.settle();
     assert!(!cluster.status(n(2)).recovering);
     let accepted = cluster.change(n(1), leave);
@@ -663,6 +715,7 @@ fn of_two_voters_the_one_with_the_whole_log_is_elected() {
         cluster.elect(n(1));
         cluster.propose(n(1), &["a", "b"]);
         cluster.run(Duration::from_millis(100));
+
         for id in [n(1), n(2)] {
             cluster.crash(id, usize::MAX);
         }
@@ -670,25 +723,28 @@ fn of_two_voters_the_one_with_the_whole_log_is_elected() {
         cluster.restart(n(1));
         cluster.restart(n(2));
         cluster.run(Duration::from_secs(2));
+
         assert!(matches!(cluster.leader(), Some(leader) if leader != damaged));
         assert!(!cluster.status(damaged).recovering);
         assert_eq!(cluster.nodes[&damaged].applied, cluster.oracle.committed());
     }
 }
 
-/// The end that a log lost may tell that one of the two was removed, and that another took its
-/// place. The one that was removed is back, and lacks what was committed since.
+/// The lost end of a log may hold the removal of one of two voters, and the addition of another.
+/// The removed voter returns, and lacks what was committed since.
 #[test]
 fn a_damaged_voter_helps_nobody_who_was_removed() {
     let mut cluster = Cluster::with_joining(2, 1);
     cluster.elect(n(1));
     cluster.run(Duration::from_millis(100));
+
     cluster.crash(n(2), usize::MAX);
     cluster.change(n(1), ConfigChange::Remove(n(2)));
     cluster.settle();
     cluster.join(n(1), n(3));
     cluster.propose(n(1), &["a"]);
     cluster.run(Duration::from_millis(100));
+
     cluster.isolate(n(3));
     cluster.crash(n(1), usize::MAX);
     cluster.damage(n(1), Index::new(2));
@@ -696,6 +752,7 @@ fn a_damaged_voter_helps_nobody_who_was_removed() {
     cluster.restart(n(2));
     cluster.run(Duration::from_secs(2));
     assert_eq!(cluster.leader(), None, "nobody votes for n2");
+
     cluster.heal();
     cluster.run(Duration::from_secs(2));
     assert_eq!(cluster.leader(), Some(n(3)));

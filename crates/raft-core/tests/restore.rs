@@ -32,7 +32,7 @@ fn restore(change: impl Fn(&mut Boot)) -> Result<Raft, BootError> {
 }
 
 #[test]
-fn a_node_goes_on_where_its_disk_stopped() {
+fn a_node_continues_where_its_disk_stopped() {
     let raft = restore(|_| {}).expect("it holds together");
     let status = raft.status();
     assert_eq!(status.last, at(3, 10));
@@ -42,11 +42,12 @@ fn a_node_goes_on_where_its_disk_stopped() {
 }
 
 #[test]
-fn a_disk_that_contradicts_itself_is_refused() {
+fn a_disk_that_contradicts_itself_is_rejected() {
     let refused = |rule: &str, change: fn(&mut Boot)| match restore(change) {
         Err(BootError::Inconsistent { rule: broken }) => assert_eq!(broken, rule),
         other => panic!("expected {rule:?} to be broken: {other:?}"),
     };
+
     refused("terms must increase along the log", |boot| boot.term_starts.swap(0, 1));
     refused("terms must increase along the log", |boot| boot.term_starts[1] = at(3, 1));
     refused("every entry must have a term", |boot| boot.term_starts[0] = at(1, 2));
@@ -60,12 +61,14 @@ fn a_disk_that_contradicts_itself_is_refused() {
     refused("entry terms must not exceed the node's", |boot| {
         boot.hard_state.term = Term::new(2);
     });
+
     refused("the state must cover the compacted part of the log", |boot| {
         boot.start = at(1, 5);
         boot.term_starts.remove(0);
     });
     refused("the applied term must not exceed the node's", |boot| boot.applied = at(5, 10));
     refused("the applied index must not be near overflow", |boot| boot.applied = at(3, u64::MAX));
+
     refused("the commit index must be within the log", |boot| boot.commit = Index::new(11));
     refused("configurations must be in order and within the log", |boot| {
         boot.configs.push((Index::new(11), Arc::new(boot.cluster.clone())));
@@ -74,7 +77,7 @@ fn a_disk_that_contradicts_itself_is_refused() {
 }
 
 #[test]
-fn a_node_outside_its_cluster_is_refused() {
+fn a_node_outside_its_cluster_is_rejected() {
     let others = Boot::new(ClusterConfig::of_voters([n(2)]));
     let outside = Raft::restore(Config::new(n(1)), others, Time::ZERO);
     assert_eq!(outside, Err(BootError::NotAMember { id: n(1) }));
@@ -104,17 +107,19 @@ fn a_node_that_joins_starts_without_knowing_the_members() {
 }
 
 #[test]
-fn timings_that_do_not_fit_are_refused_with_the_bound_they_break() {
+fn timings_that_do_not_fit_are_rejected_with_the_bound_they_break() {
     let error = |change: fn(&mut Config)| {
         let mut config = Config::new(n(1));
         change(&mut config);
         config.validate().expect_err("it does not fit").to_string()
     };
+
     let slow = error(|config| config.heartbeat_interval = Duration::from_millis(80));
     assert!(slow.contains("80ms") && slow.contains("150ms"), "{slow}");
     let empty = error(|config| config.election_timeout_max = config.election_timeout_min);
     assert!(empty.contains("150ms"), "{empty}");
     assert!(error(|config| config.limits.max_append_bytes = 0).contains("max_append_bytes"));
+
     let zero = Config { heartbeat_interval: Duration::ZERO, ..Config::new(n(1)) };
     assert_eq!(zero.validate(), Err(ConfigError::ZeroHeartbeat));
     let refused = Raft::restore(zero, boot(), Time::ZERO);
@@ -136,7 +141,7 @@ fn the_number_of_starts_has_no_end_that_hurts() {
 }
 
 #[test]
-fn a_cluster_can_be_founded_on_the_state_of_something_else() {
+fn a_cluster_can_be_bootstrapped_on_the_state_of_something_else() {
     let brought = at(1, 1);
     let bootstrap_member = |id| {
         let hard_state = HardState { term: brought.term, ..HardState::default() };
@@ -145,6 +150,7 @@ fn a_cluster_can_be_founded_on_the_state_of_something_else() {
         Raft::restore(Config::new(n(id)), boot, Time::ZERO).expect("it holds together")
     };
     let mut nodes = [1, 2, 3].map(bootstrap_member);
+
     let mut inputs = VecDeque::from([(n(1), Input::Campaign)]);
     let mut actions = Vec::new();
     let mut committed = None;
@@ -166,6 +172,7 @@ fn a_cluster_can_be_founded_on_the_state_of_something_else() {
             }
         }
     }
+
     assert_eq!(committed, Some(at(2, 3)), "the leader's first entry is at 2/2");
     let first = applied.first().map(|entry| entry.at);
     assert_eq!(first, Some(at(2, 2)), "what was brought along is not applied again");
@@ -180,6 +187,7 @@ fn a_node_that_recovers_starts_even_if_its_old_log_says_that_it_is_alone() {
         boot.cluster = ClusterConfig::of_voters([n(1)]);
     })
     .expect("others may have joined since");
+
     let mut actions = Vec::new();
     raft.step(Time::ZERO, Input::Wake, &mut actions);
     raft.step(Time::ZERO, Input::Persisted(PersistId::new(1)), &mut actions);
@@ -188,6 +196,7 @@ fn a_node_that_recovers_starts_even_if_its_old_log_says_that_it_is_alone() {
         raft.step(due, Input::Wake, &mut actions);
         assert!(raft.deadline() > due, "it waits, and does not spin");
     }
+
     assert_eq!(raft.status().role, RoleKind::Follower, "it does not lead itself");
 }
 
@@ -203,16 +212,18 @@ fn a_node_that_recovers_commits_only_what_an_append_has_proven() {
         raft.step(Time::ZERO, Input::Message(message), &mut actions);
         raft.status().commit
     };
+
     let commit = step(Body::Heartbeat { commit: Index::new(10), round: 1 });
     assert_eq!(commit, Index::new(5), "entries 6 to 10 may be other ones elsewhere");
+
     let entry = Entry { at: at(4, 7), payload: Payload::Noop };
     let entries = Entries::from(vec![entry]);
     let commit = step(Body::Append { prev: at(3, 6), entries, commit: Index::new(10) });
     assert_eq!(commit, Index::new(7), "these are the leader's");
 }
 
-/// An answer to a question asked before the restart may be older than the damage, and tell of a
-/// shorter log than the one whose end this node acknowledged since.
+/// A response to a request from before the restart may predate the damage, and name a shorter log
+/// than this node has acknowledged since.
 #[test]
 fn a_node_that_recovers_believes_no_answer_but_that_to_its_own_question() {
     let mut raft = restore(|boot| boot.hard_state.recovering = true).expect("it holds together");
@@ -227,15 +238,18 @@ fn a_node_that_recovers_believes_no_answer_but_that_to_its_own_question() {
         (asked, raft.status().recovering)
     };
     let say = |body| Input::Message(Message { from: n(2), to: n(1), term: Term::new(4), body });
+
     step(Input::Wake);
     step(Input::Persisted(PersistId::new(1)));
     let (asked, _) = step(say(Body::Heartbeat { commit: Index::new(5), round: 1 }));
     let id = asked.expect("it asks the leader how far that one's log goes");
+
     let last = at(3, 10);
     for wrong in [id - 1, id + 1, 0] {
         let (_, recovering) = step(say(Body::RecoverReply { id: wrong, last }));
         assert!(recovering, "{wrong} is no question of this run, which is {id}");
     }
+
     let (_, recovering) = step(say(Body::RecoverReply { id, last }));
     assert!(!recovering, "its log reaches that far");
 }
@@ -264,11 +278,13 @@ fn a_leader_counts_only_what_a_damaged_log_shares_with_its_own() {
     cluster.elect(n(2));
     cluster.propose(n(2), &["a", "b"]);
     cluster.settle();
+
     let matched = |cluster: &Cluster| {
         let status = cluster.status(n(2));
         status.peers.iter().find(|peer| peer.id == n(3)).map(|peer| peer.matched.get())
     };
     assert_eq!((cluster.status(n(2)).last, matched(&cluster)), (at(2, 4), Some(4)));
+
     let body = Body::Recover { id: 1, last: at(1, 3) };
     cluster.receive(Message { from: n(3), to: n(2), term: Term::new(2), body });
     assert_eq!(matched(&cluster), Some(1), "the rest of it is of term 1, and not here");

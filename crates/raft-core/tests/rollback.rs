@@ -82,18 +82,22 @@ fn a_leader_reports_a_loss_that_an_append_finds_until_the_node_knows() {
 fn the_wait_for_a_member_outlasts_restarts_and_counts_towards_no_quorum() {
     let mut cluster = rolled_back_beside_a_stopped_node();
     cluster.run(Duration::from_millis(100));
+
     for _ in 0..2 {
         let write = cluster.fresh_number().to_string();
         let write = cluster.propose(n(1), &[&write])[0];
         let read = cluster.read(n(1));
         cluster.run(A_WHILE);
+
         assert_eq!(awaited(&cluster, 3), [2]);
         for ticket in [write, read] {
             assert!(matches!(cluster.outcome(ticket), None | Some(Outcome::Rejected(_))));
         }
+
         cluster.crash(n(3), 0);
         cluster.restart(n(3));
     }
+
     cluster.restart(n(2));
     assert_recovers(&mut cluster);
     assert_eq!(cluster.status(n(3)).boots, 4);
@@ -112,6 +116,7 @@ fn a_waiting_learner_gets_no_vote() {
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.run(A_WHILE);
+
     let copy = cluster.copy_disk(n(4));
     cluster.crash(n(3), 0);
     commit(&mut cluster, "precious");
@@ -119,6 +124,7 @@ fn a_waiting_learner_gets_no_vote() {
     commit(&mut cluster, "next");
     cluster.run(A_WHILE);
     assert_eq!(awaited(&cluster, 4), [3]);
+
     let promotion = cluster.change(n(1), ConfigChange::Promote(n(4)));
     cluster.settle();
     assert!(matches!(cluster.outcome(promotion), Some(Outcome::Rejected(_))));
@@ -130,11 +136,13 @@ fn a_voter_is_not_removed_if_the_rest_would_need_a_waiting_node() {
     let mut cluster = Cluster::new(3);
     let copy = led(&mut cluster);
     commit(&mut cluster, "precious");
+
     cluster.cut_between(&[2], &[3]);
     cluster.roll_back(n(3), copy);
     commit(&mut cluster, "next");
     cluster.run(A_WHILE);
     assert_eq!(awaited(&cluster, 3), [2]);
+
     let removal = cluster.change(n(1), ConfigChange::Remove(n(2)));
     cluster.settle();
     assert!(matches!(cluster.outcome(removal), Some(Outcome::Rejected(_))));
@@ -148,14 +156,17 @@ fn a_node_that_forgot_an_election_does_not_help_the_deposed_leader() {
     commit(&mut cluster, "a");
     cluster.time_out(n(1));
     let heartbeat = cluster.network.take((n(1), n(3)), 0).expect("a heartbeat");
+
     cluster.isolate(n(1));
     cluster.elect(n(2));
     cluster.roll_back(n(3), copy);
     cluster.heal();
+
     cluster.receive(heartbeat);
     let stale = cluster.propose(n(1), &["stale"])[0];
     cluster.settle_among(&[n(1), n(3)]);
     assert_eq!(cluster.outcome(stale), None);
+
     cluster.settle_among(&[n(2), n(3)]);
     let status = cluster.status(n(3));
     assert_eq!((status.term, status.vote), (Term::new(2), Some(n(3))));
@@ -214,12 +225,15 @@ fn a_heartbeat_does_not_commit_replaced_entries_that_the_copy_brings_back() {
     cluster.propose(n(3), &["x", "y", "z"]);
     cluster.settle();
     let copy = cluster.copy_disk(n(3));
+
     cluster.elect(n(1));
     cluster.heal();
     cluster.run(A_WHILE);
+
     cluster.roll_back(n(3), copy);
     cluster.run(A_WHILE);
     assert_eq!(cluster.status(n(3)).commit, Index::new(1));
+
     cluster.propose(n(1), &["a"]);
     assert_recovers(&mut cluster);
     assert_eq!(cluster.status(n(3)).vote, Some(n(3)));
@@ -255,10 +269,12 @@ fn one_of_two_voters_recovers_although_the_leader_restarts() {
     cluster.elect(n(1));
     let copy = cluster.copy_disk(n(2));
     commit(&mut cluster, "a");
+
     cluster.roll_back(n(2), copy);
     cluster.time_out(n(1));
     cluster.deliver_kind("Heartbeat");
     assert!(raft(&cluster, 2).is_rolled_back());
+
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
     cluster.run(A_WHILE);
@@ -271,9 +287,11 @@ fn a_late_rejection_and_a_damaged_log_are_no_rollback() {
     cluster.elect(n(1));
     commit(&mut cluster, "a");
     cluster.crash(n(2), 0);
+
     let body = Body::AppendRejected { prev: Index::new(2), hint: Position::ORIGIN };
     cluster.receive(Message { from: n(3), to: n(1), term: Term::new(1), body });
     assert_recovers(&mut cluster);
+
     cluster.crash(n(3), 0);
     cluster.damage(n(3), Index::new(2));
     cluster.restart(n(3));

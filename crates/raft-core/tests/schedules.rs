@@ -182,6 +182,7 @@ impl Happening {
     fn happen(self, cluster: &mut Cluster) {
         let size = u8::try_from(cluster.nodes.len()).expect("a small cluster");
         let id = |node: u8| n(u64::from(node % size) + 1);
+
         match self {
             Self::Deliver { link, at } => on_message(cluster, link, at, Cluster::deliver),
             Self::Lose { link, at } => on_message(cluster, link, at, |cluster, link, at| {
@@ -316,26 +317,31 @@ fn propose(cluster: &mut Cluster, id: NodeId, count: u8, bytes: u8) {
 fn recover(cluster: &mut Cluster, rng: &mut Rng) {
     const ROUND: Duration = Duration::from_millis(5);
     const MAX_ROUNDS: usize = 2000;
+
     cluster.heal();
     for id in ids(cluster) {
         cluster.restart(id);
     }
+
     let mut last_command = None;
     for round in 0..MAX_ROUNDS {
         cluster.now = cluster.now + ROUND;
         cluster.wake_due();
         move_things(cluster, rng);
+
         let is_committed =
             last_command.and_then(|ticket| cluster.outcome(ticket)).is_some_and(is_commit);
         if is_committed && is_recovered(cluster) {
             return;
         }
+
         if round % 40 == 39 && !is_committed {
             let command = format!("last {}", cluster.fresh_number());
             let leader = cluster.leader();
             last_command = leader.map(|leader| cluster.propose(leader, &[&command])[0]);
         }
     }
+
     let open: Vec<_> = cluster.oracle.open().collect();
     panic!("no recovery: leader {:?}, open tickets {open:?}", cluster.leader());
 }
@@ -427,13 +433,16 @@ fn run_seed(seed: u64, plan: Plan, record: bool) -> Cluster {
     if record {
         cluster.record();
     }
+
     let run = AssertUnwindSafe(|| {
         for _ in 0..plan.steps {
             plan.roll(&mut rng).happen(&mut cluster);
         }
         recover(&mut cluster, &mut rng);
     });
+
     if let Err(panic) = catch_unwind(run) {
+        // Repeat the run with a transcript, which that call prints before it panics.
         if !record {
             run_seed(seed, plan, true);
         }

@@ -305,10 +305,12 @@ impl goldenscript::Runner for Stage {
                 change(&mut config);
                 cluster.add_joining(config);
             }
+
             cluster.record();
             self.cluster = Some(cluster);
             return Ok(String::new());
         }
+
         let cluster = self.cluster.as_mut().ok_or("there is no cluster yet")?;
         let seen = match command {
             Command::Log => logs(cluster),
@@ -329,12 +331,13 @@ fn configure(config: &mut Config, command: &Command) {
     else {
         return;
     };
+
     let limits = &mut config.limits;
-    let or = |given: &Option<usize>, default: usize| given.unwrap_or(default);
-    limits.max_cached_bytes = or(cache, limits.max_cached_bytes);
-    limits.max_append_bytes = or(append, limits.max_append_bytes);
-    limits.max_inflight_messages = or(inflight, limits.max_inflight_messages);
-    limits.max_uncommitted_bytes = or(uncommitted, limits.max_uncommitted_bytes);
+    limits.max_cached_bytes = cache.unwrap_or(limits.max_cached_bytes);
+    limits.max_append_bytes = append.unwrap_or(limits.max_append_bytes);
+    limits.max_inflight_messages = inflight.unwrap_or(limits.max_inflight_messages);
+    limits.max_uncommitted_bytes = uncommitted.unwrap_or(limits.max_uncommitted_bytes);
+
     config.lease_drift = lease.map(Duration::from_millis);
     if patient.is_some_and(|node| node.0 == config.id) {
         config.campaign_delay = Duration::from_secs(1);

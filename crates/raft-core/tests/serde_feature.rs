@@ -103,12 +103,14 @@ fn all_that_a_node_says_and_does_comes_back() {
     let boot = Boot::new(ClusterConfig::of_voters([me]));
     comes_back(&config);
     comes_back(&boot);
+
     let mut raft = Raft::restore(config, boot, Time::ZERO).expect("it fits");
     let proposal = (Ticket::new(1), b"hello".as_slice().into());
     let mut inputs = vec![Input::Propose(vec![proposal]), Input::Wake];
     let mut actions = Vec::new();
     let mut counters = Counters::default();
     let mut is_applied = false;
+
     while let Some(input) = inputs.pop() {
         raft.step(Time::ZERO, input, &mut actions);
         comes_back(&raft.status());
@@ -123,6 +125,7 @@ fn all_that_a_node_says_and_does_comes_back() {
             }
         }
     }
+
     assert!(is_applied, "the command went all the way");
 }
 
@@ -150,7 +153,7 @@ fn numbers_are_numbers_and_entries_are_a_sequence() {
 }
 
 #[test]
-fn entries_that_do_not_follow_each_other_are_refused() {
+fn entries_that_do_not_follow_each_other_are_rejected() {
     let refusal = |second: Position| {
         let run = [at(2, 7), second].map(|at| Entry { at, payload: Payload::Noop });
         let written = serde_json::to_string(&run[..]).expect("it can be written");

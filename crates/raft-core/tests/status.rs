@@ -18,6 +18,7 @@ fn what_is_in_flight_and_on_the_disk_comes_and_goes() {
     let given_at = cluster.now;
     let before = cluster.status(n(1));
     assert_eq!((before.disk_stands_since, before.uncommitted_bytes), (None, 0));
+
     cluster.propose(n(1), &["a", "b"]);
     let status = cluster.status(n(1));
     let follower = peer(&cluster, 1, 2);
@@ -26,6 +27,7 @@ fn what_is_in_flight_and_on_the_disk_comes_and_goes() {
     assert_eq!(follower.inflight_messages, 1);
     assert_eq!(follower.inflight_bytes, status.uncommitted_bytes, "the same two commands");
     assert_eq!(follower.matched, before.last.index);
+
     cluster.settle();
     let status = cluster.status(n(1));
     let follower = peer(&cluster, 1, 2);
@@ -38,13 +40,16 @@ fn what_is_in_flight_and_on_the_disk_comes_and_goes() {
 fn a_follower_that_falls_silent_is_seen_by_its_age() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     let parted_at = cluster.now;
     cluster.isolate(n(3));
     cluster.run(Duration::from_millis(140));
+
     let status = cluster.status(n(1));
     assert!(peer(&cluster, 1, 3).heard_at <= parted_at);
     assert!(peer(&cluster, 1, 2).heard_at > parted_at);
     assert!(peer(&cluster, 1, 2).heard_at <= status.now);
+
     let connected = cluster.status(n(2));
     let parted = cluster.status(n(3));
     assert!(connected.leader_heard_at > Some(parted_at));
@@ -64,7 +69,7 @@ fn a_promise_that_waits_for_the_disk_is_counted() {
 }
 
 #[test]
-fn a_change_of_the_members_is_under_way_until_it_is_committed() {
+fn a_change_of_the_members_is_in_progress_until_it_is_committed() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::Demote(n(3)));
@@ -92,6 +97,7 @@ fn counters_tell_of_elections_and_of_leaders_that_fell() {
     cluster.elect(n(1));
     cluster.elect(n(2));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
+
     let counters = |id| &cluster.nodes[&n(id)].counters;
     let elections = |id| {
         let counters = counters(id);
@@ -109,10 +115,12 @@ fn counters_add_up_with_the_log() {
     cluster.propose(n(1), &["a", "b", "c"]);
     cluster.settle();
     cluster.run(Duration::from_millis(100));
+
     let last = cluster.status(n(1)).last.index.get();
     let leader = &cluster.nodes[&n(1)].counters;
     assert_eq!((leader.committed, leader.rejected), (3, 0));
     assert_eq!(leader.entries_sent, 2 * last, "each entry to each follower, once");
+
     for node in cluster.nodes.values() {
         let counters = &node.counters;
         assert_eq!((counters.entries_written, counters.entries_applied), (last, last));

@@ -57,6 +57,7 @@ fn thesis_3_10_nothing_is_taken_in_while_leadership_is_handed_over() {
     let mut cluster = led_by_1(3);
     let open = cluster.propose(n(1), &["before"])[0];
     let ticket = cluster.transfer(n(1), n(2));
+
     let proposal = cluster.propose(n(1), &["meanwhile"])[0];
     let change = cluster.change(n(1), ConfigChange::Remove(n(3)));
     let second = cluster.transfer(n(1), n(3));
@@ -65,6 +66,7 @@ fn thesis_3_10_nothing_is_taken_in_while_leadership_is_handed_over() {
     for refused in [proposal, change, second, same, back] {
         assert_eq!(cluster.rejection(refused), Some(Rejection::TransferUnderWay { to: n(2) }));
     }
+
     cluster.settle();
     assert_eq!(cluster.outcome(ticket), Some(Outcome::Transferred));
     cluster.run(HEARTBEAT);
@@ -75,12 +77,15 @@ fn thesis_3_10_nothing_is_taken_in_while_leadership_is_handed_over() {
 fn thesis_3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout() {
     let mut cluster = led_by_1(3);
     cluster.crash(n(2), 0);
+
     let ticket = cluster.transfer(n(1), n(2));
     cluster.run(Duration::from_millis(299));
     assert_eq!(cluster.outcome(ticket), None);
+
     cluster.run(Duration::from_millis(2));
     assert_eq!(cluster.rejection(ticket), Some(failed(1)));
-    // The leader goes on as before.
+
+    // The leader continues in the same term.
     let proposal = cluster.propose(n(1), &["after"])[0];
     cluster.settle();
     assert!(cluster.is_committed(proposal));
@@ -88,7 +93,7 @@ fn thesis_3_10_a_transfer_that_comes_to_nothing_ends_after_an_election_timeout()
 }
 
 #[test]
-fn a_transfer_ends_at_once_when_its_target_declines() {
+fn a_transfer_ends_immediately_when_its_target_declines() {
     let mut cluster = led_by_1(3);
     let term = cluster.status(n(1)).term.get();
     let ticket = cluster.transfer(n(1), n(2));
@@ -114,11 +119,13 @@ fn leadership_goes_to_voters_only_and_from_the_leader_only() {
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.settle();
+
     let to = |cluster: &mut Cluster, from, to| {
         let ticket = cluster.transfer(n(from), n(to));
         cluster.outcome(ticket)
     };
     let unknown = |id| Some(Outcome::Rejected(Rejection::UnknownMember { node: n(id) }));
+
     assert_eq!(to(&mut cluster, 1, 4), unknown(4), "a learner");
     assert_eq!(to(&mut cluster, 1, 9), unknown(9), "a stranger");
     assert_eq!(to(&mut cluster, 1, 1), Some(Outcome::Transferred), "it leads already");
@@ -132,9 +139,11 @@ fn a_node_that_is_just_being_made_a_voter_takes_over_only_with_the_entry_that_ma
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.run(HEARTBEAT);
+
     let change = cluster.change(n(1), ConfigChange::Promote(n(4)));
     let ticket = cluster.transfer(n(1), n(4));
     assert!(!says(&cluster, 1, 4, "TimeoutNow"));
+
     cluster.settle();
     assert_eq!(cluster.outcome(ticket), Some(Outcome::Transferred));
     assert_eq!(cluster.leader(), Some(n(4)));
@@ -143,15 +152,17 @@ fn a_node_that_is_just_being_made_a_voter_takes_over_only_with_the_entry_that_ma
 }
 
 #[test]
-fn a_transfer_fails_at_once_when_the_target_loses_its_vote() {
+fn a_transfer_fails_immediately_when_the_target_loses_its_vote() {
     let mut cluster = Cluster::with_joining(3, 1);
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.run(HEARTBEAT);
     cluster.isolate(n(3));
+
     let voters = ids(&[1, 2, 4]);
     cluster.change(n(1), ConfigChange::Replace { voters, learners: ids(&[]) });
     let ticket = cluster.transfer(n(1), n(3));
+
     cluster.settle();
     assert_eq!(cluster.rejection(ticket), Some(failed(1)), "the joint configuration was left");
 }
@@ -164,9 +175,11 @@ fn a_leader_that_leaves_asks_the_node_that_it_was_told_to_ask() {
     cluster.elect(n(1));
     cluster.change(n(1), ConfigChange::AddLearner(n(4)));
     cluster.run(HEARTBEAT);
+
     let voters = ids(&[2, 3, 4]);
     cluster.change(n(1), ConfigChange::Replace { voters, learners: ids(&[1]) });
     let ticket = cluster.transfer(n(1), n(2));
+
     // The joint configuration is committed, and left, before n2 confirms that it has it.
     cluster.deliver_kind("Append");
     cluster.persist_everywhere();
@@ -175,12 +188,14 @@ fn a_leader_that_leaves_asks_the_node_that_it_was_told_to_ask() {
     }
     assert!(!cluster.members(n(1)).is_voter(n(1)), "n1 is leaving");
     assert!(!says(&cluster, 1, 2, "TimeoutNow"), "n2 lacks the latest entry");
+
     cluster.deliver_kind("Append");
     cluster.persist_everywhere();
     cluster.deliver_kind("Appended");
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
     let asked: Vec<_> = (2..=4).filter(|id| says(&cluster, 1, *id, "TimeoutNow")).collect();
     assert_eq!(asked, [2]);
+
     cluster.settle();
     assert_eq!(cluster.leader(), Some(n(2)));
     assert_eq!(cluster.outcome(ticket), Some(Outcome::Transferred));
@@ -207,23 +222,26 @@ fn a_transfer_ends_when_another_node_is_elected() {
     assert_eq!(cluster.rejection(ticket), Some(failed(3)));
 }
 
-/// A hand-over that was under way when its leader was deposed lived on: elected again before its
-/// time was up, the leader refused proposals and pushed the target to campaign once more.
+/// A transfer in progress survived the end of its leader's term. If the leader was elected again
+/// before the timeout, it rejected proposals and told the target to campaign once more.
 #[test]
 fn a_transfer_does_not_outlive_its_term() {
     let mut cluster = led_by_1(3);
     cluster.crash(n(2), 0);
     let ticket = cluster.transfer(n(1), n(2));
+
     // n3 enters term 2, and loses: n1 is elected again in term 3, within the same timeout.
     let body = Body::HeartbeatReply { round: 0 };
     cluster.receive(message(3, 1, 2, body));
     assert_eq!((cluster.leader(), cluster.outcome(ticket)), (None, None));
+
     cluster.campaign(n(1));
     cluster.receive(message(3, 1, 3, Body::PreVoteReply { granted: true }));
     cluster.persist(n(1), usize::MAX);
     cluster.receive(message(3, 1, 3, Body::VoteReply { granted: true }));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader);
     assert_eq!(cluster.rejection(ticket), Some(failed(1)));
+
     let proposal = cluster.propose(n(1), &["x"])[0];
     assert_eq!(cluster.outcome(proposal), None, "it is taken in");
 }
@@ -235,8 +253,10 @@ fn a_transfer_whose_target_dies_while_it_campaigns_is_rejected_in_the_end() {
     cluster.deliver_kind("TimeoutNow");
     cluster.persist(n(2), usize::MAX);
     cluster.deliver_kind("TransferVote");
+
     cluster.crash(n(2), 0);
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
+
     cluster.run(ELECTION_TIMEOUT_MAX);
     let why = cluster.rejection(ticket);
     assert!(matches!(why, Some(Rejection::TransferFailed { .. })), "{why:?}");
@@ -245,18 +265,21 @@ fn a_transfer_whose_target_dies_while_it_campaigns_is_rejected_in_the_end() {
 }
 
 #[test]
-fn the_word_to_take_over_counts_only_from_the_leader_and_only_as_long_as_it_is_true() {
+fn timeout_now_counts_only_from_the_leader_and_only_as_long_as_it_is_true() {
     let mut cluster = led_by_1(3);
     let last = cluster.status(n(2)).last;
+
     // From a node that does not lead, in this term and from an old one.
     cluster.receive(message(3, 2, 1, Body::TimeoutNow { last }));
     cluster.receive(message(3, 2, 0, Body::TimeoutNow { last }));
     cluster.receive(message(9, 2, 1, Body::TimeoutNow { last }));
     assert_eq!(cluster.status(n(2)).role, RoleKind::Follower);
     assert_eq!(cluster.status(n(2)).dropped_messages, 2, "both claim to lead the term of n1");
+
     // To the leader itself.
     cluster.receive(message(2, 1, 1, Body::TimeoutNow { last }));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader);
+
     // From the leader, of a transfer that it gave up since.
     let ticket = cluster.transfer(n(1), n(2));
     let late = cluster.network.take((n(1), n(2)), 0).expect("the word");
@@ -264,6 +287,7 @@ fn the_word_to_take_over_counts_only_from_the_leader_and_only_as_long_as_it_is_t
     cluster.isolate(n(2));
     cluster.run(ELECTION_TIMEOUT_MAX);
     assert_eq!(cluster.rejection(ticket), Some(failed(1)));
+
     cluster.heal();
     cluster.propose(n(1), &["a"]);
     cluster.run(HEARTBEAT);
@@ -274,7 +298,7 @@ fn the_word_to_take_over_counts_only_from_the_leader_and_only_as_long_as_it_is_t
 }
 
 #[test]
-fn the_word_to_take_over_twice_makes_one_campaign() {
+fn timeout_now_twice_makes_one_campaign() {
     let mut cluster = led_by_1(3);
     cluster.transfer(n(1), n(2));
     cluster.network.duplicate((n(1), n(2)), 0);
@@ -300,6 +324,7 @@ fn a_vote_on_behalf_of_the_leader_needs_the_whole_log_like_any_other() {
 fn proposals_under_load_are_each_answered_once_through_ten_transfers() {
     let mut cluster = led_by_1(3);
     let mut tickets = Vec::new();
+
     for round in 0..10_u64 {
         let leader = cluster.leader().expect("a leader");
         let to = n(1 + leader.get() % 3);
@@ -311,29 +336,34 @@ fn proposals_under_load_are_each_answered_once_through_ten_transfers() {
                 tickets.push(cluster.transfer(leader, to));
             }
         }
+
         cluster.settle();
         assert_eq!(cluster.leader(), Some(to));
         cluster.run(HEARTBEAT);
     }
+
     assert!(tickets.iter().all(|ticket| cluster.outcome(*ticket).is_some()));
     assert_eq!(cluster.oracle.leaders().len(), 11);
 }
 
-/// Whoever hands over must not serve reads from memory: its successor may be at work already.
+/// During a transfer, a leader must not serve reads unconfirmed: its successor may lead already.
 #[test]
 fn a_read_while_leadership_is_handed_over_is_not_of_the_past() {
     let mut cluster = led_by_1(3);
     let ticket = cluster.transfer(n(1), n(2));
     cluster.deliver_kind("TimeoutNow");
+
     cluster.isolate(n(1));
     cluster.settle_among(&[n(2), n(3)]);
     cluster.propose(n(2), &["x"]);
     cluster.settle_among(&[n(2), n(3)]);
     assert_eq!((cluster.leader(), cluster.oracle.commit()), (Some(n(2)), Index::new(3)));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader, "it does not know yet");
+
     let read = cluster.read(n(1));
     cluster.settle();
     assert_eq!(cluster.outcome(read), None);
+
     cluster.heal();
     cluster.run(2 * HEARTBEAT);
     assert_eq!(cluster.outcome(ticket), Some(Outcome::Transferred));
@@ -350,35 +380,40 @@ fn a_node_campaigns_when_told_to_and_others_still_prefer_a_leader_that_works() {
     cluster.run(HEARTBEAT);
     assert_eq!(cluster.leader(), Some(n(1)), "the others hear from it");
     assert_eq!(cluster.status(n(2)).leader, Some(n(1)));
+
     cluster.crash(n(1), 0);
     cluster.now = cluster.now + Duration::from_millis(150);
     cluster.campaign(n(2));
     cluster.settle();
     assert_eq!(cluster.leader(), Some(n(2)), "sooner than its own timeout");
+
     cluster.campaign(n(2));
     assert_eq!(cluster.status(n(2)).role, RoleKind::Leader, "a leader ignores it");
 }
 
 // Slow disks
 
-/// A leader whose own disk stands still can go on committing with the disks of the others, but it
-/// applies nothing, and answers nobody.
+/// A leader whose own disk stalls can still commit with the disks of the others, but it applies
+/// nothing, and so responds to no client.
 #[test]
 fn a_leader_whose_disk_stands_still_gives_way_to_one_that_has_everything() {
     let mut cluster = led_by_1(3);
     let others = [n(2), n(3)];
     cluster.propose(n(1), &["a"]);
+
     let end = cluster.now + ELECTION_TIMEOUT_MAX + 2 * HEARTBEAT;
     while cluster.now < end {
         cluster.now = cluster.now + HEARTBEAT;
         cluster.wake_due();
         settle_with_disks(&mut cluster, [0, usize::MAX, usize::MAX]);
     }
+
     let leader = cluster.leader().expect("one of the others");
     assert!(others.contains(&leader), "{leader}");
     assert_eq!(cluster.marks["disk stalled"], 1);
     assert_eq!(cluster.marks["asked to lead"], 1, "it was asked, and did not wait");
-    // They work; n1 does not stand for election, however long it takes.
+
+    // The others serve, and n1 does not campaign for as long as its disk stalls.
     let ticket = cluster.propose(leader, &["b"])[0];
     for _ in 0..100 {
         cluster.now = cluster.now + HEARTBEAT;
@@ -387,9 +422,11 @@ fn a_leader_whose_disk_stands_still_gives_way_to_one_that_has_everything() {
     }
     assert!(cluster.is_committed(ticket));
     assert_eq!(cluster.oracle.leaders().len(), 2, "no election storm");
+
     cluster.campaign(n(1));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
-    // Its disk is back, and it with it.
+
+    // Once its disk works again, n1 catches up and can lead.
     cluster.run(SECOND);
     assert_eq!(cluster.status(n(1)).commit, cluster.status(leader).commit);
     let back = cluster.transfer(leader, n(1));
@@ -401,7 +438,7 @@ fn a_leader_whose_disk_stands_still_gives_way_to_one_that_has_everything() {
 /// the disk for longer than an election timeout. But the disk wrote all the time, and that of the
 /// next leader had as much to do.
 #[test]
-fn a_leader_whose_disk_has_much_to_do_goes_on_leading() {
+fn a_leader_whose_disk_has_much_to_do_continues_leading() {
     let mut cluster = led_by_1(3);
     let tickets: Vec<_> = (0..20).map(|_| cluster.propose(n(1), &["a"])[0]).collect();
     let began_at = cluster.now;
@@ -415,11 +452,12 @@ fn a_leader_whose_disk_has_much_to_do_goes_on_leading() {
     assert!(!cluster.marks.contains_key("disk stalled"));
 }
 
-/// A disk that always does something, but a tenth of what those of the others do, falls behind for
-/// ever; and what is not durable on the leader is not answered.
+/// A disk that makes progress at a tenth of the others' speed falls ever further behind. A client
+/// gets no response until its entry is durable on the leader.
 #[test]
 fn a_leader_whose_disk_falls_behind_the_others_gives_way() {
     let mut cluster = led_by_1(3);
+
     let mut beats = 0;
     while cluster.leader() == Some(n(1)) {
         assert!(beats < 100, "it gives way some day");
@@ -431,13 +469,14 @@ fn a_leader_whose_disk_falls_behind_the_others_gives_way() {
         settle_with_disks(&mut cluster, [1, usize::MAX, usize::MAX]);
         beats += 1;
     }
+
     assert!(beats * HEARTBEAT > 4 * ELECTION_TIMEOUT_MAX, "not at once");
     assert_eq!(cluster.marks["disk stalled"], 1);
 }
 
-/// With a thousand requests of 64 KiB under way, on disks that had half a second to do, a leader
-/// was once behind the others for a little more than an election timeout, and gave up. It would
-/// have caught up, and who came next had as much to do.
+/// With a thousand requests of 64 KiB in flight, every disk had a backlog of half a second. A
+/// leader lagged for a little more than an election timeout, and stepped down. It would have caught
+/// up, and its successor had the same backlog.
 #[test]
 fn a_leader_whose_disk_catches_up_with_the_others_goes_on_leading() {
     let mut cluster = led_by_1(3);
@@ -446,6 +485,7 @@ fn a_leader_whose_disk_catches_up_with_the_others_goes_on_leading() {
         cluster.propose(n(1), &["a"]);
     }
     let last = cluster.status(n(1)).last.index;
+
     while cluster.status(n(1)).durable < last {
         cluster.now = cluster.now + HEARTBEAT;
         cluster.wake_due();
@@ -453,6 +493,7 @@ fn a_leader_whose_disk_catches_up_with_the_others_goes_on_leading() {
         assert_eq!(cluster.status(n(1)).commit, last, "the others do without it");
         assert_eq!(cluster.leader(), Some(n(1)));
     }
+
     let waited = cluster.now.since(began_at);
     assert!(waited > 2 * ELECTION_TIMEOUT_MAX, "{waited:?}");
     assert!(waited < 4 * ELECTION_TIMEOUT_MAX, "{waited:?}");
@@ -461,7 +502,7 @@ fn a_leader_whose_disk_catches_up_with_the_others_goes_on_leading() {
 
 /// The patience with its disk was a product of this, and overflowed.
 #[test]
-fn a_leader_that_never_loses_patience_with_its_disk_goes_on_leading() {
+fn a_leader_that_never_loses_patience_with_its_disk_continues_leading() {
     let mut cluster = Cluster::configured(1, |config: &mut Config| {
         config.election_timeout_max = Duration::MAX;
     });
@@ -488,14 +529,16 @@ fn settle_with_disks(cluster: &mut Cluster, mut writes: [usize; 3]) {
 }
 
 #[test]
-fn a_target_whose_disk_stands_still_does_not_take_over() {
+fn a_target_whose_disk_stalls_does_not_take_over() {
     let mut cluster = led_by_1(3);
     cluster.propose(n(1), &["a"]);
     cluster.settle();
+
     // A later write of n2 hangs: its vote in a term that came to nothing.
     let body = Body::HeartbeatReply { round: 0 };
     cluster.receive(message(3, 2, 2, body));
     cluster.now = cluster.now + Duration::from_millis(301);
+
     let last = cluster.status(n(2)).last;
     cluster.receive(message(1, 2, 2, Body::TimeoutNow { last }));
     assert_eq!(cluster.status(n(2)).role, RoleKind::Follower);
@@ -503,7 +546,7 @@ fn a_target_whose_disk_stands_still_does_not_take_over() {
 }
 
 #[test]
-fn a_single_voter_with_a_slow_disk_goes_on() {
+fn a_single_voter_with_a_slow_disk_continues() {
     let mut cluster = Cluster::new(1);
     cluster.run(Duration::from_millis(10));
     let ticket = cluster.propose(n(1), &["x"])[0];

@@ -21,6 +21,7 @@ fn response_of(own: u64) -> (String, Response) {
     roster.applied = Position { term: Term::new(1), index: Index::new(10) };
     roster.timeline = Some(1);
     roster.is_voter = Some(true);
+
     for id in (1..=3).filter(|id| *id != own) {
         let mut peer = RosterPeer::new(NodeId::new(id), vec![address(id)]);
         peer.was_met = true;
@@ -28,6 +29,7 @@ fn response_of(own: u64) -> (String, Response) {
         peer.directory = Some(DirectoryId::new(id));
         roster.peers.push(peer);
     }
+
     let mut learner = RosterPeer::new(NodeId::new(4), Vec::new());
     learner.is_voter = Some(false);
     roster.peers.push(learner);
@@ -252,7 +254,7 @@ fn the_record_of_a_recovery_counts_only_for_its_own_cluster() {
 }
 
 #[test]
-fn a_founder_yields_only_if_the_member_with_a_majority_expects_it_at_its_address() {
+fn an_initial_member_yields_only_if_the_member_with_a_majority_expects_it_at_its_address() {
     for (expected_at, yields) in [(3, true), (9, false)] {
         let mut with_majority = roster_of(2);
         with_majority.peers[0].is_connected = true;

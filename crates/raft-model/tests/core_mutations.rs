@@ -3,15 +3,17 @@
 
 use raft_model::{ClusterModel, Limits, Rule, Scenario, explore};
 
-/// A node whose log is damaged, in a cluster whose members may change: with the mistake, a leader
-/// lacks what was committed; without it, none does among as many states.
+/// Damages one log in the scenario `name`. With the mutation, some leader must lack a committed
+/// entry. Without it, none may within as many states.
 fn loses_what_was_committed(mutation: &'static str, name: &str) {
     let mut scenario = Scenario::named(name).expect("a scenario of this name");
-    (scenario.budget.crashes, scenario.budget.damages) = (0, 1);
+    scenario.budget.crashes = 0;
+    scenario.budget.damages = 1;
     if scenario.nodes > 2 && !scenario.changes.is_empty() {
         // The entries that leaders make by themselves are enough to lose.
         scenario.budget.proposals = 0;
     }
+
     let model = || ClusterModel::with(scenario.clone(), None, vec![Rule::LeadersAreComplete]);
     let limits = Limits { states: Some(20_000_000), ..Limits::default() };
     let report = explore(model().with_core_mutation(mutation), limits);
@@ -19,6 +21,7 @@ fn loses_what_was_committed(mutation: &'static str, name: &str) {
     let (rule, transcript) = report.counterexample.expect("it is found");
     assert_eq!(rule, Rule::LeadersAreComplete);
     println!("{transcript}");
+
     let limits = Limits { states: Some(report.states.max(1)), ..limits };
     assert!(explore(model(), limits).counterexample.is_none());
 }
@@ -43,20 +46,21 @@ fn a_leader_that_is_left_alone_commits_in_a_new_term() {
     loses_what_was_committed("alone-in-old-term", "part");
 }
 
-/// Figure 8 of the paper, found by nobody who knew it. Three more terms are enough for it: one
-/// whose leader is cut off, one that commits by counting, and one that overwrites. (As long as an
-/// append carries all entries there are, an old one never gets counted without a new one.) This
-/// takes minutes.
+/// The search rediscovers Figure 8 of the Raft paper. That takes three more terms: one whose leader
+/// is cut off, one that commits by counting, and one that overwrites. Appends must be small, or an
+/// old entry would never be replicated without a new one. This takes minutes.
 #[test]
 fn an_entry_of_an_earlier_term_that_is_committed_by_counting_is_lost() {
     let mut scenario = Scenario::named("replication").expect("a scenario of this name");
     scenario.max_term = 4;
     scenario.has_small_appends = true;
     scenario.budget.crashes = 0;
+
     let model = ClusterModel::with(scenario, None, vec![Rule::LeadersAreComplete]);
     let limits = Limits { states: Some(100_000_000), ..Limits::default() };
     let report = explore(model.with_core_mutation("old-term-commit"), limits);
     println!("{} states, met {} times", report.unique_states, report.states);
+
     let (rule, transcript) = report.counterexample.expect("it is found");
     assert_eq!(rule, Rule::LeadersAreComplete);
     println!("{transcript}");

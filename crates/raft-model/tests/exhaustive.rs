@@ -72,9 +72,10 @@ fn one_of_two_logs_is_damaged() {
 
 /// The end of the log that is lost may be where the other node was removed.
 #[test]
-fn one_of_two_nodes_goes_on_alone_and_its_log_is_damaged() {
+fn one_of_two_nodes_continues_alone_and_its_log_is_damaged() {
     let mut scenario = scenario("part");
-    (scenario.budget.crashes, scenario.budget.damages) = (0, 1);
+    scenario.budget.crashes = 0;
+    scenario.budget.damages = 1;
     check(scenario);
 }
 
@@ -82,7 +83,9 @@ fn one_of_two_nodes_goes_on_alone_and_its_log_is_damaged() {
 #[test]
 fn one_of_two_disks_is_rolled_back() {
     let mut scenario = scenario("rollback");
-    (scenario.nodes, scenario.founders, scenario.alike) = (2, 2, 0..0);
+    scenario.nodes = 2;
+    scenario.founders = 2;
+    scenario.alike = 0..0;
     scenario.budget.crashes = 1;
     check(scenario);
 }
@@ -90,7 +93,8 @@ fn one_of_two_disks_is_rolled_back() {
 #[test]
 fn a_voter_is_removed_and_a_disk_is_rolled_back() {
     let mut scenario = scenario("remove");
-    (scenario.budget.proposals, scenario.budget.rollbacks) = (0, 1);
+    scenario.budget.proposals = 0;
+    scenario.budget.rollbacks = 1;
     check(without_crashes(scenario));
 }
 
@@ -140,7 +144,8 @@ fn two_nodes_become_three() {
 #[test]
 fn one_of_two_nodes_gives_its_vote_to_a_third() {
     let mut scenario = scenario("swap");
-    (scenario.budget.proposals, scenario.budget.step_downs) = (0, 1);
+    scenario.budget.proposals = 0;
+    scenario.budget.step_downs = 1;
     check(without_crashes(scenario));
 }
 

@@ -7,11 +7,12 @@ fn scenario(name: &str) -> Scenario {
     Scenario::named(name).expect("a scenario of this name")
 }
 
-/// With an eye on this rule alone, a course of events is found that breaks it; and without the
-/// mistake, there is none among as many states.
+/// Checks that the search finds a violation of `rule` with the mutation, and none within as many
+/// states without it.
 fn finds(mutation: DriverMutation, rule: Rule, scenario: &Scenario) {
     let model = |mutation| ClusterModel::with(scenario.clone(), mutation, vec![rule]);
     let limits = Limits { states: Some(1_000_000), is_breadth_first: true, ..Limits::default() };
+
     let report = explore(model(Some(mutation)), limits);
     let Some((broken, transcript)) = report.counterexample else {
         panic!("{mutation:?}: nothing found in {} states", report.unique_states);
@@ -19,6 +20,7 @@ fn finds(mutation: DriverMutation, rule: Rule, scenario: &Scenario) {
     assert_eq!(broken, rule);
     assert!(transcript.lines().count() > 3, "{transcript}");
     println!("{mutation:?}: found after {} states", report.unique_states);
+
     let limits = Limits { states: Some(report.states.max(1)), ..limits };
     assert!(explore(model(None), limits).counterexample.is_none());
 }

@@ -19,7 +19,7 @@ fn wait_refused(node: &Node, code: RefusalCode) -> NodeId {
 }
 
 #[test]
-fn a_peer_that_called_too_early_is_refused_and_is_connected_once_it_is_added() {
+fn a_peer_that_called_too_early_is_rejected_and_is_connected_once_it_is_added() {
     let (first, at_1) = listener();
     let (second, at_2) = listener();
     let one = Node::start_on(first, config(1, &[]));
@@ -129,7 +129,7 @@ fn a_peer_that_moved_is_called_at_its_new_address_and_its_own_connection_stays()
 }
 
 #[test]
-fn a_new_address_ends_the_attempt_at_one_that_does_not_answer() {
+fn a_new_address_ends_the_attempt_at_one_that_does_not_respond() {
     let (silent, at_silent) = listener();
     let (played, address) = listener();
     let mut patient = config(1, &[(2, at_silent)]);

@@ -49,7 +49,7 @@ fn commands_of_every_size_arrive_as_they_were() {
 }
 
 #[test]
-fn many_messages_at_once_keep_to_a_small_frame_limit() {
+fn many_queued_messages_keep_to_a_small_frame_limit() {
     let (one, two) = pair(|config| config.limits.max_frame_bytes = 1024);
     for index in 1..=500 {
         one.network.send(append(1, 2, index, vec![7; 400]));
@@ -206,6 +206,7 @@ fn no_event_is_reported_after_the_shutdown() {
     let is_over = Arc::new(AtomicBool::new(false));
     let told = Arc::new(AtomicU64::new(0));
     let told_late = Arc::new(AtomicBool::new(false));
+
     let one = Network::start_on(first, config(1, &[(2, at_2)]), {
         let is_over = is_over.clone();
         let told = told.clone();

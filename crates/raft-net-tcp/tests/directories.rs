@@ -74,7 +74,7 @@ fn peers(met: &[(u64, u64)]) -> Peers {
 }
 
 #[test]
-fn a_node_saves_the_directory_of_a_peer_before_it_answers() {
+fn a_node_saves_the_directory_of_a_peer_before_it_responds() {
     let (one, dir, _played) = node_one();
     assert!(!dir.path().join(PEERS_FILE).exists());
 
@@ -83,7 +83,7 @@ fn a_node_saves_the_directory_of_a_peer_before_it_answers() {
 }
 
 #[test]
-fn a_caller_with_another_directory_is_refused_and_the_known_one_stays_connected() {
+fn a_caller_with_another_directory_is_rejected_and_the_known_one_stays_connected() {
     let (one, dir, _played) = node_one();
     let mut first = assert_admitted(&one, MESSAGES, FIRST, false);
     let _snapshot = assert_admitted(&one, SNAPSHOT, FIRST, false);
@@ -109,7 +109,7 @@ fn known_directories_survive_a_restart() {
 
 /// The old directory may return, on a machine that was believed to be lost.
 #[test]
-fn a_rejoining_directory_replaces_the_earlier_one_which_is_refused_afterwards() {
+fn a_rejoining_directory_replaces_the_earlier_one_which_is_rejected_afterwards() {
     let (one, dir, _played) = node_one();
     let mut first = assert_admitted(&one, MESSAGES, FIRST, false);
 
@@ -233,7 +233,7 @@ fn a_node_sends_its_directory_to_dialled_peers_and_to_callers() {
 
 /// The program that uses the network has to stop then, and must not miss the event.
 #[test]
-fn every_refusal_because_of_the_directory_is_reported() {
+fn every_rejection_because_of_the_directory_is_reported() {
     let (one, _folder, played) = node_one();
     for _ in 0..3 {
         let (mut other, _) = FakePeer::receive_hello(&played);
@@ -274,7 +274,7 @@ fn a_peer_without_a_directory_is_accepted_and_the_known_one_is_kept() {
 }
 
 #[test]
-fn a_peer_is_refused_if_its_directory_cannot_be_saved() {
+fn a_peer_is_rejected_if_its_directory_cannot_be_saved() {
     let (one, dir, _played) = node_one();
     let moved = dir.path().with_extension("moved");
     std::fs::rename(dir.path(), &moved).unwrap();
@@ -298,7 +298,7 @@ fn refused_with(bytes: &[u8]) -> StartError {
 }
 
 #[test]
-fn a_damaged_peers_file_and_that_of_another_directory_are_refused() {
+fn a_damaged_peers_file_and_that_of_another_directory_are_rejected() {
     let good = peers_file::encode(&peers(&[(2, FIRST)]));
     let mut flipped = good.clone();
     flipped[30] ^= 1;

@@ -116,7 +116,7 @@ fn an_unknown_caller_that_knows_no_more_was_removed_and_finds_that_out() {
 }
 
 #[test]
-fn a_founder_gives_way_only_to_a_majority_that_misses_it() {
+fn an_initial_member_gives_way_only_to_a_majority_that_misses_it() {
     let [(one, at_one), (two, at_two), (three, at_three)] = [(); 3].map(|()| listener());
     let lost = start_on(one, 1, &[(2, at_two), (3, at_three)], 7, 100);
     let survivor = start_on(two, 2, &[(1, at_one), (3, at_three)], 7, 100);

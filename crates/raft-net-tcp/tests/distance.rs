@@ -54,7 +54,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream) {
 /// A pong may take longer than the silence timeout. If it counted as missing, two distant nodes
 /// would connect and disconnect forever.
 #[test]
-fn a_peer_that_answers_late_stays_connected_and_its_round_trip_is_reported() {
+fn a_peer_that_responds_late_stays_connected_and_its_round_trip_is_reported() {
     let (first, at_1) = listener();
     let (second, at_2) = listener();
     let start = |listener, mut config: raft_net_tcp::Config| {
@@ -79,7 +79,7 @@ fn a_peer_that_answers_late_stays_connected_and_its_round_trip_is_reported() {
 /// The shutdown must not wait for a connection attempt to time out.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's listen queue")]
-fn a_network_that_connects_to_a_silent_host_shuts_down_at_once() {
+fn a_network_that_connects_to_a_silent_host_shuts_down_immediately() {
     let (listener, address) = listener();
     let _queue = fill_queue(&listener, address);
     let mut config = config(1, &[(2, address)]);

@@ -145,7 +145,7 @@ fn golden_append_without_entries() {
 }
 
 #[test]
-fn golden_answers_and_heartbeats() {
+fn golden_responses_and_heartbeats() {
     let matched = Index::new(0x1122_3344_5566_7788);
     check_golden(Body::Appended { matched }, "05000000 8877665544332211");
     check_golden(
@@ -261,7 +261,7 @@ fn the_limits_on_entries_and_messages_are_exact() {
 }
 
 #[test]
-fn a_valid_frame_beyond_the_limits_is_refused() {
+fn a_valid_frame_beyond_the_limits_is_rejected() {
     let small = message(Body::ReadIndex { id: 1, mode: ReadMode::Confirmed });
     let mut body = body_of(&vec![small; MAX_MESSAGES_PER_FRAME]);
     let one = body_of(&[message(Body::ReadIndex { id: 1, mode: ReadMode::Confirmed })]);
@@ -273,7 +273,7 @@ fn a_valid_frame_beyond_the_limits_is_refused() {
 }
 
 #[test]
-fn missing_and_additional_bytes_of_commands_are_refused() {
+fn missing_and_additional_bytes_of_commands_are_rejected() {
     let entry = Entry { at: at(3, 1), payload: Payload::Command(b"abc".into()) };
     let body = body_of(&[append(at(0, 0), vec![entry])]);
 
@@ -295,7 +295,7 @@ fn a_command_that_announces_4_gib_takes_no_memory() {
 }
 
 #[test]
-fn unsorted_members_and_overflowing_indexes_are_refused() {
+fn unsorted_members_and_overflowing_indexes_are_rejected() {
     let config = ClusterConfig::of_voters(ids(&[1, 2]));
     let entry = Entry { at: at(3, 1), payload: Payload::Config(Arc::new(config)) };
     let mut body = body_of(&[append(at(0, 0), vec![entry])]);
@@ -390,7 +390,7 @@ proptest! {
     }
 
     #[test]
-    fn every_prefix_of_a_body_is_refused(messages in vec(any_message(), 1..4)) {
+    fn every_prefix_of_a_body_is_rejected(messages in vec(any_message(), 1..4)) {
         let body = body_of(&messages);
         for length in 0..body.len() {
             prop_assert!(format::decode(&body[..length]).is_err());
@@ -398,7 +398,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_body_is_refused_or_is_the_only_encoding_of_other_messages(
+    fn a_damaged_body_is_rejected_or_is_the_only_encoding_of_other_messages(
         messages in vec(any_message(), 1..4),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {

@@ -23,7 +23,7 @@ fn refused(hello: &[u8]) -> (u32, String) {
 }
 
 #[test]
-fn a_node_of_another_cluster_is_refused() {
+fn a_node_of_another_cluster_is_rejected() {
     let (code, sentence) = refused(&hello(0xBAD, 2, 1));
     assert_eq!(code, 2);
     let expected = "n2 belongs to cluster 0xbad, but n1 to cluster 0xc1: start both with the \
@@ -32,7 +32,7 @@ fn a_node_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn a_call_for_another_node_is_refused() {
+fn a_call_for_another_node_is_rejected() {
     let (code, sentence) = refused(&hello(CLUSTER, 2, 3));
     assert_eq!(code, 3);
     let expected = "n2 tried to reach n3, but this is n1: correct the address of n3";
@@ -40,7 +40,7 @@ fn a_call_for_another_node_is_refused() {
 }
 
 #[test]
-fn an_unknown_node_is_refused() {
+fn an_unknown_node_is_rejected() {
     let (code, sentence) = refused(&hello(CLUSTER, 7, 1));
     assert_eq!(code, 4);
     let expected = "n7 is not a peer of n1: add it there, or correct its id";
@@ -48,7 +48,7 @@ fn an_unknown_node_is_refused() {
 }
 
 #[test]
-fn a_node_with_the_same_id_is_refused() {
+fn a_node_with_the_same_id_is_rejected() {
     let (code, sentence) = refused(&hello(CLUSTER, 1, 1));
     assert_eq!(code, 4);
     let expected = "both ends of the connection are n1: give each node its own id";
@@ -56,7 +56,7 @@ fn a_node_with_the_same_id_is_refused() {
 }
 
 #[test]
-fn an_unknown_version_is_refused_even_if_its_greeting_cannot_be_read() {
+fn an_unknown_version_is_rejected_even_if_its_greeting_cannot_be_read() {
     let (code, sentence) = refused(&frame((*b"raft-tcp", 4_u32, "who knows")));
     assert_eq!(code, 1);
     let expected = "the connecting node speaks version 4 of the Raft protocol, but this \
@@ -65,7 +65,7 @@ fn an_unknown_version_is_refused_even_if_its_greeting_cannot_be_read() {
 }
 
 #[test]
-fn an_invalid_greeting_is_refused() {
+fn an_invalid_greeting_is_rejected() {
     let directory = (Some(7_u64), false);
     let nonsense = [
         frame((*b"raft-tcp", VERSION, CLUSTER, 2_u64)),
@@ -155,7 +155,7 @@ fn a_node_of_an_earlier_version_is_dialled_again_in_that_version() {
 
 /// It is dialled once in each version, and not forever.
 #[test]
-fn a_node_that_refuses_every_version_is_reported() {
+fn a_node_that_rejects_every_version_is_reported() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
 
@@ -188,7 +188,7 @@ fn reported_refusal(reply: &[u8]) -> Refusal {
 }
 
 #[test]
-fn a_refusal_by_another_version_is_understood() {
+fn a_rejection_by_another_version_is_understood() {
     let told = reported_refusal(&refusal(9, 1, "run version 9"));
     assert_eq!((told.code, told.sentence), (RefusalCode::Version, "run version 9".into()));
     let told = reported_refusal(&refusal(1, 77, "the stars are wrong"));

@@ -79,11 +79,14 @@ fn with_faulty_peer() -> (Node, Node, FakePeer) {
 fn a_peer_that_sends_no_messages_is_closed() {
     let mut pong = Vec::new();
     format::encode_pong(&mut pong).expect("a pong");
+
     let mut damaged = Vec::new();
     format::encode_messages(&mut damaged, &[heartbeat(2, 1, 1)]).expect("a message");
     *damaged.last_mut().expect("a frame") ^= 1;
+
     let mut not_a_packet = Vec::new();
     write_frame(&mut not_a_packet, &77_u32, &[]).expect("a small frame");
+
     let mut too_much = Vec::new();
     let message = append(2, 1, 1, vec![0; 8 << 20]);
     format::encode_messages(&mut too_much, &[message]).expect("a message");
@@ -214,7 +217,7 @@ fn a_peer_that_does_not_read_blocks_no_other_and_its_queue_stays_bounded() {
 }
 
 #[test]
-fn a_dialled_stranger_is_disconnected_after_any_invalid_answer() {
+fn a_dialled_stranger_is_disconnected_after_any_invalid_response() {
     let replies: [&[u8]; 10] = [
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         &announcing_4_gib(),

@@ -105,7 +105,7 @@ fn every_introduction_is_reported_also_those_before_the_callback_was_set() {
 }
 
 #[test]
-fn a_peer_below_the_required_feature_level_is_refused_with_the_reason() {
+fn a_peer_below_the_required_feature_level_is_rejected_with_the_reason() {
     let (_nobody, address) = listener();
     let one = start(listener().0, config(1, &[(2, address)]), Introduction::new(3));
     let mut earlier = assert_admitted(&one, 0xB1, (1, None, 0x70, 3));
@@ -146,7 +146,7 @@ fn a_longer_profile_of_a_later_release_is_read() {
 }
 
 #[test]
-fn a_node_of_another_timeline_is_refused_and_not_saved() {
+fn a_node_of_another_timeline_is_rejected_and_not_saved() {
     let dir = TempDir::new().unwrap();
     let (_nobody, address) = listener();
     let one = node_one(dir.path(), address, Introduction::new(1).with_timeline(OURS));

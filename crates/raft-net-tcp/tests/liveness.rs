@@ -28,7 +28,7 @@ fn a_peer_that_accepts_and_then_neither_reads_nor_writes_is_disconnected() {
 }
 
 #[test]
-fn a_peer_that_never_answers_the_greeting_is_disconnected() {
+fn a_peer_that_never_responds_to_the_greeting_is_disconnected() {
     let (played, address) = listener();
     let mut config = config(1, &[(2, address)]);
     config.timing.handshake_timeout = Duration::from_millis(80);
@@ -101,7 +101,7 @@ fn every_ping_is_answered_on_the_same_connection() {
 }
 
 #[test]
-fn a_peer_that_answers_a_ping_with_something_else_is_disconnected() {
+fn a_peer_that_responds_to_a_ping_with_something_else_is_disconnected() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
     let mut odd = FakePeer::accept(&played);

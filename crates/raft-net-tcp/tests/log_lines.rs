@@ -49,7 +49,7 @@ impl Log for Lines {
 }
 
 #[test]
-fn a_refusal_is_logged_once_on_each_side() {
+fn a_rejection_is_logged_once_on_each_side() {
     let _alone = record();
     let (first, _) = listener();
     let (second, at_2) = listener();
@@ -79,7 +79,7 @@ fn a_refusal_is_logged_once_on_each_side() {
 
 /// Retrying cannot help here, and the node may stop, so the log must not say "still trying".
 #[test]
-fn a_refusal_because_of_the_directory_announces_no_other_attempt() {
+fn a_rejection_because_of_the_directory_announces_no_other_attempt() {
     let _alone = record();
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));

@@ -385,7 +385,7 @@ fn a_newer_snapshot_replaces_the_older_one() {
 }
 
 #[test]
-fn a_refused_snapshot_is_reported_with_the_reason_and_both_nodes_continue() {
+fn a_rejected_snapshot_is_reported_with_the_reason_and_both_nodes_continue() {
     let (one, two) = pair(|_| {});
     one.network.snapshots().send(snapshot(1, 2), numbers(1, 1));
     assert_eq!(outcome(&one), None, "nobody takes snapshots there");
@@ -548,7 +548,7 @@ fn a_receiver_that_waits_during_the_installation_learns_of_the_shutdown() {
 }
 
 #[test]
-fn a_snapshot_for_a_peer_that_moves_goes_on_at_the_new_address() {
+fn a_snapshot_for_a_peer_that_moves_continues_at_the_new_address() {
     let (one, before) = node_one(|_| {});
     let (after, at_after) = listener();
     one.network.snapshots().send(snapshot(1, 2), numbers(3, 50));
@@ -568,7 +568,7 @@ fn a_snapshot_for_a_peer_that_moves_goes_on_at_the_new_address() {
 }
 
 #[test]
-fn snapshots_from_and_to_a_removed_peer_end_at_once() {
+fn snapshots_from_and_to_a_removed_peer_end_immediately() {
     // The timeout for progress must not be what aborts the transfers.
     let (one, played) = node_one(|config| config.snapshots.patience = TIMEOUT * 4);
     let collected = collect(&one, || panic!("it is not whole"));

@@ -28,7 +28,8 @@ impl<const LEAKS: bool> TypedState for Tags<LEAKS> {
 
 fn check_tags<const LEAKS: bool>() -> Tally {
     let command = |random: &mut Rng| {
-        let (key, command) = (random.below(50).to_string(), (random.below(6), random.below(6)));
+        let key = random.below(50).to_string();
+        let command = (random.below(6), random.below(6));
         Typed::<Tags<LEAKS>>::encode(Some(&key), &command).unwrap()
     };
     check(0..10, || Typed::new(Tags::<LEAKS>::default()), command)

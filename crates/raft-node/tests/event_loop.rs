@@ -72,12 +72,14 @@ fn start() -> Running {
     let boot = Boot::new(ClusterConfig::of_voters([1, 2, 3].map(NodeId::new)));
     let raft = Raft::restore(config, boot, Time::ZERO).expect("a sound beginning");
     let replica = Replica::new(raft, Numbers, FOR_EVER, LogRetention { entries: 1, bytes: 1 });
+
     let (told, answers) = unbounded();
     let refused = told.clone();
     let timing = LoopTiming { idle_wait: FOR_EVER, is_paced: false };
     let (senders, inbox) = queues(timing);
     let event_loop =
         EventLoop::new(replica, inbox, Clock::start(), Answers(told), ProblemHandler::default());
+
     let the_loop = thread::spawn(move || {
         let (inbox, _) = event_loop.run();
         inbox.refuse_all(|requests| {
@@ -104,6 +106,7 @@ fn every_event_is_handled_exactly_once() {
     let running = start();
     let EventSenders { inside, clients, peers } = &running.senders;
     let mut answered: HashMap<(u64, u64), u32> = HashMap::new();
+
     thread::scope(|scope| {
         for (client, way) in (0..).zip([inside, clients, peers, clients]) {
             scope.spawn(move || {
@@ -112,12 +115,14 @@ fn every_event_is_handled_exactly_once() {
                 }
             });
         }
+
         for _ in 0..4 * ASKED_BY_EACH {
             let (waiter, error) = running.answers.recv_timeout(TIMEOUT).expect("an answer");
             assert_eq!(error, None);
             *answered.entry(waiter).or_default() += 1;
         }
     });
+
     assert_eq!(answered.len() as u64, 4 * ASKED_BY_EACH);
     assert!(answered.values().all(|times| *times == 1));
 }
@@ -143,7 +148,7 @@ fn the_requests_of_a_client_are_answered_in_their_order() {
 }
 
 #[test]
-fn a_loop_that_has_stopped_refuses_what_still_arrives() {
+fn a_loop_that_has_stopped_rejects_what_still_arrives() {
     let Running { senders, the_loop, answers } = start();
     let EventSenders { inside, clients, peers } = senders;
     inside.send(Event::Stop).expect("it runs");

@@ -117,15 +117,18 @@ fn trial(name: &str, test: fn()) -> Trial {
 fn a_ledger_moves_no_money_twice() {
     const TRANSFERS: usize = 40;
     assert!(include_str!("../examples/ledger.rs").lines().count() < 120);
+
     let dir = tempfile::tempdir().expect("a directory for tests");
     let port = free_ports();
     let start = |id| Process::start(("LEDGER_PORT", port), id, dir.path(), false);
     let mut nodes: Vec<Process> = (1..=3).map(start).collect();
     assert_eq!(ask(&mut nodes, "seed bank alice 1000"), "Paid { left: -1000 }");
+
     let line = |number: usize| format!("t{number} alice bob 1");
     let receipt = |number: usize| format!("Paid {{ left: {} }}", 999 - number);
     for round in 0..3 {
         let numbers = round * TRANSFERS..(round + 1) * TRANSFERS;
+
         // The node is killed amid these transfers, and nobody learns which it has finished.
         let mut victim = nodes.remove(0);
         assert_eq!(
@@ -135,13 +138,16 @@ fn a_ledger_moves_no_money_twice() {
         numbers.clone().for_each(|number| victim.send(&line(number)));
         victim.answers.nth(TRANSFERS / 4);
         drop(victim);
+
         for number in numbers {
-            // Leader or follower, each of the others takes it.
+            // Both remaining nodes accept the retry, whether they lead or follow.
             let node = std::slice::from_mut(&mut nodes[number % 2]);
             assert_eq!(ask(node, &line(number)), receipt(number));
         }
         nodes.push(start(round + 1));
     }
+
+    // The results survive a restart of all nodes.
     nodes.clear();
     nodes.extend((1..=3).map(start));
     for node in nodes.chunks_mut(1) {
@@ -155,11 +161,13 @@ fn a_ledger_is_upgraded_and_rolled_back_under_load() {
     const OLD: &str = "LEDGER_PORT";
     const NEW: &str = "LEDGER_V2";
     const TRANSFERS: usize = 100;
+
     let dir = tempfile::tempdir().expect("a directory for tests");
     let port = free_ports();
     let start = |version, id| Process::start((version, port), id, dir.path(), false);
     let mut nodes: Vec<Process> = (1..=3).map(|id| start(OLD, id)).collect();
     assert_eq!(ask(&mut nodes, "seed bank alice 10000"), "Paid { left: -10000 }");
+
     let steps = [(1, NEW), (2, NEW), (2, OLD), (1, OLD), (3, NEW), (1, NEW), (2, NEW)];
     for (step, (id, version)) in steps.into_iter().enumerate() {
         // All nodes work through the same transfers while one of them is replaced.
@@ -169,11 +177,13 @@ fn a_ledger_is_upgraded_and_rolled_back_under_load() {
                 node.send(line);
             }
         }
+
         nodes[id - 1].answers.nth(TRANSFERS / 4);
         drop(nodes.remove(id - 1));
         let mut replaced = start(version, id);
         let receipts: Vec<_> =
             lines.iter().map(|line| ask(std::slice::from_mut(&mut replaced), line)).collect();
+
         for node in &mut nodes {
             for (receipt, other) in receipts.iter().zip(&mut node.answers) {
                 let other = other.expect("it is text");
@@ -181,6 +191,8 @@ fn a_ledger_is_upgraded_and_rolled_back_under_load() {
                 assert!(other == *receipt || is_unknown, "{other}, and not {receipt}");
             }
         }
+
+        // The new commands are rejected until the last node is upgraded.
         if version == NEW && step + 1 < steps.len() {
             for line in ["fee alice bob 1 5", "close close bob"] {
                 let response = replaced.ask(line);
@@ -189,6 +201,7 @@ fn a_ledger_is_upgraded_and_rolled_back_under_load() {
         }
         nodes.insert(id - 1, replaced);
     }
+
     let paid = steps.len() * TRANSFERS + 1;
     assert_eq!(ask(&mut nodes, "fee alice bob 1 5"), format!("Paid {{ left: {} }}", 9995 - paid));
     assert_eq!(ask(&mut nodes, "close close bob"), format!("Closed {{ returned: {paid} }}"));
@@ -202,8 +215,9 @@ fn a_map_survives(variable: &str) {
     let start = |id, rejoins| Process::start((variable, port), id, dir.path(), rejoins);
     let mut nodes: Vec<Process> = (1..=3).map(|id| start(id, false)).collect();
     assert_eq!(ask(&mut nodes, "color=0"), "nothing");
+
     for round in 1..=3 {
-        // The others go on without it, and it comes back.
+        // Each node in turn is killed, misses a write, and catches up.
         drop(nodes.remove(0));
         assert_eq!(ask(&mut nodes, &format!("color={round}")), (round - 1).to_string());
         nodes.push(start(round, false));
@@ -211,6 +225,8 @@ fn a_map_survives(variable: &str) {
             assert_eq!(ask(std::slice::from_mut(node), "color"), round.to_string());
         }
     }
+
+    // Node 1 loses its directory, and rejoins.
     drop(nodes.remove(0));
     std::fs::remove_dir_all(dir.path().join("1")).expect("it was there");
     nodes.push(start(1, true));

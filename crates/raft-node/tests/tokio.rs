@@ -28,9 +28,11 @@ async fn many_clients_write_and_read_on_one_thread() -> Result<(), Box<dyn Error
     let node = Arc::new(Node::start(settings, example::map::Map::default())?);
     // This waits until the node leads.
     node.read(|_| ())?;
+
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     tokio::spawn(example::serve(node, listener));
+
     let clients = (0..CLIENTS).map(|number| {
         tokio::spawn(async move {
             let mut client = BufReader::new(TcpStream::connect(address).await?);
@@ -41,6 +43,8 @@ async fn many_clients_write_and_read_on_one_thread() -> Result<(), Box<dyn Error
             Ok::<(), std::io::Error>(())
         })
     });
+
+    // Spawn all clients before waiting for the first.
     for client in clients.collect::<Vec<_>>() {
         client.await??;
     }

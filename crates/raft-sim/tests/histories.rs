@@ -81,7 +81,7 @@ fn keys_are_judged_apart() {
 }
 
 #[test]
-fn a_refusal_names_the_key_and_how_far_it_got() {
+fn a_rejection_names_the_key_and_how_far_it_got() {
     let history = [write(1, 2, A, None), read(3, 4, A), read(5, 6, B)];
     let refusal = check(&history).expect_err("nobody wrote that");
     assert_eq!(refusal, Refusal::NotLinearizable { key: 0, order: vec![0, 1] });
@@ -102,19 +102,21 @@ impl Numbers {
     }
 }
 
-/// A history as `clients` would see it that take turns on one true register, each operation taking
-/// effect at some moment within its time. Some never hear of their outcome.
+/// Generates a linearizable history: `clients` use one correct register, and each operation takes
+/// effect between its call and its response. Some operations get no response.
 fn true_history(seed: u64, clients: usize, length: usize) -> Vec<Operation> {
     let mut numbers = Numbers(seed);
     let mut free_at = vec![0; clients];
     let mut state = None;
     let mut history = Vec::new();
+
     for effect in (1..=length as u64).map(|turn| 100 * turn) {
         let client = usize::try_from(numbers.below(clients as u64)).expect("a small number");
         let earliest: u64 = free_at[client];
         let invoked = (effect - numbers.below(300.min(effect))).max(earliest + 1).min(effect);
         let at = effect + numbers.below(300);
         free_at[client] = at.max(earliest);
+
         let call = match numbers.below(3) {
             0 => Call::Read,
             1 => Call::Write(Some(effect)),
@@ -130,7 +132,7 @@ fn true_history(seed: u64, clients: usize, length: usize) -> Vec<Operation> {
 }
 
 #[test]
-fn what_a_true_register_answers_is_accepted() {
+fn what_a_true_register_returns_is_accepted() {
     for seed in 0..200 {
         assert_eq!(check(&true_history(seed, 6, 120)), Ok(()), "seed {seed}");
     }
@@ -138,7 +140,7 @@ fn what_a_true_register_answers_is_accepted() {
 }
 
 #[test]
-fn one_wrong_answer_among_many_is_found() {
+fn one_wrong_response_among_many_is_found() {
     for seed in 0..100 {
         let mut history = true_history(seed, 4, 60);
         let read = history

@@ -67,8 +67,9 @@ fn a_failing_run_is_made_simpler_and_still_breaks_the_same_rule() {
         let whole = campaign(1).hunting(mistake).overrides;
         let shrunk = shrink(seed, &whole, 200).expect("it breaks a rule");
         assert_eq!(shrunk.violation.rule, violation.rule);
-        let (before, after) =
-            (Scenario::draw(seed, &whole), Scenario::draw(seed, &shrunk.overrides));
+
+        let before = Scenario::draw(seed, &whole);
+        let after = Scenario::draw(seed, &shrunk.overrides);
         let kinds = |scenario: &Scenario| scenario.faults.iter().count();
         assert!(kinds(&after) < kinds(&before), "{}", shrunk.overrides);
         assert!(after.seats() <= before.seats(), "{}", shrunk.overrides);

@@ -73,8 +73,9 @@ fn jobs() -> usize {
 /// Returns the first of these seeds of servers that finds the mistake.
 fn find_in_servers(name: &str, seeds: u64) -> Option<(u64, Violation)> {
     let mistake = Some(server::Mistake::named(name).expect("a mistake of this name"));
-    let (from, time) = (0, Duration::MAX);
-    let campaign = server::campaign::Campaign { from, seeds, time, jobs: jobs(), mistake };
+    let campaign =
+        server::campaign::Campaign { from: 0, seeds, time: Duration::MAX, jobs: jobs(), mistake };
+
     let (seed, violation) = campaign.run().failure?;
     assert_eq!(server::run(&server::Plan::draw(seed), false).result, Ok(()), "without {name}");
     Some((seed, violation))

@@ -37,7 +37,9 @@ fn a_seed_is_the_same_run_every_time() {
     let overrides = Overrides { steps: Some(STEPS), ..Overrides::default() };
     for seed in 0..20 {
         let scenario = Scenario::draw(seed, &overrides);
-        let (first, second) = (run(&scenario, true), run(&scenario, true));
+        let first = run(&scenario, true);
+        let second = run(&scenario, true);
+
         assert_eq!(first.trace, second.trace, "seed {seed}");
         assert_eq!(first.coverage, run(&scenario, false).coverage, "seed {seed} without a trace");
     }

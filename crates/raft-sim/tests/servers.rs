@@ -29,7 +29,9 @@ fn no_seed_breaks_a_rule_and_everything_is_reached() {
 fn a_seed_is_all_that_a_run_depends_on() {
     for seed in 0..8 {
         let plan = Plan::draw(seed);
-        let (first, second) = (run(&plan, true), run(&plan, true));
+        let first = run(&plan, true);
+        let second = run(&plan, true);
+
         let differing = first.trace.iter().zip(&second.trace).find(|(one, other)| one != other);
         assert_eq!(differing, None, "seed {seed}");
         assert_eq!(first.steps, second.steps, "seed {seed}");
@@ -60,7 +62,7 @@ fn what_is_on_no_disk_is_noticed_when_a_node_starts() {
 }
 
 #[test]
-fn a_node_that_does_not_hear_that_there_is_room_is_noticed() {
+fn a_node_that_does_not_hear_that_there_is_space_is_noticed() {
     rule_broken_by(DriverMutation::RoomUnheard, 30);
     rule_broken_by(DriverMutation::StateRoomUnheard, 30);
 }

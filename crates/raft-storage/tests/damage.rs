@@ -339,7 +339,7 @@ fn damage_that_happens_while_the_log_is_open_is_an_error_when_it_is_read() {
 }
 
 #[test]
-fn a_damaged_or_missing_meta_file_is_refused() {
+fn a_damaged_or_missing_meta_file_is_rejected() {
     let options = options(16);
     let good = written(&options, &batches());
 
@@ -356,7 +356,7 @@ fn a_damaged_or_missing_meta_file_is_refused() {
 }
 
 #[test]
-fn the_directory_of_another_node_or_cluster_is_refused_with_the_reason() {
+fn the_directory_of_another_node_or_cluster_is_rejected_with_the_reason() {
     let mine = options(16);
     let disk = written(&mine, &batches());
 

@@ -95,19 +95,22 @@ fn check(disk: &SimDisk, options: &Options, (acknowledged, begun): (usize, usize
 }
 
 #[test]
-fn one_refused_call_at_every_moment_is_final_and_loses_nothing() {
+fn one_failed_call_at_every_moment_is_final_and_loses_nothing() {
     for sectors in [4, 9, 64] {
         let options = Options { reserve_bytes: 4 * SECTOR as u64, ..options(sectors) };
         let whole = new_disk();
         assert_eq!(live(&whole, &options), (WRITES, WRITES));
+
         for moment in 0..whole.changes() {
             for is_done in [false, true] {
                 let disk = new_disk();
                 disk.fail_once_at(moment, is_done);
                 let done = live(&disk, &options);
                 let when = format!("{sectors} sectors, refused change {moment} ({is_done})");
+
                 // The process ends and starts again. The system still has the unsynced changes.
                 check(&disk.copy(), &options, done, &when);
+
                 // Or the power fails as well.
                 let count = disk.unsynced().len().min(6);
                 let names = disk.unsynced_names();
@@ -127,10 +130,12 @@ fn the_power_may_go_at_every_moment_of_a_life_with_resets_and_compactions() {
         let options = options(sectors);
         let whole = new_disk();
         live(&whole, &options);
+
         for moment in 0..=whole.changes() {
             let disk = new_disk();
             disk.fail_power_at(moment);
             let done = live(&disk, &options);
+
             let count = disk.unsynced().len();
             for names in 0..=disk.unsynced_names() {
                 for subset in 0..1_usize << count.min(8) {
@@ -152,19 +157,25 @@ fn a_failed_read_is_an_error_and_not_damage() {
     let options = options(6);
     let disk = new_disk();
     live(&disk, &options);
+
     let fresh = || disk.crash(|_| true, 9);
     let counted = fresh();
     let before = counted.reads();
     drop(open(&counted, &options));
+
+    // Each read of an opening fails in turn.
     for nth in before..counted.reads() {
         let disk = fresh();
         disk.fail_read_at(nth);
         let left = disk.content();
+
         let refused = Log::open(disk.clone(), &options).expect_err("it cannot be read");
         assert!(matches!(refused, OpenError::Io(_)), "{refused}");
         assert_eq!(disk.content().keys().collect::<Vec<_>>(), left.keys().collect::<Vec<_>>());
         check(&disk, &options, (WRITES, WRITES), "the next attempt can read");
     }
+
+    // A failed read of entries can be retried.
     let disk = fresh();
     let (mut log, _) = open(&disk, &options);
     disk.fail_read_at(disk.reads());
@@ -174,7 +185,7 @@ fn a_failed_read_is_an_error_and_not_damage() {
 }
 
 #[test]
-fn every_call_of_a_repair_may_be_refused() {
+fn every_call_of_a_repair_may_fail() {
     let options = options(6);
     let good = new_disk();
     let (mut log, _) = open(&good, &options);
@@ -182,14 +193,17 @@ fn every_call_of_a_repair_may_be_refused() {
         log.append(&[write(1, index - 1, vec![filler(1, index, 300)])]).expect("written");
     }
     drop(log);
+
     good.corrupt("00000002.log", |bytes| bytes[2 * SECTOR + 3] ^= 8);
     let whole = good.copy();
     let kept = repair(&whole, &options).expect("repaired").expect("it was damaged").kept;
+
     for moment in good.changes()..whole.changes() {
         for is_done in [false, true] {
             let disk = good.copy();
             disk.fail_once_at(moment, is_done);
             repair(&disk, &options).expect_err("the disk refuses");
+
             let again = repair(&disk, &options).expect("repaired, or found sound");
             assert!(again.is_none_or(|again| again.kept == kept));
             let (_, recovered) = open(&disk, &options);
@@ -204,6 +218,7 @@ fn large() -> (SimDisk, Options, Vec<Write>) {
     let disk = new_disk();
     let options = options(48);
     let (mut log, _) = open(&disk, &options);
+
     let mut random = Random(11);
     let mut writes = Vec::new();
     let mut index = 1;
@@ -233,6 +248,7 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
     let names: Vec<String> =
         good.content().into_keys().filter(|name| name.starts_with("0000")).collect();
     assert!(names.len() > 3, "{names:?}");
+
     let mut random = Random(13);
     let mut damaged = 0;
     let mut undecidable = 0;
@@ -246,6 +262,7 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
                 &|sector, _| sector[bit / 8] ^= 1 << (bit % 8),
                 &|sector, other| sector.copy_from_slice(other),
             ];
+
             for way in ways {
                 let disk = good.copy();
                 let before = disk.bytes(name);
@@ -256,6 +273,7 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
                 if disk.bytes(name) == before {
                     continue;
                 }
+
                 let (mut log, recovered) = open(&disk, &options);
                 let left = (0..=writes.len())
                     .rev()
@@ -264,14 +282,14 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
                 if recovered.damage.is_some() {
                     damaged += 1;
                 } else {
-                    // Only if the last batch is missing completely, it looks like an interrupted
-                    // write.
+                    // Damage may pass for an interrupted write only if it wipes the last batch.
                     assert!(left + 3 >= writes.len(), "{name}, sector {sector}: {left} left");
                     undecidable += 1;
                 }
             }
         }
     }
+
     assert!(damaged > 300 && undecidable < 30, "{damaged} and {undecidable}");
 }
 

@@ -72,7 +72,7 @@ fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
 }
 
 #[test]
-fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later() {
+fn a_rejected_batch_reports_its_durable_part_and_the_rest_can_be_appended_later() {
     let disk = new_disk();
     let options = options(8);
     let (mut log, _) = open(&disk, &options);
@@ -108,7 +108,7 @@ fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later()
 }
 
 #[test]
-fn a_refused_file_leaves_nothing_behind() {
+fn a_rejected_file_leaves_nothing_behind() {
     let disk = new_disk();
     let options = reserving();
     let (mut log, _) = open(&disk, &options);
@@ -355,7 +355,7 @@ fn room(seen: &Receiver<LogEvent>, expected: Room) {
 }
 
 #[test]
-fn a_write_without_space_waits_and_reads_go_on() {
+fn a_write_without_space_waits_and_reads_continue() {
     let disk = new_disk();
     let (thread, seen) = start(&disk, &options(8));
     for index in 1..=9 {

@@ -53,6 +53,7 @@ fn damage_is_shown_with_the_readable_rest() {
     let disk = disk();
     let before = disk.content();
     disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
+
     let printed = print(&disk);
     let lines: Vec<&str> = printed.lines().collect();
     assert_eq!(
@@ -68,6 +69,7 @@ fn damage_is_shown_with_the_readable_rest() {
         "{}",
         lines[9]
     );
+
     disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
     assert_eq!(disk.content(), before, "inspecting changes nothing");
 }
@@ -93,13 +95,16 @@ fn the_error_names_a_directory_without_a_log() {
 fn verify_counts_the_same_records_and_changes_nothing() {
     let disk = disk();
     let before = disk.content();
+
     let whose = identity(&disk).expect("it can be read").expect("there is a log");
     assert_eq!((whose.node_id.get(), whose.cluster_id), (1, 0x4d));
     assert_eq!(whose.description, "1=a:1,2=b:2,3=c:3");
+
     let sound = verify(&disk).expect("it can be read");
     assert_eq!((sound.identity, sound.segments, sound.records), (whose, 1, 4));
     assert_eq!((sound.recovered.last.index.get(), sound.recovered.damage), (4, None));
     assert_eq!(disk.content(), before);
+
     disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
     let damaged = verify(&disk).expect("it can be read");
     assert_eq!(damaged.records, 1, "the part before the damage");

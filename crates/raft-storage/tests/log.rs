@@ -91,7 +91,7 @@ fn a_second_process_cannot_open_the_log_until_the_first_closes_it() {
 }
 
 #[test]
-fn a_file_instead_of_the_directory_is_refused_with_the_reason() {
+fn a_file_instead_of_the_directory_is_rejected_with_the_reason() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("file");
     std::fs::write(&path, b"mine").expect("written");
@@ -107,7 +107,7 @@ fn a_file_instead_of_the_directory_is_refused_with_the_reason() {
 }
 
 #[test]
-fn invalid_options_are_refused_with_the_limits() {
+fn invalid_options_are_rejected_with_the_limits() {
     for segment_bytes in [0, 512, 1000, (1 << 30) + 512] {
         let options = Options { segment_bytes, ..file_options() };
         let refused = Log::open(new_disk(), &options).expect_err("no such segment");
@@ -366,7 +366,7 @@ fn a_failed_write_or_sync_is_final() {
 }
 
 #[test]
-fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
+fn writes_that_do_not_follow_the_log_are_rejected_and_stop_it() {
     let misfits: [(&str, Write); 9] = [
         ("its first entry is outside the log", write(3, 0, vec![noop(3, 6)])),
         ("its entries are not consecutive", write(3, 0, vec![noop(3, 0)])),
@@ -407,7 +407,7 @@ fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
 }
 
 #[test]
-fn a_command_above_the_limit_is_refused_with_the_limit() {
+fn a_command_above_the_limit_is_rejected_with_the_limit() {
     let (mut log, _) = open(&new_disk(), &options(4));
     let huge = command(1, 1, &vec![0; MAX_PAYLOAD_BYTES + 1]);
 

@@ -40,6 +40,7 @@ fn random_write(random: &mut Random, log: &MemoryLog) -> Write {
     }
     // Entries have the term of the node, because leaders of older terms are ignored.
     hard_state.term = hard_state.term.max(Term::new(1));
+
     let spare = held.last.index.since(held.commit);
     let back = if random.coin() { 0 } else { random.below(usize::try_from(spare).unwrap() + 1) };
     let term = hard_state.term.get();
@@ -47,8 +48,10 @@ fn random_write(random: &mut Random, log: &MemoryLog) -> Write {
     let ahead = random.below(9) as u64;
     let reset = (random.below(10) == 0).then(|| at(term, held.commit.get() + ahead));
     let prev = reset.map_or(held.last.index.get() - back as u64, |start| start.index.get());
+
     let count = random.below(4) as u64;
     let entries: Entries = (1..=count).map(|nth| random_entry(random, term, prev + nth)).collect();
+
     let is_empty = count == 0 && reset.is_none();
     let last = if is_empty { held.last.index.get() } else { prev + count };
     let commit = Index::new((held.commit.get() + random.below(3) as u64).min(last));
@@ -134,10 +137,12 @@ impl World {
             let soon = self.disk.changes() + self.random.below(5);
             self.disk.fail_power_at(soon);
         }
+
         let Ok((mut log, recovered)) = Log::open(self.disk.clone(), &self.options) else {
             return self.restart();
         };
         assert_eq!(recovered.damage, None, "a crash is not damage");
+
         let survived = self.models.iter().position(|model| {
             let mut model = model.clone();
             model.compact(recovered.start.index).expect("in memory");
@@ -145,6 +150,7 @@ impl World {
         });
         let survived = survived.expect("all that was acknowledged, and a prefix of the rest");
         let mut model = self.models.swap_remove(survived);
+
         // The node continues with the recovered hard state, which can come from the hard-state
         // copy.
         let told = Write { commit: recovered.commit, ..empty_write(recovered.hard_state) };

@@ -68,14 +68,18 @@ fn a_removed_segment_gets_the_next_number_without_a_write() {
     let (disk, mut log) = started(&options);
     run(&mut log, 40);
     disk.take_history();
+
     run(&mut log, 80);
     let history = disk.take_history();
+
     let made = history.iter().filter(|it| it.starts_with("create 0")).count();
     let reused = history.iter().filter(|it| it.contains("rename 0")).count();
     assert_eq!(made, 0, "no file is made any more");
     assert!(reused > 10, "{reused} files were used again");
+
     let first = history.iter().position(|it| it.starts_with("rename 0")).expect("one of them");
     assert_eq!(history[first + 1], "sync directory", "the name is durable before it is relied on");
+
     drop(log);
     check(&disk, &options, 80);
 }
@@ -88,12 +92,14 @@ fn the_power_may_fail_at_every_change_while_segments_are_recycled() {
         run(&mut log, 20);
         let from = whole.changes();
         run(&mut log, 32);
+
         for moment in from..whole.changes() {
             let (disk, mut log) = started(&options);
             run(&mut log, 20);
             disk.fail_power_at(moment);
             let acknowledged = run(&mut log, 32);
             drop(log);
+
             let count = disk.unsynced().len().min(8);
             for names in 0..=disk.unsynced_names() {
                 for subset in 0..1_usize << count {
@@ -118,6 +124,7 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
     let (disk, mut log) = started(&options);
     run(&mut log, 30);
     let old = disk.content();
+
     let until = run(&mut log, 60);
     // With this number, the last batch is one record, and the log has several segments.
     for index in until + 1..=until + 4 {
@@ -126,11 +133,13 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
     let last = log.last().index.get();
     let start = log.start().index.get();
     drop(log);
+
     let sectors = entry(last).size_bytes().div_ceil(496) + 1;
     let stale: Vec<Vec<u8>> =
         old.values().flat_map(|file| file.chunks(SECTOR).map(<[u8]>::to_vec)).collect();
     let mut hit = 0;
     let mut undecided = 0;
+
     for (name, number) in segments(&disk) {
         let count = disk.bytes(&name).len() / SECTOR;
         for sector in 0..count {
@@ -138,15 +147,19 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
             if !is_of(number, &now) || now.iter().all(|byte| *byte == 0) {
                 continue;
             }
+
+            // Put back a sector that an earlier segment had at the same position.
             let place = u32::try_from(sector).expect("a few").to_le_bytes();
             let was = stale.iter().find(|it| it[500..504] == place && !is_of(number, it));
             let Some(was) = was.filter(|it| it.iter().any(|byte| *byte != 0)) else { continue };
             let after = disk.copy();
             after.corrupt(&name, |bytes| bytes[sector * SECTOR..][..SECTOR].copy_from_slice(was));
+
             let (mut log, recovered) = open(&after, &options);
             let found = all_entries(&mut log);
             let first = found.first().map_or(start + 1, |entry| entry.at.index.get());
             assert!(found.iter().zip(first..).all(|(it, index)| *it == entry(index)));
+
             hit += 1;
             if recovered.damage.is_none() {
                 assert_eq!(log.last().index.get(), last - 1, "{name}, sector {sector}");
@@ -154,6 +167,7 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
             }
         }
     }
+
     assert!(hit > 10, "{hit} sectors");
     assert!(undecided <= sectors, "{undecided} of the last batch's {sectors}");
 }
@@ -168,6 +182,7 @@ fn flipped_bits_in_the_rest_of_an_earlier_segment_are_damage() {
         // Segments that wait to be recycled are not part of the log.
         log.free_room().expect("removed");
         drop(log);
+
         for (name, sector) in left_over(&disk) {
             for bit in (0..SECTOR * 8).step_by(7) {
                 let after = disk.copy();
@@ -178,6 +193,7 @@ fn flipped_bits_in_the_rest_of_an_earlier_segment_are_damage() {
             }
         }
     }
+
     assert!(flipped > 0, "something was left");
 }
 
@@ -199,9 +215,11 @@ fn waiting_segments_are_removed_for_space_and_at_the_next_start() {
     let options = options(6);
     let (disk, mut log) = started(&options);
     run(&mut log, 40);
+
     let waiting = segments(&disk).len();
     log.free_room().expect("removed");
     assert!(segments(&disk).len() < waiting, "on request");
+
     run(&mut log, 60);
     drop(log);
     let waiting = segments(&disk).len();
@@ -215,12 +233,14 @@ fn a_segment_of_another_size_is_not_recycled() {
     let (disk, mut log) = started(&small);
     run(&mut log, 12);
     drop(log);
+
     let large = options(9);
     let (mut log, _) = open(&disk, &large);
     run(&mut log, 40);
     drop(log);
     let sizes = segments(&disk).into_iter().map(|(name, _)| disk.bytes(&name).len() / SECTOR);
     assert!(sizes.into_iter().all(|sectors| sectors == 9));
+
     // A large record creates a larger segment.
     let (mut log, _) = open(&disk, &large);
     log.append(&[write(1, 39, vec![filler(1, 41, 8000)])]).expect("written");
@@ -231,6 +251,7 @@ fn a_segment_of_another_size_is_not_recycled() {
         log.compact(Index::new(index)).expect("cut");
     }
     drop(log);
+
     let sizes = segments(&disk).into_iter().map(|(name, _)| disk.bytes(&name).len() / SECTOR);
     assert!(sizes.into_iter().all(|sectors| sectors == 9));
 }
@@ -245,6 +266,7 @@ fn a_sector_of_another_segment_in_the_log_is_damage() {
         log.append(&[batch(index)]).expect("written");
     }
     drop(log);
+
     let names = segments(&disk);
     let (earlier, _) = &names[0];
     let mut strayed = 0;
@@ -254,6 +276,7 @@ fn a_sector_of_another_segment_in_the_log_is_damage() {
             if !is_of(*number, bytes) || stray.iter().all(|byte| *byte == 0) {
                 continue;
             }
+
             let after = disk.copy();
             after.corrupt(later, |it| it[sector * SECTOR..][..SECTOR].copy_from_slice(&stray));
             let (_, recovered) = open(&after, &options);
@@ -261,5 +284,6 @@ fn a_sector_of_another_segment_in_the_log_is_damage() {
             strayed += 1;
         }
     }
+
     assert!(strayed > 5, "{strayed} sectors");
 }

@@ -36,6 +36,7 @@ fn start_with(
         }
         let _ = events.send(event);
     };
+
     let thread = LogThread::spawn(log, Some(requests.len() + 1), done).expect("started");
     for request in requests {
         thread.requests().send(request).expect("there is room");
@@ -52,8 +53,10 @@ fn writes_are_synced_together_and_reads_see_what_was_written_before_them() {
     requests.push(read(1, 9));
     requests.push(numbered(10, write(1, 9, vec![noop(1, 10)])));
     requests.push(read(11, 11));
+
     let (thread, seen) = start_with(&disk, requests);
     let mut log = thread.finish().expect("it ended well");
+
     let mut persisted = Vec::new();
     let mut reads: Vec<LogRead> = Vec::new();
     for event in seen {
@@ -67,6 +70,7 @@ fn writes_are_synced_together_and_reads_see_what_was_written_before_them() {
             LogEvent::Failed(failure) => panic!("{failure}"),
         }
     }
+
     assert_eq!(persisted.last(), Some(&10));
     assert!(persisted.is_sorted());
     let indexes: Vec<u64> = reads[0].entries.iter().map(|entry| entry.at.index.get()).collect();
@@ -103,13 +107,16 @@ fn without_a_limit_reads_overtake_waiting_writes() {
     };
     let thread = LogThread::spawn(MemoryLog::new(), None, done).expect("started");
     let send = |request| thread.requests().send(request).expect("it has no bound");
+
     send(numbered(1, write(1, 0, vec![noop(1, 1)])));
     let mut told = vec![told(&seen.recv().expect("it is written"))];
+
     (2..=50).for_each(|n| send(numbered(n, write(1, n - 1, vec![noop(1, n)]))));
     send(read(1, 50));
     send(read(1, 1));
     drop(go);
     thread.finish().expect("it ended well");
+
     told.extend(seen.iter().map(|event| self::told(&event)));
     assert_eq!(told, ["durable up to 1", "1 read", "durable up to 50", "50 read"]);
 }
@@ -132,9 +139,11 @@ fn a_failed_sync_is_reported_once_and_ends_the_thread() {
         let _ = events.send(event);
     })
     .expect("started");
+
     thread.requests().send(numbered(1, write(1, 0, vec![noop(1, 1)]))).expect("taken");
     let events: Vec<LogEvent> = seen.iter().collect();
     assert!(matches!(events[..], [LogEvent::Failed(LogFailure::Write(_))]), "{events:?}");
+
     let refused = thread.requests().send(numbered(2, write(1, 0, vec![noop(1, 1)])));
     assert!(refused.is_err(), "the thread has ended");
     assert!(thread.finish().is_some());

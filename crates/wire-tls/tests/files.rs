@@ -139,7 +139,7 @@ fn an_empty_file_has_no_revocation_lists_but_lifts_none() {
 }
 
 #[test]
-fn an_authority_can_be_replaced_by_one_with_the_same_name() {
+fn a_ca_can_be_replaced_by_one_with_the_same_name() {
     let pki = Pki::new();
     let next = Pki::new();
     let ca = pki.authority("ca", None);
@@ -185,7 +185,7 @@ fn an_inspection_predicts_the_handshake() {
 }
 
 #[test]
-fn a_list_that_has_lost_its_authority_is_reported_before_a_start_rejects_it() {
+fn a_list_that_has_lost_its_ca_is_reported_before_a_start_rejects_it() {
     let pki = Pki::new();
     let ca = pki.authority("ca", None);
     let old = pki.authority("old", None);

@@ -118,7 +118,7 @@ fn only_a_verified_certificate_has_a_name_and_it_must_be_an_allowed_one() {
 }
 
 #[test]
-fn a_self_signed_authority_is_a_leaf_only_if_it_is_trusted_itself_and_valid() {
+fn a_self_signed_ca_is_a_leaf_only_if_it_is_trusted_itself_and_valid() {
     let pki = Pki::new();
     pki.authority("ca", None);
     pki.authority("other", None);
@@ -145,7 +145,7 @@ fn verdict(pki: &Pki, trusted: &[&str], name: &str) -> Result<(), String> {
 }
 
 #[test]
-fn a_trusted_certificate_that_is_no_authority_admits_only_itself() {
+fn a_trusted_certificate_that_is_no_ca_admits_only_itself() {
     let pki = Pki::new();
     let ca = pki.authority("ca", None);
     pki.issue("server", &ca);
@@ -224,7 +224,7 @@ fn a_root_counts_next_to_its_expired_predecessor_and_may_have_any_usage() {
 }
 
 #[test]
-fn an_authority_is_shared_with_servers_that_trust_one_of_its_issuers() {
+fn a_ca_is_shared_with_servers_that_trust_one_of_its_issuers() {
     let pki = Pki::new();
     let middle = pki.authority("middle", Some(&pki.authority("root", None)));
     pki.issue("server", &pki.authority("lowest", Some(&middle)));

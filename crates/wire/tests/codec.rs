@@ -184,7 +184,7 @@ fn structs_and_tuples_are_their_fields_and_nothing_between() {
 }
 
 #[test]
-fn every_prefix_of_a_value_is_refused() {
+fn every_prefix_of_a_value_is_rejected() {
     let bytes = encoded(&nested());
     for length in 0..bytes.len() {
         let result = codec::decode::<Nested>(&bytes[..length]);
@@ -193,7 +193,7 @@ fn every_prefix_of_a_value_is_refused() {
 }
 
 #[test]
-fn bytes_behind_the_value_are_handed_back_or_refused() {
+fn bytes_behind_the_value_are_handed_back_or_rejected() {
     let mut bytes = encoded(&integers());
     bytes.extend(b"raw");
     let (value, rest) = codec::decode::<Integers>(&bytes).expect("a whole value");
@@ -203,7 +203,7 @@ fn bytes_behind_the_value_are_handed_back_or_refused() {
 }
 
 #[test]
-fn an_announced_length_beyond_the_limit_is_refused() {
+fn an_announced_length_beyond_the_limit_is_rejected() {
     for length in [MAX_METADATA_BYTES as u64 + 1, 1 << 32, u64::MAX] {
         let announcing = length.to_le_bytes();
         assert!(codec::decode::<String>(&announcing).is_err());
@@ -214,7 +214,7 @@ fn an_announced_length_beyond_the_limit_is_refused() {
 }
 
 #[test]
-fn a_value_beyond_the_limit_is_refused_though_all_its_bytes_are_there() {
+fn a_value_beyond_the_limit_is_rejected_though_all_its_bytes_are_there() {
     let mut bytes = Vec::new();
     let count = MAX_METADATA_BYTES as u64;
     bytes.extend(count.to_le_bytes());
@@ -223,7 +223,7 @@ fn a_value_beyond_the_limit_is_refused_though_all_its_bytes_are_there() {
 }
 
 #[test]
-fn tags_that_mean_nothing_are_refused() {
+fn tags_that_mean_nothing_are_rejected() {
     assert!(codec::decode_all::<bool>(&[2]).is_err());
     assert!(codec::decode_all::<Option<u8>>(&[2, 0]).is_err());
     assert!(codec::decode_all::<Choice>(&[4, 0, 0, 0]).is_err());
@@ -263,7 +263,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_are_the_one_form_of_a_value(
+    fn any_bytes_are_rejected_or_are_the_one_form_of_a_value(
         count in 0..4_u64,
         pieces in vec((0..5_u32, vec(0..3_u8, 0..10)), 0..4),
     ) {
@@ -278,7 +278,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_values_decode_or_are_refused_and_never_panic(
+    fn damaged_values_decode_or_are_rejected_and_never_panic(
         value in any_nested(),
         place in any::<prop::sample::Index>(),
         byte in any::<u8>(),

@@ -173,7 +173,7 @@ fn a_bit_flipped_anywhere_in_a_frame_is_noticed() {
 }
 
 #[test]
-fn a_frame_that_announces_4_gib_is_refused_at_its_header() {
+fn a_frame_that_announces_4_gib_is_rejected_at_its_header() {
     let taken = take_all(&announcing(u32::MAX), &[1 << 20]);
     let expected = FrameError::TooLarge { announced: u32::MAX, limit: LIMIT_BYTES };
     assert_eq!(taken.error, Some(expected));
@@ -229,7 +229,7 @@ fn metadata_stands_before_the_raw_pieces() {
 }
 
 #[test]
-fn metadata_beyond_its_limit_is_refused_and_leaves_the_buffer_as_it_was() {
+fn metadata_beyond_its_limit_is_rejected_and_leaves_the_buffer_as_it_was() {
     let mut out = vec![0xEE];
     let too_much = vec![0_u64; wire::codec::MAX_METADATA_BYTES / 8];
     let error = write_frame(&mut out, &too_much, &[]).expect_err("8 bytes too many");

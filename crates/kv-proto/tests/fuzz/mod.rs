@@ -146,7 +146,7 @@ fn the_corpus_has_one_of_each_kind() {
 }
 
 #[test]
-fn whatever_comes_is_refused_or_understood_in_full() {
+fn whatever_comes_is_rejected_or_understood_in_full() {
     assert_eq!(hunt(&strings(), 200_000, |bytes| target::check(bytes, target::decode)), None);
 }
 

@@ -15,6 +15,7 @@ pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
         1 => {
             let response = RpcResponse::decode(body).ok()?;
             response.write(&mut frame).ok()?;
+
             // The error of an earlier release is read as its typed form, and the maps in replies to
             // operators are sorted.
             let has_one_form = matches!(&response, RpcResponse::Done { reply, .. }
@@ -37,6 +38,7 @@ pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
             return Some(write);
         }
     }
+
     Some(frame.split_off(HEADER_BYTES))
 }
 

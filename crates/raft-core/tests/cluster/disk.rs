@@ -68,12 +68,14 @@ impl Stored {
             self.start = at;
             self.log = Vec::new();
         }
+
         if let Some(first) = write.entries.first() {
             assert!(first.at.index <= self.last().index.next(), "a write leaves a gap in the log");
             self.log.retain(|entry| entry.at.index < first.at.index);
             assert!(write.entries.follows(self.last()), "a write does not continue the log");
             self.log.extend(write.entries.iter().cloned());
         }
+
         assert!(write.commit <= self.last().index, "a commit index beyond the log was written");
         assert!(write.commit >= self.commit, "the written commit index went down");
         self.commit = write.commit;

@@ -2,7 +2,7 @@
 
 use raft_core::{Action, DropReason, Event, Outcome, ReadPurpose, Rejection, VoteAnswer};
 
-/// The name of what this action shows to have happened, if it is worth counting.
+/// Returns the name under which this action is counted, if it is of interest.
 pub(crate) fn of(action: &Action) -> Option<&'static str> {
     match action {
         Action::ReadLog(request) => match request.purpose {
@@ -34,7 +34,7 @@ pub(crate) fn of(action: &Action) -> Option<&'static str> {
             Event::VoteAsked { answer: VoteAnswer::LogBehind, .. } => Some("log behind"),
             Event::VoteAsked { answer: VoteAnswer::Recovering, .. } => Some("recovering"),
             Event::VoteAsked { answer: VoteAnswer::LeaderAlive, .. } => Some("leader alive"),
-            // To a former member, or of one: nobody else is a stranger to a correct node.
+            // Among correct nodes, this happens only to a message from or to a former member.
             Event::MessageDropped { reason: DropReason::UnknownSender, .. } => {
                 Some("dropped a stranger's")
             }

@@ -64,10 +64,12 @@ impl Cluster {
         let node = self.nodes.get_mut(&from).expect("a node");
         let cluster = node.members_applied(bootstrap_members).into();
         let at = last_of(&node.applied);
+
         let Some(transfer) = node.transfers.get_mut(&to).filter(|other| other.sent.is_none())
         else {
             return;
         };
+
         assert!(at.index >= transfer.request.at_least, "the state machine covers what was cut");
         transfer.sent = Some(at);
         let message = transfer.request.message(Snapshot { at, cluster });

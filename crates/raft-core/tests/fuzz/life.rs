@@ -124,6 +124,7 @@ fn config(bytes: &mut Bytes<'_>) -> Config {
     config.seed = u64::from(bytes.byte());
     config.lease_drift = bytes.flag().then(|| Duration::from_millis(20));
     config.campaign_delay = Duration::from_millis(u64::from(bytes.below(3)) * 100);
+
     let limits = &mut config.limits;
     if !bytes.flag() {
         limits.max_append_bytes = 100;
@@ -179,12 +180,14 @@ impl<S: Subject> Life<S> {
         self.node.raft().status()
     }
 
+    /// Draws the next input, passes it to the node, and checks the resulting actions.
     fn go_on(
         &mut self,
         bytes: &mut Bytes<'_>,
         watch: &mut impl FnMut(Step<'_>),
     ) -> Result<(), String> {
         let Some(input) = self.next_input(bytes) else { return Ok(()) };
+
         match &input {
             Input::Propose(proposals) => {
                 for (ticket, _) in proposals {
@@ -205,14 +208,17 @@ impl<S: Subject> Life<S> {
             | Input::Unreachable(_)
             | Input::Compact { .. } => {}
         }
+
         let before = self.node.raft().clone();
         let mut actions = Vec::new();
         self.node.step(self.now, input.clone(), &mut actions);
+
         let tell = |why: String| format!("{input:?} gave {actions:?}: {why}");
         let after = self.node.raft();
         invariants::check(&before, after).map_err(|why| tell(why.to_string()))?;
         self.model.observe(self.now, &actions).map_err(tell)?;
         check_status(&after.status(), &self.model).map_err(|why| format!("{input:?}: {why}"))?;
+
         watch(Step {
             was: before.status().role,
             input: &input,
@@ -376,6 +382,7 @@ impl<S: Subject> Life<S> {
     fn any_message(&self, bytes: &mut Bytes<'_>) -> Message {
         let Status { term, last, .. } = self.status();
         let at = self.any_position(bytes);
+
         let body = match bytes.below(16) {
             0 => Body::PreVote { last: at },
             1 => Body::PreVoteReply { granted: bytes.flag() },
@@ -401,6 +408,7 @@ impl<S: Subject> Life<S> {
             14 => Body::RecoverReply { id: bytes.near(1), last: at },
             _ => Body::TransferVote { last: if bytes.flag() { last } else { at } },
         };
+
         let to = if bytes.rarely(16) { any_node(bytes) } else { ME };
         let term = Term::new(bytes.near(term.get()));
         Message { from: any_node(bytes), to, term, body }

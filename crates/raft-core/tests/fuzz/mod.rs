@@ -137,6 +137,7 @@ fn the_corpus_meets_every_input_and_every_message_and_says_every_message() {
         };
         live::<Raft>(life, watch).expect("every life of the corpus ends well");
     }
+
     let messages = [
         "PreVote",
         "PreVoteReply",
@@ -174,6 +175,7 @@ fn the_corpus_meets_every_input_and_every_message_and_says_every_message() {
         "Apply",
         "ReadLogReadLogpurposeApplyfirstIndexlastIndexmaxbytes",
     ];
+
     let said = messages.map(|kind| format!("Send{kind}"));
     for name in messages.iter().chain(&others).map(ToString::to_string).chain(said) {
         assert!(found.contains(&name), "{name} is not among {found:?}");
@@ -196,6 +198,7 @@ fn grow_the_corpus() {
             kept.push((life, found));
         }
     };
+
     for life in lives().into_values() {
         keep(life, &mut kept);
     }
@@ -215,10 +218,12 @@ fn changed(kept: &[(Vec<u8>, BTreeSet<String>)], rng: &mut Rng) -> Vec<u8> {
     let place = |rng: &mut Rng, length: usize| {
         usize::try_from(rng.below(length.max(1) as u64)).expect("a place")
     };
+
     if kept.is_empty() || rng.below(50) == 0 {
         let length = place(rng, MAX_LENGTH);
         return (0..length).map(|_| byte(rng)).collect();
     }
+
     let mut life = kept[place(rng, kept.len())].0.clone();
     for _ in 0..=rng.below(6) {
         let at = place(rng, life.len());
@@ -236,23 +241,26 @@ fn changed(kept: &[(Vec<u8>, BTreeSet<String>)], rng: &mut Rng) -> Vec<u8> {
             _ => (0..20).for_each(|_| life.push(byte(rng))),
         }
     }
+
     life.truncate(MAX_LENGTH);
     life
 }
 
-/// As few of them as reach everything, the short ones first; no more than the corpus may have.
+/// Greedily picks a small set of lives with the same coverage, up to the size limit of the corpus.
 fn fewest(mut kept: Vec<(Vec<u8>, BTreeSet<String>)>) -> Vec<Vec<u8>> {
     let mut chosen = Vec::new();
     let mut known = BTreeSet::new();
     while !kept.is_empty() && chosen.len() < MAX_LIVES {
         let news = |found: &BTreeSet<String>| found.difference(&known).count();
         kept.retain(|(_, found)| news(found) > 0);
+
         let worth = |(life, found): &(Vec<u8>, _)| 1000 * news(found) / (life.len() + 50);
         let Some(best) = (0..kept.len()).max_by_key(|at| worth(&kept[*at])) else { break };
         let (life, found) = kept.swap_remove(best);
         known.extend(found);
         chosen.push(life);
     }
+
     println!("{} lives, {} kinds of steps", chosen.len(), known.len());
     chosen
 }

@@ -162,18 +162,21 @@ impl Model {
         LogRead { purpose: request.purpose, first: request.first, entries }
     }
 
-    /// Looks at what the node wants.
+    /// Checks the actions of one step against the core's promises.
     ///
     /// # Errors
     ///
     /// The promise that it breaks.
     pub(crate) fn observe(&mut self, now: Time, actions: &[Action]) -> Result<(), String> {
         self.now = self.now.max(now);
+
+        // The other actions are checked against the log, so the writes come first.
         for action in actions {
             if let Action::Persist(write) = action {
                 self.observe_write(write)?;
             }
         }
+
         for action in actions {
             match action {
                 Action::Send(message) => self.observe_message(message)?,
@@ -195,7 +198,7 @@ impl Model {
                     promise(is_free, "sends one snapshot to each at a time", request)?;
                 }
                 Action::Compact(upto) => self.cut(*upto)?,
-                // Whoever is removed may come back as another node.
+                // A removed member may return as another node.
                 Action::ConfigChanged(cluster) => {
                     self.sending.retain(|id, _| cluster.is_member(*id));
                 }
@@ -226,6 +229,7 @@ impl Model {
         promise(new.term >= old.term, "never goes back in term", write)?;
         promise(new.term > old.term || vote_stays, "votes once a term", write)?;
         promise(write.commit >= self.newest.commit, "never goes back in commit", write)?;
+
         let is_installed = write.reset.is_none_or(|at| at.index <= self.applied.index);
         promise(is_installed, "empties its log for an installed snapshot", write)?;
         let start = write.reset.unwrap_or(self.newest.start);
@@ -237,6 +241,7 @@ impl Model {
             promise(follows, "goes on where its log ends", write)?;
             promise(first.at.index > self.newest.commit, "keeps what is committed", write)?;
         }
+
         self.last_write = write.id;
         self.newest.apply(write);
         promise(write.commit <= self.newest.last().index, "commits what it has", write)?;
@@ -262,6 +267,7 @@ impl Model {
         let durable = self.reported.hard_state;
         promise(message.from == self.id, "speaks for itself", message)?;
         promise(message.to != self.id, "does not talk to itself", message)?;
+
         let is_own_term = message.term == own.term;
         let has_entered = match message.body {
             // The question for the receiver's term promises nothing.
@@ -274,6 +280,7 @@ impl Model {
         };
         promise(has_entered, "speaks in its term", message)?;
         promise(durable.term == own.term, "speaks in a term that is durable", message)?;
+
         match &message.body {
             Body::Vote { last } | Body::TransferVote { last } => {
                 promise(durable.vote == Some(self.id), "votes for itself first", message)?;

@@ -13,6 +13,7 @@ pub(crate) fn address(machine: usize) -> String {
     machine.to_string()
 }
 
+/// The command line of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct Flags {
     pub(crate) intent: Intent,
@@ -22,6 +23,7 @@ pub(crate) struct Flags {
     pub(crate) wanted: WantedId,
 }
 
+/// A data directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Volume {
     pub(crate) log: Option<Log>,
@@ -45,11 +47,12 @@ pub(crate) struct Past {
     /// The recovered directories that have suspended it.
     pub(crate) suspended_by: Vec<DirectoryId>,
     /// While it is empty: the newest state of its former cluster that has responded to it.
-    pub(crate) newest_seen: State,
+    pub(crate) newest_seen: ClusterState,
     /// While it is empty: where the responding nodes were, and have looked for their peers.
     pub(crate) directions: BTreeSet<(NodeId, Vec<String>)>,
 }
 
+/// How a log came to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Founded,
@@ -66,16 +69,18 @@ pub(crate) struct Log {
     pub(crate) origin: Origin,
     /// The members with which it was created.
     pub(crate) first: BTreeMap<NodeId, String>,
+    /// The directory on record for each peer.
     pub(crate) met: BTreeMap<NodeId, DirectoryId>,
     pub(crate) term: u64,
     pub(crate) is_recovering: bool,
-    pub(crate) state: State,
+    pub(crate) state: ClusterState,
     /// Counts its changes, so that the oracle can tell an old copy.
     pub(crate) version: u64,
 }
 
+/// What Raft replicates.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct ClusterState {
     pub(crate) at: Position,
     pub(crate) timeline: Option<u64>,
     /// Empty for a node that learns the members from the leader.
@@ -88,7 +93,7 @@ pub(crate) struct State {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Member {
-    /// `None` for a founder that has not moved.
+    /// `None` for an initial member that has not moved.
     pub(crate) address: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) is_learner: bool,
@@ -162,6 +167,7 @@ impl Machine {
         self.log().state.timeline.or(self.volume.marks.timeline)
     }
 
+    /// Returns what this node says in a handshake with `other`.
     pub(crate) fn party(&self, other: NodeId) -> Party {
         let log = self.log();
         let marks = &self.volume.marks;
@@ -169,6 +175,7 @@ impl Machine {
         let is_new = is_initial && log.is_blank();
         let hash =
             |name: Option<&String>| Some(name?.bytes().fold(0, |sum, it| sum * 31 + u32::from(it)));
+
         Party {
             timeline: self.timeline(),
             is_latecomer: is_new && marks.timeline.is_some(),
@@ -187,6 +194,7 @@ impl Machine {
         let log = self.log();
         let list = &self.flags().list;
         let given = |id| list.get(id).or_else(|| log.first.get(id)).cloned().unwrap_or_default();
+
         let mut peers: BTreeMap<_, _> = if log.state.members.is_empty() {
             log.first.keys().map(|id| (*id, given(id))).collect()
         } else {
@@ -220,8 +228,8 @@ impl Log {
     }
 }
 
-impl State {
-    pub(crate) fn of_founders(founders: impl Iterator<Item = NodeId>) -> Self {
+impl ClusterState {
+    pub(crate) fn of_initial_members(founders: impl Iterator<Item = NodeId>) -> Self {
         Self { members: founders.map(|id| (id, Member::default())).collect(), ..Self::default() }
     }
 

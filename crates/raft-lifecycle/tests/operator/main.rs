@@ -28,6 +28,7 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
     let seeds = seeds(0..3000);
     let mut reached = BTreeMap::<_, (u64, u64)>::new();
     let count = seeds.end - seeds.start;
+
     for seed in seeds {
         let mut operator = Operator::new(seed, count == 1);
         if let Err(violation) = operator.run() {
@@ -37,9 +38,11 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
             reached.entry(what).or_insert((0, seed)).0 += times;
         }
     }
+
     for (what, (times, first_seed)) in &reached {
         println!("{times:10}  {what} (first in seed {first_seed})");
     }
+
     let missed: Vec<_> = oracle::PATHS.iter().filter(|it| !reached.contains_key(*it)).collect();
     assert!(count < 1000 || missed.is_empty(), "never reached: {missed:?}");
 }
@@ -74,7 +77,7 @@ fn a_moved_or_rolled_back_volume_may_return_to_its_own_cluster() {
 }
 
 #[test]
-fn a_fresh_installation_founds_one_cluster_in_every_start_order() {
+fn a_fresh_installation_bootstraps_one_cluster_in_every_start_order() {
     for seed in 0..2000 {
         if let Err(violation) = Operator::new(seed, false).install_carefully() {
             panic!("seed {seed}: {violation}");

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use raft_core::NodeId;
 use raft_lifecycle::{Bootstrap, DirectoryId, Intent, PreviousStart, Resolution, WantedId};
 
-use crate::machine::{Flags, Log, Member, Origin, Process, State, Volume, address};
+use crate::machine::{ClusterState, Flags, Log, Member, Origin, Process, Volume, address};
 use crate::oracle::Checked;
 use crate::world::World;
 
@@ -31,7 +31,7 @@ enum Style {
     Etcd,
 }
 
-/// The flags for each machine of an installation, founders first.
+/// The flags for each machine of an installation, initial members first.
 type Installation = Vec<(usize, Flags)>;
 
 pub(crate) struct Operator {
@@ -60,16 +60,18 @@ impl Operator {
             installations: [vec![], vec![]],
             shelf: vec![],
         };
+
         let first = operator.plan_installation("a", 0);
         // A second installation of a chart has the very same flags.
         let offset = [0, 0, 1, 2][operator.below(4)];
         let is_same = operator.below(3) == 0;
         let second = if is_same { first.clone() } else { operator.plan_installation("b", offset) };
+
         operator.installations = [first, second];
         operator
     }
 
-    /// `SplitMix64`.
+    /// Draws a number below `limit`, with `SplitMix64`.
     fn below(&mut self, limit: usize) -> usize {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -77,12 +79,14 @@ impl Operator {
         usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).unwrap()
     }
 
+    /// Draws the flags of an installation on consecutive machines, beginning with `offset`.
     fn plan_installation(&mut self, label: &str, offset: usize) -> Installation {
         let style = [Style::Numbered, Style::Container, Style::Pods, Style::Etcd][self.below(4)];
         let founders = if style == Style::Container { 1 } else { [1, 3, 3, 3, 5][self.below(5)] };
         let size = (founders + self.below(3)).min(MACHINES - offset);
         let bootstrap = [Bootstrap::Majority, Bootstrap::All][self.below(2)];
         let token = (style == Style::Etcd).then_some(hash([label, "default"][self.below(2)]));
+
         let id = |place: usize| NodeId::new(place as u64 + 1);
         let list: BTreeMap<_, _> = (0..founders).map(|it| (id(it), address(offset + it))).collect();
         let flags = |place: usize| {
@@ -101,6 +105,7 @@ impl Operator {
             intent.bootstrap = bootstrap;
             intent.can_join = true;
             intent.joins = place >= founders;
+
             let wanted = match style {
                 Style::Pods => WantedId::OfHost(id(place).get()),
                 _ if intent.joins => WantedId::Any,
@@ -111,6 +116,7 @@ impl Operator {
             let list = if has_list { list.clone() } else { BTreeMap::new() };
             (offset + place, Flags { intent, list, contacts, wanted })
         };
+
         let installation: Installation = (0..size).map(flags).collect();
         self.world
             .trace(offset, || format!("{label}: {style:?}, {founders} of {size}, {bootstrap}"));
@@ -125,7 +131,7 @@ impl Operator {
     }
 
     /// Lets every machine take some steps, in any order.
-    fn pass(&mut self, rounds: usize) -> Checked {
+    fn run_rounds(&mut self, rounds: usize) -> Checked {
         for _ in 0..rounds {
             let first = self.below(2 * MACHINES);
             let stride = [1, 3, 5, 9, 11, 13][self.below(6)];
@@ -143,15 +149,17 @@ impl Operator {
             let place = places.swap_remove(self.below(places.len()));
             self.start(installation, place);
             let rounds = [0, 0, 1, 5][self.below(4)];
-            self.pass(rounds)?;
+            self.run_rounds(rounds)?;
         }
         Ok(())
     }
 
+    /// Checks that an installation without blunders forms exactly one cluster of all its nodes.
     pub(crate) fn install_carefully(&mut self) -> Checked {
         let size = self.installations[0].len();
         self.start_all(0, size)?;
-        self.pass(SETTLING_ROUNDS)?;
+        self.run_rounds(SETTLING_ROUNDS)?;
+
         match &self.world.oracle.histories[..] {
             [only] if only.state.members.values().filter(|it| !it.is_learner).count() == size => {
                 Ok(())
@@ -160,10 +168,12 @@ impl Operator {
         }
     }
 
+    /// Installs a cluster, alternates between writes and blunders, and checks what still serves.
     pub(crate) fn run(&mut self) -> Checked {
         let count = self.installations[0].len() - usize::from(self.below(5) == 0);
         self.start_all(0, count)?;
-        self.pass(6)?;
+        self.run_rounds(6)?;
+
         for _ in 0..5 + self.below(25) {
             for _ in 0..2 {
                 let at = self.below(MACHINES);
@@ -172,18 +182,20 @@ impl Operator {
             }
             self.blunder()?;
             let rounds = [0, 0, 1, 2, 6][self.below(5)];
-            self.pass(rounds)?;
+            self.run_rounds(rounds)?;
         }
+
         self.check_service()
     }
 
-    fn change(&mut self, at: usize, change: impl FnOnce(&mut State)) -> Checked {
+    fn change(&mut self, at: usize, change: impl FnOnce(&mut ClusterState)) -> Checked {
         if self.world.machines[at].is_running() {
             self.world.commit(at, change)?;
         }
         Ok(())
     }
 
+    /// Stops a machine and replaces its volume. Returns the old volume.
     fn mount(&mut self, at: usize, volume: Volume) -> Volume {
         self.world.trace(at, || format!("gets the volume {volume:?}"));
         self.world.stop(at);
@@ -202,29 +214,34 @@ impl Operator {
         }
     }
 
+    /// Makes one random mistake, or causes one random failure.
     fn blunder(&mut self) -> Checked {
         let installation = usize::from(self.below(4) == 0);
         let size = self.installations[installation].len();
         let place = self.below(size);
         let at = self.installations[installation][place].0;
         let other = self.below(MACHINES);
+
         match self.below(self.blunder_kinds) {
             0..=2 => {
                 self.world.trace(at, || "is stopped".into());
                 self.world.stop(at);
             }
             3..=5 => self.start(installation, place),
+            // A volume is lost.
             6..=9 => {
                 let lost = self.mount(at, Volume::default());
                 self.shelf.push(lost);
                 self.start(installation, place);
             }
+            // A snapshot of a volume is taken, or any earlier snapshot is mounted.
             10 => self.shelf.push(self.world.machines[at].volume.clone()),
             11 if !self.shelf.is_empty() => {
                 let snapshot = self.below(self.shelf.len());
                 self.mount(at, self.shelf[snapshot].clone());
                 self.start(installation, place);
             }
+            // Two machines swap their volumes.
             12 => {
                 let volume = self.mount(at, Volume::default());
                 let volume = self.mount(other, volume);
@@ -255,6 +272,7 @@ impl Operator {
                 self.start_all(installation, size)?;
             }
             18 | 19 => self.remove(other, at)?,
+            // A member is added that never starts.
             20 => {
                 let member = Member {
                     address: Some("nowhere".into()),
@@ -299,12 +317,14 @@ impl Operator {
         if !leader.is_running() || leader.log().id == id {
             return Ok(());
         }
+
         let mut after = leader.log().state.clone();
         let is_up =
             |peer| peer == leader.log().id || leader.network().connected.contains_key(&peer);
         if after.members.remove(&id).is_none() || !after.is_majority(is_up) {
             return Ok(());
         }
+
         self.change(at, |state| {
             state.members.remove(&id);
             state.removed.insert(id.get());
@@ -317,7 +337,7 @@ impl Operator {
         id: NodeId,
         cluster_id: u64,
         first: BTreeMap<NodeId, String>,
-        state: State,
+        state: ClusterState,
     ) -> Volume {
         let term = state.at.term.get();
         let log =
@@ -326,10 +346,13 @@ impl Operator {
     }
 
     /// Returns the first state of a cluster with these members and the data of the node at `at`.
-    fn backup(&mut self, at: usize, members: impl Iterator<Item = NodeId>) -> Option<State> {
+    fn backup(&mut self, at: usize, members: impl Iterator<Item = NodeId>) -> Option<ClusterState> {
         let old = &self.world.machines[at].volume.log.as_ref().filter(|log| !log.is_blank())?.state;
-        let mut state =
-            State { at: old.at, writes: old.writes.clone(), ..State::of_founders(members) };
+        let mut state = ClusterState {
+            at: old.at,
+            writes: old.writes.clone(),
+            ..ClusterState::of_initial_members(members)
+        };
         state.history = Some(self.world.oracle.begin(&state, None));
         Some(state)
     }
@@ -340,7 +363,7 @@ impl Operator {
         self.world.trace(at, || "gets --force-new-cluster after an outage".into());
         self.world.machines[at].is_forced = true;
         self.restart(at);
-        self.pass(1)?;
+        self.run_rounds(1)?;
 
         self.world.machines[at].is_forced = self.below(2) == 0;
         for (other, _) in self.installations[installation].clone() {
@@ -390,7 +413,7 @@ impl Operator {
                 self.mount(self.installations[installation][place].0, Volume::default());
                 self.start(installation, place);
             }
-            self.pass(5)?;
+            self.run_rounds(5)?;
         }
         Ok(())
     }
@@ -405,7 +428,7 @@ impl Operator {
         }
 
         self.reinstall(0)?;
-        self.pass(SETTLING_ROUNDS)?;
+        self.run_rounds(SETTLING_ROUNDS)?;
         match &self.world.oracle.histories[..] {
             [_, new] if new.state.members.len() == size => Ok(()),
             histories => Err(format!("no new cluster of {size} members: {histories:?}")),
@@ -417,6 +440,7 @@ impl Operator {
         let list = self.installations[installation][0].1.list.clone();
         let Some(state) = self.backup(source, list.keys().copied()) else { return };
         let cluster_id = self.world.unique();
+
         for (place, (id, at)) in list.iter().enumerate() {
             let volume = self.successor(*id, cluster_id, list.clone(), state.clone());
             let is_restored = place == 0 || self.below(2) == 0;
@@ -432,17 +456,20 @@ impl Operator {
             return;
         };
         let Some(number) = state.history else { return };
+
         let latest = self.world.oracle.histories[number].state.clone();
         let intact = self.world.oracle.intact_majority(&self.world.machines, number);
         let places: BTreeMap<_, _> = (intact.into_iter().flatten())
             .filter(|at| self.world.machines[*at].log().state.at == latest.at)
             .map(|at| (self.world.machines[at].log().id, at))
             .collect();
-        if self.world.machines[MACHINES..].iter().any(|it| it.flags.is_some())
-            || !places.keys().eq(latest.members.keys())
-        {
+
+        let has_copy = self.world.machines[MACHINES..].iter().any(|it| it.flags.is_some());
+        let is_complete = places.keys().eq(latest.members.keys());
+        if has_copy || !is_complete {
             return;
         }
+
         // A chart lists only its founders, and may have fewer replicas than the original.
         let mut places = places;
         while places.len() > 2 && self.below(3) == 0 {
@@ -450,21 +477,25 @@ impl Operator {
         }
         let list: BTreeMap<_, _> =
             places.iter().map(|(id, at)| (*id, address(at + MACHINES))).collect();
+
         let history = Some(self.world.oracle.begin(&latest, None));
         for (id, at) in places {
             let mut volume = self.world.machines[at].volume.clone();
             let log = volume.log.as_mut().unwrap();
             log.state.history = history;
-            // Only so that the oracle does not take the copies for old ones.
-            let apart =
-                |directory: &mut DirectoryId| *directory = DirectoryId::new(directory.get() << 32);
-            log.met.values_mut().chain([&mut log.directory]).for_each(apart);
+
+            // The copies get new directory ids, or the oracle would take them for old volumes.
+            for directory in log.met.values_mut().chain([&mut log.directory]) {
+                *directory = DirectoryId::new(directory.get() << 32);
+            }
+
             let mut listed = list.clone();
             listed.remove(&id);
             let mut intent = Intent::new(id, log.cluster_id, listed);
             intent.address = Some(address(at + MACHINES));
             let flags =
                 Flags { intent, list: list.clone(), contacts: vec![], wanted: WantedId::Any };
+
             self.world.machines[at + MACHINES].flags = Some(flags);
             self.mount(at + MACHINES, volume);
             self.restart(at + MACHINES);
@@ -479,9 +510,11 @@ impl Operator {
                 self.restart(at);
             }
         }
-        self.pass(SETTLING_ROUNDS)?;
+        self.run_rounds(SETTLING_ROUNDS)?;
+
         let before: Vec<u64> = self.world.oracle.histories.iter().map(|it| it.commits).collect();
-        self.pass(3)?;
+        self.run_rounds(3)?;
+
         let World { machines, oracle, .. } = &mut self.world;
         oracle.check_no_split(machines)?;
         for (number, commits) in before.into_iter().enumerate() {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::NodeId;
 use raft_lifecycle::{Bootstrap, Contents, DirectoryId, Plan, PreviousStart, Resolution, Routes};
 
-use crate::machine::{Flags, Log, Machine, Network, Origin, Process, State, address};
+use crate::machine::{ClusterState, Flags, Log, Machine, Network, Origin, Process, address};
 use crate::operator::MACHINES;
 
 pub(crate) type Checked<T = ()> = Result<T, String>;
@@ -46,16 +46,16 @@ pub(crate) const PATHS: [&str; 21] = [
     "waits in doubt",
 ];
 
-/// One cluster, from its founding, restore or copy on.
+/// One cluster, since it was bootstrapped, restored or copied.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// Its last commit.
-    pub(crate) state: State,
+    pub(crate) state: ClusterState,
     pub(crate) commits: u64,
     token: Option<u64>,
     /// The directories that made its first commit.
     founders: BTreeSet<DirectoryId>,
-    /// The directory that holds each seat.
+    /// The directory of each member.
     holders: BTreeMap<NodeId, DirectoryId>,
     /// A node has started on an old copy of a volume, or on the clone of one that runs.
     has_old_copy: bool,
@@ -70,8 +70,9 @@ impl History {
         !self.has_old_copy && !self.has_impostor
     }
 
-    /// Returns true if these nodes are no majority without the founders that missed the first
-    /// election, and know one that took part with an earlier directory. Such two never connect.
+    /// Returns true if these nodes are a majority only with an *estranged* initial member: one that
+    /// missed the first election, and has another directory on record for a node that took part.
+    /// Those two never connect.
     pub(crate) fn needs_estranged_founder(&self, machines: &[Machine], among: &[usize]) -> bool {
         let logs = || among.iter().map(|at| machines[*at].log());
         let took_part = |log: &Log| self.founders.contains(&log.directory);
@@ -81,6 +82,7 @@ impl History {
                 && !took_part(own)
                 && logs().any(|other| took_part(other) && rejects(other))
         };
+
         !self.state.is_majority(|id| logs().any(|log| log.id == id && !is_estranged(log)))
     }
 }
@@ -109,6 +111,7 @@ fn check(holds: bool, rule: &str, detail: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(format!("{rule}: {}", detail())) }
 }
 
+/// Returns true if both values are known, and unequal.
 fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
@@ -130,7 +133,7 @@ impl Oracle {
     }
 
     /// Returns the number of a new history.
-    pub(crate) fn begin(&mut self, state: &State, token: Option<u64>) -> usize {
+    pub(crate) fn begin(&mut self, state: &ClusterState, token: Option<u64>) -> usize {
         self.histories.push(History { state: state.clone(), token, ..History::default() });
         self.histories.len() - 1
     }
@@ -153,6 +156,7 @@ impl Oracle {
         if !self.is_current(log) {
             self.rolled_back.insert(log.directory);
         }
+
         for (number, history) in self.histories.iter_mut().enumerate() {
             let is_of_it = log.state.history == Some(number)
                 || history.holders.values().any(|it| *it == log.directory);
@@ -174,6 +178,7 @@ impl Oracle {
         let is_up =
             |it: &Machine| it.side == machines[at].side && !matches!(it.process, Process::Stopped);
         let has_data = |it: &Machine| it.volume.log.as_ref().is_some_and(|log| !log.is_blank());
+
         let why = if listed().any(|it| is_up(it) && has_data(it)) {
             "a listed node with data was running"
         } else if intent.bootstrap == Bootstrap::Never {
@@ -213,7 +218,7 @@ impl Oracle {
         &self,
         machines: &[Machine],
         at: usize,
-        state: &State,
+        state: &ClusterState,
         number: usize,
     ) -> Checked {
         let flags = &self.first_flags[&machines[at].log().directory];
@@ -239,6 +244,7 @@ impl Oracle {
         })
     }
 
+    /// Checks that a copy of a cluster never connects to the original.
     pub(crate) fn calls(at: usize, target: &str) -> Checked {
         let is_original = target.parse::<usize>().is_ok_and(|target| target < MACHINES);
         check(at < MACHINES || !is_original, "no node changes another cluster's data", || {
@@ -251,10 +257,12 @@ impl Oracle {
         &mut self,
         machines: &[Machine],
         nodes: &[usize],
-        state: &mut State,
+        state: &mut ClusterState,
     ) -> Checked {
         let leader = &machines[nodes[nodes.len() - 1]];
         let logs = || nodes.iter().map(|at| machines[*at].log());
+
+        // A commit without a history bootstraps a cluster.
         let number = if let Some(number) = state.history {
             number
         } else {
@@ -262,6 +270,7 @@ impl Oracle {
             check(why.is_none(), "no acknowledged write is lost", || {
                 format!("{nodes:?} found a second cluster, although {}", why.unwrap())
             })?;
+
             if self.histories.iter().any(|it| !it.state.writes.is_empty()) {
                 self.reach("undetectable: emptied founders found again");
             }
@@ -270,6 +279,7 @@ impl Oracle {
             number
         };
         state.history = Some(number);
+
         for (at, log) in nodes.iter().zip(logs()) {
             self.note_if_old(log);
             check(
@@ -281,13 +291,16 @@ impl Oracle {
                 self.check_belongs(machines, *at, &leader.log().state, number)?;
             }
         }
+
         if nodes[0] >= MACHINES {
             self.reach("a copy of a cluster commits");
         }
+
         let history = &mut self.histories[number];
         history.has_old_copy |= logs().any(|log| self.rolled_back.contains(&log.directory));
         history.holders.extend(logs().map(|log| (log.id, log.directory)));
         history.commits += 1;
+
         let is_lost = !history.is_forked
             && (history.state.at.index > state.at.index
                 || !state.writes.is_superset(&history.state.writes));
@@ -295,6 +308,7 @@ impl Oracle {
         if !is_lost {
             return Ok(());
         }
+
         history.is_forked = true;
         let excuse = if history.has_old_copy {
             "undetectable: an old copy of a volume loses writes"
@@ -323,8 +337,9 @@ impl Oracle {
         if log.is_blank() {
             return Ok(());
         }
-        // Nothing tells it from a twin if the majority of another cluster runs, and misses a member
-        // that is just like it.
+
+        // A node must take itself for a twin if the majority of another cluster is running, and
+        // misses a member that looks just like this node.
         let misses_it = |other: &Machine, by_id: bool| {
             let Log { id, state, met, .. } = other.log();
             let is_like_it = |(member, recorded): (&NodeId, &String)| {
@@ -335,6 +350,7 @@ impl Oracle {
                     || routes.is_some_and(|it| it.all().contains(&address(at)));
                 met.contains_key(member) && is_here && !differ(name, intent.name.as_ref())
             };
+
             let is_connected = |peer| peer == *id || other.network().connected.contains_key(&peer);
             state.history != log.state.history
                 && (state.members.is_empty() || state.is_majority(is_connected))
@@ -342,6 +358,7 @@ impl Oracle {
                 && other.recorded_peers().iter().any(is_like_it)
         };
         let is_missed = |by_id| machines.iter().any(|it| it.is_running() && misses_it(it, by_id));
+
         // A wildcard address cannot be compared, so the id has to do.
         let is_twin = log.origin == Origin::Founded
             && (intent.address.is_some() || log.state.writes.is_empty())
@@ -349,6 +366,7 @@ impl Oracle {
         if is_twin && !is_missed(false) {
             self.reach("a twin with a wildcard address is recognised by its id alone");
         }
+
         self.reach("a twin is suspended");
         check(is_twin, "no node with client data is ended", || format!("machine {at} is suspended"))
     }
@@ -493,12 +511,14 @@ impl Oracle {
         self.reach("stops as removed or replaced");
         let log = machine.log();
         let Some(history) = log.state.history.map(|it| &self.histories[it]) else { return Ok(()) };
+
         // A restored directory that was away holds no more than the backup. An empty node may have
-        // entered its seat, and not have committed anything yet.
+        // taken its place, and not have committed anything yet.
         let is_overtaken = log.origin == Origin::Restored && log.met.is_empty();
         let holder = history.holders.get(&log.id);
         let is_out = !history.state.members.contains_key(&log.id)
             || holder.map_or(is_overtaken, |it| *it != log.directory);
+
         check(
             is_out || history.has_old_copy || history.has_impostor,
             "no node with client data is ended",

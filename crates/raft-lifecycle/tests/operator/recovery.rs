@@ -6,7 +6,7 @@ use raft_lifecycle::{
     Plan, PreviousStart, RecoveryPoint, Resolution, Response, Survey, decide, find_successor,
 };
 
-use crate::machine::{Log, Origin, Process, State, Volume, address};
+use crate::machine::{ClusterState, Log, Origin, Process, Volume, address};
 use crate::oracle::Checked;
 use crate::world::World;
 
@@ -27,7 +27,7 @@ impl World {
             volume.past.ancestors.push((timeline, log.directory));
         }
 
-        let mut state = State::of_founders([log.id].into_iter());
+        let mut state = ClusterState::of_initial_members([log.id].into_iter());
         state.at = log.state.at;
         state.writes = log.state.writes;
         state.history = Some(self.oracle.begin(&state, volume.marks.lineage.token));

@@ -9,7 +9,9 @@ use raft_lifecycle::{
     review, shows_removal,
 };
 
-use crate::machine::{Log, Machine, Member, Network, Origin, Process, State, Volume, address};
+use crate::machine::{
+    ClusterState, Log, Machine, Member, Network, Origin, Process, Volume, address,
+};
 use crate::oracle::{Checked, Oracle};
 
 /// After this many rounds, every member has tried each of its addresses for a peer.
@@ -40,6 +42,7 @@ impl World {
         self.next_id
     }
 
+    /// Returns the other machine at this address, unless a partition is in between.
     fn reach(&self, from: usize, address: &str) -> Option<usize> {
         let to = address.parse::<usize>().ok().filter(|to| *to != from)?;
         (self.machines[to].side == self.machines[from].side).then_some(to)
@@ -52,7 +55,8 @@ impl World {
             machine.process = Process::Starting { survey: Survey::default(), rounds: 0 };
             return;
         };
-        // The log rejects the flags of another founder.
+
+        // The log rejects the flags of another initial member.
         let flags = machine.flags();
         let is_here = log.first.get(&log.id) == Some(&address(at));
         let is_host =
@@ -60,6 +64,7 @@ impl World {
         if flags.contacts.is_empty() && log.id != flags.intent.id && !is_host {
             return;
         }
+
         self.heed_flag(at);
         self.run(at);
     }
@@ -69,18 +74,21 @@ impl World {
         let machine = &mut self.machines[at];
         let log = machine.log();
         let flags = machine.flags();
+
         let others = |all: &BTreeMap<NodeId, String>| {
             let is_other = |(id, it): &(NodeId, String)| *id != log.id && *it != address(at);
             all.clone().into_iter().filter(is_other).collect::<Vec<_>>()
         };
         let hints = others(&flags.list);
         let first = others(if log.is_blank() { &flags.list } else { &log.first });
+
         let network = Network { last_at_start: log.state.at, ..Network::default() };
         let record = |(id, it): (&NodeId, &Member)| Some((*id, it.address.clone()?));
         let mut records = log.first.clone();
         records.extend(log.state.members.iter().filter_map(record));
         let id = log.id;
         let contacts = flags.contacts.clone();
+
         machine.volume.book.start(&Addresses {
             own: (id, &address(at)),
             flags: &hints,
@@ -88,6 +96,7 @@ impl World {
             original: &first,
             records: &records,
         });
+
         machine.process = Process::Running(network);
         self.oracle.started(&self.machines[at]);
     }
@@ -101,12 +110,16 @@ impl World {
 
     /// Lets a machine do what it does in about one heartbeat.
     pub(crate) fn step(&mut self, at: usize) -> Checked {
-        self.oracle.violation_at_start.take().map_or(Ok(()), Err)?;
+        if let Some(violation) = self.oracle.violation_at_start.take() {
+            return Err(violation);
+        }
+
         match self.machines[at].process {
             Process::Stopped => return Ok(()),
             Process::Starting { .. } => return self.continue_start(at),
             Process::Running(_) => {}
         }
+
         for (peer, recorded) in self.peers(at) {
             if self.machines[at].is_running() {
                 self.call(at, peer, &recorded)?;
@@ -139,6 +152,7 @@ impl World {
         let log = machine.log();
         let network = machine.network();
         let is_voter = |id| (!log.state.members.is_empty()).then(|| log.state.is_voter(id));
+
         let mut roster = Roster::new(log.id, address(at), log.cluster_id);
         roster.timeline = machine.timeline();
         roster.applied = log.state.at;
@@ -151,6 +165,7 @@ impl World {
         if log.origin == Origin::Restored && !machine.flags().list.is_empty() {
             roster.lineage.succeed(machine.flags().intent.cluster_id);
         }
+
         for (id, recorded) in machine.recorded_peers() {
             let addresses = network.routes.get(&id).map_or_else(|| vec![recorded], Routes::all);
             let mut peer = RosterPeer::new(id, addresses);
@@ -164,6 +179,7 @@ impl World {
         roster
     }
 
+    /// Lets a node without a usable log decide what to do, and executes that plan.
     fn continue_start(&mut self, at: usize) -> Checked {
         let intent = self.machines[at].flags().intent.clone();
         let mut plan = self.decide(at, &intent);
@@ -173,16 +189,17 @@ impl World {
             let Some(intent) = self.join(at, &contacts)? else { return Ok(()) };
             plan = self.decide(at, &intent);
         }
+
         match plan {
             Plan::Found(place) => {
                 let founders = place.peers.keys().copied().chain([place.id]);
-                let state = State::of_founders(founders);
+                let state = ClusterState::of_initial_members(founders);
                 self.create_log(at, place, Origin::Founded, state);
                 self.oracle.becomes_founder(&self.machines, at);
             }
             Plan::Enter(place) => {
                 self.oracle.reach("enters a restored cluster");
-                self.create_log(at, place, Origin::Joined, State::default());
+                self.create_log(at, place, Origin::Joined, ClusterState::default());
             }
             Plan::Rejoin(place, witnesses) => self.rejoin(at, place, &witnesses)?,
             Plan::Discard | Plan::SetAside => {
@@ -216,6 +233,7 @@ impl World {
     fn decide(&mut self, at: usize, intent: &Intent) -> Plan {
         let process = std::mem::take(&mut self.machines[at].process);
         let Process::Starting { mut survey, rounds } = process else { panic!("it has started") };
+
         let volume = &self.machines[at].volume;
         let contents = volume.contents();
         let addresses = survey.addresses(intent, &volume.marks);
@@ -223,8 +241,10 @@ impl World {
         if rounds >= LISTENING_ROUNDS {
             survey.finish_listening();
         }
+
         let decision = decide(intent, contents, &volume.marks, &survey);
         self.trace(at, || format!("{decision:?}"));
+
         let machine = &mut self.machines[at];
         machine.process = Process::Starting { survey, rounds: rounds + 1 };
         machine.volume.marks.former = decision.former.or(machine.volume.marks.former.take());
@@ -247,12 +267,12 @@ impl World {
             met: BTreeMap::new(),
             term: 0,
             is_recovering: origin == Origin::Rejoined,
-            state: State::default(),
+            state: ClusterState::default(),
             version: 0,
         }
     }
 
-    fn create_log(&mut self, at: usize, place: Place, origin: Origin, state: State) {
+    fn create_log(&mut self, at: usize, place: Place, origin: Origin, state: ClusterState) {
         let mut log = Log { state, ..self.new_log(place.id, place.cluster_id, origin) };
         log.first = place.peers;
         log.first.insert(place.id, address(at));
@@ -261,17 +281,19 @@ impl World {
         self.start(at);
     }
 
-    /// Returns the intent of the member that the node is, unless it was added or must wait.
+    /// Asks a contact to add the node. If it is a member already, returns the intent to rejoin.
     fn join(&mut self, at: usize, contacts: &[String]) -> Checked<Option<Intent>> {
         let reachable = contacts.iter().filter_map(|contact| self.reach(at, contact));
         let mut running = reachable.filter(|it| self.machines[*it].is_running());
         let Some(contact) = running.find(|it| !self.machines[*it].log().is_blank()) else {
             return Ok(None);
         };
+
         let roster = self.roster(contact);
         let state = self.machines[contact].log().state.clone();
         let mut peers = self.machines[contact].recorded_peers();
         peers.insert(roster.node_id, roster.address.clone());
+
         let here = peers.iter().find(|(_, it)| **it == address(at)).map(|(id, _)| *id);
         let members = peers.keys().map(|id| id.get()).collect();
         let chosen = choose_id(self.machines[at].flags().wanted, &members, &state.removed);
@@ -281,6 +303,7 @@ impl World {
             self.oracle.reach("a removed founder waits");
             return Ok(None);
         };
+
         if peers.remove(&id).is_some() && !state.members[&id].is_announced {
             let mut intent = Intent::new(id, roster.cluster_id, peers);
             intent.rejoins = true;
@@ -288,6 +311,7 @@ impl World {
             intent.name = flags.name.clone().filter(|_| !flags.joins);
             return Ok(Some(intent));
         }
+
         let member = Member { address: Some(address(at)), is_learner: true, ..Member::default() };
         if self.commit(contact, |state| _ = state.members.insert(id, member))? {
             self.oracle.reach("joins");
@@ -308,10 +332,12 @@ impl World {
         if witnesses.len() < place.peers.len() {
             self.oracle.reach("rejoins without a member that never ran");
         }
-        self.create_log(at, place, Origin::Rejoined, State::default());
+
+        self.create_log(at, place, Origin::Rejoined, ClusterState::default());
         let machines = witnesses.values().filter_map(|address| self.reach(at, address));
         let latest = machines.max_by_key(|it| self.machines[*it].log().state.at).unwrap();
         self.oracle.registers(&self.machines, at, latest)?;
+
         for (id, address) in witnesses {
             let witness = self.reach(at, address).expect("it has just responded");
             let own = self.machines[at].log().clone();
@@ -342,6 +368,7 @@ impl World {
         let applied = machine.log().state.at;
         let configured = machine.volume.book.address(peer, recorded, applied.index).to_owned();
         let hint = machine.flags().list.get(&peer).cloned().unwrap_or_default();
+
         let network = machine.network_mut();
         let was_connected = network.connected.remove(&peer).is_some();
         let routes = network.routes.entry(peer).or_insert_with(|| {
@@ -350,20 +377,24 @@ impl World {
             routes
         });
         routes.configure(&configured, was_connected);
+
         let target = routes.current().to_owned();
         let is_found = routes.all().iter().any(|it| it == recorded);
         let is_replayed = applied >= network.last_at_start;
+
         Oracle::calls(at, &target)?;
         let accepted_at = match self.reach(at, &target) {
             Some(to) => self.shake_hands(at, peer, to)?.then_some(to),
             None => None,
         };
+
         let machine = &mut self.machines[at];
         let Process::Running(network) = &mut machine.process else { return Ok(()) };
         let Some(to) = accepted_at else {
             network.routes.get_mut(&peer).unwrap().fail(&target);
             return Ok(());
         };
+
         network.connected.insert(peer, to);
         network.rejections.accepted(peer);
         if is_found && is_replayed {
@@ -388,29 +419,39 @@ impl World {
         let last = caller.log().state.at;
         let own = caller.party(peer);
         let noted = Caller::new(address(at), Some(peer), last != Position::ORIGIN);
-        if !target.is_running() || (target.log().id, target.log().cluster_id) != (peer, cluster_id)
-        {
+
+        let is_peer =
+            target.is_running() && target.log().id == peer && target.log().cluster_id == cluster_id;
+        if !is_peer {
             self.note_caller(to, noted);
             return Ok(false);
         }
+
+        // The called node decides first.
         let other = target.party(id);
         let is_elsewhere = target.network().connected.get(&id).is_some_and(|it| *it != at);
         if is_guest(&other, target.log().state.at, &own, last) {
             self.machines[to].network_mut().guests.entry(id).or_insert_with(|| address(at));
         }
+
         let objection = admit(&other, &own, self.peers(to).contains_key(&id)).err();
         if is_elsewhere || objection.is_some() {
             self.note_caller(to, noted);
             if let Some(objection) = objection.filter(|_| !is_elsewhere) {
-                self.is_rejected(at, peer, to, objection)?;
+                self.on_rejection(at, peer, to, objection)?;
             }
             return Ok(false);
         }
+
         self.oracle.admits(&self.machines, to, at);
         self.record(to, id, directory);
         let network = self.machines[to].network_mut();
         let is_connected = network.connected.contains_key(&id);
-        network.routes.get_mut(&id).map(|routes| routes.suggest(&address(at), is_connected));
+        if let Some(routes) = network.routes.get_mut(&id) {
+            routes.suggest(&address(at), is_connected);
+        }
+
+        // Then the caller decides.
         if admit(&own, &other, true).is_err() {
             return Ok(false);
         }
@@ -419,10 +460,17 @@ impl World {
         Ok(true)
     }
 
-    fn is_rejected(&mut self, at: usize, peer: NodeId, to: usize, objection: Objection) -> Checked {
+    fn on_rejection(
+        &mut self,
+        at: usize,
+        peer: NodeId,
+        to: usize,
+        objection: Objection,
+    ) -> Checked {
         let members = self.machines[at].recorded_peers();
         let log = self.machines[at].log();
         let has_history = !log.is_blank() || log.is_recovering;
+
         let rejections = &mut self.machines[at].network_mut().rejections;
         let must_stop = match objection {
             Objection::Directory if !has_history => return self.give_way(at, address(to)),
@@ -431,6 +479,7 @@ impl World {
             }
             _ => false,
         };
+
         if must_stop {
             self.trace(at, || "stops: its directory was replaced".into());
             self.oracle.ends(&self.machines[at])?;
@@ -454,6 +503,7 @@ impl World {
         let log = machine.log();
         let network = machine.network();
         let flags = machine.flags();
+
         let is_missing = |peer: &NodeId| !network.connected.contains_key(peer);
         let mut addresses: Vec<String> = Vec::new();
         if log.origin == Origin::Restored || self.peers(at).keys().any(is_missing) {
@@ -465,6 +515,7 @@ impl World {
             }
             addresses.extend(flags.list.values().chain(&flags.contacts).cloned());
         }
+
         let ask = |address: &String| (address.clone(), self.respond(at, address));
         let responses: BTreeMap<_, _> = addresses.iter().map(ask).collect();
         let of_callers: BTreeMap<_, _> = callers.iter().map(|it| ask(&it.address)).collect();
@@ -480,6 +531,7 @@ impl World {
                 survey.note_caller(caller.clone());
             }
             survey.record(responses.clone().into_iter().chain(of_callers));
+
             let mut intent = flags.intent.clone();
             intent.id = log.id;
             intent.cluster_id = log.cluster_id;
@@ -498,12 +550,15 @@ impl World {
                 return self.give_way(at, claimant.address.clone());
             }
         }
+
         let is_restored = log.origin == Origin::Restored;
         for (address, response) in responses {
             if let Some(to) = self.reach(at, &address).filter(|_| is_restored) {
                 self.note_caller(to, Caller::new(crate::machine::address(at), None, true));
             }
-            if let (Response::Running(roster), true) = (response, self.machines[at].is_running()) {
+            if let Response::Running(roster) = response
+                && self.machines[at].is_running()
+            {
                 self.learn(at, &roster)?;
             }
         }
@@ -517,6 +572,7 @@ impl World {
         if roster.cluster_id != log.cluster_id || roster.node_id == log.id {
             return Ok(());
         }
+
         let is_alone = machine.network().connected.is_empty();
         if is_alone && shows_removal(roster, log.id, timeline, log.state.at) {
             self.trace(at, || "stops: it was removed".into());
@@ -526,8 +582,9 @@ impl World {
             let network = machine.network_mut();
             for peer in roster.peers.iter().filter(|peer| peer.is_connected) {
                 let is_connected = network.connected.contains_key(&peer.id);
-                let routes = network.routes.get_mut(&peer.id);
-                routes.map(|routes| routes.suggest(&peer.addresses[0], is_connected));
+                if let Some(routes) = network.routes.get_mut(&peer.id) {
+                    routes.suggest(&peer.addresses[0], is_connected);
+                }
             }
         }
         Ok(())
@@ -535,7 +592,11 @@ impl World {
 
     /// Elects the node at `at` if a majority would, and commits `change` on every node that it
     /// reaches. Returns false without such a majority.
-    pub(crate) fn commit(&mut self, at: usize, change: impl FnOnce(&mut State)) -> Checked<bool> {
+    pub(crate) fn commit(
+        &mut self,
+        at: usize,
+        change: impl FnOnce(&mut ClusterState),
+    ) -> Checked<bool> {
         let leader = self.machines[at].log();
         let is_mutual = |to: &usize| {
             let back = self.machines[*to].network().connected.get(&leader.id);
@@ -545,6 +606,7 @@ impl World {
         let followers = connected.filter(|(id, _)| leader.state.members.contains_key(id));
         let mut nodes: Vec<usize> = followers.map(|(_, to)| *to).filter(is_mutual).collect();
         nodes.push(at);
+
         let logs = || nodes.iter().map(|it| self.machines[*it].log());
         let votes = |id| logs().any(|it| it.id == id && !it.is_recovering);
         let is_behind = logs().any(|it| it.state.at > leader.state.at);
@@ -555,9 +617,12 @@ impl World {
         {
             return Ok(false);
         }
+
         let term = logs().map(|log| log.term).max().unwrap() + 1;
         let mut state = leader.state.clone();
         state.at = Position::new(Term::new(term), Index::new(state.at.index.get() + 1));
+
+        // The commit also promotes learners, and records names and changed addresses.
         for node in &nodes {
             let machine = &self.machines[*node];
             let member = state.members.get_mut(&machine.log().id).unwrap();
@@ -569,10 +634,12 @@ impl World {
                 member.address = Some(address(*node));
             }
         }
+
         state.timeline = state.timeline.or_else(|| Some(self.unique()));
         change(&mut state);
         self.oracle.commits(&self.machines, &nodes, &mut state)?;
         self.trace(at, || format!("commits on {nodes:?}: {state:?}"));
+
         for node in nodes {
             let machine = &mut self.machines[node];
             machine.network_mut().guests.clear();

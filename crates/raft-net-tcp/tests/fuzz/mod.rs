@@ -78,7 +78,7 @@ fn the_corpus_contains_every_kind_of_frame() {
 }
 
 #[test]
-fn changed_frames_are_refused_or_decoded_completely() {
+fn changed_frames_are_rejected_or_decoded_completely() {
     assert_eq!(hunt(&strings(), 100_000, |bytes| target::check(bytes, target::read)), None);
 }
 
@@ -125,7 +125,7 @@ fn the_corpus_has_compressed_frames_good_and_hostile() {
 }
 
 #[test]
-fn whatever_comes_as_a_compressed_frame_is_refused_or_as_long_as_it_says() {
+fn whatever_comes_as_a_compressed_frame_is_rejected_or_as_long_as_it_says() {
     let bodies = corpus(&folder_of_compressed());
     assert_eq!(hunt(&bodies, 100_000, |body| compressed::check(body, compressed::read)), None);
 }
@@ -161,7 +161,7 @@ fn the_corpus_contains_peers_files() {
 }
 
 #[test]
-fn changed_peers_files_are_refused_or_decoded_completely() {
+fn changed_peers_files_are_rejected_or_decoded_completely() {
     let files = corpus(&folder_of_peers());
     assert_eq!(hunt(&files, 100_000, |bytes| peers::check(bytes, peers::read)), None);
 }

@@ -34,13 +34,18 @@ fn a_backup_becomes_a_new_cluster_whose_members_can_rejoin() {
     let backup = old.dir.path().join("backup");
     let index = old.nodes[&1].backup(&backup).unwrap();
     old.write("lost ");
+
     let mut new = restored(&backup, |_| Text::default());
     assert_eq!(new.nodes[&2].submit(b"after").wait(), Ok(12));
     assert!(new.nodes[&2].status().unwrap().applied > index, "indexes continue");
     new.write_everywhere();
+
     new.stop(3);
     std::fs::remove_dir_all(new.dir(3)).unwrap();
-    new.start_node(3, |it| (it.cluster, it.rejoins) = ("restored".to_owned(), true));
+    new.start_node(3, |settings| {
+        settings.cluster = "restored".to_owned();
+        settings.rejoins = true;
+    });
     wait_until("it has what was never in a log", || {
         new.nodes[&3].read_local(|text| text.0.starts_with(b"before after")).unwrap()
     });
@@ -52,14 +57,18 @@ fn a_backup_is_not_restored_if_it_is_damaged_or_could_mix_two_clusters() {
     cluster.write("text");
     let backup = cluster.dir.path().join("backup");
     let elsewhere = cluster.dir(7);
+
     let nowhere = cluster.nodes[&1].backup(elsewhere.join("backup")).unwrap_err();
     assert!(nowhere.to_string().contains("7/backup"), "{nowhere}");
     cluster.nodes[&1].backup(&backup).unwrap();
+
     let mut settings = settings(1, cluster.members.clone(), cluster.dir.path());
     let restore = |settings: &Settings| raft_node::restore(&backup, settings).unwrap_err();
     assert!(matches!(restore(&settings), BackupError::SameName(_)));
+
     settings.cluster = "new".to_owned();
     assert!(matches!(restore(&settings), BackupError::NotEmpty(_)));
+
     settings.dir = elsewhere;
     let bytes = std::fs::read(&backup).unwrap();
     std::fs::write(&backup, &bytes[..bytes.len() - 1]).unwrap();
@@ -76,6 +85,7 @@ fn overlapping_backups_leave_one_intact_file_for_its_owner() {
         let names = cluster.dir.path().read_dir().unwrap().map(|it| it.unwrap().path());
         names.filter(|path| path.extension().is_some_and(|it| it == "new")).count()
     };
+
     std::thread::scope(|scope| {
         let closed: Vec<_> = controls.iter().map(|it| it.save.close()).collect();
         for (id, controls) in (1..=2).zip(&controls) {
@@ -87,6 +97,7 @@ fn overlapping_backups_leave_one_intact_file_for_its_owner() {
         wait_until("each writes a file of its own", || unfinished() == 2);
         drop(closed);
     });
+
     assert_eq!(backup.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let new = restored(&backup, |_| Text::default());
     assert_eq!(new.nodes[&1].read_local(|text| text.0.clone()), Ok(1_u64.to_le_bytes().into()));
@@ -98,16 +109,21 @@ fn a_restored_member_does_not_start_beside_members_that_began_empty() {
     old.write("backup");
     let backup = old.dir(9);
     old.nodes[&1].backup(&backup).unwrap();
+
     let mut new = Cluster::unstarted(3, |_| Text::default());
     let listener = new.listeners.remove(&1);
-    (2..=3).for_each(|id| new.start_node(id, |it| it.cluster = "new".to_owned()));
+    for id in 2..=3 {
+        new.start_node(id, |settings| settings.cluster = "new".to_owned());
+    }
     new.write("other");
     assert!(new.nodes.values().all(|node| node.read(|_| ()).is_ok()));
+
     let mut settings = settings(1, new.members.clone(), new.dir.path());
     settings.cluster = "new".to_owned();
     settings.listener = listener;
     settings.bootstrap = raft_node::Bootstrap::All;
     raft_node::restore(&backup, &settings).unwrap();
+
     let error = Node::start(settings, Text::default()).unwrap_err();
     assert!(matches!(error, StartError::RestoredDifferently { .. }), "{error}");
 }
@@ -121,15 +137,18 @@ fn a_survivor_is_recovered_with_its_whole_log() {
     old.write_everywhere();
     let logged = old.nodes[&1].status().unwrap().node.raft.last;
     let text = old.nodes[&1].read_local(|text| text.0.clone());
+
     let backup = old.dir(9);
     let recover = |old: &Cluster| raft_node::recover(old.dir(1), Text::default(), &backup);
     assert!(recover(&old).is_err(), "the node is running");
+
     old.nodes.clear();
     // As after a crash, only the log has the commands.
     std::fs::write(state, at_the_start).unwrap();
     let recovery = recover(&old).unwrap();
     assert!(recovery.committed <= recovery.last);
     assert!((recovery.last_term, recovery.last) >= (logged.term, logged.index));
+
     let new = restored(&backup, |_| Text::default());
     assert_eq!(new.nodes[&3].read_local(|text| text.0.clone()), text);
     new.write_everywhere();
@@ -143,24 +162,32 @@ fn damage_to_commands_that_the_state_has_loses_none_of_the_later_ones() {
     let state = cluster.dir(1).join("state");
     let segment = cluster.dir(1).join("00000001.log");
     let saved = std::fs::read(&state).unwrap();
+
     cluster.start_node(1, |_| {});
     cluster.write("logged");
     cluster.stop(1);
     std::fs::write(state, saved).unwrap();
+
     let flip = |text: &[u8]| {
         let mut log = std::fs::read(&segment).unwrap();
         let at = log.windows(text.len()).position(|it| it == text).unwrap();
         log[at] ^= 1;
         std::fs::write(&segment, log).unwrap();
     };
+
     let backup = cluster.dir(9);
     let recover = || raft_node::recover(cluster.dir(1), Text::default(), &backup).unwrap();
     let whole = recover();
+
     flip(b"saved ");
     assert_eq!(recover(), whole);
+
     flip(b"logged");
     assert!(recover().has_lost_entries && !whole.has_lost_entries);
+
+    // The flip has turned the "l" into an "m". Flipping it again restores the command.
     flip(b"mogged");
+
     cluster.start_node(1, |_| {});
     assert_eq!(cluster.write("!"), "saved logged!".len());
 }
@@ -178,12 +205,14 @@ fn a_state_on_disk_is_kept_once_and_sent_to_a_node_that_is_behind() {
     let mut cluster = Cluster::of(3, open, |settings| settings.timeout = TIMEOUT);
     cluster.nodes[&3].submit(b"first=1").wait().unwrap();
     cluster.stop(3);
+
     let before = cluster.leader().status().unwrap().node.raft.last.index;
     let filler = format!("filler={}", "x".repeat(2000));
     wait_until("the logs are cut", || {
         cluster.nodes[&1].submit(filler.as_bytes()).wait().unwrap();
         cluster.nodes.values().all(|it| it.status().unwrap().node.raft.start.index > before)
     });
+
     let has_copy = |cluster: &Cluster<_>| (1..=3).any(|id| cluster.dir(id).join("state").exists());
     // The leader may have prepared a snapshot before it noticed that node 3 is down.
     let fill_until_without_copy = |cluster: &Cluster<_>| {
@@ -195,6 +224,7 @@ fn a_state_on_disk_is_kept_once_and_sent_to_a_node_that_is_behind() {
     };
     fill_until_without_copy(&cluster);
     assert_eq!(cluster.nodes[&2].submit(b"first=2").wait(), Ok(Some("1".to_owned())));
+
     cluster.start_node(3, |_| {});
     wait_until("it catches up", || has(&cluster.nodes[&3], "first", "2"));
     assert!(cluster.nodes[&3].status().unwrap().node.counters.snapshots_installed > 0);
@@ -212,14 +242,18 @@ fn a_database_that_was_not_synced_before_a_kill_survives_a_later_power_failure()
     let (mut cluster, controls) = probes_of::<true>(1, |it| it.save_after_bytes = u64::MAX);
     let database = || controls[0].database.lock().unwrap();
     let at_the_start = database().synced.clone();
-    (0..3).for_each(|_| _ = cluster.nodes[&1].propose(b"x").unwrap());
+    for _ in 0..3 {
+        cluster.nodes[&1].propose(b"x").unwrap();
+    }
     cluster.stop(1);
+
     // As after a kill, the commands have reached only the operating system.
     database().synced = at_the_start;
     cluster.start_node(1, |_| {});
     wait_until("it cuts its log", || {
         cluster.nodes[&1].status().unwrap().node.raft.start.index.get() > 0
     });
+
     let after_power_failure = database().synced.clone();
     assert_eq!(after_power_failure.map(|(count, _)| count), Some(3));
 }
@@ -231,14 +265,17 @@ fn the_snapshot_of_a_database_is_removed_although_it_was_never_sent() {
         it.saves_in_background.store(true, Ordering::Relaxed);
     }
     let closed: Vec<_> = controls.iter().map(|it| it.save.close()).collect();
+
     leave_behind(&mut cluster);
     cluster.start_node(3, |_| {});
     let is_saving = |id: &u64| cluster.nodes[id].status().unwrap().is_saving;
     wait_until("the leader writes a snapshot", || [1, 2].iter().any(is_saving));
+
     let (old, new) = if is_saving(&1) { (1, 2) } else { (2, 1) };
     cluster.change(|leader| leader.transfer_leadership(Some(raft_node::NodeId::new(new))));
     // This is queued behind the cancellation of the snapshot.
     cluster.nodes[&old].read_local(|_| ()).unwrap();
+
     drop(closed);
     wait_until("the file is written", || !is_saving(&old));
     wait_until("it is removed", || {
@@ -252,15 +289,19 @@ fn a_database_is_rejected_without_its_log_and_in_another_cluster() {
     let mut cluster = Cluster::of(1, open, |_| {});
     cluster.nodes[&1].propose(b"key=value").unwrap();
     cluster.stop(1);
+
     let start = |change: fn(&mut Settings)| {
         let mut settings = settings(1, cluster.members.clone(), cluster.dir.path());
         let state = open(&settings);
         change(&mut settings);
         Node::start(settings, state)
     };
+
     let without_log = start(|settings| settings.dir.push("empty")).unwrap_err();
     assert!(matches!(without_log, StartError::StateWithoutLog { .. }), "{without_log}");
+
     let foreign = start(|settings| settings.cluster.push('2')).unwrap_err();
     assert!(foreign.to_string().contains("another cluster"), "{foreign}");
+
     assert!(has(&start(|_| {}).unwrap(), "key", "value"));
 }

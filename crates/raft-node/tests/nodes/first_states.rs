@@ -29,14 +29,14 @@ fn text(node: &Node<Text>) -> Vec<u8> {
 }
 
 #[test]
-fn founders_adopt_the_first_state_of_their_leader() {
+fn initial_members_adopt_the_first_state_of_their_leader() {
     let (cluster, _) = founders(|id| vec![id; LARGE_BYTES * 3 / 4]);
     assert_eq!(cluster.nodes[&2].submit(b"a").wait(), Ok(LARGE_BYTES * 3 / 4 + 1));
     assert!(cluster.nodes.values().all(|node| text(node) == text(&cluster.nodes[&1])));
 }
 
 #[test]
-fn a_founder_halts_with_a_large_first_state_that_is_clearly_another_one() {
+fn an_initial_member_halts_with_a_large_first_state_that_is_clearly_another_one() {
     let (_cluster, problems) = founders(|id| vec![0; LARGE_BYTES * 3_usize.pow(u32::from(id) - 1)]);
     // Without a follower that has compared its state, nothing is committed.
     wait_until("one halts", || {
@@ -59,18 +59,21 @@ fn an_emptied_member_gets_the_first_state_of_its_cluster() {
     for size_bytes in [3, LARGE_BYTES] {
         let (mut cluster, _) = founders(move |_| vec![7; size_bytes]);
         cluster.write("a");
-        // It must have met the others, which then know that its directory is lost.
+
+        // Node 3 must have met the others, so that they notice the loss of its directory.
         text(&cluster.nodes[&3]);
         let expected = text(&cluster.nodes[&1]);
         wait_until("the logs are cut if they must be", || {
             let is_cut = |it: &Node<Text>| it.status().unwrap().node.raft.start.index.get() > 0;
             size_bytes < LARGE_BYTES || cluster.nodes.values().all(is_cut)
         });
+
         cluster.stop(3);
         std::fs::remove_dir_all(cluster.dir(3)).unwrap();
         let mut settings = settings(3, cluster.members.clone(), cluster.dir.path());
         settings.timeout = TIMEOUT;
         let node = Node::start(settings, Text::default()).unwrap();
+
         wait_until("it recovers", || {
             node.read_local(|text| text.0.clone()) == Ok(expected.clone())
         });

@@ -8,7 +8,7 @@ use raft_node::{Bootstrap, Node, RejoinError, Resolution, StartError, resolve};
 use crate::{Cluster, Text, settings};
 
 #[test]
-fn with_all_the_nodes_found_together_and_one_that_never_founds_follows() {
+fn with_all_the_nodes_bootstrap_together_and_one_that_never_bootstraps_follows() {
     let mut cluster = Cluster::unstarted(3, |_| Text::default());
     let start = |(id, listener)| {
         let mut settings = settings(id, cluster.members.clone(), cluster.dir.path());
@@ -33,6 +33,7 @@ fn an_emptied_node_remembers_that_it_was_a_member_until_it_is_told_otherwise() {
             |id| fs::read(cluster.dir(id).join(raft_net_tcp::PEERS_FILE)).unwrap_or_default();
         raft_net_tcp::peers_file::decode(&file(1)).is_ok_and(|peers| peers.met.len() == 2)
     });
+
     cluster.stop(2);
     cluster.stop(3);
     fs::remove_dir_all(cluster.dir(2)).unwrap();
@@ -44,11 +45,14 @@ fn an_emptied_node_remembers_that_it_was_a_member_until_it_is_told_otherwise() {
             (settings.heartbeat_interval * 3, settings.heartbeat_interval * 5);
         Node::start(settings, Text::default())
     };
+
     let waited = start(&cluster).map(drop).unwrap_err();
     assert!(matches!(waited, StartError::Rejoin(RejoinError::Unanswered { .. })), "{waited}");
+
     cluster.stop(1);
     let remembered = start(&cluster).map(drop).unwrap_err();
     assert!(remembered.to_string().contains(&cluster.members[&1]), "{remembered}");
+
     resolve(cluster.dir(2), Resolution::Separate).unwrap();
     start(&cluster).unwrap().stop();
 }

@@ -190,7 +190,7 @@ fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_state_is_saved_and_the_next_start_goes_on_from_there() {
+fn a_state_is_saved_and_the_next_start_continues_from_there() {
     let mut cluster = Cluster::start(1);
     let mut expected = String::new();
     for number in 0..200 {
@@ -198,9 +198,11 @@ fn a_state_is_saved_and_the_next_start_goes_on_from_there() {
         expected += &text;
         assert_eq!(cluster.write(&text), expected.len());
     }
+
     wait_until("the state is saved", || cluster.nodes[&1].status().unwrap().saved.get() > 0);
     let status = cluster.nodes[&1].status().unwrap();
     assert!(status.saved <= status.applied);
+
     cluster.stop(1);
     cluster.start_node(1, |_| {});
     let found = cluster.nodes[&1].read(|text| text.0.clone());
@@ -212,6 +214,7 @@ fn a_node_that_is_far_behind_gets_the_state() {
     let mut cluster = Cluster::start(3);
     cluster.write("begin ");
     cluster.stop(3);
+
     // More than a piece of a snapshot, and far more than the log keeps.
     for _ in 0..400 {
         cluster.write(&"x".repeat(1000));
@@ -223,6 +226,7 @@ fn a_node_that_is_far_behind_gets_the_state() {
         cluster.nodes.values().all(|node| start(node) > 100)
     });
     let length = cluster.write("end");
+
     cluster.start_node(3, |_| {});
     wait_until("node 3 catches up", || {
         cluster.nodes[&3].read_local(|text| text.0.len()).unwrap() == length
@@ -267,11 +271,13 @@ fn a_damaged_state_stops_the_start_and_is_named() {
         cluster.write(&"x".repeat(100));
     }
     cluster.stop(1);
+
     let file = cluster.dir.path().join("1/state");
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&file, bytes).unwrap();
+
     let settings = settings(1, cluster.members.clone(), cluster.dir.path());
     let refused = Node::start(settings, Text::default()).expect_err("it cannot be read");
     assert!(matches!(refused, StartError::State { .. }), "{refused}");
@@ -285,8 +291,10 @@ fn a_node_without_a_majority_says_that_nothing_was_done() {
     let mut settings = settings(1, members, dir.path());
     settings.timeout = Duration::from_millis(200);
     let node = Node::start(settings, Text::default()).unwrap();
+
     let refused = node.propose(b"text".to_vec()).expect_err("nobody leads");
     assert_eq!((refused.may_be_applied(), refused.leader()), (false, None));
+
     let refused: RequestError = node.read(|text| text.0.len()).expect_err("nobody leads");
     assert!(!refused.may_be_applied());
     assert_eq!(node.read_local(|text| text.0.len()), Ok(0));
@@ -297,18 +305,22 @@ fn a_cluster_grows_and_a_node_that_is_gone_is_replaced() {
     let [two, three, four] = [2, 3, 4].map(NodeId::new);
     let mut cluster = Cluster::start(1);
     cluster.write("begin ");
+
     for id in [two, three] {
         let address = cluster.start_new(id.get());
         let member = Member::new(address).with_context(format!("rack {id}"));
         cluster.change(|leader| leader.add_learner(id, member.clone()));
         cluster.change(|leader| leader.promote(id));
     }
-    // It is gone for good, but the other two are a majority.
+
+    // Node 3 is gone for good, but the other two are a majority.
     cluster.stop(3);
     cluster.write("middle ");
+
     let address = cluster.start_new(4);
     cluster.change(|leader| leader.add_learner(four, address.as_str()));
     cluster.change(|leader| leader.replace(three, four));
+
     let length = cluster.write("end");
     for id in [1, 2, 4] {
         wait_until("every node has everything", || {
@@ -320,7 +332,8 @@ fn a_cluster_grows_and_a_node_that_is_gone_is_replaced() {
         assert_eq!(status.members[&two].context, b"rack n2");
         assert_eq!(status.members[&four].address, address);
     }
-    // The members are known from the disk as well: node 1 was started alone.
+
+    // Node 1 restarts with only itself in its settings, and finds the members on its disk.
     cluster.stop(1);
     cluster.members = BTreeMap::from([(1, cluster.members[&1].clone())]);
     cluster.start_node(1, |_| {});
@@ -347,11 +360,13 @@ fn a_node_that_moved_is_found_at_its_new_address() {
     let three = NodeId::new(3);
     let mut cluster = Cluster::start(3);
     cluster.write("before ");
+
     cluster.stop(3);
     let address = cluster.start_new(3);
     let member = Member::new(address).with_context("moved");
     cluster.change(|leader| leader.set_member(three, member.clone()));
     let length = cluster.write("after");
+
     wait_until("node 3 has everything", || {
         cluster.nodes[&3].read_local(|text| text.0.len()).unwrap() == length
     });
@@ -362,13 +377,14 @@ fn a_node_that_moved_is_found_at_its_new_address() {
 }
 
 #[test]
-fn a_change_that_would_stop_the_cluster_is_refused() {
+fn a_change_that_would_stop_the_cluster_is_rejected() {
     let mut cluster = Cluster::start(3);
     cluster.write("text");
     let leader = cluster.leader().id().get();
     let stopped = (1..=3).find(|id| *id != leader).unwrap();
     cluster.stop(stopped);
-    // On a busy machine, the other node may lead since.
+
+    // On a busy machine, the leader may have changed meanwhile.
     wait_until("the change is refused", || {
         let leader = cluster.leader();
         let raft = leader.status().unwrap().node.raft;
@@ -378,12 +394,14 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
         if !raft.peers.iter().any(|peer| peer.id == stopped && is_down(peer.heard_at)) {
             return false;
         }
+
         let running = raft.peers.iter().map(|peer| peer.id).find(|id| *id != stopped).unwrap();
         let refused = leader.remove(running).unwrap_err();
         let expected = RequestError::NoMajority { without: running, running: 1, others: 2 };
         assert!(refused == expected || refused.leader().is_some(), "{refused}");
         refused == expected
     });
+
     let leader = cluster.leader();
     let unknown = leader.set_member(NodeId::new(7), "127.0.0.1:1").expect_err("it is no member");
     assert!(unknown.to_string().contains("n7"), "{unknown}");
@@ -438,6 +456,7 @@ fn a_node_that_was_down_while_all_others_were_replaced_returns() {
     let mut cluster = Cluster::start(3);
     cluster.write_everywhere();
     let founders = cluster.members.clone();
+
     cluster.stop(1);
     for (old, new) in [(2, 4), (3, 5)] {
         let address = cluster.start_new(new);
@@ -445,9 +464,11 @@ fn a_node_that_was_down_while_all_others_were_replaced_returns() {
         cluster.change(|leader| leader.replace(NodeId::new(old), NodeId::new(new)));
         cluster.stop(old);
     }
+
     cluster.members = founders;
     cluster.start_node(1, |_| {});
     cluster.write_everywhere();
+
     cluster.stop(4);
     cluster.write_everywhere();
 }
@@ -508,16 +529,18 @@ fn emptied_nodes_rejoin_with_their_usual_settings() {
         cluster.start_node(id, |settings| {
             settings.members.retain(|other, _| other.get() <= id);
             settings.joins = id > 1;
-            // It listens longer for the others, which call as often as before.
+            // This node listens longer for the others, which call as often as before.
             settings.heartbeat_interval = Duration::from_millis(250);
             settings.election_timeout = (Duration::from_secs(1), Duration::from_secs(2));
         });
+
         cluster.write_everywhere();
         let recovers = || cluster.nodes[&id].status().unwrap().node.raft.recovering;
         wait_until("it votes again", || !recovers());
         cluster.stop(id);
         cluster.start_node(id, |_| {});
     }
+
     wait_until("it knows all", || cluster.nodes[&1].status().unwrap().members.len() == 3);
 }
 
@@ -529,14 +552,19 @@ fn nodes_with_tls_replicate_and_send_snapshots_to_an_emptied_one() {
     files.identity = Some(KeyFiles::new(pki.path("node.crt"), pki.path("node.key")));
     files.trusted_ca_file = Some(pki.path("ca.crt"));
     let security = Security::tls(PeerTls::load(files).unwrap());
+
     let mut cluster = Cluster::start_with(3, |settings| settings.security = security.clone());
     let length = (0..5).map(|_| cluster.write(&"x".repeat(100_000))).max().unwrap();
+
     let stranger = raft_net_tcp::inquire(&cluster.members[&1], &Security::default(), TIMEOUT);
     assert!(matches!(stranger, Err(raft_net_tcp::RequestsError::Tls(_))), "{stranger:?}");
+
     cluster.stop(2);
     std::fs::remove_dir_all(cluster.dir.path().join("2")).unwrap();
-    cluster
-        .start_node(2, |settings| (settings.security, settings.rejoins) = (security.clone(), true));
+    cluster.start_node(2, |settings| {
+        settings.security = security.clone();
+        settings.rejoins = true;
+    });
     wait_until("node 2 has everything", || {
         cluster.nodes[&2].read_local(|text| text.0.len()).unwrap() == length
     });

@@ -20,8 +20,10 @@ fn a_removed_node_halts_and_its_process_continues() {
     let (handler, problems) = without_exit();
     let cluster = Cluster::start_with(3, |settings| settings.problems = handler.clone());
     cluster.write_everywhere();
+
     cluster.change(|leader| leader.transfer_leadership(Some(NodeId::new(1))));
     cluster.change(|leader| leader.remove(NodeId::new(3)));
+
     let last = cluster.nodes[&3].changes().last().unwrap();
     assert!(matches!(last.problem, Some(Problem::Removed { .. })), "{last:?}");
     assert!(problems.iter().any(|problem| problem.is_fatal()));
@@ -51,12 +53,14 @@ fn a_node_whose_files_are_gone_writes_no_state_that_would_prevent_its_rejoin() {
         settings.save_after_bytes = u64::MAX;
     });
     cluster.nodes[&1].propose(b"x").unwrap();
+
     std::fs::rename(cluster.dir(1), cluster.dir(9)).unwrap();
     std::fs::create_dir(cluster.dir(1)).unwrap();
     wait_until("it halts", || {
         _ = cluster.nodes[&1].propose(b"x");
         cluster.nodes[&1].problem().is_some()
     });
+
     cluster.stop(1);
     assert!(!cluster.dir(1).join("state").exists());
 }
@@ -87,9 +91,16 @@ fn callbacks_retry_and_drop_their_node_without_a_deadlock() {
     let node = Arc::new(cluster.nodes.remove(&3).unwrap());
     let (sender, over) = channel();
     let changes = node.changes();
-    (0..5000).for_each(|_| propose_twice(Arc::clone(&node), sender.clone()));
+
+    for _ in 0..5000 {
+        propose_twice(Arc::clone(&node), sender.clone());
+    }
+    // From here on, only the callbacks own the node.
     propose_twice(node, sender);
-    (0..5001).for_each(|_| over.recv_timeout(TIMEOUT).unwrap());
+    for _ in 0..5001 {
+        over.recv_timeout(TIMEOUT).unwrap();
+    }
+
     assert!(changes.last().unwrap().is_stopped);
     wait_until("it has released its directory", || {
         raft_node::recover(cluster.dir(3), Text::default(), cluster.dir(9)).is_ok()
@@ -130,15 +141,22 @@ fn a_leader_whose_saved_state_is_damaged_or_gone_saves_it_again() {
             it.saves_in_background.store(true, Ordering::Relaxed);
         }
         let count = leave_behind(&mut cluster);
+
         for id in [1, 2] {
             let node = &cluster.nodes[&id];
             wait_until("it has all", || node.read(|it| it.count) == Ok(count));
             wait_until("it is idle", || !node.status().unwrap().is_saving);
+
             let file = cluster.dir(id).join("state");
             let mut bytes = std::fs::read(&file).unwrap();
             *bytes.last_mut().unwrap() ^= 1;
-            if is_gone { std::fs::remove_file(file) } else { std::fs::write(file, bytes) }.unwrap();
+            if is_gone {
+                std::fs::remove_file(file).unwrap();
+            } else {
+                std::fs::write(file, bytes).unwrap();
+            }
         }
+
         cluster.start_node(3, |settings| settings.timeout = TIMEOUT);
         wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
     }
@@ -152,21 +170,25 @@ fn a_snapshot_that_cancels_the_save_after_a_full_disk_ends_the_wait_for_space() 
     });
     let status = || cluster.nodes[&3].status().unwrap();
     let write = |size| _ = cluster.leader().propose(vec![0; size]);
+
     controls[2].saves_in_background.store(true, Ordering::SeqCst);
     controls[2].is_disk_full.store(true, Ordering::SeqCst);
     wait_until("its disk is full", || {
         write(2000);
         status().node.disk == DiskState::Full
     });
+
     controls[2].prolongs_saves.store(true, Ordering::SeqCst);
     controls[2].is_disk_full.store(false, Ordering::SeqCst);
     wait_until("it saves again", || status().is_saving);
+
     let installed = status().node.counters.snapshots_installed;
-    // It drops these once its budget for a full disk is used up.
+    // Node 3 drops these commands once its budget for a full disk is used up.
     wait_until("it gets a snapshot", || {
         write(1 << 20);
         status().node.counters.snapshots_installed > installed
     });
+
     controls[2].prolongs_saves.store(false, Ordering::SeqCst);
     wait_until("it accepts commands again", || status().node.disk != DiskState::Full);
 }

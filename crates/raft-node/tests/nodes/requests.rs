@@ -20,6 +20,7 @@ fn commands_and_reads_at_all_nodes_succeed_once_while_leadership_moves() {
         settings.timeout = TIMEOUT;
         settings.save_after_bytes = u64::MAX;
     });
+
     let is_over = AtomicBool::new(false);
     let mut results: Vec<_> = std::thread::scope(|scope| {
         let client = |id| {
@@ -30,6 +31,7 @@ fn commands_and_reads_at_all_nodes_succeed_once_while_leadership_moves() {
                 while !is_over.load(Ordering::Relaxed) {
                     let pending: Vec<_> = (0..10).map(|_| node.submit(b"x")).collect();
                     results.extend(pending.into_iter().map(|it| it.wait().unwrap()));
+
                     let seen = node.read(|it| it.count);
                     // A node that is slow for several election timeouts names the leader.
                     let is_fresh = |count| results.iter().all(|(own, _)| *own <= count);
@@ -40,14 +42,17 @@ fn commands_and_reads_at_all_nodes_succeed_once_while_leadership_moves() {
                 results
             })
         };
+
         let clients = [1, 2, 3].map(client);
         for _ in 0..12 {
             _ = cluster.leader().transfer_leadership(None);
             cluster.nodes[&1].read(|_| ()).ok();
         }
+
         is_over.store(true, Ordering::Relaxed);
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
     });
+
     results.sort();
     let total = results.len() as u64;
     assert!(results.iter().map(|(count, _)| *count).eq(1..=total), "each got its own result");
@@ -65,7 +70,8 @@ fn a_command_that_the_leader_never_responds_to_is_applied_once() {
     cluster.nodes[&1].submit(b"x").wait().unwrap();
     let leader = cluster.leader().id().get();
     let follower = &cluster.nodes[&(leader % 3 + 1)];
-    // The leader halts in the midst of these, without a word.
+
+    // Without its directory, the leader halts amid the following commands, and does not respond.
     std::fs::rename(cluster.dir(leader), cluster.dir(9)).unwrap();
     let mut counts = BTreeSet::from([1]);
     let mut rounds_after = 0;
@@ -76,6 +82,7 @@ fn a_command_that_the_leader_never_responds_to_is_applied_once() {
         }
         rounds_after += usize::from(cluster.nodes[&leader].problem().is_some());
     }
+
     assert_eq!(counts.last(), Some(&(counts.len() as u64)));
     cluster.stop(leader);
 }
@@ -94,6 +101,7 @@ fn followers_forward_only_once_no_member_can_run_an_old_release() {
             cluster.start_node(id, change);
         }
         wait_until("the leader accepts commands", || cluster.nodes[&1].submit(b"x").wait().is_ok());
+
         let forwarded = |cluster: &Cluster| cluster.nodes[&2].submit(b"x").wait();
         if may_have_old_members {
             wait_until("the follower names the leader", || {
@@ -102,6 +110,7 @@ fn followers_forward_only_once_no_member_can_run_an_old_release() {
             cluster.start_node(3, change);
         }
         wait_until("the follower forwards", || forwarded(&cluster).is_ok());
+
         // The state remembers that, although the leader never meets node 3 again.
         cluster.nodes.clear();
         for id in [1, 2] {
@@ -130,11 +139,13 @@ async fn a_task_follows_the_leader_and_the_members_until_the_node_stops() {
     let mut cluster = Cluster::start(1);
     let mut changes = cluster.nodes[&1].changes();
     while changes.changed().await.unwrap().role != RoleKind::Leader {}
+
     let operator = std::thread::spawn(move || {
         cluster.add_voter(2);
         cluster.change(|leader| leader.transfer_leadership(Some(NodeId::new(2))));
         cluster
     });
+
     let one = NodeId::new(1);
     let two = NodeId::new(2);
     let mut seen = changes.changed().await.unwrap();
@@ -143,6 +154,7 @@ async fn a_task_follows_the_leader_and_the_members_until_the_node_stops() {
     }
     let cluster = operator.join().unwrap();
     assert_eq!(seen.members[&two].address, cluster.members[&2]);
+
     drop(cluster);
     assert!(changes.changed().await.unwrap().is_stopped);
     assert!(changes.changed().await.is_none());
@@ -166,11 +178,12 @@ fn metrics_are_prometheus_text() {
     }
 }
 
-/// Relays connections to `inside`. Each call of the result makes it drop the bytes of those on
-/// which a command has passed, as a firewall does that has forgotten them.
+/// Relays connections to `inside`. Calling the returned closure silently drops all further bytes of
+/// the connections that have forwarded `command`, like a firewall that has lost their state.
 fn firewall(outside: TcpListener, inside: SocketAddr, command: &'static [u8]) -> impl Fn() {
     let generation = Arc::new(AtomicU64::new(0));
     let current = Arc::clone(&generation);
+
     let relay = move |mut from: &TcpStream, mut to: &TcpStream, current: &AtomicU64| {
         let mut bytes = vec![0; 1 << 16];
         let mut used_in = None;
@@ -189,11 +202,11 @@ fn firewall(outside: TcpListener, inside: SocketAddr, command: &'static [u8]) ->
         }
         _ = to.shutdown(Shutdown::Both);
     };
+
     std::thread::spawn(move || {
         for caller in outside.incoming().flatten() {
-            let (Ok(node), current) = (TcpStream::connect(inside), Arc::clone(&current)) else {
-                continue;
-            };
+            let Ok(node) = TcpStream::connect(inside) else { continue };
+            let current = Arc::clone(&current);
             std::thread::spawn(move || {
                 std::thread::scope(|scope| {
                     scope.spawn(|| relay(&caller, &node, &current));
@@ -202,6 +215,7 @@ fn firewall(outside: TcpListener, inside: SocketAddr, command: &'static [u8]) ->
             });
         }
     });
+
     move || _ = generation.fetch_add(1, Ordering::SeqCst)
 }
 
@@ -211,6 +225,7 @@ fn a_follower_replaces_a_connection_that_a_firewall_has_forgotten() {
     let inside = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = inside.local_addr().unwrap();
     let forget = firewall(cluster.listeners.insert(1, inside).unwrap(), address, b"forwarded");
+
     for id in 1..=2 {
         cluster.start_node(id, |settings| {
             settings.may_have_old_members = false;
@@ -220,6 +235,7 @@ fn a_follower_replaces_a_connection_that_a_firewall_has_forgotten() {
             settings.election_timeout = (Duration::from_secs(2), Duration::from_secs(3));
         });
     }
+
     for _ in 0..2 {
         wait_until("a command is applied", || {
             cluster.nodes[&2].submit(b"forwarded").wait().is_ok()

@@ -83,14 +83,14 @@ fn a_rejoining_member_gets_the_rows_that_were_never_in_the_log() {
 }
 
 #[test]
-fn a_late_founder_whose_database_may_be_equal_continues_with_it() {
+fn a_late_initial_member_whose_database_may_be_equal_continues_with_it() {
     let mut cluster = founders(2);
     start_differing_founder(&mut cluster, |it| matches!(it, Problem::FirstStateInDoubt));
     assert_eq!(rows(&cluster.nodes[&3]), 7 + 1);
 }
 
 #[test]
-fn a_snapshot_replaces_the_equal_database_of_a_late_founder() {
+fn a_snapshot_replaces_the_equal_database_of_a_late_initial_member() {
     let mut cluster = founders(2);
     add_empty_member(&mut cluster);
 
@@ -100,7 +100,7 @@ fn a_snapshot_replaces_the_equal_database_of_a_late_founder() {
 }
 
 #[test]
-fn no_snapshot_replaces_the_differing_database_of_a_late_founder() {
+fn no_snapshot_replaces_the_differing_database_of_a_late_initial_member() {
     let mut cluster = founders(2);
     add_empty_member(&mut cluster);
 

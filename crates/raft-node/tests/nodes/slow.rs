@@ -19,15 +19,18 @@ fn the_commands_for_a_slow_follower_wait_on_its_disk() {
         settings.never_leads = settings.id.get() == 3;
         settings.timeout = TIMEOUT;
     });
+
     let closed = controls[2].apply.close();
     let raft = || cluster.nodes[&3].status().unwrap().node.raft;
     for _ in 0..COMMANDS {
         let (_, index) = cluster.nodes[&1].submit(vec![0; 256 << 10]).wait().unwrap();
         wait_until("the slow node stores it", || raft().durable >= index);
     }
+
     // 25 MiB are in its log. The core caches 8 MiB, beside what is not known to be committed.
     assert!(raft().handed_out.get() < 20, "{}", raft().handed_out);
     assert!(raft().cached_bytes < 9 << 20, "{}", raft().cached_bytes);
+
     drop(closed);
     wait_until("it catches up", || cluster.nodes[&3].read(|it| it.count) == Ok(COMMANDS));
 }
@@ -96,6 +99,7 @@ fn a_node_that_always_has_work_saves_and_compacts_its_log() {
     let (cluster, controls) = probes(1, |settings| settings.timeout = TIMEOUT);
     let node = &cluster.nodes[&1];
     node.propose(b"x").unwrap();
+
     let closed = controls[0].apply.close();
     for _ in 0..5 {
         let handed_out = || node.status().unwrap().node.raft.handed_out;
@@ -103,12 +107,14 @@ fn a_node_that_always_has_work_saves_and_compacts_its_log() {
         node.propose_then(vec![0; 2000], drop);
         wait_until("it is queued by itself", || handed_out() > before);
     }
-    // This waits at the end of the queue, which therefore is never empty.
+
+    // This read blocks at the end of the apply queue, so the queue is never empty.
     let end = std::sync::Arc::new(crate::probe::Gate::default());
     let _end_is_closed = end.close();
     let waiting = std::sync::Arc::clone(&end);
     let _read = node.read_local_async(move |_| waiting.pass());
     node.status().unwrap();
+
     drop(closed);
     wait_until("it saves after each, and cuts its log", || {
         node.status().is_ok_and(|it| it.saves == 5 && it.node.raft.start.index.get() > 5)
@@ -123,13 +129,16 @@ fn writes_reads_and_the_status_continue_during_a_background_save() {
     }
     let closed: Vec<_> = controls.iter().map(|it| it.save.close()).collect();
     let statuses = || cluster.nodes.values().map(|node| node.status().unwrap());
+
     cluster.nodes[&1].submit(vec![0; 2000]).wait().unwrap();
     wait_until("all nodes save", || statuses().all(|status| status.is_saving));
+
     for (node, count) in cluster.nodes.values().zip(2..) {
         assert_eq!(node.submit(b"x").wait().unwrap().0, count);
         assert_eq!(node.read_local(|it| it.count), Ok(count));
     }
     assert!(statuses().all(|status| status.is_saving && status.saves == 0));
+
     drop(closed);
     wait_until("the saves finish without further work", || statuses().all(|it| it.saves > 0));
 }
@@ -154,14 +163,17 @@ fn requests_time_out_and_the_status_responds_while_a_save_blocks() {
     let (cluster, controls) = probes(1, |settings| settings.timeout = Duration::from_millis(300));
     let node = &cluster.nodes[&1];
     let (sender, outcome) = channel();
+
     let _closed = controls[0].save.close();
     wait_until("it saves", || {
         _ = node.propose(vec![0; 2000]);
         node.status().is_ok_and(|status| status.is_saving)
     });
+
     node.propose_then(b"x", move |result| _ = sender.send(result));
     let write = outcome.recv_timeout(TIMEOUT).unwrap();
     assert!(matches!(write, Err(RequestError::TimedOut { may_be_applied: true, .. })), "{write:?}");
+
     let read = node.read_local(|_| ());
     assert!(matches!(read, Err(RequestError::TimedOut { may_be_applied: false, .. })), "{read:?}");
 }
@@ -187,15 +199,18 @@ fn a_voter_that_never_leads_is_passed_over_and_passes_its_entries_on() {
             ids.contains(&cluster.leader().id().get())
         });
     };
+
     for _ in 0..4 {
         led_by(&cluster, &[1, 2]);
         assert!(cluster.leader().transfer_leadership(Some(NodeId::new(3))).is_err());
         wait_until("any other takes over", || cluster.leader().transfer_leadership(None).is_ok());
     }
+
     cluster.stop(1);
     wait_until("only nodes 2 and 3 get a command", || {
         cluster.nodes[&2].submit(b"x").wait().is_ok()
     });
+
     cluster.stop(2);
     cluster.start_node(1, |_| {});
     led_by(&cluster, &[1]);

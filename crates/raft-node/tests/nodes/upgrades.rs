@@ -116,6 +116,8 @@ fn new_commands_wait_for_the_last_member_and_then_shut_the_old_version_out() {
     for new_leads in [false, true] {
         let mut site = Site::new();
         let ([one, two], three) = site.half_upgraded::<1>(new_leads);
+
+        // With one node upgraded, only the old commands are accepted.
         assert_eq!(three.execute_once("plain", &PLAIN).wait(), Ok(110));
         let retry = NewCommand::Pay { amount: 100, fee: 0 };
         assert_eq!(three.execute_once("first", &retry).wait(), Ok(100));
@@ -124,20 +126,26 @@ fn new_commands_wait_for_the_last_member_and_then_shut_the_old_version_out() {
             assert_eq!(reason, "it runs version 0, and needs version 1");
         }
         assert_eq!(two.execute_once("plain", &OldCommand::Pay { amount: 10 }).wait(), Ok(110));
+
+        // With two, the new commands still wait for node 2.
         one.stop();
         let one = site.start::<New<1>>(1, true);
         wait_until("it has caught up", || one.read(|it| it.0) == Ok(110));
         assert_eq!(pending(one.execute(&WITH_FEE).wait()).0, 2);
+
         two.stop();
         let two = site.start::<New<1>>(2, true);
         wait_until("the upgrade is noticed", || {
             one.execute_once("fee", &WITH_FEE).wait().is_ok_and(|balance| balance == 117)
         });
         assert!(two.compare_states().unwrap().is_equal());
+
+        // After the first new command, a rollback fails.
         two.stop();
         let error = Node::start_typed(site.settings(2), Old::default()).unwrap_err();
         assert!(matches!(error, StartError::State { .. }), "{error}");
         assert!(error.to_string().contains("needs version 1"), "{error}");
+
         // Now that the level has risen, a member may be down.
         assert_eq!(three.execute_once("clear", &NewCommand::Clear).wait(), Ok(0));
     }
@@ -150,6 +158,7 @@ fn a_proposal_just_before_an_election_is_checked_too() {
     let new = site.start::<New<1>>(3, true);
     old[0].execute(&OldCommand::Pay { amount: 1 }).wait().unwrap();
     let command = Typed::<New<1>>::encode(None, &NewCommand::Clear).unwrap();
+
     std::thread::scope(|scope| {
         let transfers = scope.spawn(|| {
             for _ in 0..10 {
@@ -159,6 +168,7 @@ fn a_proposal_just_before_an_election_is_checked_too() {
                 _ = new.transfer_leadership(None);
             }
         });
+
         while !transfers.is_finished() {
             let (sender, results) = std::sync::mpsc::channel();
             for sender in std::iter::repeat_n(sender, 100) {
@@ -167,6 +177,7 @@ fn a_proposal_just_before_an_election_is_checked_too() {
             assert!(results.iter().all(|it| it.is_err_and(|why| !why.may_be_applied())));
         }
     });
+
     assert!(old.iter().all(|node| node.problem().is_none()));
 }
 
@@ -174,10 +185,12 @@ fn a_proposal_just_before_an_election_is_checked_too() {
 fn a_member_that_is_down_may_return_with_the_old_version() {
     let mut site = Site::new();
     let ([one, two], three) = site.half_upgraded::<1>(true);
+
     drop((one, two));
     let one = site.start::<New<1>>(1, false);
     wait_until("both run", || one.read(|_| ()).is_ok());
     site.start::<New<1>>(2, false).read(|_| ()).unwrap();
+
     three.stop();
     let mut settings = site.settings(3);
     settings.timeout = std::time::Duration::from_secs(1);
@@ -186,6 +199,7 @@ fn a_member_that_is_down_may_return_with_the_old_version() {
         Ok(_) => panic!("it is applied"),
         Err(why) => matches!(why, RequestError::UpgradePending { member, .. } if member.get() == 2),
     });
+
     assert_eq!(site.start::<Old>(2, false).read(|it| it.0), Ok(100));
 }
 
@@ -206,13 +220,16 @@ fn without_a_version_an_old_follower_halts_until_it_is_upgraded() {
     wait_until("the leader knows that all members read a command's writer", || {
         new.status().unwrap().node.raft.peers.iter().all(|peer| peer.matched.get() > 0)
     });
+
     assert_eq!(new.execute(&PLAIN).wait(), Ok(110));
     assert!(old.iter().all(|node| node.read(|it| it.0) == Ok(110)));
+
     assert_eq!(new.execute(&WITH_FEE).wait(), Ok(117));
     for (id, node) in (1..).zip(old) {
         wait_until("it halts", || node.problem().is_some());
         let problem = node.problem().unwrap();
         assert!(matches!(problem, Problem::Incompatible(why) if why.contains("fee")), "{problem}");
+
         drop(node);
         let node = site.start::<New<0>>(id, false);
         wait_until("it has applied the fee", || node.read_local(|it| it.0) == Ok(117));
@@ -223,14 +240,16 @@ fn without_a_version_an_old_follower_halts_until_it_is_upgraded() {
 fn a_backup_keeps_the_version_that_it_needs() {
     let mut site = Site::new();
     let nodes = [1, 2].map(|id| site.start::<New<1>>(id, true));
-    // A new cluster does not wait for a founder that it has never met.
+    // A new cluster does not wait for an initial member that it has never met.
     assert_eq!(nodes[1].execute(&WITH_FEE).wait(), Ok(7));
     let backup = site.0.dir(9);
     nodes[0].backup(&backup).unwrap();
+
     let settings = || Settings::new("restored", 1, [(1, "127.0.0.1:0")], site.0.dir(8));
     raft_node::restore(&backup, &settings()).unwrap();
     let error = Node::start_typed(settings(), Old::default()).unwrap_err();
     assert!(error.to_string().contains("needs version 1"), "{error}");
+
     let node = Node::start_typed(settings(), New::<1>::default()).unwrap();
     assert_eq!(node.read_local(|it| it.0), Ok(7));
 }
@@ -292,6 +311,7 @@ fn a_comparison_under_load_finds_the_state_that_differs() {
     for node in &nodes {
         node.read(|_| ()).unwrap();
     }
+
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             for _ in 0..20 {
@@ -307,6 +327,7 @@ fn a_comparison_under_load_finds_the_state_that_differs() {
         }
     });
     assert!(nodes[0].compare_states().unwrap().is_equal());
+
     nodes[0].execute(&true).wait().unwrap();
     let comparison = nodes[2].compare_states().unwrap();
     let [one, two, three] = [1, 2, 3].map(|id| comparison.digests[&NodeId::new(id)]);

@@ -86,6 +86,7 @@ pub(crate) fn finish_all(log_id: &[u8], segment: &mut [u8]) {
         let content_bytes = RECORD_HEADER_BYTES + u32_at(head, 28) as usize % (64 << 10);
         let count = if is_record { content_bytes.div_ceil(CONTENT_BYTES) } else { 1 };
         let count = count.min(USED - at);
+
         let mut checksums = Vec::new();
         for (ordinal, sector) in (1..).zip(rest.chunks_mut(SECTOR).take(count - 1)) {
             checksums.extend_from_slice(&finish_sector(log_id, ordinal, sector).to_le_bytes());
@@ -94,12 +95,16 @@ pub(crate) fn finish_all(log_id: &[u8], segment: &mut [u8]) {
             put_u32(head, 24, previous);
             put_u32(head, 32, if checksums.is_empty() { 0 } else { wire::checksum(&checksums) });
         }
+
         let checksum = finish_sector(log_id, 0, head);
         previous = if is_record { checksum } else { previous };
         at += count;
     }
 }
 
+/// Edits a log as `bytes` describe, with valid checksums. If the log still opens, it must be
+/// consistent, and accept a write after any repair.
+///
 /// # Errors
 ///
 /// The inconsistency.
@@ -112,15 +117,17 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), String> {
         }
         finish_all(&log_id, segment);
     });
+
     let before = disk.content();
     let Ok((mut log, recovered)) = Log::open(disk.clone(), &options) else { return Ok(()) };
     holds_together(&mut log, &recovered)?;
     drop(log);
+
     if recovered.damage.is_some() {
         if disk.content() != before {
             return Err("a damaged log was changed".to_owned());
         }
-        // The vote can be lost.
+        // A repair may fail, because the edit can destroy the vote.
         if repair(&disk, &options).is_err() {
             return Ok(());
         }
@@ -128,6 +135,7 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), String> {
             return Err(format!("it is still damaged after its repair: {damage}"));
         }
     }
+
     goes_on(&disk, &options)
 }
 
@@ -165,9 +173,10 @@ fn goes_on(disk: &SimDisk, options: &Options) -> Result<(), String> {
     let (mut log, recovered) = open(disk, options);
     let last = log.last();
     if last.index.get().max(recovered.hard_state.term.get()) > u64::MAX / 2 {
-        // Unless the last index is close to the maximum.
+        // An index or a term this close to overflow need not be continued.
         return Ok(());
     }
+
     let term = recovered.hard_state.term.max(Term::new(1));
     let vote = if term == recovered.hard_state.term { recovered.hard_state.vote } else { None };
     let hard_state = HardState { term, vote, ..recovered.hard_state };
@@ -177,6 +186,7 @@ fn goes_on(disk: &SimDisk, options: &Options) -> Result<(), String> {
     log.append(&[more]).map_err(|error| format!("it cannot be written: {error}"))?;
     let count = all_entries(&mut log).len();
     drop(log);
+
     let (mut log, recovered) = open(&disk.crash(|_| false, 0), options);
     if (recovered.last, recovered.damage) != (next, None) || all_entries(&mut log).len() != count {
         return Err(format!("what was written after {last} is not there"));
