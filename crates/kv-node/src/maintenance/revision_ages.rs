@@ -10,9 +10,12 @@ use std::time::Duration;
 use kv_proto::Revision;
 use raft_core::Time;
 
-/// The number of samples in the retention time. A revision is removed late by at most one such
-/// part.
+/// The maximum number of samples in the retention time.
 const PARTS: u32 = 64;
+
+/// The time between two samples for a retention of a few minutes. Each sample leads to a
+/// compaction, which costs every member a sync of its log.
+const SHORT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Which revision was the current one at which time: at most [`PARTS`] + 2 samples, oldest first.
 #[derive(Debug, Default)]
@@ -31,7 +34,7 @@ impl RevisionAges {
             return None;
         }
 
-        if self.0.back().is_none_or(|(at, _)| now.since(*at) >= keep / PARTS) {
+        if self.0.back().is_none_or(|(at, _)| now.since(*at) >= sample_interval(keep)) {
             self.0.push_back((now, current));
         }
 
@@ -41,6 +44,11 @@ impl RevisionAges {
         self.0.drain(..latest_old);
         self.0.front().map(|(_, revision)| *revision)
     }
+}
+
+/// Returns the time between two samples. A revision is removed late by at most that time.
+fn sample_interval(keep: Duration) -> Duration {
+    SHORT_INTERVAL.clamp(keep / PARTS, keep / 4)
 }
 
 #[cfg(test)]
@@ -57,12 +65,26 @@ mod tests {
     #[test]
     fn a_revision_is_returned_when_it_was_superseded_for_long_enough() {
         let ages = &mut RevisionAges::default();
-        for second in 0..1000 {
-            let expected = (second >= 64).then(|| second - 64 + 10);
-            assert_eq!(note(ages, second, 10 + second, KEEP), expected, "{second}");
+        let keep = Duration::from_mins(64);
+
+        for minute in 0..1000 {
+            let expected = (minute >= 64).then(|| minute - 64 + 10);
+            assert_eq!(note(ages, 60 * minute, 10 + minute, keep), expected, "{minute}");
             assert!(ages.0.len() <= PARTS as usize + 2);
         }
-        assert_eq!(note(ages, 2000, 1020, KEEP), Some(1009));
+        assert_eq!(note(ages, 60 * 2000, 1020, keep), Some(1009));
+    }
+
+    #[test]
+    fn a_short_retention_does_not_cause_a_compaction_for_each_write() {
+        let ages = &mut RevisionAges::default();
+        let keep = Duration::from_mins(1);
+
+        let mut compactions: Vec<_> =
+            (0..120).filter_map(|second| note(ages, second, 100 + second, keep)).collect();
+        compactions.dedup();
+
+        assert_eq!(compactions, [100, 115, 130, 145]);
     }
 
     #[test]
