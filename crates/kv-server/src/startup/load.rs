@@ -341,3 +341,38 @@ pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
     disk.wait_for_descriptors();
     Ok(OpenedLog { cluster_id: options.cluster_id, log, recovered })
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{ClusterConfig, Index};
+
+    use super::*;
+
+    const OWN: NodeId = NodeId::new(1);
+    const OTHER: NodeId = NodeId::new(2);
+
+    #[test]
+    fn a_log_counts_as_committed_only_if_no_other_node_had_a_vote() {
+        let alone = Boot::new(ClusterConfig::of_voters([OWN]));
+        let pair = ClusterConfig::of_voters([OWN, OTHER]);
+        assert!(is_whole_log_committed(&alone, OWN));
+        assert!(!is_whole_log_committed(&alone, OTHER));
+        assert!(!is_whole_log_committed(&Boot::new(pair.clone()), OWN));
+
+        let mut shrinking = alone.clone();
+        shrinking.cluster.outgoing = Some(pair.voters.clone());
+        assert!(!is_whole_log_committed(&shrinking, OWN));
+
+        let mut growing = alone;
+        growing.configs.push((Index::new(1), Arc::new(pair)));
+        assert!(!is_whole_log_committed(&growing, OWN));
+    }
+
+    #[test]
+    fn the_log_of_a_recovering_node_does_not_count_as_committed() {
+        let mut boot = Boot::new(ClusterConfig::of_voters([OWN]));
+        boot.hard_state.recovering = true;
+
+        assert!(!is_whole_log_committed(&boot, OWN));
+    }
+}
