@@ -329,6 +329,7 @@ fn successor(index: Index) -> Result<Index, FormatError> {
 
 impl WireEntry {
     /// Returns the metadata of `entry`, which has passed [`check`].
+    #[inline]
     fn of(entry: &Entry) -> Self {
         let payload = match &entry.payload {
             Payload::Noop => WirePayload::Noop,
@@ -354,6 +355,8 @@ fn read_payload(payload: WirePayload, raw: &mut &[u8]) -> Result<Payload, Format
     })
 }
 
+/// Membership entries are rare, so this code stays out of the loop over an append's entries.
+#[cold]
 fn write_config(config: &ClusterConfig) -> WireConfig {
     WireConfig {
         voters: write_members(&config.voters),
