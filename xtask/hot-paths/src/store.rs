@@ -4,8 +4,8 @@
 use std::hint::black_box;
 
 use kv_proto::{
-    Command, Compare, LeaseCommand, LeaseId, Operator, Put, Range, Target, Transaction, Write,
-    WriteId,
+    Command, Compare, LeaseCommand, LeaseId, Operator, Put, Range, RangeReply, Target, Transaction,
+    Write, WriteId,
 };
 use kv_store::{Options, Position, Store};
 use tempfile::TempDir;
@@ -61,7 +61,7 @@ pub(crate) fn page() -> Box<dyn FnMut()> {
     fixture.apply(&samples::put(0));
 
     Box::new(move || {
-        let page = fixture.store.range(&range).expect("the disk works");
+        let page = fixture.range(&range);
         // The next page starts immediately after the last key of this one.
         range.key = [&*page.kvs[99].key, b"\0"].concat();
     })
@@ -111,7 +111,7 @@ pub(crate) fn get() -> Box<dyn FnMut()> {
     let ranges: Vec<_> = (0..KEYS).map(|number| Range::key(samples::key(number))).collect();
     let mut next = 0;
     Box::new(move || {
-        let reply = fixture.store.range(&ranges[next]).expect("the disk works");
+        let reply = fixture.range(&ranges[next]);
         assert_eq!(reply.kvs.len(), 1);
         black_box(reply);
         next = (next + 1) % ranges.len();
@@ -156,6 +156,10 @@ impl Fixture {
             fixture.apply(&in_envelope(&Write::Command(Command::Put(Put::new(&key, b"")))));
         }
         fixture
+    }
+
+    fn range(&self, range: &Range) -> RangeReply {
+        self.store.range(range).expect("the disk works")
     }
 
     fn apply(&mut self, command: &[u8]) {
