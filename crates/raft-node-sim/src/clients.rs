@@ -50,8 +50,8 @@ impl Cluster<'_> {
         }
 
         let any = self.rng.place(self.nodes.len());
-        let at = self.leader().filter(|_| self.rng.chance(800)).unwrap_or(any);
-        if self.nodes[at].process.is_none() {
+        let node_index = self.leader().filter(|_| self.rng.chance(800)).unwrap_or(any);
+        if self.nodes[node_index].process.is_none() {
             self.schedule_request(client);
             return Ok(());
         }
@@ -59,15 +59,18 @@ impl Cluster<'_> {
         let number = self.requests.len();
         let is_write = self.is_calm() || !self.rng.chance(READS_PER_MILLE);
         let call = if is_write {
-            let command = (self.programs[self.nodes[at].program].command)(&mut self.commands);
-            if !self.accepts(at, &command)? {
+            let command =
+                (self.programs[self.nodes[node_index].program].command)(&mut self.commands);
+            if !self.accepts(node_index, &command)? {
                 self.schedule_request(client);
                 return Ok(());
             }
-            self.note(|| format!("#{number} \"{}\" to node {}", command.escape_ascii(), at + 1));
+            self.note(|| {
+                format!("#{number} \"{}\" to node {}", command.escape_ascii(), node_index + 1)
+            });
             Call::Write(envelope(number, &command))
         } else {
-            self.note(|| format!("#{number} a read to node {}", at + 1));
+            self.note(|| format!("#{number} a read to node {}", node_index + 1));
             Call::Read(())
         };
 
@@ -82,7 +85,7 @@ impl Cluster<'_> {
         // The node responds before the client gives up, unless its process exits.
         self.schedule_after(2 * timeout, SimEvent::GiveUp(number));
         let request = Request { waiter: number, timeout, call };
-        self.turn(at, vec![Event::Requests(vec![request])])
+        self.turn(node_index, vec![Event::Requests(vec![request])])
     }
 
     /// Lets the client of this request stop waiting, and move on to its next request.

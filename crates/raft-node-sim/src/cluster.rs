@@ -1,7 +1,7 @@
 //! [`Cluster`]: the nodes, the network and the clients on one thread. What a real node has threads
 //! and sockets for is an event here.
 //!
-//! A node is identified by its index in [`Cluster::nodes`], which is called `at` where an event
+//! A node is identified by its index in [`Cluster::nodes`]: `node_index`, or `at` in an event that
 //! happens at that node. Each process of a node has a new *incarnation* number, so that the events
 //! of a process that has exited are ignored.
 
@@ -43,22 +43,26 @@ pub(crate) enum SimEvent {
     },
     /// The timer of a process goes off, unless it was set again.
     Wake {
+        /// The index of the node.
         at: usize,
         incarnation: u64,
         due: Time,
     },
     /// The log thread of a process completes its next requests.
     Log {
+        /// The index of the node.
         at: usize,
         incarnation: u64,
     },
     /// The apply thread of a process drains its queue.
     Apply {
+        /// The index of the node.
         at: usize,
         incarnation: u64,
     },
     /// The event loop of a process receives `event`.
     Notify {
+        /// The index of the node.
         at: usize,
         incarnation: u64,
         event: Event<SimApplication>,
@@ -70,6 +74,7 @@ pub(crate) enum SimEvent {
     },
     /// A process looks for the peers to which it is not connected.
     Discover {
+        /// The index of the node.
         at: usize,
         incarnation: u64,
     },
@@ -246,22 +251,33 @@ impl<'a> Cluster<'a> {
                 let delivers = self.admits(link) && self.network.delivers(link, sent);
                 if delivers { self.turn(link.1, vec![Event::Message(message)]) } else { Ok(()) }
             }
-            SimEvent::Wake { at, incarnation, due } => {
-                let is_due = self.nodes[at].runs(incarnation)
-                    && self.nodes[at].process.as_ref().is_some_and(|it| it.wakes_at == Some(due));
-                if is_due { self.turn(at, vec![Event::Wake]) } else { Ok(()) }
+            SimEvent::Wake { at: node_index, incarnation, due } => {
+                let is_due = self.nodes[node_index].runs(incarnation)
+                    && self.nodes[node_index]
+                        .process
+                        .as_ref()
+                        .is_some_and(|it| it.wakes_at == Some(due));
+                if is_due { self.turn(node_index, vec![Event::Wake]) } else { Ok(()) }
             }
-            SimEvent::Log { at, incarnation } if self.nodes[at].runs(incarnation) => {
-                self.write_log(at)
+            SimEvent::Log { at: node_index, incarnation }
+                if self.nodes[node_index].runs(incarnation) =>
+            {
+                self.write_log(node_index)
             }
-            SimEvent::Apply { at, incarnation } if self.nodes[at].runs(incarnation) => {
-                self.apply(at)
+            SimEvent::Apply { at: node_index, incarnation }
+                if self.nodes[node_index].runs(incarnation) =>
+            {
+                self.apply(node_index)
             }
-            SimEvent::Notify { at, incarnation, event } if self.nodes[at].runs(incarnation) => {
-                self.turn(at, vec![event])
+            SimEvent::Notify { at: node_index, incarnation, event }
+                if self.nodes[node_index].runs(incarnation) =>
+            {
+                self.turn(node_index, vec![event])
             }
-            SimEvent::Discover { at, incarnation } if self.nodes[at].runs(incarnation) => {
-                self.discover(at)
+            SimEvent::Discover { at: node_index, incarnation }
+                if self.nodes[node_index].runs(incarnation) =>
+            {
+                self.discover(node_index)
             }
             // The process for which the event was scheduled has exited.
             SimEvent::Log { .. }
@@ -269,7 +285,7 @@ impl<'a> Cluster<'a> {
             | SimEvent::Notify { .. }
             | SimEvent::Discover { .. } => Ok(()),
             SimEvent::Operate => self.operate(),
-            SimEvent::Resume(at) => self.resume(at),
+            SimEvent::Resume(node_index) => self.resume(node_index),
             SimEvent::Snapshot { transfer, sent } => self.snapshot_arrives(transfer, sent),
             SimEvent::SendRequest(client) => self.send_request(client),
             SimEvent::GiveUp(number) => {
@@ -325,16 +341,16 @@ impl<'a> Cluster<'a> {
 
     /// Returns the node that leads the latest term.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let term = |at: &usize| {
-            let process = self.nodes[*at].process.as_ref().filter(|process| process.leads);
+        let term = |node_index: &usize| {
+            let process = self.nodes[*node_index].process.as_ref().filter(|process| process.leads);
             process.map(|process| process.replica.raft().term())
         };
-        (0..self.nodes.len()).filter(|at| term(at).is_some()).max_by_key(term)
+        (0..self.nodes.len()).filter(|node_index| term(node_index).is_some()).max_by_key(term)
     }
 
     /// Starts the process of a node that is down, unless the operator has stopped it.
-    pub(crate) fn start(&mut self, at: usize) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn start(&mut self, node_index: usize) -> Checked {
+        let node = &mut self.nodes[node_index];
         if node.process.is_some() || node.duty != Duty::Runs {
             return Ok(());
         }
@@ -344,22 +360,29 @@ impl<'a> Cluster<'a> {
         node.start(self.seed, self.now, &self.programs[node.program], initial_commands)?;
         let address = node.address.clone();
         let program = node.program;
-        self.note(|| format!("node {} starts at {address}", at + 1));
+        self.note(|| format!("node {} starts at {address}", node_index + 1));
 
-        let Some(process) = &self.nodes[at].process else { return Ok(()) };
-        if let Some(saved) = &self.nodes[at].saved {
-            self.ledger.check_state((at, program), saved.snapshot.at.index, &*process.state)?;
+        let Some(process) = &self.nodes[node_index].process else { return Ok(()) };
+        if let Some(saved) = &self.nodes[node_index].saved {
+            self.ledger.check_state(
+                (node_index, program),
+                saved.snapshot.at.index,
+                &*process.state,
+            )?;
             self.reached.reach("restarts from a saved state");
         }
 
-        self.turn(at, self.report_peers(at))?;
-        self.discover(at)?;
-        (0..self.nodes.len()).filter(|other| *other != at).try_for_each(|other| self.dial(other))
+        self.turn(node_index, self.report_peers(node_index))?;
+        self.discover(node_index)?;
+        (0..self.nodes.len())
+            .filter(|other| *other != node_index)
+            .try_for_each(|other| self.dial(other))
     }
 
     /// Returns what the apply thread of a node tells its loop when the members have changed.
-    fn report_peers(&self, at: usize) -> Vec<Event<SimApplication>> {
-        let Node { id, started_with, saved, process: Some(process), .. } = &self.nodes[at] else {
+    fn report_peers(&self, node_index: usize) -> Vec<Event<SimApplication>> {
+        let Node { id, started_with, saved, process: Some(process), .. } = &self.nodes[node_index]
+        else {
             return Vec::new();
         };
 
@@ -374,17 +397,17 @@ impl<'a> Cluster<'a> {
     }
 
     /// Terminates the process of a node.
-    pub(crate) fn end(&mut self, at: usize, end: Crash) -> Checked {
-        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+    pub(crate) fn end(&mut self, node_index: usize, end: Crash) -> Checked {
+        let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
         if let Some(transfer) = process.arrived.take() {
             self.end_transfer(&transfer, None);
         }
 
-        self.nodes[at].end(end, &mut self.rng);
+        self.nodes[node_index].end(end, &mut self.rng);
         self.reached.reach("processes ended");
 
         // Only some of the nodes notice the exit immediately.
-        let gone = self.nodes[at].id;
+        let gone = self.nodes[node_index].id;
         for other in 0..self.nodes.len() {
             if self.rng.coin() {
                 if let Some(process) = &mut self.nodes[other].process {
@@ -397,9 +420,13 @@ impl<'a> Cluster<'a> {
     }
 
     /// Runs one iteration of a node's event loop, and executes its effects.
-    pub(crate) fn turn(&mut self, at: usize, events: Vec<Event<SimApplication>>) -> Checked {
+    pub(crate) fn turn(
+        &mut self,
+        node_index: usize,
+        events: Vec<Event<SimApplication>>,
+    ) -> Checked {
         let now = self.now;
-        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+        let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
 
         let mut effects = Vec::new();
         for event in events {
@@ -415,13 +442,13 @@ impl<'a> Cluster<'a> {
         let due = process.replica.deadline().max(now + Duration::from_micros(10));
         if process.wakes_at.replace(due) != Some(due) {
             let incarnation = process.incarnation;
-            self.schedule.push(due, SimEvent::Wake { at, incarnation, due });
+            self.schedule.push(due, SimEvent::Wake { at: node_index, incarnation, due });
         }
 
-        effects.into_iter().try_for_each(|effect| self.execute(at, effect))
+        effects.into_iter().try_for_each(|effect| self.execute(node_index, effect))
     }
 
-    fn execute(&mut self, at: usize, effect: Effect<SimApplication>) -> Checked {
+    fn execute(&mut self, node_index: usize, effect: Effect<SimApplication>) -> Checked {
         match effect {
             Effect::Send(message) => {
                 let link = (index_of(message.from), index_of(message.to));
@@ -436,33 +463,35 @@ impl<'a> Cluster<'a> {
                     self.schedule.push(arrives, SimEvent::Message { message, sent });
                 }
             }
-            Effect::Persist(write) => self.queue_log_request(at, LogRequest::Write(write)),
-            Effect::ReadLog(read) => self.queue_log_request(at, LogRequest::Read(read)),
-            Effect::Compact(upto) => self.queue_log_request(at, LogRequest::Compact(upto)),
+            Effect::Persist(write) => self.queue_log_request(node_index, LogRequest::Write(write)),
+            Effect::ReadLog(read) => self.queue_log_request(node_index, LogRequest::Read(read)),
+            Effect::Compact(upto) => self.queue_log_request(node_index, LogRequest::Compact(upto)),
             Effect::Apply(work) => {
                 let latency = self.rng.around(Duration::from_micros(800));
-                let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+                let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
                 process.apply_queue.push_back(work);
                 if !process.is_applying {
                     process.is_applying = true;
                     let incarnation = process.incarnation;
-                    self.schedule_after(latency, SimEvent::Apply { at, incarnation });
+                    self.schedule_after(latency, SimEvent::Apply { at: node_index, incarnation });
                 }
             }
-            Effect::FollowPeers(peers) => self.follow_peers(at, &peers),
+            Effect::FollowPeers(peers) => self.follow_peers(node_index, &peers),
             Effect::Fail(number, why) => self.failed(number, &why)?,
             Effect::DiscardSnapshot => {
-                let process = self.nodes[at].process.as_mut();
+                let process = self.nodes[node_index].process.as_mut();
                 if let Some(transfer) = process.and_then(|process| process.arrived.take()) {
                     self.end_transfer(&transfer, None);
                 }
             }
             Effect::RoleChanged(change) => {
                 let leads = change.role == RoleKind::Leader;
-                if let Some(process) = &mut self.nodes[at].process {
+                if let Some(process) = &mut self.nodes[node_index].process {
                     process.leads = leads;
                 }
-                self.note(|| format!("node {} is {:?} in {}", at + 1, change.role, change.term));
+                self.note(|| {
+                    format!("node {} is {:?} in {}", node_index + 1, change.role, change.term)
+                });
             }
             // The other effects concern diagnostics, full disks and changes to the application.
             _ => {}
@@ -470,29 +499,29 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    fn sync_time(&mut self, at: usize) -> Duration {
+    fn sync_time(&mut self, node_index: usize) -> Duration {
         match self.conditions {
             Some(conditions) => conditions.sync_time(&mut self.rng),
-            None => self.nodes[at].sync_time(&mut self.rng),
+            None => self.nodes[node_index].sync_time(&mut self.rng),
         }
     }
 
     /// Queues a request for a node's log thread, and wakes the thread if it is idle.
-    fn queue_log_request(&mut self, at: usize, request: LogRequest) {
-        let latency = self.sync_time(at);
-        let Some(process) = &mut self.nodes[at].process else { return };
+    fn queue_log_request(&mut self, node_index: usize, request: LogRequest) {
+        let latency = self.sync_time(node_index);
+        let Some(process) = &mut self.nodes[node_index].process else { return };
         process.log_queue.push(request);
         if !process.is_logging {
             process.is_logging = true;
             let incarnation = process.incarnation;
-            self.schedule_after(latency, SimEvent::Log { at, incarnation });
+            self.schedule_after(latency, SimEvent::Log { at: node_index, incarnation });
         }
     }
 
     /// Runs one step of a node's log thread, and reports the results to the event loop.
-    fn write_log(&mut self, at: usize) -> Checked {
-        let latency = self.sync_time(at);
-        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+    fn write_log(&mut self, node_index: usize) -> Checked {
+        let latency = self.sync_time(node_index);
+        let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
 
         let mut events = Vec::new();
         if let Some(first) = process.log_queue.pop() {
@@ -512,37 +541,39 @@ impl<'a> Cluster<'a> {
         process.is_logging = !process.log_queue.is_empty();
         if process.is_logging {
             let incarnation = process.incarnation;
-            self.schedule_after(latency, SimEvent::Log { at, incarnation });
+            self.schedule_after(latency, SimEvent::Log { at: node_index, incarnation });
         }
-        self.turn(at, events)
+        self.turn(node_index, events)
     }
 
     /// Drains the queue of a node's apply thread, and reports the results to the event loop.
-    fn apply(&mut self, at: usize) -> Checked {
+    fn apply(&mut self, node_index: usize) -> Checked {
         let mut events = Vec::new();
-        while let Some(work) = self.next_work(at) {
+        while let Some(work) = self.next_work(node_index) {
             match work {
                 ApplyWork::Entries { entries, waiters } => {
-                    self.apply_entries(at, &entries, waiters)?;
-                    if self.apply_member_changes(at, &entries)? {
-                        events.extend(self.report_peers(at));
+                    self.apply_entries(node_index, &entries, waiters)?;
+                    if self.apply_member_changes(node_index, &entries)? {
+                        events.extend(self.report_peers(node_index));
                     }
                     if self.rng.chance(SAVES_PER_MILLE) {
-                        self.save(at)?;
+                        self.save(node_index)?;
                     }
                 }
                 ApplyWork::Query(query) => match query.deadline.check(self.now) {
                     Ok(()) => {
-                        let applied = self.nodes[at].applied().unwrap_or_default();
+                        let applied = self.nodes[node_index].applied().unwrap_or_default();
                         self.succeeded(query.waiter, applied)?;
                     }
                     Err(why) => self.failed(query.waiter, &why)?,
                 },
-                ApplyWork::ReadLog(read) => self.queue_log_request(at, LogRequest::Read(read)),
-                ApplyWork::SendSnapshot(request) => self.send_snapshot(at, &request)?,
+                ApplyWork::ReadLog(read) => {
+                    self.queue_log_request(node_index, LogRequest::Read(read));
+                }
+                ApplyWork::SendSnapshot(request) => self.send_snapshot(node_index, &request)?,
                 ApplyWork::InstallSnapshot(snapshot) => {
-                    let installed = self.install(at, &snapshot)?;
-                    events.extend(self.report_peers(at));
+                    let installed = self.install(node_index, &snapshot)?;
+                    events.extend(self.report_peers(node_index));
                     events.push(installed);
                 }
                 // Transfers in flight may continue, because a former leader ignores their outcome.
@@ -551,13 +582,16 @@ impl<'a> Cluster<'a> {
         }
 
         events.extend(
-            self.nodes[at].saved.as_ref().map(|saved| Event::Stored(saved.snapshot.at.index)),
+            self.nodes[node_index]
+                .saved
+                .as_ref()
+                .map(|saved| Event::Stored(saved.snapshot.at.index)),
         );
-        self.turn(at, events)
+        self.turn(node_index, events)
     }
 
-    fn next_work(&mut self, at: usize) -> Option<ApplyWork<SimApplication>> {
-        let process = self.nodes[at].process.as_mut()?;
+    fn next_work(&mut self, node_index: usize) -> Option<ApplyWork<SimApplication>> {
+        let process = self.nodes[node_index].process.as_mut()?;
         let work = process.apply_queue.pop_front();
         process.is_applying = work.is_some();
         work
@@ -567,13 +601,13 @@ impl<'a> Cluster<'a> {
     /// the waiting clients.
     fn apply_entries(
         &mut self,
-        at: usize,
+        node_index: usize,
         entries: &Entries,
         waiters: Vec<(Index, usize)>,
     ) -> Checked {
-        entries.iter().try_for_each(|entry| self.ledger.apply(at, entry))?;
-        let node = (at, self.nodes[at].program);
-        let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
+        entries.iter().try_for_each(|entry| self.ledger.apply(node_index, entry))?;
+        let node = (node_index, self.nodes[node_index].program);
+        let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
 
         let commands = entries.iter().filter_map(|entry| Some((entry.at.index, command(entry)?.1)));
         let (indexes, commands): (Vec<Index>, Vec<&[u8]>) = commands.unzip();
@@ -597,8 +631,12 @@ impl<'a> Cluster<'a> {
     }
 
     /// Applies the records and configurations among `entries`. Returns whether there are any.
-    fn apply_member_changes(&mut self, at: usize, entries: &Entries) -> Result<bool, Violation> {
-        let Some(process) = &mut self.nodes[at].process else { return Ok(false) };
+    fn apply_member_changes(
+        &mut self,
+        node_index: usize,
+        entries: &Entries,
+    ) -> Result<bool, Violation> {
+        let Some(process) = &mut self.nodes[node_index].process else { return Ok(false) };
 
         let mut is_changed = false;
         let mut recorded = Vec::new();
@@ -617,8 +655,8 @@ impl<'a> Cluster<'a> {
         }
 
         // The log can only be compacted for a new member once a state is saved.
-        if process.records.has_members() && self.nodes[at].saved.is_none() {
-            self.save(at)?;
+        if process.records.has_members() && self.nodes[node_index].saved.is_none() {
+            self.save(node_index)?;
         }
 
         for (id, address) in recorded {

@@ -87,52 +87,60 @@ impl Cluster<'_> {
     }
 
     /// From now on, a node connects to these peers, and to its guests.
-    pub(crate) fn follow_peers(&mut self, at: usize, peers: &BTreeMap<NodeId, String>) {
+    pub(crate) fn follow_peers(&mut self, node_index: usize, peers: &BTreeMap<NodeId, String>) {
         for (peer, address) in peers {
-            let is_connected = self.is_connected((at, index_of(*peer)));
-            if let Some(link) = self.nodes[at].link_mut(index_of(*peer)) {
+            let is_connected = self.is_connected((node_index, index_of(*peer)));
+            if let Some(link) = self.nodes[node_index].link_mut(index_of(*peer)) {
                 link.guest = None;
                 link.routes.configure(address, is_connected);
             } else {
-                self.nodes[at].add_link(*peer, address, None);
+                self.nodes[node_index].add_link(*peer, address, None);
             }
         }
 
-        if let Some(process) = &mut self.nodes[at].process {
+        if let Some(process) = &mut self.nodes[node_index].process {
             process.links.retain(|id, link| link.guest.is_some() || peers.contains_key(id));
         }
     }
 
     /// One round in which a node looks for its peers. Schedules the next one.
-    pub(crate) fn discover(&mut self, at: usize) -> Checked {
+    pub(crate) fn discover(&mut self, node_index: usize) -> Checked {
         let pause = self.rng.around(RETRY_PAUSE);
-        let incarnation = self.nodes[at].starts;
-        self.schedule_after(pause, SimEvent::Discover { at, incarnation });
+        let incarnation = self.nodes[node_index].starts;
+        self.schedule_after(pause, SimEvent::Discover { at: node_index, incarnation });
 
-        self.drop_guests(at);
-        self.dial(at)?;
-        if self.nodes[at].linked().into_iter().any(|to| !self.is_connected((at, to))) {
-            self.inquire(at);
+        self.drop_guests(node_index);
+        self.dial(node_index)?;
+        if self.nodes[node_index]
+            .linked()
+            .into_iter()
+            .any(|to| !self.is_connected((node_index, to)))
+        {
+            self.inquire(node_index);
         }
         Ok(())
     }
 
     /// A node tries one address of each peer to which it is not connected.
-    pub(crate) fn dial(&mut self, at: usize) -> Checked {
-        for to in self.nodes[at].linked() {
-            if self.is_connected((at, to)) {
+    pub(crate) fn dial(&mut self, node_index: usize) -> Checked {
+        for to in self.nodes[node_index].linked() {
+            if self.is_connected((node_index, to)) {
                 continue;
             }
 
-            let Some(link) = self.nodes[at].link(to) else { continue };
+            let Some(link) = self.nodes[node_index].link(to) else { continue };
             let address = link.routes.current().to_owned();
-            let is_accepted = self.responds(at, to, &address) && self.accept(to, at);
+            let is_accepted =
+                self.responds(node_index, to, &address) && self.accept(to, node_index);
 
             let incarnation = self.nodes[to].starts;
-            let Some(link) = self.nodes[at].link_mut(to) else { continue };
+            let Some(link) = self.nodes[node_index].link_mut(to) else { continue };
             link.accepted_by = is_accepted.then_some(incarnation);
             if is_accepted {
-                self.turn(at, vec![Event::Connected { peer: id_of(to), client_address: None }])?;
+                self.turn(
+                    node_index,
+                    vec![Event::Connected { peer: id_of(to), client_address: None }],
+                )?;
             } else {
                 link.routes.fail(&address);
             }
@@ -150,61 +158,63 @@ impl Cluster<'_> {
 
     /// Simulates the handshake, in which a caller announces its address and its last entry.
     /// Returns whether the caller is admitted.
-    fn accept(&mut self, at: usize, caller: usize) -> bool {
+    fn accept(&mut self, node_index: usize, caller: usize) -> bool {
         let Some(process) = &self.nodes[caller].process else { return false };
         let last = process.replica.raft().status().last.max(process.applied.at);
-        self.consider_guest(at, caller, last);
-        self.suggest(at, caller);
-        self.admits((caller, at))
+        self.consider_guest(node_index, caller, last);
+        self.suggest(node_index, caller);
+        self.admits((caller, node_index))
     }
 
     /// Admits `other` as a guest if it is unknown and its log, which ends at `last`, is ahead.
-    fn consider_guest(&mut self, at: usize, other: usize, last: Position) {
-        if !self.admits((other, at)) && is_ahead(last, self.nodes[at].applied_position()) {
+    fn consider_guest(&mut self, node_index: usize, other: usize, last: Position) {
+        if !self.admits((other, node_index))
+            && is_ahead(last, self.nodes[node_index].applied_position())
+        {
             let address = self.nodes[other].address.clone();
             let guest = Guest { last, needed_at: self.now };
-            self.nodes[at].add_link(id_of(other), &address, Some(guest));
+            self.nodes[node_index].add_link(id_of(other), &address, Some(guest));
             self.reached.reach("unknown callers admitted");
-            self.note(|| format!("node {} admits node {} as a guest", at + 1, other + 1));
+            self.note(|| format!("node {} admits node {} as a guest", node_index + 1, other + 1));
         }
     }
 
     /// Tells a node the current address of `other`.
-    fn suggest(&mut self, at: usize, other: usize) {
-        let is_connected = self.is_connected((at, other));
+    fn suggest(&mut self, node_index: usize, other: usize) {
+        let is_connected = self.is_connected((node_index, other));
         let address = self.nodes[other].address.clone();
-        if let Some(link) = self.nodes[at].link_mut(other) {
+        if let Some(link) = self.nodes[node_index].link_mut(other) {
             link.routes.suggest(&address, is_connected);
         }
     }
 
     /// A node asks its peers, and the other nodes in its settings, to whom they are connected.
-    fn inquire(&mut self, at: usize) {
-        for asked in (0..self.nodes.len()).filter(|asked| *asked != at) {
-            let node = &self.nodes[at];
+    fn inquire(&mut self, node_index: usize) {
+        for asked in (0..self.nodes.len()).filter(|asked| *asked != node_index) {
+            let node = &self.nodes[node_index];
             let hint = node.started_with.get(&id_of(asked)).map(|it| it.address.as_str());
             let address = node.link(asked).map(|link| link.routes.current()).or(hint);
-            if !address.is_some_and(|address| self.responds(at, asked, address)) {
+            if !address.is_some_and(|address| self.responds(node_index, asked, address)) {
                 continue;
             }
 
-            if self.admits((at, asked)) {
-                self.consider_guest(at, asked, self.nodes[asked].applied_position());
+            if self.admits((node_index, asked)) {
+                self.consider_guest(node_index, asked, self.nodes[asked].applied_position());
             }
             for named in self.nodes[asked].linked() {
-                if self.is_connected((asked, named)) && !self.is_connected((at, named)) {
-                    self.suggest(at, named);
+                if self.is_connected((asked, named)) && !self.is_connected((node_index, named)) {
+                    self.suggest(node_index, named);
                 }
             }
         }
     }
 
     /// Drops the guests that have not been needed for [`GUEST_GRACE`].
-    fn drop_guests(&mut self, at: usize) {
-        let applied = self.nodes[at].applied_position();
-        for to in self.nodes[at].linked() {
-            let is_connected = self.is_connected((at, to));
-            let Some(process) = &mut self.nodes[at].process else { return };
+    fn drop_guests(&mut self, node_index: usize) {
+        let applied = self.nodes[node_index].applied_position();
+        for to in self.nodes[node_index].linked() {
+            let is_connected = self.is_connected((node_index, to));
+            let Some(process) = &mut self.nodes[node_index].process else { return };
             let link = process.links.get_mut(&id_of(to));
             let Some(guest) = link.and_then(|link| link.guest.as_mut()) else { continue };
 

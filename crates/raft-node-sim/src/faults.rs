@@ -67,29 +67,29 @@ impl Cluster<'_> {
         self.schedule_fault();
 
         let any = self.rng.place(self.nodes.len());
-        let at = self.leader().filter(|_| self.rng.coin()).unwrap_or(any);
+        let node_index = self.leader().filter(|_| self.rng.coin()).unwrap_or(any);
         let fault = self.rng.pick(&self.faults);
         let lasts = Duration::from_millis(self.rng.pick(&DURATIONS));
-        self.note(|| format!("{fault:?} at node {} for {lasts:?}", at + 1));
+        self.note(|| format!("{fault:?} at node {} for {lasts:?}", node_index + 1));
 
         let end = match fault {
             Fault::Cut => {
-                let links = Links::around(at, &mut self.rng);
+                let links = Links::around(node_index, &mut self.rng);
                 self.network.cut(links);
                 self.reached.reach("links cut");
                 FaultEnd::Links(links)
             }
             Fault::Kill => {
-                self.end(at, Crash::Kill)?;
-                FaultEnd::Start(at)
+                self.end(node_index, Crash::Kill)?;
+                FaultEnd::Start(node_index)
             }
             Fault::PowerLoss => {
-                self.end(at, Crash::PowerLoss)?;
-                FaultEnd::Start(at)
+                self.end(node_index, Crash::PowerLoss)?;
+                FaultEnd::Start(node_index)
             }
             Fault::SlowDisk => {
-                self.nodes[at].is_slow = true;
-                FaultEnd::FastDisk(at)
+                self.nodes[node_index].is_slow = true;
+                FaultEnd::FastDisk(node_index)
             }
         };
         self.schedule_after(lasts, SimEvent::FaultEnd(end));
@@ -99,8 +99,8 @@ impl Cluster<'_> {
     pub(crate) fn heal(&mut self, end: FaultEnd) -> Checked {
         match end {
             FaultEnd::Links(links) => self.network.heal(links),
-            FaultEnd::Start(at) => self.start(at)?,
-            FaultEnd::FastDisk(at) => self.nodes[at].is_slow = false,
+            FaultEnd::Start(node_index) => self.start(node_index)?,
+            FaultEnd::FastDisk(node_index) => self.nodes[node_index].is_slow = false,
         }
         Ok(())
     }

@@ -127,10 +127,10 @@ impl Cluster<'_> {
 
     /// Creates and starts a node that is not a member yet.
     fn start_new_node(&mut self) -> Result<NodeId, Violation> {
-        let at = self.nodes.len();
-        let id = id_of(at);
+        let node_index = self.nodes.len();
+        let id = id_of(node_index);
         self.nodes.push(Node::new(self.seed, id, ClusterConfig::default(), self.oldest_program));
-        self.restart_with_current_settings(at..at + 1)?;
+        self.restart_with_current_settings(node_index..node_index + 1)?;
         Ok(id)
     }
 
@@ -167,9 +167,11 @@ impl Cluster<'_> {
     /// continues.
     fn ask_leader(&mut self, task: Task) -> Result<bool, Violation> {
         // Wait until the leader has applied all that any node has, as a linearizable read would.
-        let is_current = |at: &usize| self.nodes[*at].applied() == Some(self.ledger.last());
-        let Some(at) = self.leader().filter(is_current) else { return Ok(true) };
-        let Node { id: own, started_with, process: Some(process), .. } = &self.nodes[at] else {
+        let is_current =
+            |node_index: &usize| self.nodes[*node_index].applied() == Some(self.ledger.last());
+        let Some(node_index) = self.leader().filter(is_current) else { return Ok(true) };
+        let Node { id: own, started_with, process: Some(process), .. } = &self.nodes[node_index]
+        else {
             return Ok(true);
         };
 
@@ -209,7 +211,7 @@ impl Cluster<'_> {
         };
 
         let request = Request { waiter: OPERATOR, timeout: TIMEOUT, call };
-        self.turn(at, vec![Event::Requests(vec![request])])?;
+        self.turn(node_index, vec![Event::Requests(vec![request])])?;
         Ok(true)
     }
 
@@ -235,33 +237,33 @@ impl Cluster<'_> {
         self.nodes.iter().any(|node| node.duty == Duty::Stopped)
     }
 
-    fn stop_for_a_while(&mut self, at: usize) -> Checked {
+    fn stop_for_a_while(&mut self, node_index: usize) -> Checked {
         let lasts = Duration::from_secs(self.rng.pick(&[1, 3, 10, 10]));
-        self.note(|| format!("the operator stops node {} for {lasts:?}", at + 1));
-        self.schedule_after(lasts, SimEvent::Resume(at));
-        self.nodes[at].duty = Duty::Stopped;
-        self.end(at, Crash::Kill)
+        self.note(|| format!("the operator stops node {} for {lasts:?}", node_index + 1));
+        self.schedule_after(lasts, SimEvent::Resume(node_index));
+        self.nodes[node_index].duty = Duty::Stopped;
+        self.end(node_index, Crash::Kill)
     }
 
     /// Starts a node that is down, unless it was removed.
-    pub(crate) fn resume(&mut self, at: usize) -> Checked {
-        if self.nodes[at].duty == Duty::Stopped {
-            self.nodes[at].duty = Duty::Runs;
+    pub(crate) fn resume(&mut self, node_index: usize) -> Checked {
+        if self.nodes[node_index].duty == Duty::Stopped {
+            self.nodes[node_index].duty = Duty::Runs;
         }
-        self.start(at)
+        self.start(node_index)
     }
 
-    fn retire(&mut self, at: usize) -> Checked {
-        self.note(|| format!("node {} is removed", at + 1));
-        self.nodes[at].duty = Duty::Removed;
-        self.end(at, Crash::Kill)
+    fn retire(&mut self, node_index: usize) -> Checked {
+        self.note(|| format!("node {} is removed", node_index + 1));
+        self.nodes[node_index].duty = Duty::Removed;
+        self.end(node_index, Crash::Kill)
     }
 
     /// Restarts these nodes at new addresses.
     fn relocate(&mut self, indexes: Range<usize>) -> Checked {
-        for at in indexes.clone() {
-            self.end(at, Crash::Kill)?;
-            self.nodes[at].relocate();
+        for node_index in indexes.clone() {
+            self.end(node_index, Crash::Kill)?;
+            self.nodes[node_index].relocate();
         }
         self.restart_with_current_settings(indexes)
     }
@@ -271,9 +273,9 @@ impl Cluster<'_> {
         let members = self.nodes.iter().filter(|node| node.duty != Duty::Removed);
         let members: BTreeMap<_, _> = members.map(|it| (it.id, Member::new(&it.address))).collect();
 
-        indexes.try_for_each(|at| {
-            self.nodes[at].started_with.clone_from(&members);
-            self.start(at)
+        indexes.try_for_each(|node_index| {
+            self.nodes[node_index].started_with.clone_from(&members);
+            self.start(node_index)
         })
     }
 }

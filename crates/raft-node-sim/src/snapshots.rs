@@ -22,8 +22,8 @@ pub(crate) struct Transfer {
 
 impl Cluster<'_> {
     /// Saves the state of a node, and checks that it can be restored.
-    pub(crate) fn save(&mut self, at: usize) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn save(&mut self, node_index: usize) -> Checked {
+        let node = &mut self.nodes[node_index];
         let Some(process) = &mut node.process else { return Ok(()) };
         let program = &self.programs[node.program];
         let digest = process.state.digest()?;
@@ -32,13 +32,13 @@ impl Cluster<'_> {
 
         let restored = program.restore(&bytes)?;
         check(restored.digest()? == digest, "`restore` returns the state that was saved", || {
-            format!("that of node {} after {index} entries differs. {ADVICE}", at + 1)
+            format!("that of node {} after {index} entries differs. {ADVICE}", node_index + 1)
         })?;
 
         let viewed = program.restore(&process.state.save_view()?).and_then(|it| it.digest());
         check(viewed.ok() == Some(digest), "`snapshot_view` writes what `save` writes", || {
             // The order of a small hash map may have passed the first check by chance.
-            format!("they differ on node {} after {index} entries. {ADVICE}", at + 1)
+            format!("they differ on node {} after {index} entries. {ADVICE}", node_index + 1)
         })?;
 
         // Some nodes continue with the restored state, which exposes anything that `save` omits.
@@ -54,12 +54,14 @@ impl Cluster<'_> {
     }
 
     /// Sends the saved state of a node to another one.
-    pub(crate) fn send_snapshot(&mut self, at: usize, request: &SendSnapshot) -> Checked {
-        let saved_up_to = self.nodes[at].saved.as_ref().map(|saved| saved.snapshot.at.index);
+    pub(crate) fn send_snapshot(&mut self, node_index: usize, request: &SendSnapshot) -> Checked {
+        let saved_up_to =
+            self.nodes[node_index].saved.as_ref().map(|saved| saved.snapshot.at.index);
         if saved_up_to.is_none_or(|index| index < request.at_least) {
-            self.save(at)?;
+            self.save(node_index)?;
         }
-        let Node { saved: Some(saved), process: Some(process), id, .. } = &self.nodes[at] else {
+        let Node { saved: Some(saved), process: Some(process), id, .. } = &self.nodes[node_index]
+        else {
             return Ok(());
         };
 
@@ -93,19 +95,22 @@ impl Cluster<'_> {
 
     /// Tells the sender of a snapshot whether it has arrived.
     pub(crate) fn end_transfer(&mut self, transfer: &Transfer, arrived: Option<Position>) {
-        let at = index_of(transfer.from);
+        let node_index = index_of(transfer.from);
         let incarnation = transfer.incarnation;
         let event = Event::SnapshotSent { to: transfer.message.to, arrived };
-        self.schedule_after(Duration::from_millis(1), SimEvent::Notify { at, incarnation, event });
+        self.schedule_after(
+            Duration::from_millis(1),
+            SimEvent::Notify { at: node_index, incarnation, event },
+        );
     }
 
     /// Replaces the state of a node with the snapshot that has arrived.
     pub(crate) fn install(
         &mut self,
-        at: usize,
+        node_index: usize,
         snapshot: &Snapshot,
     ) -> Result<Event<SimApplication>, Violation> {
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[node_index];
         let Some(process) = &mut node.process else { return Ok(Event::SnapshotInstalled(None)) };
         let arrived = process.arrived.take_if(|transfer| transfer.saved.snapshot == *snapshot);
         let Some(transfer) = arrived else { return Ok(Event::SnapshotInstalled(None)) };
@@ -118,10 +123,10 @@ impl Cluster<'_> {
             self.reached.reach("new members started from a snapshot");
         }
 
-        self.ledger.check_state((at, node.program), snapshot.at.index, &*process.state)?;
+        self.ledger.check_state((node_index, node.program), snapshot.at.index, &*process.state)?;
         self.end_transfer(&transfer, Some(snapshot.at));
         self.reached.reach("snapshots installed");
-        self.note(|| format!("node {} installs a snapshot up to {}", at + 1, snapshot.at));
+        self.note(|| format!("node {} installs a snapshot up to {}", node_index + 1, snapshot.at));
         Ok(Event::SnapshotInstalled(Some(snapshot.at.index)))
     }
 }

@@ -32,17 +32,17 @@ impl Cluster<'_> {
 
     /// Restarts a node with the other version.
     pub(crate) fn upgrade(&mut self) -> Checked {
-        let at = self.rng.place(self.nodes.len());
+        let node_index = self.rng.place(self.nodes.len());
         let rolls_back = !self.is_calm() && self.rng.chance(ROLLBACKS_PER_MILLE);
         let program = if rolls_back { OLD } else { NEW };
 
-        if self.nodes[at].program != program {
+        if self.nodes[node_index].program != program {
             let version = self.programs[program].version;
-            self.note(|| format!("node {} restarts with version {version}", at + 1));
+            self.note(|| format!("node {} restarts with version {version}", node_index + 1));
             self.reached.reach(if rolls_back { "nodes rolled back" } else { "nodes upgraded" });
-            self.end(at, Crash::Kill)?;
-            self.nodes[at].program = program;
-            self.start(at)?;
+            self.end(node_index, Crash::Kill)?;
+            self.nodes[node_index].program = program;
+            self.start(node_index)?;
         }
 
         if self.nodes.iter().all(|node| node.program == NEW || node.duty == Duty::Removed) {
@@ -55,12 +55,12 @@ impl Cluster<'_> {
     }
 
     /// Returns whether a leader would accept this command from a node, as `raft-node` decides it.
-    pub(crate) fn accepts(&mut self, at: usize, command: &[u8]) -> Result<bool, Violation> {
+    pub(crate) fn accepts(&mut self, node_index: usize, command: &[u8]) -> Result<bool, Violation> {
         if !self.is_upgrading() {
             return Ok(true);
         }
 
-        let program = &self.programs[self.nodes[at].program];
+        let program = &self.programs[self.nodes[node_index].program];
         let required_version = (program.required_version)(command).min(program.version);
         if required_version > self.programs[OLD].version {
             self.reached.reach("commands rejected until the upgrade");
@@ -73,7 +73,7 @@ impl Cluster<'_> {
                 "the other version cannot apply \"{}\" of node {}: {why}. Increase `VERSION`, \
                  return it from `required_version` for what is new, and keep what is old",
                 command.escape_ascii(),
-                at + 1
+                node_index + 1
             ),
         })?;
         Ok(true)

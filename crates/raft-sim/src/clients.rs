@@ -103,10 +103,11 @@ impl Clients {
     /// Sometimes returns the node that still claims to lead the oldest term, to simulate a client
     /// that has not heard of the latest leader.
     pub(crate) fn misled(&mut self, nodes: &[Node]) -> Option<usize> {
-        let leads = |at: &usize| nodes[*at].raft.is_some() && nodes[*at].seen.leads;
+        let leads =
+            |node_index: &usize| nodes[*node_index].raft.is_some() && nodes[*node_index].seen.leads;
         let leaders = (0..nodes.len()).filter(leads);
         let often = if leaders.clone().count() > 1 { MISLED_OFTEN } else { MISLED };
-        let oldest = leaders.min_by_key(|at| nodes[*at].seen.led);
+        let oldest = leaders.min_by_key(|node_index| nodes[*node_index].seen.led);
         oldest.filter(|_| self.rng.chance(often))
     }
 

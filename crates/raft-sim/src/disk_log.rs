@@ -169,7 +169,7 @@ impl DiskLog {
         }
     }
 
-    /// Forgets the entries up to `upto`, or only so many as are easily forgotten; returns where the
+    /// Forgets the entries up to `upto`, or only as many as are easily forgotten; returns where the
     /// log begins then.
     pub(crate) fn compact(&mut self, upto: Index) -> Result<Index, Violation> {
         let Some(log) = &mut self.log else { return Ok(upto) };

@@ -23,8 +23,8 @@ use crate::world::World;
 
 impl World {
     /// Takes one step of a node whose process runs.
-    pub(crate) fn drive(&mut self, at: usize, input: Input) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn drive(&mut self, node_index: usize, input: Input) -> Checked {
+        let node = &mut self.nodes[node_index];
         let Some(raft) = &mut node.raft else { return Ok(()) };
         let now = node.clock.read(self.now);
         let id = node.id;
@@ -68,45 +68,45 @@ impl World {
                 node.storage.write(write.clone())?;
             }
         }
-        self.observe(at)?;
+        self.observe(node_index)?;
 
         for action in actions.drain(..) {
             self.trace.note(self.now, || format!("{id}    {}", show::action(&action)));
             if let Action::Resolved(ticket, Outcome::ReadAt(_)) = &action
                 && lease_asked == Some(*ticket)
             {
-                self.check_lease(at)?;
+                self.check_lease(node_index)?;
             }
             if let Action::Trace(CoreEvent::AskedToLead { by }) = &action {
-                let last = self.nodes[at].storage.newest.last();
+                let last = self.nodes[node_index].storage.newest.last();
                 check(asked_to_lead == Some(last), "who takes over has the leader's log", || {
                     format!("{id} does for {by} at {last}, and was asked at {asked_to_lead:?}")
                 })?;
             }
-            self.execute(at, action)?;
+            self.execute(node_index, action)?;
         }
         self.actions = actions;
 
-        self.start_disk(at);
-        self.set_timer(at);
+        self.start_disk(node_index);
+        self.set_timer(node_index);
         Ok(())
     }
 
     /// Shows a node to the oracle after its step, and processes the newly committed entries.
-    fn observe(&mut self, at: usize) -> Checked {
-        let Some(raft) = &self.nodes[at].raft else { return Ok(()) };
+    fn observe(&mut self, node_index: usize) -> Checked {
+        let Some(raft) = &self.nodes[node_index].raft else { return Ok(()) };
         let commit = raft.commit();
         let term = raft.term();
         let leads = raft.role() == RoleKind::Leader;
 
         let known = self.oracle.commit();
-        let seen = self.nodes[at].seen.commit;
+        let seen = self.nodes[node_index].seen.commit;
         check(commit >= seen, "the commit index never goes back", || {
-            format!("{} goes back from {seen} to {commit}", self.nodes[at].id)
+            format!("{} goes back from {seen} to {commit}", self.nodes[node_index].id)
         })?;
-        self.oracle.observe(&self.nodes, at, raft)?;
+        self.oracle.observe(&self.nodes, node_index, raft)?;
 
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[node_index];
         let led = if leads { term } else { node.seen.led };
         let cluster = Arc::clone(node.cluster());
         node.seen = Seen { commit, led, leads, cluster };
@@ -128,65 +128,67 @@ impl World {
         Ok(())
     }
 
-    fn execute(&mut self, at: usize, action: Action) -> Checked {
+    fn execute(&mut self, node_index: usize, action: Action) -> Checked {
         match action {
             Action::Send(message) => {
-                self.oracle.sent(&self.nodes, at, &message)?;
+                self.oracle.sent(&self.nodes, node_index, &message)?;
                 self.send(message);
                 Ok(())
             }
             // `drive` has already passed the writes to the storage.
             Action::Persist(_) | Action::RoleChanged(_) | Action::ConfigChanged(_) => Ok(()),
-            Action::Apply(entries) => entries.iter().try_for_each(|entry| self.apply(at, entry)),
+            Action::Apply(entries) => {
+                entries.iter().try_for_each(|entry| self.apply(node_index, entry))
+            }
             Action::ReadLog(read) => {
                 self.coverage.reach(match read.purpose {
                     ReadPurpose::Apply => Mark::ReadLogToApply,
                     ReadPurpose::Replicate(_) => Mark::ReadLogForPeer,
                 });
-                self.nodes[at].storage.read(read);
+                self.nodes[node_index].storage.read(read);
                 Ok(())
             }
             Action::Resolved(ticket, outcome) => {
-                self.check_outcome(at, ticket, outcome)?;
-                let node = &self.nodes[at];
+                self.check_outcome(node_index, ticket, outcome)?;
+                let node = &self.nodes[node_index];
                 let resolved =
                     self.clients.resolved(node, ticket, outcome, self.steps, &mut self.coverage)?;
                 self.release(resolved);
                 Ok(())
             }
-            Action::SendSnapshot(request) => self.send_snapshot(at, request),
-            Action::InstallSnapshot(snapshot) => self.begin_install(at, &snapshot),
-            Action::Compact(upto) => self.compact(at, upto),
-            Action::Trace(event) => self.observe_event(at, &event),
+            Action::SendSnapshot(request) => self.send_snapshot(node_index, request),
+            Action::InstallSnapshot(snapshot) => self.begin_install(node_index, &snapshot),
+            Action::Compact(upto) => self.compact(node_index, upto),
+            Action::Trace(event) => self.observe_event(node_index, &event),
         }
     }
 
     /// Counts and checks an event that the core reports.
-    fn observe_event(&mut self, at: usize, event: &CoreEvent) -> Checked {
+    fn observe_event(&mut self, node_index: usize, event: &CoreEvent) -> Checked {
         count(event, &mut self.coverage);
         match event {
-            CoreEvent::ElectionTimeout { .. } => self.check_election_timeout(at)?,
-            CoreEvent::Recovered { .. } => self.oracle.recovered(&self.nodes[at])?,
+            CoreEvent::ElectionTimeout { .. } => self.check_election_timeout(node_index)?,
+            CoreEvent::Recovered { .. } => self.oracle.recovered(&self.nodes[node_index])?,
             CoreEvent::Elected { .. } => {
                 if let Some(fault) = self.at_election.take() {
-                    self.queue.push(self.now, Event::StrikeElected(fault, at));
+                    self.queue.push(self.now, Event::StrikeElected(fault, node_index));
                 }
             }
             _ => {}
         }
 
         check(self.is_expected(event), "a correct node sends nothing that makes no sense", || {
-            format!("{} drops a message: {event:?}", self.nodes[at].id)
+            format!("{} drops a message: {event:?}", self.nodes[node_index].id)
         })
     }
 
     /// Checks that a reported commit, membership change or leadership transfer really happened.
-    fn check_outcome(&self, at: usize, ticket: Ticket, outcome: Outcome) -> Checked {
+    fn check_outcome(&self, node_index: usize, ticket: Ticket, outcome: Outcome) -> Checked {
         match (outcome, self.clients.what(ticket)) {
             (Outcome::Committed(position), Some(what)) => {
                 let is_committed = self.oracle.committed(position.index) == Some(position);
                 check(is_committed, "what is told as committed is", || {
-                    format!("{} says that {position} is", self.nodes[at].id)
+                    format!("{} says that {position} is", self.nodes[node_index].id)
                 })?;
                 if what != What::Change {
                     return Ok(());
@@ -195,7 +197,7 @@ impl World {
             }
             (Outcome::Transferred, Some(What::Transfer(to))) => {
                 check(self.oracle.has_led(to), "who was handed the leadership leads", || {
-                    format!("{} says that {to} leads", self.nodes[at].id)
+                    format!("{} says that {to} leads", self.nodes[node_index].id)
                 })
             }
             _ => Ok(()),
@@ -203,8 +205,8 @@ impl World {
     }
 
     /// Checks a read that was served immediately, by a leader that is alone or holds a lease.
-    fn check_lease(&mut self, at: usize) -> Checked {
-        let node = &self.nodes[at];
+    fn check_lease(&mut self, node_index: usize) -> Checked {
+        let node = &self.nodes[node_index];
         let others = node.cluster().voters.iter().filter(|id| **id != node.id).count();
         if others == 0 {
             return Ok(());
@@ -214,7 +216,7 @@ impl World {
         let handing_over = self.operator.transfer_at(node.id);
         let is_open = handing_over.is_some_and(|ticket| self.clients.is_open(ticket, node.start));
         check(!is_open, "no read relies on a lease during a hand-over", || {
-            format!("{} answers one", self.nodes[at].id)
+            format!("{} answers one", self.nodes[node_index].id)
         })
     }
 
@@ -230,8 +232,8 @@ impl World {
         }
     }
 
-    fn apply(&mut self, at: usize, entry: &Entry) -> Checked {
-        let node = &mut self.nodes[at];
+    fn apply(&mut self, node_index: usize, entry: &Entry) -> Checked {
+        let node = &mut self.nodes[node_index];
         let follows = entry.at.index == node.machine.applied.index.next();
         let is_free = node.installing.is_none();
         check(is_free, "nothing is applied while a snapshot is installed", || {
@@ -242,7 +244,7 @@ impl World {
         })?;
 
         let skips = self.scenario.has(DriverMutation::SkippedEntry)
-            && at == 0
+            && node_index == 0
             && entry.at.index.get() == 20;
         let applied = if skips {
             node.machine.skip(entry);
@@ -254,11 +256,11 @@ impl World {
         let save_every = self.scenario.workload.save_every;
         if save_every.is_some_and(|every| entry.at.index.get().is_multiple_of(every)) {
             node.saved = node.machine.clone();
-            self.schedule_compaction(at);
+            self.schedule_compaction(node_index);
         }
 
-        let node = &self.nodes[at];
-        if entry.at.index.get() == 1 && at >= self.scenario.nodes {
+        let node = &self.nodes[node_index];
+        if entry.at.index.get() == 1 && node_index >= self.scenario.nodes {
             self.coverage.reach(Mark::Joined);
         }
         self.oracle.applied(node, entry, &node.machine)?;
@@ -270,17 +272,17 @@ impl World {
     }
 
     /// Starts the next job of a node's disk, if the disk is idle.
-    pub(crate) fn start_disk(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
+    pub(crate) fn start_disk(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         if let Some(takes) = node.storage.start(&mut self.coverage) {
-            let done = Event::DiskDone { node: at, start: node.start };
+            let done = Event::DiskDone { node: node_index, start: node.start };
             self.queue.push(self.now + takes, done);
         }
     }
 
     /// Completes the job of a node's disk. A crash that waits for a write happens here.
-    pub(crate) fn disk_done(&mut self, at: usize, start: u64) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn disk_done(&mut self, node_index: usize, start: u64) -> Checked {
+        let node = &mut self.nodes[node_index];
         if node.start != start || node.raft.is_none() {
             return Ok(());
         }
@@ -288,49 +290,49 @@ impl World {
         let is_writing = node.storage.is_writing();
         let pending_stop = node.pending_stop.take_if(|_| is_writing);
         if let Some((stop, Moment::WhileWriting)) = pending_stop {
-            return self.stop(at, stop);
+            return self.stop(node_index, stop);
         }
 
         let done = node.storage.finish(&mut self.coverage)?;
         if node.runs() {
-            self.start_disk(at);
+            self.start_disk(node_index);
         }
         match done {
             Done::Nothing => Ok(()),
             Done::Persisted(id) => {
-                self.input(at, Input::Persisted(id))?;
-                pending_stop.map_or(Ok(()), |(stop, _)| self.stop(at, stop))
+                self.input(node_index, Input::Persisted(id))?;
+                pending_stop.map_or(Ok(()), |(stop, _)| self.stop(node_index, stop))
             }
-            Done::Read(read) => self.input(at, Input::LogRead(read)),
+            Done::Read(read) => self.input(node_index, Input::LogRead(read)),
             Done::Failed => {
                 let lasts = self.scenario.timing.election_min;
-                self.stop(at, Stop { end: End::Kill, lasts })
+                self.stop(node_index, Stop { end: End::Kill, lasts })
             }
         }
     }
 
     /// Sets the timer of a node whose process runs.
-    pub(crate) fn set_timer(&mut self, at: usize) {
-        let node = &self.nodes[at];
+    pub(crate) fn set_timer(&mut self, node_index: usize) {
+        let node = &self.nodes[node_index];
         let Some(deadline) = node.raft.as_ref().map(Raft::deadline) else { return };
-        self.queue.set_timer(at, Some(node.clock.reaches(deadline, self.now)));
+        self.queue.set_timer(node_index, Some(node.clock.reaches(deadline, self.now)));
     }
 
-    pub(crate) fn timer(&mut self, at: usize) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn timer(&mut self, node_index: usize) -> Checked {
+        let node = &mut self.nodes[node_index];
         let Some(deadline) = node.raft.as_ref().map(Raft::deadline) else { return Ok(()) };
         if node.is_paused {
             return Ok(());
         }
         if deadline > node.clock.read(self.now) {
-            self.set_timer(at);
+            self.set_timer(node_index);
             return Ok(());
         }
 
         self.steps += 1;
-        self.drive(at, Input::Wake)?;
+        self.drive(node_index, Input::Wake)?;
 
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[node_index];
         let now = node.clock.read(self.now);
         let is_over = node.raft.as_ref().is_none_or(|raft| raft.deadline() > now);
         check(is_over, "a node that was woken sleeps again", || {

@@ -46,12 +46,12 @@ impl World {
     }
 
     /// Injects a fault that has waited for an election into the new leader.
-    pub(crate) fn strike_elected(&mut self, fault: Fault, at: usize) -> Checked {
+    pub(crate) fn strike_elected(&mut self, fault: Fault, node_index: usize) -> Checked {
         if self.recovery.is_some() {
             return Ok(());
         }
         self.coverage.reach(Mark::ElectedAndStruck);
-        let action = self.nemesis.action_at(fault, at, Some(at));
+        let action = self.nemesis.action_at(fault, node_index, Some(node_index));
         action.map_or(Ok(()), |action| self.inject(fault, action))
     }
 
@@ -71,40 +71,42 @@ impl World {
                 self.disconnect(from, to, notifies_sender)?;
                 if is_bidirectional { self.disconnect(to, from, notifies_sender) } else { Ok(()) }
             }
-            FaultAction::Stop(at, stop, Moment::Now) => self.stop(at, stop),
-            FaultAction::Stop(at, stop, moment) => {
-                self.nodes[at].pending_stop = Some((stop, moment));
+            FaultAction::Stop(node_index, stop, Moment::Now) => self.stop(node_index, stop),
+            FaultAction::Stop(node_index, stop, moment) => {
+                self.nodes[node_index].pending_stop = Some((stop, moment));
                 Ok(())
             }
-            FaultAction::Damage { at, stop, again } => {
+            FaultAction::Damage { at: node_index, stop, again } => {
                 if let Some(after) = again {
-                    self.queue.push(self.now + stop.lasts + after, Event::DamageAgain(at));
+                    self.queue.push(self.now + stop.lasts + after, Event::DamageAgain(node_index));
                 }
-                self.damage(at, stop)
+                self.damage(node_index, stop)
             }
-            FaultAction::Pause(at, lasts) if self.nodes[at].runs() => {
-                self.pause(at);
-                self.queue.push(self.now + lasts, Event::Resume(at));
+            FaultAction::Pause(node_index, lasts) if self.nodes[node_index].runs() => {
+                self.pause(node_index);
+                self.queue.push(self.now + lasts, Event::Resume(node_index));
                 Ok(())
             }
             FaultAction::Pause(..) => Ok(()),
-            FaultAction::Speed(at, speed) => {
+            FaultAction::Speed(node_index, speed) => {
                 let is_slow = speed.percent() < Speed::TRUE.percent();
                 self.coverage.reach(if is_slow { Mark::ClockSlow } else { Mark::ClockFast });
-                self.trace.note(self.now, || format!("{} clock runs at {speed:?}", node::id(at)));
-                self.nodes[at].clock.set_speed(speed, self.now);
-                self.set_timer(at);
+                self.trace
+                    .note(self.now, || format!("{} clock runs at {speed:?}", node::id(node_index)));
+                self.nodes[node_index].clock.set_speed(speed, self.now);
+                self.set_timer(node_index);
                 Ok(())
             }
-            FaultAction::Jump(at, direction, by) => {
+            FaultAction::Jump(node_index, direction, by) => {
                 let (mark, way) = match direction {
                     Direction::Forward => (Mark::ClockForward, "forward"),
                     Direction::Back => (Mark::ClockBack, "back"),
                 };
                 self.coverage.reach(mark);
-                self.trace.note(self.now, || format!("{} clock {way} by {by:?}", node::id(at)));
-                self.nodes[at].clock.jump(direction, by, self.now);
-                self.set_timer(at);
+                self.trace
+                    .note(self.now, || format!("{} clock {way} by {by:?}", node::id(node_index)));
+                self.nodes[node_index].clock.jump(direction, by, self.now);
+                self.set_timer(node_index);
                 Ok(())
             }
         }
@@ -112,28 +114,28 @@ impl World {
 
     /// A leader is cut off from everybody. An operator of the others may restart them, and
     /// tells one of them to campaign.
-    fn isolate(&mut self, at: usize, lasts: Duration, restart: Option<Stop>) -> Checked {
+    fn isolate(&mut self, node_index: usize, lasts: Duration, restart: Option<Stop>) -> Checked {
         self.coverage.reach(Mark::LeaderIsolated);
-        let outbound = Links::between(|from| from == at, |to| to != at);
-        let inbound = Links::between(|from| from != at, |to| to == at);
+        let outbound = Links::between(|from| from == node_index, |to| to != node_index);
+        let inbound = Links::between(|from| from != node_index, |to| to == node_index);
         self.cut(outbound.union(inbound), lasts);
         if self.scenario.faults.has(Fault::Disconnects) {
             // The firewall rejects connections, so that all others take a live leader for dead.
-            (0..self.nodes.len()).for_each(|other| self.suspect(other, at));
+            (0..self.nodes.len()).for_each(|other| self.suspect(other, node_index));
         }
 
-        self.pull_clocks_apart(at);
-        self.start_stranded_client(at);
+        self.pull_clocks_apart(node_index);
+        self.start_stranded_client(node_index);
 
         let restart = restart.filter(|_| self.scenario.faults.has(Fault::Kills));
         if let Some(stop) = restart {
             self.coverage.reach(Mark::OthersRestarted);
-            let mut others = (0..self.nodes.len()).filter(|other| *other != at);
+            let mut others = (0..self.nodes.len()).filter(|other| *other != node_index);
             others.try_for_each(|other| self.stop(other, stop))?;
         }
 
         if self.scenario.faults.has(Fault::Campaigns) {
-            let (whom, soon) = self.operator.summon(at, self.scenario.timing.election_min);
+            let (whom, soon) = self.operator.summon(node_index, self.scenario.timing.election_min);
             let after = restart.map_or(Duration::ZERO, |stop| stop.lasts);
             self.queue.push(self.now + after + soon, Event::Campaign(whom));
         }
@@ -187,32 +189,37 @@ impl World {
             return;
         }
 
-        for at in 0..self.nodes.len() {
-            let speed = if at == slow { Speed::SLOWEST_SOUND } else { Speed::FASTEST_SOUND };
-            self.nodes[at].clock.set_speed(speed, self.now);
-            self.set_timer(at);
+        for node_index in 0..self.nodes.len() {
+            let speed =
+                if node_index == slow { Speed::SLOWEST_SOUND } else { Speed::FASTEST_SOUND };
+            self.nodes[node_index].clock.set_speed(speed, self.now);
+            self.set_timer(node_index);
         }
     }
 
-    fn damage(&mut self, at: usize, stop: Stop) -> Checked {
-        self.nodes[at].is_damaged = self.may_damage(at);
-        self.stop(at, stop)
+    fn damage(&mut self, node_index: usize, stop: Stop) -> Checked {
+        self.nodes[node_index].is_damaged = self.may_damage(node_index);
+        self.stop(node_index, stop)
     }
 
     /// Damages a log a second time. The node restarts almost immediately, so it may receive
     /// responses to the requests of its first recovery.
-    pub(crate) fn damage_again(&mut self, at: usize) -> Checked {
-        if self.recovery.is_some() || self.nodes[at].raft.is_none() {
+    pub(crate) fn damage_again(&mut self, node_index: usize) -> Checked {
+        if self.recovery.is_some() || self.nodes[node_index].raft.is_none() {
             return Ok(());
         }
         self.coverage.reach(Mark::DamagedAgain);
-        self.damage(at, Stop { end: End::PowerLoss, lasts: self.scenario.timing.heartbeat / 4 })
+        self.damage(
+            node_index,
+            Stop { end: End::PowerLoss, lasts: self.scenario.timing.heartbeat / 4 },
+        )
     }
 
     /// Returns whether every possible configuration has a quorum of intact logs without this node.
-    fn may_damage(&self, at: usize) -> bool {
-        let votes =
-            |id| node::index_of(id) != at && !self.nodes[node::index_of(id)].is_recovering();
+    fn may_damage(&self, node_index: usize) -> bool {
+        let votes = |id| {
+            node::index_of(id) != node_index && !self.nodes[node::index_of(id)].is_recovering()
+        };
         let clusters = self.oracle.possible_clusters();
         clusters.iter().all(|cluster| is_quorum(cluster, votes))
     }
@@ -237,8 +244,8 @@ impl World {
     }
 
     /// Tells a node that the process of another one has probably died.
-    fn suspect(&mut self, at: usize, peer: usize) {
-        let node = &mut self.nodes[at];
+    fn suspect(&mut self, node_index: usize, peer: usize) {
+        let node = &mut self.nodes[node_index];
         let Some(raft) = node.raft.as_mut().filter(|_| !node.is_paused) else { return };
 
         let deadline = raft.deadline();
@@ -246,7 +253,7 @@ impl World {
         if raft.deadline() < deadline {
             self.coverage.reach(Mark::LeaderSuspected);
             self.trace.note(self.now, || format!("{} suspects {}", node.id, node::id(peer)));
-            self.set_timer(at);
+            self.set_timer(node_index);
         }
     }
 
@@ -305,20 +312,20 @@ impl World {
     }
 
     /// The process of a node that is down starts.
-    pub(crate) fn restart(&mut self, at: usize) -> Checked {
-        let is_up = self.nodes[at].raft.is_some();
-        if is_up || self.nodes[at].storage.is_lost() || self.is_given_up(at) {
+    pub(crate) fn restart(&mut self, node_index: usize) -> Checked {
+        let is_up = self.nodes[node_index].raft.is_some();
+        if is_up || self.nodes[node_index].storage.is_lost() || self.is_given_up(node_index) {
             return Ok(());
         }
 
-        let may_fail = self.recovery.is_none() && self.nodes[at].start > 0;
-        let mut config = node::config(&self.scenario, at);
-        let node = &mut self.nodes[at];
+        let may_fail = self.recovery.is_none() && self.nodes[node_index].start > 0;
+        let mut config = node::config(&self.scenario, node_index);
+        let node = &mut self.nodes[node_index];
 
         // Inject the bugs and the damage that take effect while a node is down.
         if self.scenario.has(DriverMutation::Amnesia) && node.start.is_multiple_of(4) {
-            node.saved = Machine::new(node::first_known(&self.scenario, at));
-            node.storage = Storage::new(&self.scenario, at);
+            node.saved = Machine::new(node::first_known(&self.scenario, node_index));
+            node.storage = Storage::new(&self.scenario, node_index);
         }
         if self.scenario.has(DriverMutation::AppliedTwice) {
             let before = self.oracle.committed(node.saved.applied.index.prev());
@@ -332,9 +339,9 @@ impl World {
         let saved = node.saved.clone();
         let coverage = &mut self.coverage;
         let Some(boot) = node.storage.restart(&saved, may_fail, coverage)? else {
-            self.trace.note(self.now, || format!("{} fails to start", node::id(at)));
+            self.trace.note(self.now, || format!("{} fails to start", node::id(node_index)));
             let again = self.now + self.scenario.timing.election_min;
-            self.queue.push(again, Event::Restart(at));
+            self.queue.push(again, Event::Restart(node_index));
             return Ok(());
         };
 
@@ -367,25 +374,25 @@ impl World {
         }
 
         node.raft = Some(raft);
-        self.replay_old_responses(at);
-        self.drive(at, Input::Wake)
+        self.replay_old_responses(node_index);
+        self.drive(node_index, Input::Wake)
     }
 
-    pub(crate) fn pause(&mut self, at: usize) {
-        let leads = self.leader() == Some(at);
+    pub(crate) fn pause(&mut self, node_index: usize) {
+        let leads = self.leader() == Some(node_index);
         self.coverage.reach(if leads { Mark::LeaderPaused } else { Mark::FollowerPaused });
-        self.trace.note(self.now, || format!("{} is paused", node::id(at)));
-        self.nodes[at].is_paused = true;
+        self.trace.note(self.now, || format!("{} is paused", node::id(node_index)));
+        self.nodes[node_index].is_paused = true;
     }
 
     /// Resumes a paused process. Depending on the incarnation, its timer or its inbox comes first.
-    pub(crate) fn resume(&mut self, at: usize) -> Checked {
-        if !self.nodes[at].is_paused || self.is_given_up(at) {
+    pub(crate) fn resume(&mut self, node_index: usize) -> Checked {
+        if !self.nodes[node_index].is_paused || self.is_given_up(node_index) {
             return Ok(());
         }
 
-        self.trace.note(self.now, || format!("{} goes on", node::id(at)));
-        let node = &mut self.nodes[at];
+        self.trace.note(self.now, || format!("{} goes on", node::id(node_index)));
+        let node = &mut self.nodes[node_index];
         node.is_paused = false;
         if node.seen.leads && self.oracle.has_leader_after(node.seen.led) {
             self.coverage.reach(Mark::DeposedWhilePaused);
@@ -393,14 +400,14 @@ impl World {
 
         let inbox = std::mem::take(&mut node.inbox);
         if node.start.is_multiple_of(2) {
-            self.drive(at, Input::Wake)?;
+            self.drive(node_index, Input::Wake)?;
         }
         for input in inbox {
-            self.input(at, input)?;
+            self.input(node_index, input)?;
         }
 
-        self.start_disk(at);
-        self.set_timer(at);
+        self.start_disk(node_index);
+        self.set_timer(node_index);
         Ok(())
     }
 }

@@ -53,6 +53,7 @@ pub(crate) enum FaultAction {
     Stop(usize, Stop, Moment),
     /// Crashes a node and damages its log. `again` is the time from the restart to a repetition.
     Damage {
+        /// The index of the node.
         at: usize,
         stop: Stop,
         again: Option<Duration>,

@@ -57,16 +57,16 @@ pub(crate) struct Seen {
 
 impl Node {
     /// Creates the node with this index, without starting it.
-    pub(crate) fn new(scenario: &Scenario, at: usize) -> Self {
+    pub(crate) fn new(scenario: &Scenario, node_index: usize) -> Self {
         Self {
-            id: id(at),
+            id: id(node_index),
             raft: None,
             is_paused: false,
             inbox: VecDeque::new(),
-            clock: Clock::showing(CLOCK_ORIGIN, scenario.clock_speed(at)),
-            storage: Storage::new(scenario, at),
-            machine: Machine::new(first_known(scenario, at)),
-            saved: Machine::new(first_known(scenario, at)),
+            clock: Clock::showing(CLOCK_ORIGIN, scenario.clock_speed(node_index)),
+            storage: Storage::new(scenario, node_index),
+            machine: Machine::new(first_known(scenario, node_index)),
+            saved: Machine::new(first_known(scenario, node_index)),
             received: Vec::new(),
             installing: None,
             is_damaged: false,
@@ -109,8 +109,8 @@ impl Node {
 }
 
 /// Returns the id of the node with this index.
-pub(crate) fn id(at: usize) -> NodeId {
-    NodeId::new(at as u64 + 1)
+pub(crate) fn id(node_index: usize) -> NodeId {
+    NodeId::new(node_index as u64 + 1)
 }
 
 /// Returns the index of the node with this id.
@@ -124,22 +124,22 @@ pub(crate) fn bootstrap_members(scenario: &Scenario) -> ClusterConfig {
 }
 
 /// Returns the members that a node knows at its first start: none, if the node joins later.
-pub(crate) fn first_known(scenario: &Scenario, at: usize) -> ClusterConfig {
-    if at < scenario.nodes { bootstrap_members(scenario) } else { ClusterConfig::default() }
+pub(crate) fn first_known(scenario: &Scenario, node_index: usize) -> ClusterConfig {
+    if node_index < scenario.nodes { bootstrap_members(scenario) } else { ClusterConfig::default() }
 }
 
 /// Returns the configuration of a node. The caller varies the seed for each start.
-pub(crate) fn config(scenario: &Scenario, at: usize) -> Config {
-    let timing = scenario.timing_of(at);
+pub(crate) fn config(scenario: &Scenario, node_index: usize) -> Config {
+    let timing = scenario.timing_of(node_index);
     Config {
         heartbeat_interval: timing.heartbeat,
         election_timeout_min: timing.election_min,
         election_timeout_max: timing.election_max,
-        seed: Rng::new(scenario.seed, &format!("timeouts {at}")).next(),
-        campaign_delay: scenario.campaign_delay(at),
+        seed: Rng::new(scenario.seed, &format!("timeouts {node_index}")).next(),
+        campaign_delay: scenario.campaign_delay(node_index),
         lease_drift: scenario.lease_drift,
         limits: scenario.limits.clone(),
-        ..Config::new(id(at))
+        ..Config::new(id(node_index))
     }
 }
 

@@ -165,14 +165,14 @@ fn is_in(change: &ConfigChange, made: &ClusterConfig) -> bool {
 impl World {
     pub(crate) fn intervene(&mut self, what: Fault) -> Checked {
         let leader = self.leader().filter(|_| self.operator.rng.chance(LEADER_PER_MILLE));
-        let at = leader.unwrap_or(self.operator.rng.place(self.nodes.len()));
-        if self.nodes[at].raft.is_none() {
+        let node_index = leader.unwrap_or(self.operator.rng.place(self.nodes.len()));
+        if self.nodes[node_index].raft.is_none() {
             return Ok(());
         }
 
         match what {
-            Fault::Changes => self.change_members(at),
-            Fault::Transfers => self.hand_over(at),
+            Fault::Changes => self.change_members(node_index),
+            Fault::Transfers => self.hand_over(node_index),
             _ => {
                 let target = self.operator.rng.place(self.nodes.len());
                 self.call_election(target)
@@ -181,36 +181,37 @@ impl World {
     }
 
     /// This node is told to campaign, unless the faults have ended.
-    pub(crate) fn call_election(&mut self, at: usize) -> Checked {
-        if self.recovery.is_some() { Ok(()) } else { self.input(at, Input::Campaign) }
+    pub(crate) fn call_election(&mut self, node_index: usize) -> Checked {
+        if self.recovery.is_some() { Ok(()) } else { self.input(node_index, Input::Campaign) }
     }
 
-    fn change_members(&mut self, at: usize) -> Checked {
-        let node = &self.nodes[at];
+    fn change_members(&mut self, node_index: usize) -> Checked {
+        let node = &self.nodes[node_index];
         let change = self.operator.plan(&node.seen.cluster, node.id);
-        let ticket = self.clients.note(Asker::Operator, What::Change, self.occasion(at));
+        let ticket = self.clients.note(Asker::Operator, What::Change, self.occasion(node_index));
         self.operator.changes.insert(ticket, change.clone());
-        self.input(at, Input::ChangeConfig(ticket, change))
+        self.input(node_index, Input::ChangeConfig(ticket, change))
     }
 
-    fn hand_over(&mut self, at: usize) -> Checked {
-        let cluster = &self.nodes[at].seen.cluster;
+    fn hand_over(&mut self, node_index: usize) -> Checked {
+        let cluster = &self.nodes[node_index].seen.cluster;
         let is_to_voter = self.operator.rng.chance(900);
         let voters = cluster.voters.iter().filter(|_| is_to_voter);
         let to = self.operator.one_of(voters.copied());
-        self.hand_over_to(at, to)
+        self.hand_over_to(node_index, to)
     }
 
     /// If transfers are enabled, often asks a lagging leader to transfer its leadership to the node
     /// that receives its messages last.
-    pub(crate) fn hand_over_late(&mut self, at: usize, to: usize) -> Checked {
+    pub(crate) fn hand_over_late(&mut self, node_index: usize, to: usize) -> Checked {
         let is_wanted = self.scenario.faults.has(Fault::Transfers) && self.operator.rng.coin();
-        let leads = self.nodes[at].runs() && self.nodes[at].seen.leads;
-        if is_wanted && leads { self.hand_over_to(at, node::id(to)) } else { Ok(()) }
+        let leads = self.nodes[node_index].runs() && self.nodes[node_index].seen.leads;
+        if is_wanted && leads { self.hand_over_to(node_index, node::id(to)) } else { Ok(()) }
     }
 
-    fn hand_over_to(&mut self, at: usize, to: NodeId) -> Checked {
-        let ticket = self.clients.note(Asker::Operator, What::Transfer(to), self.occasion(at));
-        self.input(at, Input::TransferLeadership(ticket, to))
+    fn hand_over_to(&mut self, node_index: usize, to: NodeId) -> Checked {
+        let ticket =
+            self.clients.note(Asker::Operator, What::Transfer(to), self.occasion(node_index));
+        self.input(node_index, Input::TransferLeadership(ticket, to))
     }
 }

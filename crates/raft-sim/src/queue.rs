@@ -36,7 +36,7 @@ pub(crate) enum Event {
     /// A fault of this kind strikes this node, which has just been elected.
     StrikeElected(Fault, usize),
     Heal(Links),
-    /// The links of a node take so much longer from now on.
+    /// The links of a node take this much longer from now on.
     Lag(Lag),
     /// The links of this node, which took long, take their usual time again.
     CatchUp(usize),

@@ -1,7 +1,7 @@
 //! The end of a run: the faults end for a majority of the members, and for them everything has to
 //! go well from then on.
 //!
-//! All nodes are healed, or only so many as are needed, chosen at random: a majority of the last
+//! All nodes are healed, or only as many as are needed, chosen at random: a majority of the last
 //! committed configuration, and of each that may yet turn out to be in force. The others stay as
 //! they are for ever: down, paused, cut off in either direction, or with wrong clocks. Within a
 //! bounded time and a bounded number of elections, a write is accepted, each healed member serves a
@@ -77,22 +77,22 @@ impl World {
         self.trace.note(self.now, || format!("the faults end: {is_healed:?}"));
         self.network.calm_down();
         self.snapshot_sender.calm_down();
-        for outsider in (0..count).filter(|at| !is_healed[*at]) {
+        for outsider in (0..count).filter(|node_index| !is_healed[*node_index]) {
             self.network.cut(cut_off_outsider(&mut rng, outsider));
         }
 
         let reads = vec![None; count];
-        let healed: Vec<usize> = (0..count).filter(|at| is_healed[*at]).collect();
+        let healed: Vec<usize> = (0..count).filter(|node_index| is_healed[*node_index]).collect();
         self.recovery =
             Some(Recovery { is_healed, write: None, reads, is_done: false, is_settled: false });
-        for at in healed {
-            let node = &mut self.nodes[at];
+        for node_index in healed {
+            let node = &mut self.nodes[node_index];
             node.storage.calm_down();
             node.pending_stop = None;
             node.clock.heal(self.now);
-            self.resume(at)?;
-            self.restart(at)?;
-            self.set_timer(at);
+            self.resume(node_index)?;
+            self.restart(node_index)?;
+            self.set_timer(node_index);
         }
 
         self.queue.push(self.now, Event::Probe);
@@ -153,18 +153,18 @@ impl World {
     /// a node was the target of a leadership transfer, and its slow disk may delay its vote
     /// requests indefinitely. When they arrive, they legitimately cause an election.
     fn is_takeover_due(&self) -> bool {
-        let term = |at: usize| self.nodes[at].raft.as_ref().map(Raft::term);
+        let term = |node_index: usize| self.nodes[node_index].raft.as_ref().map(Raft::term);
         let (healed, others): (Vec<usize>, Vec<usize>) =
-            (0..self.nodes.len()).partition(|at| self.is_healed_member(*at));
+            (0..self.nodes.len()).partition(|node_index| self.is_healed_member(*node_index));
         others.into_iter().filter_map(term).max() > healed.into_iter().filter_map(term).max()
     }
 
     /// Checks that an election timeout does not hit a healed member of a settled cluster.
-    pub(crate) fn check_election_timeout(&self, at: usize) -> Checked {
+    pub(crate) fn check_election_timeout(&self, node_index: usize) -> Checked {
         let is_settled = self.recovery.as_ref().is_some_and(|recovery| recovery.is_settled);
-        let is_right = !is_settled || !self.is_healed_member(at);
+        let is_right = !is_settled || !self.is_healed_member(node_index);
         check(is_right, "healthy nodes keep the leader they have", || {
-            format!("{} looks for another than {:?}", self.nodes[at].id, self.leader())
+            format!("{} looks for another than {:?}", self.nodes[node_index].id, self.leader())
         })
     }
 
@@ -190,23 +190,24 @@ impl World {
 
     /// Measures the progress of the healed logs. The value may fall, but eventually grows.
     fn progress(&self) -> u64 {
-        let healed = (0..self.nodes.len()).filter(|at| !self.is_given_up(*at));
-        let reached = healed.map(|at| {
-            let node = &self.nodes[at];
+        let healed = (0..self.nodes.len()).filter(|node_index| !self.is_given_up(*node_index));
+        let reached = healed.map(|node_index| {
+            let node = &self.nodes[node_index];
             node.seen.commit.get() + node.storage.durable.last().index.get()
         });
         reached.sum()
     }
 
     /// Whether this node is left as it is: it was not chosen, or nobody can start it again.
-    pub(crate) fn is_given_up(&self, at: usize) -> bool {
-        let is_lost = self.nodes[at].storage.is_lost();
-        self.recovery.as_ref().is_some_and(|recovery| is_lost || !recovery.is_healed[at])
+    pub(crate) fn is_given_up(&self, node_index: usize) -> bool {
+        let is_lost = self.nodes[node_index].storage.is_lost();
+        self.recovery.as_ref().is_some_and(|recovery| is_lost || !recovery.is_healed[node_index])
     }
 
     /// Whether this node is healed, and belongs to the cluster as far as that is settled.
-    fn is_healed_member(&self, at: usize) -> bool {
-        !self.is_given_up(at) && self.oracle.cluster().1.is_member(self.nodes[at].id)
+    fn is_healed_member(&self, node_index: usize) -> bool {
+        !self.is_given_up(node_index)
+            && self.oracle.cluster().1.is_member(self.nodes[node_index].id)
     }
 
     /// Chooses the nodes to heal: all, or a random minimal quorum and possibly some non-voters.
@@ -228,18 +229,18 @@ impl World {
         // Shuffle the nodes, and heal one after the other until they form a quorum.
         let mut is_healed = vec![false; count];
         let mut order: Vec<usize> = (0..count).collect();
-        for at in (1..count).rev() {
-            order.swap(at, rng.place(at + 1));
+        for node_index in (1..count).rev() {
+            order.swap(node_index, rng.place(node_index + 1));
         }
-        for at in &order {
-            is_healed[*at] = !suffices(&is_healed);
+        for node_index in &order {
+            is_healed[*node_index] = !suffices(&is_healed);
         }
 
         // Drop the voters that later choices have made unnecessary.
         let votes = |id| clusters.iter().any(|cluster| cluster.is_voter(id));
-        for at in order.into_iter().filter(|at| votes(self.nodes[*at].id)) {
-            let was_healed = std::mem::replace(&mut is_healed[at], false);
-            is_healed[at] = was_healed && !suffices(&is_healed);
+        for node_index in order.into_iter().filter(|node_index| votes(self.nodes[*node_index].id)) {
+            let was_healed = std::mem::replace(&mut is_healed[node_index], false);
+            is_healed[node_index] = was_healed && !suffices(&is_healed);
         }
         Some(is_healed)
     }
@@ -266,19 +267,19 @@ impl World {
     }
 
     fn probe_reads(&mut self) -> Checked {
-        for at in 0..self.nodes.len() {
+        for node_index in 0..self.nodes.len() {
             let Some(recovery) = &self.recovery else { break };
-            let read = recovery.reads[at];
+            let read = recovery.reads[node_index];
             let is_asked = self.is_answered(read) || self.is_open(read);
-            if !self.is_healed_member(at) || is_asked || !self.nodes[at].runs() {
+            if !self.is_healed_member(node_index) || is_asked || !self.nodes[node_index].runs() {
                 continue;
             }
 
             if let Some(recovery) = &mut self.recovery {
-                recovery.reads[at] = Some(self.clients.asked());
+                recovery.reads[node_index] = Some(self.clients.asked());
             }
-            let input = self.clients.read(Asker::Probe, 0, self.occasion(at));
-            self.input(at, input)?;
+            let input = self.clients.read(Asker::Probe, 0, self.occasion(node_index));
+            self.input(node_index, input)?;
         }
         Ok(())
     }
@@ -286,11 +287,13 @@ impl World {
     /// Marks the recovery as done, or schedules another probe.
     fn conclude(&mut self) {
         let Some(recovery) = &self.recovery else { return };
-        let mut members = (0..self.nodes.len()).filter(|at| self.is_healed_member(*at));
-        let is_served = members.all(|at| self.is_answered(recovery.reads[at]));
+        let mut members =
+            (0..self.nodes.len()).filter(|node_index| self.is_healed_member(*node_index));
+        let is_served = members.all(|node_index| self.is_answered(recovery.reads[node_index]));
         let is_joint = self.oracle.cluster().1.outgoing.is_some();
-        let mut members = (0..self.nodes.len()).filter(|at| self.is_healed_member(*at));
-        let is_intact = members.all(|at| !self.nodes[at].is_recovering());
+        let mut members =
+            (0..self.nodes.len()).filter(|node_index| self.is_healed_member(*node_index));
+        let is_intact = members.all(|node_index| !self.nodes[node_index].is_recovering());
         let is_settled = !is_joint && is_intact;
         let is_done = is_served && is_settled && self.unresolved().is_empty();
 
@@ -306,8 +309,8 @@ impl World {
 
     /// The tickets of healed members that have no outcome.
     fn unresolved(&self) -> Vec<usize> {
-        let members = (0..self.nodes.len()).filter(|at| self.is_healed_member(*at));
-        let members: Vec<_> = members.map(|at| self.nodes[at].id).collect();
+        let members = (0..self.nodes.len()).filter(|node_index| self.is_healed_member(*node_index));
+        let members: Vec<_> = members.map(|node_index| self.nodes[node_index].id).collect();
         self.clients.open(&members).collect()
     }
 
@@ -326,7 +329,7 @@ impl World {
     /// Describes why the cluster has not recovered.
     fn obstacle(&self) -> String {
         let open = self.unresolved();
-        let leader = self.leader().map(|at| self.nodes[at].id);
+        let leader = self.leader().map(|node_index| self.nodes[node_index].id);
         let elections = self.coverage.count(Mark::Elected);
         format!(
             "leader {leader:?} after {elections} elections in all, {} operations without outcome \

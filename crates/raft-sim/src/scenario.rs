@@ -197,12 +197,12 @@ impl Scenario {
 
     /// Returns the timing of a node. In any mix, every leader's heartbeat interval is well below
     /// every follower's election timeout.
-    pub(crate) fn timing_of(&self, at: usize) -> Timing {
+    pub(crate) fn timing_of(&self, node_index: usize) -> Timing {
         if !self.is_mixed {
             return self.timing;
         }
 
-        let percent = Rng::new(self.seed, &format!("timing {at}")).pick(&[85, 100, 115]);
+        let percent = Rng::new(self.seed, &format!("timing {node_index}")).pick(&[85, 100, 115]);
         let scaled = |span: Duration| span * percent / 100;
         let Timing { heartbeat, election_min, election_max } = self.timing;
         Timing {
@@ -213,14 +213,14 @@ impl Scenario {
     }
 
     /// How much longer than others the node at this place waits before it campaigns.
-    pub(crate) fn campaign_delay(&self, at: usize) -> Duration {
-        let mut rng = Rng::new(self.seed, &format!("patience {at}"));
+    pub(crate) fn campaign_delay(&self, node_index: usize) -> Duration {
+        let mut rng = Rng::new(self.seed, &format!("patience {node_index}"));
         if rng.chance(200) { self.timing.election_min } else { Duration::ZERO }
     }
 
     /// How fast the clock of the node at this place runs, if reads may rely on it.
-    pub(crate) fn clock_speed(&self, at: usize) -> Speed {
-        let mut rng = Rng::new(self.seed, &format!("clock {at}"));
+    pub(crate) fn clock_speed(&self, node_index: usize) -> Speed {
+        let mut rng = Rng::new(self.seed, &format!("clock {node_index}"));
         if self.lease_drift.is_some() { rng.pick(&Speed::SOUND) } else { Speed::TRUE }
     }
 

@@ -1,4 +1,4 @@
-//! Messages and actions as one compact line each.
+//! Formats the core's messages, inputs and actions as one line each, for the trace of a simulation.
 
 use raft_core::{Action, Body, Entry, Input, LogRead, Message, Payload, ReadPurpose, Write};
 
@@ -49,7 +49,7 @@ fn entry(entry: &Entry) -> String {
     format!("{} {payload}", entry.at)
 }
 
-/// What an input is, for one that is not told of otherwise.
+/// Describes an input to the core. Inputs without a short form use their `Debug` text.
 pub(crate) fn input(input: &Input) -> String {
     match input {
         Input::Message(received) => format!("<- {}", message(received)),

@@ -63,13 +63,13 @@ impl Failing {
 /// Something that may be left out.
 #[derive(Clone, Copy, Debug)]
 enum Cut {
-    /// What comes after so many events.
+    /// What comes after this many events.
     Steps(u64),
-    /// All operations after so many.
+    /// All operations after this many.
     Operations(usize),
-    /// All bootstrap members but so many.
+    /// All bootstrap members but this many.
     Nodes(usize),
-    /// All nodes that join but so many.
+    /// All nodes that join but this many.
     Spares(usize),
     Disk,
     Limits,

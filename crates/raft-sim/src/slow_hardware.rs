@@ -15,9 +15,9 @@ use crate::world::World;
 impl World {
     /// Returns the healed node that leads the latest term, even if its process is paused.
     fn healed_leader(&self) -> Option<usize> {
-        let healed = (0..self.nodes.len()).filter(|at| !self.is_given_up(*at));
-        let leaders = healed.filter(|at| self.nodes[*at].seen.leads);
-        leaders.max_by_key(|at| self.nodes[*at].seen.led)
+        let healed = (0..self.nodes.len()).filter(|node_index| !self.is_given_up(*node_index));
+        let leaders = healed.filter(|node_index| self.nodes[*node_index].seen.leads);
+        leaders.max_by_key(|node_index| self.nodes[*node_index].seen.led)
     }
 }
 

@@ -78,27 +78,27 @@ impl SnapshotSender {
 /// Compaction.
 impl World {
     /// Sometimes schedules a compaction, after a node has saved its state.
-    pub(crate) fn schedule_compaction(&mut self, at: usize) {
+    pub(crate) fn schedule_compaction(&mut self, node_index: usize) {
         if self.scenario.snapshots.keep.is_some() && self.snapshot_sender.rng.coin() {
             let soon = self.now
                 + self.snapshot_sender.rng.between(Duration::ZERO, self.scenario.disk.sync_max);
-            self.queue.push(soon, Event::Compact(at));
+            self.queue.push(soon, Event::Compact(node_index));
         }
     }
 
     /// Tells the core how much of the log the saved state covers.
-    pub(crate) fn suggest_compaction(&mut self, at: usize) -> Checked {
+    pub(crate) fn suggest_compaction(&mut self, node_index: usize) -> Checked {
         let Some(keep) = self.scenario.snapshots.keep else { return Ok(()) };
-        let node = &self.nodes[at];
+        let node = &self.nodes[node_index];
         let state =
             if self.scenario.has(DriverMutation::CutUnsaved) { &node.machine } else { &node.saved };
         let upto = state.applied.index;
-        self.input(at, Input::Compact { upto, keep })
+        self.input(node_index, Input::Compact { upto, keep })
     }
 
     /// Compacts the log as the core requests.
-    pub(crate) fn compact(&mut self, at: usize, upto: Index) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn compact(&mut self, node_index: usize, upto: Index) -> Checked {
+        let node = &mut self.nodes[node_index];
         let is_saved =
             upto <= node.saved.applied.index || self.scenario.has(DriverMutation::CutUnsaved);
         check(is_saved, "a log is cut where the state holds what is cut off", || {
@@ -113,8 +113,8 @@ impl World {
 
 /// Sending.
 impl World {
-    pub(crate) fn send_snapshot(&mut self, at: usize, request: SendSnapshot) -> Checked {
-        let node = &self.nodes[at];
+    pub(crate) fn send_snapshot(&mut self, node_index: usize, request: SendSnapshot) -> Checked {
+        let node = &self.nodes[node_index];
         let is_saved =
             node.saved.applied.index >= request.at_least && self.snapshot_sender.rng.coin();
         // A node that joined later knows no members before it has applied the first change.
@@ -128,13 +128,14 @@ impl World {
         self.coverage.reach(Mark::SnapshotSent);
         let postponements = if self.snapshot_sender.rng.coin() { MAX_POSTPONEMENTS } else { 0 };
         let transfer = SnapshotTransfer { request, content, postponements, start: node.start };
-        let at = self.now + self.snapshot_sender.transfer_time();
+        let arrives_at = self.now + self.snapshot_sender.transfer_time();
         if self.snapshot_sender.rng.chance(self.snapshot_sender.traits.lost_per_mille) {
             self.coverage.reach(Mark::SnapshotLost);
-            self.send_receipt(at, &transfer, None);
+            self.send_receipt(arrives_at, &transfer, None);
         } else {
             let sent = self.now;
-            self.queue.push(at, Event::SnapshotTransfer { transfer: Box::new(transfer), sent });
+            self.queue
+                .push(arrives_at, Event::SnapshotTransfer { transfer: Box::new(transfer), sent });
         }
         Ok(())
     }
@@ -208,8 +209,8 @@ impl World {
 /// Installing.
 impl World {
     /// Begins to install a received snapshot, as the core requests.
-    pub(crate) fn begin_install(&mut self, at: usize, snapshot: &Snapshot) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn begin_install(&mut self, node_index: usize, snapshot: &Snapshot) -> Checked {
+        let node = &mut self.nodes[node_index];
         let content = node.received.iter().rfind(|content| content.applied == snapshot.at);
         check(content.is_some(), "what is installed has arrived", || {
             format!("{} has no {snapshot:?}", node.id)
@@ -217,19 +218,19 @@ impl World {
 
         node.installing = content.cloned();
         let takes = self.snapshot_sender.install_time(self.scenario.disk.sync_max);
-        self.queue.push(self.now + takes, Event::Installed { node: at, start: node.start });
+        self.queue.push(self.now + takes, Event::Installed { node: node_index, start: node.start });
         Ok(())
     }
 
     /// Completes an installation, unless a disk error or a crash interrupts it.
-    pub(crate) fn end_install(&mut self, at: usize, start: u64) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn end_install(&mut self, node_index: usize, start: u64) -> Checked {
+        let node = &mut self.nodes[node_index];
         if node.start != start || node.raft.is_none() {
             return Ok(());
         }
         if node.is_paused {
             let later = self.now + self.scenario.timing.election_min;
-            self.queue.push(later, Event::Installed { node: at, start });
+            self.queue.push(later, Event::Installed { node: node_index, start });
             return Ok(());
         }
 
@@ -241,24 +242,24 @@ impl World {
         let faults = self.scenario.faults;
         if is_cut_short && faults.has(Fault::BadDisks) {
             self.coverage.reach(Mark::InstallFailed);
-            return self.input(at, Input::SnapshotInstalled(false));
+            return self.input(node_index, Input::SnapshotInstalled(false));
         }
 
         node.saved = content.clone();
         if is_cut_short && faults.has(Fault::Crashes) {
             self.coverage.reach(Mark::CrashedAfterInstall);
             let lasts = self.scenario.timing.election_min;
-            return self.stop(at, Stop { end: End::PowerLoss, lasts });
+            return self.stop(node_index, Stop { end: End::PowerLoss, lasts });
         }
 
         self.coverage.reach(Mark::SnapshotInstalled);
         let upto = content.applied;
         node.machine = content;
-        self.oracle.check_state(&self.nodes[at], &self.nodes[at].machine)?;
+        self.oracle.check_state(&self.nodes[node_index], &self.nodes[node_index].machine)?;
 
-        for client in self.clients.overtaken(self.nodes[at].id, upto.index) {
+        for client in self.clients.overtaken(self.nodes[node_index].id, upto.index) {
             self.release(Some(client));
         }
-        self.input(at, Input::SnapshotInstalled(true))
+        self.input(node_index, Input::SnapshotInstalled(true))
     }
 }

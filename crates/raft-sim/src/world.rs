@@ -2,7 +2,7 @@
 //! only through the events in its queue, each of which is one step.
 //!
 //! `drive` runs one step of a node, `inject` injects faults, and `recovery` checks liveness at the
-//! end of a run. A node is identified by its index in [`World::nodes`], usually called `at`.
+//! end of a run. A node is identified by its index in [`World::nodes`].
 
 use raft_core::{Action, Input, Message, Time};
 
@@ -195,12 +195,12 @@ impl World {
     }
 
     /// Redelivers responses that a node received before its restart, within an election timeout.
-    pub(crate) fn replay_old_responses(&mut self, at: usize) {
+    pub(crate) fn replay_old_responses(&mut self, node_index: usize) {
         if self.recovery.is_some() {
             return;
         }
 
-        for message in self.nodes[at].replays.iter() {
+        for message in self.nodes[node_index].replays.iter() {
             self.coverage.reach(Mark::MessageRepeated);
             let due = self.now + self.network.replays_after(self.scenario.timing.election_max);
             self.queue.push(due, Event::Arrival { message: message.clone(), sent: self.now });
@@ -208,8 +208,8 @@ impl World {
     }
 
     /// Delivers input to a node. A paused node queues the input, and a node that is down loses it.
-    pub(crate) fn input(&mut self, at: usize, input: Input) -> Checked {
-        let node = &mut self.nodes[at];
+    pub(crate) fn input(&mut self, node_index: usize, input: Input) -> Checked {
+        let node = &mut self.nodes[node_index];
         if node.raft.is_none() {
             return Ok(());
         }
@@ -217,22 +217,22 @@ impl World {
             node.inbox.push_back(input);
             return Ok(());
         }
-        self.drive(at, input)
+        self.drive(node_index, input)
     }
 
     /// The node that leads the latest term, if its process runs.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let running = (0..self.nodes.len()).filter(|at| self.nodes[*at].runs());
-        let leads = |at: &usize| {
-            let node = &self.nodes[*at];
+        let running = (0..self.nodes.len()).filter(|node_index| self.nodes[*node_index].runs());
+        let leads = |node_index: &usize| {
+            let node = &self.nodes[*node_index];
             node.seen.leads && self.oracle.leader_of(node.seen.led) == Some(node.id)
         };
-        running.filter(leads).max_by_key(|at| self.nodes[*at].seen.led)
+        running.filter(leads).max_by_key(|node_index| self.nodes[*node_index].seen.led)
     }
 
     /// Returns the circumstances of a request that is sent to this node now.
-    pub(crate) fn occasion(&self, at: usize) -> Occasion {
-        let Node { id, start, .. } = self.nodes[at];
+    pub(crate) fn occasion(&self, node_index: usize) -> Occasion {
+        let Node { id, start, .. } = self.nodes[node_index];
         Occasion { node: id, start, at: self.steps, floor: self.oracle.commit() }
     }
 
@@ -257,16 +257,16 @@ impl World {
         }
 
         let leader = self.leader();
-        let at = self.clients.choose(&self.nodes, leader);
-        let at = self.clients.misled(&self.nodes).unwrap_or(at);
-        let node = &self.nodes[at];
+        let node_index = self.clients.choose(&self.nodes, leader);
+        let node_index = self.clients.misled(&self.nodes).unwrap_or(node_index);
+        let node = &self.nodes[node_index];
         if node.raft.is_none() {
             // The connection is refused, so no operation enters the history.
             self.think(client);
             return Ok(());
         }
 
-        let occasion = self.occasion(at);
+        let occasion = self.occasion(node_index);
         let ClientRequest { input, operations } = self.clients.ask(client, occasion);
         for operation in operations.clone() {
             let gives_up = self.now + self.scenario.workload.timeout;
@@ -274,34 +274,38 @@ impl World {
         }
 
         if self.scenario.has(DriverMutation::StaleRead) && matches!(input, Input::Read(..)) {
-            self.clients.serve_stale_read(operations.start, &self.nodes[at].machine, self.steps);
+            self.clients.serve_stale_read(
+                operations.start,
+                &self.nodes[node_index].machine,
+                self.steps,
+            );
             self.think(client);
             return Ok(());
         }
-        self.input(at, input)
+        self.input(node_index, input)
     }
 
     /// If lease reads are enabled, starts a *stranded* client: one that can reach only this leader,
     /// and keeps reading there for longer than a lease can last.
-    pub(crate) fn start_stranded_client(&mut self, at: usize) {
+    pub(crate) fn start_stranded_client(&mut self, node_index: usize) {
         if self.scenario.lease_drift.is_some() {
             let until = self.now + 2 * self.scenario.timing.election_max;
-            self.queue.push(self.now, Event::Stranded { node: at, until });
+            self.queue.push(self.now, Event::Stranded { node: node_index, until });
         }
     }
 
-    fn ask_stranded(&mut self, at: usize, until: Time) -> Checked {
-        if self.recovery.is_some() || self.now > until || self.nodes[at].raft.is_none() {
+    fn ask_stranded(&mut self, node_index: usize, until: Time) -> Checked {
+        if self.recovery.is_some() || self.now > until || self.nodes[node_index].raft.is_none() {
             return Ok(());
         }
 
         let again = self.now + self.clients.think_stranded(self.scenario.timing.election_min);
-        self.queue.push(again, Event::Stranded { node: at, until });
+        self.queue.push(again, Event::Stranded { node: node_index, until });
 
         self.coverage.reach(Mark::StrandedRead);
-        let occasion = self.occasion(at);
+        let occasion = self.occasion(node_index);
         let input = self.clients.read_stranded(occasion);
-        self.input(at, input)
+        self.input(node_index, input)
     }
 
     /// Checks that the history of the clients is linearizable.

@@ -17,7 +17,7 @@ fn campaign(seeds: u64) -> Campaign {
     Campaign { from: 0, seeds, time: Duration::MAX, jobs: 1, overrides }
 }
 
-/// Returns the first of so many seeds by which the mistake was found, and how.
+/// Returns the first of `seeds` seeds by which the mistake was found, and how.
 fn found(mistake: Mistake, seeds: u64) -> (u64, Violation) {
     let summary = campaign(seeds).hunting(mistake).run(|_| {});
     match summary.failure {

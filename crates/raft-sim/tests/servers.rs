@@ -10,7 +10,7 @@ fn campaign(seeds: u64, mistake: Option<Mistake>) -> Summary {
     Campaign { from: 0, seeds, time: Duration::MAX, jobs: 2, mistake }.run()
 }
 
-/// The rule by which the mistake is found in one of so many seeds.
+/// The rule by which the mistake is found in one of `seeds` seeds.
 fn found(mistake: Mistake, seeds: u64) -> &'static str {
     let failure = campaign(seeds, Some(mistake)).failure;
     let (seed, violation) = failure.unwrap_or_else(|| panic!("{mistake} is not found in {seeds}"));

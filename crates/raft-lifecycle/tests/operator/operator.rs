@@ -124,10 +124,12 @@ impl Operator {
     }
 
     fn start(&mut self, installation: usize, place: usize) {
-        let (at, flags) = self.installations[installation][place].clone();
-        self.world.trace(at, || format!("starts as node {place} of installation {installation}"));
-        self.world.machines[at].flags = Some(flags);
-        self.world.start(at);
+        let (machine_index, flags) = self.installations[installation][place].clone();
+        self.world.trace(machine_index, || {
+            format!("starts as node {place} of installation {installation}")
+        });
+        self.world.machines[machine_index].flags = Some(flags);
+        self.world.start(machine_index);
     }
 
     /// Lets every machine take some steps, in any order.
@@ -176,9 +178,9 @@ impl Operator {
 
         for _ in 0..5 + self.below(25) {
             for _ in 0..2 {
-                let at = self.below(MACHINES);
+                let machine_index = self.below(MACHINES);
                 let write = self.world.unique();
-                self.change(at, |state| _ = state.writes.insert(write))?;
+                self.change(machine_index, |state| _ = state.writes.insert(write))?;
             }
             self.blunder()?;
             let rounds = [0, 0, 1, 2, 6][self.below(5)];
@@ -188,29 +190,29 @@ impl Operator {
         self.check_service()
     }
 
-    fn change(&mut self, at: usize, change: impl FnOnce(&mut ClusterState)) -> Checked {
-        if self.world.machines[at].is_running() {
-            self.world.commit(at, change)?;
+    fn change(&mut self, machine_index: usize, change: impl FnOnce(&mut ClusterState)) -> Checked {
+        if self.world.machines[machine_index].is_running() {
+            self.world.commit(machine_index, change)?;
         }
         Ok(())
     }
 
     /// Stops a machine and replaces its volume. Returns the old volume.
-    fn mount(&mut self, at: usize, volume: Volume) -> Volume {
-        self.world.trace(at, || format!("gets the volume {volume:?}"));
-        self.world.stop(at);
+    fn mount(&mut self, machine_index: usize, volume: Volume) -> Volume {
+        self.world.trace(machine_index, || format!("gets the volume {volume:?}"));
+        self.world.stop(machine_index);
 
         // `resolve` writes to the volume, so a confirmation moves with the volume.
         if volume.marks.resolution == Some(Resolution::Rejoin) {
-            self.world.oracle.confirmed.insert(at);
+            self.world.oracle.confirmed.insert(machine_index);
         }
-        std::mem::replace(&mut self.world.machines[at].volume, volume)
+        std::mem::replace(&mut self.world.machines[machine_index].volume, volume)
     }
 
-    fn restart(&mut self, at: usize) {
-        if self.world.machines[at].flags.is_some() {
-            self.world.trace(at, || "restarts".into());
-            self.world.start(at);
+    fn restart(&mut self, machine_index: usize) {
+        if self.world.machines[machine_index].flags.is_some() {
+            self.world.trace(machine_index, || "restarts".into());
+            self.world.start(machine_index);
         }
     }
 
@@ -219,41 +221,41 @@ impl Operator {
         let installation = usize::from(self.below(4) == 0);
         let size = self.installations[installation].len();
         let place = self.below(size);
-        let at = self.installations[installation][place].0;
+        let machine_index = self.installations[installation][place].0;
         let other = self.below(MACHINES);
 
         match self.below(self.blunder_kinds) {
             0..=2 => {
-                self.world.trace(at, || "is stopped".into());
-                self.world.stop(at);
+                self.world.trace(machine_index, || "is stopped".into());
+                self.world.stop(machine_index);
             }
             3..=5 => self.start(installation, place),
             // A volume is lost.
             6..=9 => {
-                let lost = self.mount(at, Volume::default());
+                let lost = self.mount(machine_index, Volume::default());
                 self.shelf.push(lost);
                 self.start(installation, place);
             }
             // A snapshot of a volume is taken, or any earlier snapshot is mounted.
-            10 => self.shelf.push(self.world.machines[at].volume.clone()),
+            10 => self.shelf.push(self.world.machines[machine_index].volume.clone()),
             11 if !self.shelf.is_empty() => {
                 let snapshot = self.below(self.shelf.len());
-                self.mount(at, self.shelf[snapshot].clone());
+                self.mount(machine_index, self.shelf[snapshot].clone());
                 self.start(installation, place);
             }
             // Two machines swap their volumes.
             12 => {
-                let volume = self.mount(at, Volume::default());
+                let volume = self.mount(machine_index, Volume::default());
                 let volume = self.mount(other, volume);
-                if at != other {
-                    self.mount(at, volume);
+                if machine_index != other {
+                    self.mount(machine_index, volume);
                 }
-                self.restart(at);
+                self.restart(machine_index);
                 self.restart(other);
             }
             13 => {
-                for at in 0..MACHINES {
-                    self.world.machines[at].side = u8::from(self.below(3) == 0);
+                for machine_index in 0..MACHINES {
+                    self.world.machines[machine_index].side = u8::from(self.below(3) == 0);
                 }
                 let sides: Vec<_> = self.world.machines.iter().map(|it| it.side).collect();
                 self.world.trace(0, || format!("partition {sides:?}"));
@@ -261,17 +263,17 @@ impl Operator {
             14 => self.heal(),
             // A power failure, or a new installation: some volumes are gone, and others overlooked.
             15..=17 => {
-                (0..MACHINES).for_each(|at| self.world.stop(at));
+                (0..MACHINES).for_each(|machine_index| self.world.stop(machine_index));
                 let founders = self.installations[installation].clone();
                 let kept = self.below(4);
-                for (at, flags) in founders {
+                for (machine_index, flags) in founders {
                     if self.below(4) >= kept && (!flags.intent.joins || self.below(3) == 0) {
-                        self.mount(at, Volume::default());
+                        self.mount(machine_index, Volume::default());
                     }
                 }
                 self.start_all(installation, size)?;
             }
-            18 | 19 => self.remove(other, at)?,
+            18 | 19 => self.remove(other, machine_index)?,
             // A member is added that never starts.
             20 => {
                 let member = Member {
@@ -280,23 +282,24 @@ impl Operator {
                     is_announced: true,
                     name: None,
                 };
-                self.change(at, |state| {
+                self.change(machine_index, |state| {
                     if !state.removed.contains(&99) {
                         state.members.insert(NodeId::new(99), member);
                     }
                 })?;
             }
             21 => {
-                self.world.recover(at);
-                self.restart(at);
+                self.world.recover(machine_index);
+                self.restart(machine_index);
             }
             22 => self.restore(installation, other),
-            23 => self.copy(at),
-            24 => self.recover_from_outage(installation, at)?,
-            25 => self.drill(at, other),
+            23 => self.copy(machine_index),
+            24 => self.recover_from_outage(installation, machine_index)?,
+            25 => self.drill(machine_index, other),
             26 => self.upgrade(),
-            27 => (0..MACHINES).for_each(|at| self.world.resolve(at, Resolution::Separate)),
-            28 => self.world.resolve(at, Resolution::Rejoin),
+            27 => (0..MACHINES)
+                .for_each(|machine_index| self.world.resolve(machine_index, Resolution::Separate)),
+            28 => self.world.resolve(machine_index, Resolution::Rejoin),
             29 => self.reinstall(installation)?,
             30 => self.installations[installation][place].1.intent.may_rejoin = false,
             _ => {}
@@ -309,9 +312,9 @@ impl Operator {
         self.world.machines.iter_mut().for_each(|machine| machine.side = 0);
     }
 
-    /// Has the node at `at` remove the member at `victim`.
-    fn remove(&mut self, at: usize, victim: usize) -> Checked {
-        let leader = &self.world.machines[at];
+    /// Has the node at `machine_index` remove the member at `victim`.
+    fn remove(&mut self, machine_index: usize, victim: usize) -> Checked {
+        let leader = &self.world.machines[machine_index];
         let victim = &self.world.machines[victim];
         let Some(id) = victim.volume.log.as_ref().map(|log| log.id) else { return Ok(()) };
         if !leader.is_running() || leader.log().id == id {
@@ -325,7 +328,7 @@ impl Operator {
             return Ok(());
         }
 
-        self.change(at, |state| {
+        self.change(machine_index, |state| {
             state.members.remove(&id);
             state.removed.insert(id.get());
         })
@@ -345,9 +348,19 @@ impl Operator {
         Volume { log: Some(log), ..Volume::default() }
     }
 
-    /// Returns the first state of a cluster with these members and the data of the node at `at`.
-    fn backup(&mut self, at: usize, members: impl Iterator<Item = NodeId>) -> Option<ClusterState> {
-        let old = &self.world.machines[at].volume.log.as_ref().filter(|log| !log.is_blank())?.state;
+    /// Returns the first state of a cluster with these members and the data of the node at
+    /// `machine_index`.
+    fn backup(
+        &mut self,
+        machine_index: usize,
+        members: impl Iterator<Item = NodeId>,
+    ) -> Option<ClusterState> {
+        let old = &self.world.machines[machine_index]
+            .volume
+            .log
+            .as_ref()
+            .filter(|log| !log.is_blank())?
+            .state;
         let mut state = ClusterState {
             at: old.at,
             writes: old.writes.clone(),
@@ -357,17 +370,18 @@ impl Operator {
         Some(state)
     }
 
-    /// Recovers the node at `at` while the others are down. They return, some of them emptied.
-    fn recover_from_outage(&mut self, installation: usize, at: usize) -> Checked {
-        (0..MACHINES).for_each(|at| self.world.stop(at));
-        self.world.trace(at, || "gets --force-new-cluster after an outage".into());
-        self.world.machines[at].is_forced = true;
-        self.restart(at);
+    /// Recovers the node at `machine_index` while the others are down. They return, some of them
+    /// emptied.
+    fn recover_from_outage(&mut self, installation: usize, machine_index: usize) -> Checked {
+        (0..MACHINES).for_each(|machine_index| self.world.stop(machine_index));
+        self.world.trace(machine_index, || "gets --force-new-cluster after an outage".into());
+        self.world.machines[machine_index].is_forced = true;
+        self.restart(machine_index);
         self.run_rounds(1)?;
 
-        self.world.machines[at].is_forced = self.below(2) == 0;
+        self.world.machines[machine_index].is_forced = self.below(2) == 0;
         for (other, _) in self.installations[installation].clone() {
-            if other != at && self.below(2) == 0 {
+            if other != machine_index && self.below(2) == 0 {
                 self.mount(other, Volume::default());
             }
         }
@@ -375,30 +389,30 @@ impl Operator {
     }
 
     /// Recovers a copy of a volume on another machine, whose flags still list the original's peers.
-    fn drill(&mut self, of: usize, at: usize) {
+    fn drill(&mut self, of: usize, machine_index: usize) {
         let original = &self.world.machines[of];
-        if of == at || !original.is_running() || original.log().is_blank() {
+        if of == machine_index || !original.is_running() || original.log().is_blank() {
             return;
         }
 
         let mut flags = original.flags().clone();
-        flags.intent.address = Some(address(at));
-        flags.list.entry(flags.intent.id).and_modify(|own| *own = address(at));
-        self.mount(at, original.volume.clone());
-        self.world.machines[at].flags = Some(flags);
+        flags.intent.address = Some(address(machine_index));
+        flags.list.entry(flags.intent.id).and_modify(|own| *own = address(machine_index));
+        self.mount(machine_index, original.volume.clone());
+        self.world.machines[machine_index].flags = Some(flags);
 
-        self.world.recover(at);
-        self.restart(at);
+        self.world.recover(machine_index);
+        self.restart(machine_index);
         self.world.oracle.reach("a drill runs");
     }
 
     /// Restarts the recovered nodes as if version 0.2.0 had run them until now.
     fn upgrade(&mut self) {
-        for at in 0..MACHINES {
-            let volume = &mut self.world.machines[at].volume;
+        for machine_index in 0..MACHINES {
+            let volume = &mut self.world.machines[machine_index].volume;
             if !volume.past.ancestors.is_empty() {
                 volume.previous_start = PreviousStart::Unrecorded;
-                self.restart(at);
+                self.restart(machine_index);
             }
         }
     }
@@ -460,8 +474,8 @@ impl Operator {
         let latest = self.world.oracle.histories[number].state.clone();
         let intact = self.world.oracle.intact_majority(&self.world.machines, number);
         let places: BTreeMap<_, _> = (intact.into_iter().flatten())
-            .filter(|at| self.world.machines[*at].log().state.at == latest.at)
-            .map(|at| (self.world.machines[at].log().id, at))
+            .filter(|machine_index| self.world.machines[*machine_index].log().state.at == latest.at)
+            .map(|machine_index| (self.world.machines[machine_index].log().id, machine_index))
             .collect();
 
         let has_copy = self.world.machines[MACHINES..].iter().any(|it| it.flags.is_some());
@@ -475,12 +489,14 @@ impl Operator {
         while places.len() > 2 && self.below(3) == 0 {
             places.pop_last();
         }
-        let list: BTreeMap<_, _> =
-            places.iter().map(|(id, at)| (*id, address(at + MACHINES))).collect();
+        let list: BTreeMap<_, _> = places
+            .iter()
+            .map(|(id, machine_index)| (*id, address(machine_index + MACHINES)))
+            .collect();
 
         let history = Some(self.world.oracle.begin(&latest, None));
-        for (id, at) in places {
-            let mut volume = self.world.machines[at].volume.clone();
+        for (id, machine_index) in places {
+            let mut volume = self.world.machines[machine_index].volume.clone();
             let log = volume.log.as_mut().unwrap();
             log.state.history = history;
 
@@ -492,22 +508,22 @@ impl Operator {
             let mut listed = list.clone();
             listed.remove(&id);
             let mut intent = Intent::new(id, log.cluster_id, listed);
-            intent.address = Some(address(at + MACHINES));
+            intent.address = Some(address(machine_index + MACHINES));
             let flags =
                 Flags { intent, list: list.clone(), contacts: vec![], wanted: WantedId::Any };
 
-            self.world.machines[at + MACHINES].flags = Some(flags);
-            self.mount(at + MACHINES, volume);
-            self.restart(at + MACHINES);
+            self.world.machines[machine_index + MACHINES].flags = Some(flags);
+            self.mount(machine_index + MACHINES, volume);
+            self.restart(machine_index + MACHINES);
         }
     }
 
     /// Starts every machine that is down, and checks that each intact majority serves.
     fn check_service(&mut self) -> Checked {
         self.heal();
-        for at in 0..MACHINES {
-            if matches!(self.world.machines[at].process, Process::Stopped) {
-                self.restart(at);
+        for machine_index in 0..MACHINES {
+            if matches!(self.world.machines[machine_index].process, Process::Stopped) {
+                self.restart(machine_index);
             }
         }
         self.run_rounds(SETTLING_ROUNDS)?;

@@ -74,7 +74,7 @@ impl History {
     /// missed the first election, and has another directory on record for a node that took part.
     /// Those two never connect.
     pub(crate) fn needs_estranged_founder(&self, machines: &[Machine], among: &[usize]) -> bool {
-        let logs = || among.iter().map(|at| machines[*at].log());
+        let logs = || among.iter().map(|machine_index| machines[*machine_index].log());
         let took_part = |log: &Log| self.founders.contains(&log.directory);
         let is_estranged = |own: &Log| {
             let rejects = |other: &Log| differ(own.met.get(&other.id), Some(&other.directory));
@@ -116,9 +116,10 @@ fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
-/// Returns true if a voter of the node at `at` was recovered at its recorded address, `successor`.
-fn supersedes(machines: &[Machine], successor: usize, at: usize) -> bool {
-    let own = &machines[at];
+/// Returns true if a voter of the node at `machine_index` was recovered at its recorded address,
+/// `successor`.
+fn supersedes(machines: &[Machine], successor: usize, machine_index: usize) -> bool {
+    let own = &machines[machine_index];
     let id = machines[successor].log().id;
     let on_record = own.timeline().zip(own.log().met.get(&id).copied());
 
@@ -172,11 +173,12 @@ impl Oracle {
     }
 
     /// Notes whether a node that starts as a founder could have known of an existing cluster.
-    pub(crate) fn becomes_founder(&mut self, machines: &[Machine], at: usize) {
-        let intent = &machines[at].flags().intent;
+    pub(crate) fn becomes_founder(&mut self, machines: &[Machine], machine_index: usize) {
+        let intent = &machines[machine_index].flags().intent;
         let listed = || intent.listed.values().map(|it| &machines[it.parse::<usize>().unwrap()]);
-        let is_up =
-            |it: &Machine| it.side == machines[at].side && !matches!(it.process, Process::Stopped);
+        let is_up = |it: &Machine| {
+            it.side == machines[machine_index].side && !matches!(it.process, Process::Stopped)
+        };
         let has_data = |it: &Machine| it.volume.log.as_ref().is_some_and(|log| !log.is_blank());
 
         let why = if listed().any(|it| is_up(it) && has_data(it)) {
@@ -188,27 +190,32 @@ impl Oracle {
         } else {
             return;
         };
-        self.careless.insert(machines[at].log().directory, why);
+        self.careless.insert(machines[machine_index].log().directory, why);
     }
 
-    /// Notes that the node at `at` admits the one at `other`.
-    pub(crate) fn admits(&mut self, machines: &[Machine], at: usize, other: usize) {
-        let own = machines[at].log();
+    /// Notes that the node at `machine_index` admits the one at `other`.
+    pub(crate) fn admits(&mut self, machines: &[Machine], machine_index: usize, other: usize) {
+        let own = machines[machine_index].log();
         let other = machines[other].log();
         for (number, history) in self.histories.iter_mut().enumerate() {
             let is_of_it = own.state.history == Some(number)
                 || history.state.timeline.is_some()
-                    && history.state.timeline == machines[at].timeline();
+                    && history.state.timeline == machines[machine_index].timeline();
             let is_impostor = differ(history.holders.get(&other.id), Some(&other.directory));
             history.has_impostor |= is_of_it && is_impostor && !own.met.contains_key(&other.id);
         }
     }
 
     /// Checks a node that replaces the directory of a member at `witness`.
-    pub(crate) fn registers(&mut self, machines: &[Machine], at: usize, witness: usize) -> Checked {
+    pub(crate) fn registers(
+        &mut self,
+        machines: &[Machine],
+        machine_index: usize,
+        witness: usize,
+    ) -> Checked {
         let Some(number) = machines[witness].log().state.history else { return Ok(()) };
-        self.check_belongs(machines, at, &machines[witness].log().state, number)?;
-        let log = machines[at].log();
+        self.check_belongs(machines, machine_index, &machines[witness].log().state, number)?;
+        let log = machines[machine_index].log();
         self.histories[number].holders.insert(log.id, log.directory);
         Ok(())
     }
@@ -217,19 +224,19 @@ impl Oracle {
     fn check_belongs(
         &self,
         machines: &[Machine],
-        at: usize,
+        machine_index: usize,
         state: &ClusterState,
         number: usize,
     ) -> Checked {
-        let flags = &self.first_flags[&machines[at].log().directory];
-        let id = machines[at].log().id;
+        let flags = &self.first_flags[&machines[machine_index].log().directory];
+        let id = machines[machine_index].log().id;
         // An operator who says --join or `resolve --rejoin` has chosen the cluster.
-        if !flags.contacts.is_empty() || self.confirmed.contains(&at) {
+        if !flags.contacts.is_empty() || self.confirmed.contains(&machine_index) {
             return Ok(());
         }
 
         // An early copy of a member's own directory is empty too, and may predate a new name.
-        let directory = machines[at].log().directory;
+        let directory = machines[machine_index].log().directory;
         let is_member = self.histories[number].holders.get(&id) == Some(&directory);
         if is_member && self.rolled_back.contains(&directory) {
             return Ok(());
@@ -240,16 +247,18 @@ impl Oracle {
             || differ(flags.intent.name.as_ref(), name);
         let is_comparable = !flags.intent.listed.is_empty() || flags.intent.address.is_some();
         check(!is_other && is_comparable, "no node serves another cluster's data", || {
-            format!("machine {at} becomes {id} of history {number}")
+            format!("machine {machine_index} becomes {id} of history {number}")
         })
     }
 
     /// Checks that a copy of a cluster never connects to the original.
-    pub(crate) fn calls(at: usize, target: &str) -> Checked {
+    pub(crate) fn calls(machine_index: usize, target: &str) -> Checked {
         let is_original = target.parse::<usize>().is_ok_and(|target| target < MACHINES);
-        check(at < MACHINES || !is_original, "no node changes another cluster's data", || {
-            format!("the copy at {at} calls the original at {target}")
-        })
+        check(
+            machine_index < MACHINES || !is_original,
+            "no node changes another cluster's data",
+            || format!("the copy at {machine_index} calls the original at {target}"),
+        )
     }
 
     /// Checks a commit on these nodes, the last of which leads.
@@ -260,7 +269,7 @@ impl Oracle {
         state: &mut ClusterState,
     ) -> Checked {
         let leader = &machines[nodes[nodes.len() - 1]];
-        let logs = || nodes.iter().map(|at| machines[*at].log());
+        let logs = || nodes.iter().map(|machine_index| machines[*machine_index].log());
 
         // A commit without a history bootstraps a cluster.
         let number = if let Some(number) = state.history {
@@ -280,15 +289,20 @@ impl Oracle {
         };
         state.history = Some(number);
 
-        for (at, log) in nodes.iter().zip(logs()) {
+        for (machine_index, log) in nodes.iter().zip(logs()) {
             self.note_if_old(log);
             check(
                 !differ(log.state.history, state.history),
                 "no node changes another cluster's data",
-                || format!("history {number} replaces {:?} on machine {at}", log.state.history),
+                || {
+                    format!(
+                        "history {number} replaces {:?} on machine {machine_index}",
+                        log.state.history
+                    )
+                },
             )?;
             if log.state.history.is_none() && self.histories[number].commits > 0 {
-                self.check_belongs(machines, *at, &leader.log().state, number)?;
+                self.check_belongs(machines, *machine_index, &leader.log().state, number)?;
             }
         }
 
@@ -331,9 +345,9 @@ impl Oracle {
     }
 
     /// Checks a node that stops serving because of another cluster.
-    pub(crate) fn suspends(&mut self, machines: &[Machine], at: usize) -> Checked {
-        let log = machines[at].log();
-        let intent = &machines[at].flags().intent;
+    pub(crate) fn suspends(&mut self, machines: &[Machine], machine_index: usize) -> Checked {
+        let log = machines[machine_index].log();
+        let intent = &machines[machine_index].flags().intent;
         if log.is_blank() {
             return Ok(());
         }
@@ -345,9 +359,9 @@ impl Oracle {
             let is_like_it = |(member, recorded): (&NodeId, &String)| {
                 let name = state.members.get(member).and_then(|it| it.name.as_ref());
                 let routes = other.network().routes.get(member);
-                let is_here = *recorded == address(at)
+                let is_here = *recorded == address(machine_index)
                     || by_id && *member == log.id
-                    || routes.is_some_and(|it| it.all().contains(&address(at)));
+                    || routes.is_some_and(|it| it.all().contains(&address(machine_index)));
                 met.contains_key(member) && is_here && !differ(name, intent.name.as_ref())
             };
 
@@ -368,7 +382,9 @@ impl Oracle {
         }
 
         self.reach("a twin is suspended");
-        check(is_twin, "no node with client data is ended", || format!("machine {at} is suspended"))
+        check(is_twin, "no node with client data is ended", || {
+            format!("machine {machine_index} is suspended")
+        })
     }
 
     /// Checks what a node with a log does about `--force-new-cluster`.
@@ -398,34 +414,37 @@ impl Oracle {
     pub(crate) fn is_superseded(
         &mut self,
         machines: &mut [Machine],
-        at: usize,
+        machine_index: usize,
         successor: usize,
     ) -> Checked {
         self.reach("a returning member is suspended");
-        let is_due = supersedes(machines, successor, at);
+        let is_due = supersedes(machines, successor, machine_index);
 
         let directory = machines[successor].log().directory;
-        let earlier = &mut machines[at].volume.past.suspended_by;
+        let earlier = &mut machines[machine_index].volume.past.suspended_by;
         let was_lifted = earlier.contains(&directory);
         earlier.push(directory);
 
         check(is_due && !was_lifted, "only a recovered voter supersedes a cluster", || {
-            format!("machine {successor} suspends machine {at}")
+            format!("machine {successor} suspends machine {machine_index}")
         })
     }
 
     /// Checks that no member of a settled world serves beside the successor of its cluster.
     pub(crate) fn check_no_split(&self, machines: &[Machine]) -> Checked {
-        let running = || (0..machines.len()).filter(|at| machines[*at].is_running());
+        let running =
+            || (0..machines.len()).filter(|machine_index| machines[*machine_index].is_running());
 
-        for (at, successor) in running().flat_map(|at| running().map(move |other| (at, other))) {
-            let own = &machines[at];
+        for (machine_index, successor) in
+            running().flat_map(|machine_index| running().map(move |other| (machine_index, other)))
+        {
+            let own = &machines[machine_index];
             let Some(history) = own.log().state.history.map(|it| &self.histories[it]) else {
                 continue;
             };
             let is_latest = own.log().state.at == history.state.at && history.is_sound();
             let was_lifted = !own.volume.past.suspended_by.is_empty();
-            if !is_latest || was_lifted || !supersedes(machines, successor, at) {
+            if !is_latest || was_lifted || !supersedes(machines, successor, machine_index) {
                 continue;
             }
 
@@ -439,7 +458,7 @@ impl Oracle {
             check(
                 runs_elsewhere || was_replaced || !is_dialled,
                 "a recovery supersedes the old cluster",
-                || format!("machine {at} runs beside machine {successor}"),
+                || format!("machine {machine_index} runs beside machine {successor}"),
             )?;
         }
         Ok(())
@@ -451,9 +470,11 @@ impl Oracle {
         check(machine.flags().intent.may_rejoin || is_confirmed, "a rejoin is allowed", String::new)
     }
 
-    /// Notes what the emptied node at `at` could learn about its former cluster.
-    pub(crate) fn has_asked(machines: &mut [Machine], at: usize, asked: &[usize]) {
-        let Some(timeline) = machines[at].volume.marks.former.as_ref().map(|it| it.timeline) else {
+    /// Notes what the emptied node at `machine_index` could learn about its former cluster.
+    pub(crate) fn has_asked(machines: &mut [Machine], machine_index: usize, asked: &[usize]) {
+        let Some(timeline) =
+            machines[machine_index].volume.marks.former.as_ref().map(|it| it.timeline)
+        else {
             return;
         };
 
@@ -472,17 +493,18 @@ impl Oracle {
             }
         }
 
-        let states =
-            running.map(|it| &it.log().state).chain([&machines[at].volume.past.newest_seen]);
+        let states = running
+            .map(|it| &it.log().state)
+            .chain([&machines[machine_index].volume.past.newest_seen]);
         let newest = states.filter(|it| it.timeline == timeline).max_by_key(|it| it.at);
-        machines[at].volume.past.newest_seen = newest.cloned().unwrap_or_default();
-        machines[at].volume.past.directions.extend(directions);
+        machines[machine_index].volume.past.newest_seen = newest.cloned().unwrap_or_default();
+        machines[machine_index].volume.past.directions.extend(directions);
     }
 
     /// Checks that no member of which the node could know has its data at its address.
-    pub(crate) fn forgets(&mut self, machines: &[Machine], at: usize) -> Checked {
+    pub(crate) fn forgets(&mut self, machines: &[Machine], machine_index: usize) -> Checked {
         self.reach("forgets a cluster whose members are empty");
-        let seen = &machines[at].volume.past.newest_seen;
+        let seen = &machines[machine_index].volume.past.newest_seen;
 
         let survivor = (0..machines.len()).find(|other| {
             let Some(log) = &machines[*other].volume.log else { return false };
@@ -491,7 +513,7 @@ impl Oracle {
             log.state.history == seen.history && recorded == Some(&address(*other))
         });
         let was_misdirected = survivor.is_some_and(|other| {
-            let mut directions = machines[at].volume.past.directions.iter();
+            let mut directions = machines[machine_index].volume.past.directions.iter();
             directions
                 .any(|(id, to)| *id == machines[other].log().id && !to.contains(&address(other)))
         });
@@ -500,9 +522,9 @@ impl Oracle {
             return Ok(());
         }
 
-        let is_allowed = survivor.is_none() && machines[at].flags().intent.may_rejoin;
+        let is_allowed = survivor.is_none() && machines[machine_index].flags().intent.may_rejoin;
         check(is_allowed, "only an empty cluster is forgotten", || {
-            format!("machine {at} forgets it beside {survivor:?}")
+            format!("machine {machine_index} forgets it beside {survivor:?}")
         })
     }
 
@@ -534,15 +556,15 @@ impl Oracle {
         number: usize,
     ) -> Option<Vec<usize>> {
         let history = &self.histories[number];
-        let is_intact = |at: &usize| {
-            let machine = &machines[*at];
+        let is_intact = |machine_index: &usize| {
+            let machine = &machines[*machine_index];
             machine.volume.log.as_ref().is_some_and(|log| {
                 let member = history.state.members.get(&log.id);
                 let recorded = member.and_then(|it| it.address.as_ref().or(log.first.get(&log.id)));
                 log.state.history == Some(number)
                     && history.holders.get(&log.id) == Some(&log.directory)
                     && self.is_current(log)
-                    && recorded == Some(&address(*at))
+                    && recorded == Some(&address(*machine_index))
                     && machine.is_running()
                     && self.first_flags[&log.directory].list == machine.flags().list
             })
@@ -550,16 +572,24 @@ impl Oracle {
         let in_place: Vec<usize> = (0..machines.len()).filter(is_intact).collect();
 
         // A flag that has changed outranks the record, even if the flag has only changed back.
-        let misplaces = |at: usize, peer: usize| {
-            differ(machines[at].flags().list.get(&machines[peer].log().id), Some(&address(peer)))
+        let misplaces = |machine_index: usize, peer: usize| {
+            differ(
+                machines[machine_index].flags().list.get(&machines[peer].log().id),
+                Some(&address(peer)),
+            )
         };
-        let is_misled = |at: usize| {
-            self.relisted.contains(&machines[at].log().directory)
-                && in_place.iter().any(|&it| it != at && misplaces(at, it) && misplaces(it, at))
+        let is_misled = |machine_index: usize| {
+            self.relisted.contains(&machines[machine_index].log().directory)
+                && in_place.iter().any(|&it| {
+                    it != machine_index
+                        && misplaces(machine_index, it)
+                        && misplaces(it, machine_index)
+                })
         };
 
-        let intact: Vec<usize> = in_place.iter().copied().filter(|at| !is_misled(*at)).collect();
-        let has = |id| intact.iter().any(|at| machines[*at].log().id == id);
+        let intact: Vec<usize> =
+            in_place.iter().copied().filter(|machine_index| !is_misled(*machine_index)).collect();
+        let has = |id| intact.iter().any(|machine_index| machines[*machine_index].log().id == id);
         (history.is_sound() && history.state.is_majority(has)).then_some(intact)
     }
 }

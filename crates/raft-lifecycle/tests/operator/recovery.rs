@@ -12,11 +12,11 @@ use crate::world::World;
 
 impl World {
     /// `kv-server recover`. It rejects a directory without data.
-    pub(crate) fn recover(&mut self, at: usize) {
-        let old = self.machines[at].volume.clone();
+    pub(crate) fn recover(&mut self, machine_index: usize) {
+        let old = self.machines[machine_index].volume.clone();
         let Some(log) = old.log.filter(|log| !log.is_blank()) else { return };
-        self.trace(at, || "is recovered".into());
-        self.stop(at);
+        self.trace(machine_index, || "is recovered".into());
+        self.stop(machine_index);
 
         let mut volume = Volume { recovered_from: old.recovered_from, ..Volume::default() };
         volume.marks.lineage = old.marks.lineage;
@@ -34,17 +34,17 @@ impl World {
 
         let cluster_id = self.unique();
         volume.log = Some(Log {
-            first: BTreeMap::from([(log.id, address(at))]),
+            first: BTreeMap::from([(log.id, address(machine_index))]),
             term: state.at.term.get(),
             state,
             ..self.new_log(log.id, cluster_id, Origin::Restored)
         });
-        self.machines[at].volume = volume;
+        self.machines[machine_index].volume = volume;
     }
 
     /// Decides about `--force-new-cluster` for a node that starts with its log, and records it.
-    pub(crate) fn heed_flag(&mut self, at: usize) {
-        let machine = &self.machines[at];
+    pub(crate) fn heed_flag(&mut self, machine_index: usize) {
+        let machine = &self.machines[machine_index];
         let volume = &machine.volume;
         let mut intent = machine.flags().intent.clone();
         intent.recovers = machine.is_forced;
@@ -53,19 +53,19 @@ impl World {
         let plan = decide(&intent, volume.contents(), &volume.marks, &Survey::default()).plan;
         self.oracle.plans_with_log(machine, &plan);
         if plan == Plan::Recover {
-            self.recover(at);
+            self.recover(machine_index);
         }
 
-        let volume = &mut self.machines[at].volume;
+        let volume = &mut self.machines[machine_index].volume;
         volume.past.was_forced = intent.recovers;
         volume.previous_start =
             if intent.recovers { PreviousStart::WithFlag } else { PreviousStart::WithoutFlag };
     }
 
-    /// Returns the machine of a recovered member that supersedes the node at `at`.
+    /// Returns the machine of a recovered member that supersedes the node at `machine_index`.
     pub(crate) fn find_successor<'a>(
         &self,
-        at: usize,
+        machine_index: usize,
         responses: impl Iterator<Item = &'a Response>,
     ) -> Option<(usize, RecoveryPoint)> {
         let rosters = responses.filter_map(|response| match response {
@@ -75,26 +75,32 @@ impl World {
         let rosters: Vec<_> = rosters.collect();
 
         // A node runs after a suspension only if the operator has lifted it.
-        let dismissed = &self.machines[at].volume.superseded_by;
-        let recorded = self.machines[at].recorded_peers();
-        let (roster, point) = find_successor(&self.roster(at), &recorded, dismissed, &rosters)?;
+        let dismissed = &self.machines[machine_index].volume.superseded_by;
+        let recorded = self.machines[machine_index].recorded_peers();
+        let (roster, point) =
+            find_successor(&self.roster(machine_index), &recorded, dismissed, &rosters)?;
         Some((roster.address.parse().unwrap(), point))
     }
 
-    pub(crate) fn suspend(&mut self, at: usize, successor: usize, point: RecoveryPoint) -> Checked {
-        self.trace(at, || format!("is superseded by the recovery at {successor}"));
-        self.oracle.is_superseded(&mut self.machines, at, successor)?;
+    pub(crate) fn suspend(
+        &mut self,
+        machine_index: usize,
+        successor: usize,
+        point: RecoveryPoint,
+    ) -> Checked {
+        self.trace(machine_index, || format!("is superseded by the recovery at {successor}"));
+        self.oracle.is_superseded(&mut self.machines, machine_index, successor)?;
 
-        let volume = &mut self.machines[at].volume;
+        let volume = &mut self.machines[machine_index].volume;
         volume.superseded_by.push(point);
         volume.superseded = Some(address(successor));
-        self.start(at);
+        self.start(machine_index);
         Ok(())
     }
 
     /// `kv-server resolve`, for a node that a recovery has suspended.
-    pub(crate) fn resolve(&mut self, at: usize, resolution: Resolution) {
-        let machine = &mut self.machines[at];
+    pub(crate) fn resolve(&mut self, machine_index: usize, resolution: Resolution) {
+        let machine = &mut self.machines[machine_index];
         let is_waiting = matches!(machine.process, Process::Starting { .. });
         if !is_waiting || machine.volume.superseded_by.points().is_empty() {
             return;
@@ -104,10 +110,10 @@ impl World {
         if resolution == Resolution::Separate {
             machine.volume.superseded = None;
             self.oracle.reach("a suspension is lifted");
-            self.start(at);
+            self.start(machine_index);
         } else {
-            self.oracle.confirmed.insert(at);
+            self.oracle.confirmed.insert(machine_index);
         }
-        self.trace(at, || format!("is resolved: {resolution:?}"));
+        self.trace(machine_index, || format!("is resolved: {resolution:?}"));
     }
 }

@@ -30,9 +30,9 @@ impl World {
         Self { machines, oracle: Oracle::default(), next_id: 1000, is_traced }
     }
 
-    pub(crate) fn trace(&self, at: usize, what: impl FnOnce() -> String) {
+    pub(crate) fn trace(&self, machine_index: usize, what: impl FnOnce() -> String) {
         if self.is_traced {
-            println!("{at}: {}", what());
+            println!("{machine_index}: {}", what());
         }
     }
 
@@ -48,9 +48,9 @@ impl World {
         (self.machines[to].side == self.machines[from].side).then_some(to)
     }
 
-    pub(crate) fn start(&mut self, at: usize) {
-        self.stop(at);
-        let machine = &mut self.machines[at];
+    pub(crate) fn start(&mut self, machine_index: usize) {
+        self.stop(machine_index);
+        let machine = &mut self.machines[machine_index];
         let (Some(log), None) = (&machine.volume.log, &machine.volume.superseded) else {
             machine.process = Process::Starting { survey: Survey::default(), rounds: 0 };
             return;
@@ -58,25 +58,26 @@ impl World {
 
         // The log rejects the flags of another initial member.
         let flags = machine.flags();
-        let is_here = log.first.get(&log.id) == Some(&address(at));
+        let is_here = log.first.get(&log.id) == Some(&address(machine_index));
         let is_host =
             flags.intent.is_id_derived && (is_here || log.id.get() % 1000 == flags.intent.id.get());
         if flags.contacts.is_empty() && log.id != flags.intent.id && !is_host {
             return;
         }
 
-        self.heed_flag(at);
-        self.run(at);
+        self.heed_flag(machine_index);
+        self.run(machine_index);
     }
 
     /// Starts the network of a node that has its log.
-    fn run(&mut self, at: usize) {
-        let machine = &mut self.machines[at];
+    fn run(&mut self, machine_index: usize) {
+        let machine = &mut self.machines[machine_index];
         let log = machine.log();
         let flags = machine.flags();
 
         let others = |all: &BTreeMap<NodeId, String>| {
-            let is_other = |(id, it): &(NodeId, String)| *id != log.id && *it != address(at);
+            let is_other =
+                |(id, it): &(NodeId, String)| *id != log.id && *it != address(machine_index);
             all.clone().into_iter().filter(is_other).collect::<Vec<_>>()
         };
         let hints = others(&flags.list);
@@ -90,7 +91,7 @@ impl World {
         let contacts = flags.contacts.clone();
 
         machine.volume.book.start(&Addresses {
-            own: (id, &address(at)),
+            own: (id, &address(machine_index)),
             flags: &hints,
             contacts: &contacts,
             original: &first,
@@ -98,62 +99,62 @@ impl World {
         });
 
         machine.process = Process::Running(network);
-        self.oracle.started(&self.machines[at]);
+        self.oracle.started(&self.machines[machine_index]);
     }
 
-    pub(crate) fn stop(&mut self, at: usize) {
-        self.machines[at].process = Process::Stopped;
+    pub(crate) fn stop(&mut self, machine_index: usize) {
+        self.machines[machine_index].process = Process::Stopped;
         for machine in self.machines.iter_mut().filter(|it| it.is_running()) {
-            machine.network_mut().connected.retain(|_, to| *to != at);
+            machine.network_mut().connected.retain(|_, to| *to != machine_index);
         }
     }
 
     /// Lets a machine do what it does in about one heartbeat.
-    pub(crate) fn step(&mut self, at: usize) -> Checked {
+    pub(crate) fn step(&mut self, machine_index: usize) -> Checked {
         if let Some(violation) = self.oracle.violation_at_start.take() {
             return Err(violation);
         }
 
-        match self.machines[at].process {
+        match self.machines[machine_index].process {
             Process::Stopped => return Ok(()),
-            Process::Starting { .. } => return self.continue_start(at),
+            Process::Starting { .. } => return self.continue_start(machine_index),
             Process::Running(_) => {}
         }
 
-        for (peer, recorded) in self.peers(at) {
-            if self.machines[at].is_running() {
-                self.call(at, peer, &recorded)?;
+        for (peer, recorded) in self.peers(machine_index) {
+            if self.machines[machine_index].is_running() {
+                self.call(machine_index, peer, &recorded)?;
             }
         }
-        if self.machines[at].is_running() {
-            self.discover(at)?;
+        if self.machines[machine_index].is_running() {
+            self.discover(machine_index)?;
         }
-        if self.machines[at].is_running() {
-            self.commit(at, |_| {})?;
+        if self.machines[machine_index].is_running() {
+            self.commit(machine_index, |_| {})?;
         }
         Ok(())
     }
 
     fn respond(&self, from: usize, address: &str) -> Response {
-        let Some(at) = self.reach(from, address) else { return Response::Silence };
-        let Machine { volume, process, .. } = &self.machines[at];
+        let Some(machine_index) = self.reach(from, address) else { return Response::Silence };
+        let Machine { volume, process, .. } = &self.machines[machine_index];
         match process {
             Process::Stopped => Response::Silence,
-            Process::Running(_) => Response::Running(self.roster(at)),
+            Process::Running(_) => Response::Running(self.roster(machine_index)),
             Process::Starting { .. } => {
-                let intent = &self.machines[at].flags().intent;
+                let intent = &self.machines[machine_index].flags().intent;
                 Response::before_start(intent, volume.contents(), &volume.marks)
             }
         }
     }
 
-    pub(crate) fn roster(&self, at: usize) -> Roster {
-        let machine = &self.machines[at];
+    pub(crate) fn roster(&self, machine_index: usize) -> Roster {
+        let machine = &self.machines[machine_index];
         let log = machine.log();
         let network = machine.network();
         let is_voter = |id| (!log.state.members.is_empty()).then(|| log.state.is_voter(id));
 
-        let mut roster = Roster::new(log.id, address(at), log.cluster_id);
+        let mut roster = Roster::new(log.id, address(machine_index), log.cluster_id);
         roster.timeline = machine.timeline();
         roster.applied = log.state.at;
         roster.last = Some(log.state.at);
@@ -180,40 +181,40 @@ impl World {
     }
 
     /// Lets a node without a usable log decide what to do, and executes that plan.
-    fn continue_start(&mut self, at: usize) -> Checked {
-        let intent = self.machines[at].flags().intent.clone();
-        let mut plan = self.decide(at, &intent);
+    fn continue_start(&mut self, machine_index: usize) -> Checked {
+        let intent = self.machines[machine_index].flags().intent.clone();
+        let mut plan = self.decide(machine_index, &intent);
         if let Plan::Join(contact) = plan {
-            let contacts =
-                contact.map_or(self.machines[at].flags().contacts.clone(), |it| vec![it]);
-            let Some(intent) = self.join(at, &contacts)? else { return Ok(()) };
-            plan = self.decide(at, &intent);
+            let contacts = contact
+                .map_or(self.machines[machine_index].flags().contacts.clone(), |it| vec![it]);
+            let Some(intent) = self.join(machine_index, &contacts)? else { return Ok(()) };
+            plan = self.decide(machine_index, &intent);
         }
 
         match plan {
             Plan::Found(place) => {
                 let founders = place.peers.keys().copied().chain([place.id]);
                 let state = ClusterState::of_initial_members(founders);
-                self.create_log(at, place, Origin::Founded, state);
-                self.oracle.becomes_founder(&self.machines, at);
+                self.create_log(machine_index, place, Origin::Founded, state);
+                self.oracle.becomes_founder(&self.machines, machine_index);
             }
             Plan::Enter(place) => {
                 self.oracle.reach("enters a restored cluster");
-                self.create_log(at, place, Origin::Joined, ClusterState::default());
+                self.create_log(machine_index, place, Origin::Joined, ClusterState::default());
             }
-            Plan::Rejoin(place, witnesses) => self.rejoin(at, place, &witnesses)?,
+            Plan::Rejoin(place, witnesses) => self.rejoin(machine_index, place, &witnesses)?,
             Plan::Discard | Plan::SetAside => {
                 if plan == Plan::Discard {
-                    self.oracle.discards(&self.machines[at])?;
+                    self.oracle.discards(&self.machines[machine_index])?;
                 }
-                let volume = std::mem::take(&mut self.machines[at].volume);
+                let volume = std::mem::take(&mut self.machines[machine_index].volume);
                 let former = Former::new(intent.id, intent.cluster_id, volume.superseded.unwrap());
-                self.machines[at].volume.marks.former = Some(former);
-                self.machines[at].volume.marks.resolution = volume.marks.resolution;
+                self.machines[machine_index].volume.marks.former = Some(former);
+                self.machines[machine_index].volume.marks.resolution = volume.marks.resolution;
             }
             Plan::Forget => {
-                self.oracle.forgets(&self.machines, at)?;
-                self.machines[at].volume = Volume::default();
+                self.oracle.forgets(&self.machines, machine_index)?;
+                self.machines[machine_index].volume = Volume::default();
             }
             Plan::Wait(Reason::RejoinUnconfirmed) => self.oracle.reach("waits for a confirmation"),
             Plan::Wait(Reason::Claimed { .. }) => self.oracle.reach("waits in doubt"),
@@ -230,30 +231,31 @@ impl World {
     }
 
     /// Runs one round of inquiries, and stores the evidence.
-    fn decide(&mut self, at: usize, intent: &Intent) -> Plan {
-        let process = std::mem::take(&mut self.machines[at].process);
+    fn decide(&mut self, machine_index: usize, intent: &Intent) -> Plan {
+        let process = std::mem::take(&mut self.machines[machine_index].process);
         let Process::Starting { mut survey, rounds } = process else { panic!("it has started") };
 
-        let volume = &self.machines[at].volume;
+        let volume = &self.machines[machine_index].volume;
         let contents = volume.contents();
         let addresses = survey.addresses(intent, &volume.marks);
-        survey.record(addresses.iter().map(|it| (it.clone(), self.respond(at, it))));
+        survey.record(addresses.iter().map(|it| (it.clone(), self.respond(machine_index, it))));
         if rounds >= LISTENING_ROUNDS {
             survey.finish_listening();
         }
 
         let decision = decide(intent, contents, &volume.marks, &survey);
-        self.trace(at, || format!("{decision:?}"));
+        self.trace(machine_index, || format!("{decision:?}"));
 
-        let machine = &mut self.machines[at];
+        let machine = &mut self.machines[machine_index];
         machine.process = Process::Starting { survey, rounds: rounds + 1 };
         machine.volume.marks.former = decision.former.or(machine.volume.marks.former.take());
         if decision.former_members.is_some() {
             machine.volume.marks.former_members = decision.former_members;
         }
 
-        let asked: Vec<_> = addresses.iter().filter_map(|it| self.reach(at, it)).collect();
-        Oracle::has_asked(&mut self.machines, at, &asked);
+        let asked: Vec<_> =
+            addresses.iter().filter_map(|it| self.reach(machine_index, it)).collect();
+        Oracle::has_asked(&mut self.machines, machine_index, &asked);
         decision.plan
     }
 
@@ -272,18 +274,24 @@ impl World {
         }
     }
 
-    fn create_log(&mut self, at: usize, place: Place, origin: Origin, state: ClusterState) {
+    fn create_log(
+        &mut self,
+        machine_index: usize,
+        place: Place,
+        origin: Origin,
+        state: ClusterState,
+    ) {
         let mut log = Log { state, ..self.new_log(place.id, place.cluster_id, origin) };
         log.first = place.peers;
-        log.first.insert(place.id, address(at));
-        self.machines[at].volume =
+        log.first.insert(place.id, address(machine_index));
+        self.machines[machine_index].volume =
             Volume { log: Some(log), marks: place.marks, ..Volume::default() };
-        self.start(at);
+        self.start(machine_index);
     }
 
     /// Asks a contact to add the node. If it is a member already, returns the intent to rejoin.
-    fn join(&mut self, at: usize, contacts: &[String]) -> Checked<Option<Intent>> {
-        let reachable = contacts.iter().filter_map(|contact| self.reach(at, contact));
+    fn join(&mut self, machine_index: usize, contacts: &[String]) -> Checked<Option<Intent>> {
+        let reachable = contacts.iter().filter_map(|contact| self.reach(machine_index, contact));
         let mut running = reachable.filter(|it| self.machines[*it].is_running());
         let Some(contact) = running.find(|it| !self.machines[*it].log().is_blank()) else {
             return Ok(None);
@@ -294,10 +302,11 @@ impl World {
         let mut peers = self.machines[contact].recorded_peers();
         peers.insert(roster.node_id, roster.address.clone());
 
-        let here = peers.iter().find(|(_, it)| **it == address(at)).map(|(id, _)| *id);
+        let here = peers.iter().find(|(_, it)| **it == address(machine_index)).map(|(id, _)| *id);
         let members = peers.keys().map(|id| id.get()).collect();
-        let chosen = choose_id(self.machines[at].flags().wanted, &members, &state.removed);
-        let flags = &self.machines[at].flags().intent;
+        let chosen =
+            choose_id(self.machines[machine_index].flags().wanted, &members, &state.removed);
+        let flags = &self.machines[machine_index].flags().intent;
         let fits = |id: &NodeId| flags.joins || flags.is_id_derived || *id == flags.id;
         let Some(id) = here.or(chosen.map(NodeId::new)).filter(fits) else {
             self.oracle.reach("a removed founder waits");
@@ -312,59 +321,66 @@ impl World {
             return Ok(Some(intent));
         }
 
-        let member = Member { address: Some(address(at)), is_learner: true, ..Member::default() };
+        let member =
+            Member { address: Some(address(machine_index)), is_learner: true, ..Member::default() };
         if self.commit(contact, |state| _ = state.members.insert(id, member))? {
             self.oracle.reach("joins");
             let mut log = self.new_log(id, roster.cluster_id, Origin::Joined);
             log.first = peers;
-            log.first.insert(id, address(at));
+            log.first.insert(id, address(machine_index));
             let mut marks = Marks::default();
             marks.timeline = self.machines[contact].timeline();
             marks.lineage = roster.lineage;
-            self.machines[at].volume = Volume { log: Some(log), marks, ..Volume::default() };
-            self.start(at);
+            self.machines[machine_index].volume =
+                Volume { log: Some(log), marks, ..Volume::default() };
+            self.start(machine_index);
         }
         Ok(None)
     }
 
-    fn rejoin(&mut self, at: usize, place: Place, witnesses: &BTreeMap<NodeId, String>) -> Checked {
-        self.oracle.rejoins(&self.machines[at])?;
+    fn rejoin(
+        &mut self,
+        machine_index: usize,
+        place: Place,
+        witnesses: &BTreeMap<NodeId, String>,
+    ) -> Checked {
+        self.oracle.rejoins(&self.machines[machine_index])?;
         if witnesses.len() < place.peers.len() {
             self.oracle.reach("rejoins without a member that never ran");
         }
 
-        self.create_log(at, place, Origin::Rejoined, ClusterState::default());
-        let machines = witnesses.values().filter_map(|address| self.reach(at, address));
+        self.create_log(machine_index, place, Origin::Rejoined, ClusterState::default());
+        let machines = witnesses.values().filter_map(|address| self.reach(machine_index, address));
         let latest = machines.max_by_key(|it| self.machines[*it].log().state.at).unwrap();
-        self.oracle.registers(&self.machines, at, latest)?;
+        self.oracle.registers(&self.machines, machine_index, latest)?;
 
         for (id, address) in witnesses {
-            let witness = self.reach(at, address).expect("it has just responded");
-            let own = self.machines[at].log().clone();
+            let witness = self.reach(machine_index, address).expect("it has just responded");
+            let own = self.machines[machine_index].log().clone();
             let other = self.machines[witness].log().clone();
             self.record(witness, own.id, own.directory);
-            self.record(at, *id, other.directory);
-            self.machines[at].log_mut().term = own.term.max(other.term);
+            self.record(machine_index, *id, other.directory);
+            self.machines[machine_index].log_mut().term = own.term.max(other.term);
         }
         Ok(())
     }
 
-    fn record(&mut self, at: usize, peer: NodeId, directory: DirectoryId) {
-        let log = self.machines[at].log_mut();
+    fn record(&mut self, machine_index: usize, peer: NodeId, directory: DirectoryId) {
+        let log = self.machines[machine_index].log_mut();
         if log.met.insert(peer, directory) != Some(directory) {
             self.oracle.changes(log);
         }
     }
 
-    fn peers(&self, at: usize) -> BTreeMap<NodeId, String> {
-        let mut peers = self.machines[at].network().guests.clone();
-        peers.extend(self.machines[at].recorded_peers());
+    fn peers(&self, machine_index: usize) -> BTreeMap<NodeId, String> {
+        let mut peers = self.machines[machine_index].network().guests.clone();
+        peers.extend(self.machines[machine_index].recorded_peers());
         peers
     }
 
     /// Makes one attempt to connect to a peer, or keeps the connection.
-    fn call(&mut self, at: usize, peer: NodeId, recorded: &str) -> Checked {
-        let machine = &mut self.machines[at];
+    fn call(&mut self, machine_index: usize, peer: NodeId, recorded: &str) -> Checked {
+        let machine = &mut self.machines[machine_index];
         let applied = machine.log().state.at;
         let configured = machine.volume.book.address(peer, recorded, applied.index).to_owned();
         let hint = machine.flags().list.get(&peer).cloned().unwrap_or_default();
@@ -382,13 +398,13 @@ impl World {
         let is_found = routes.all().iter().any(|it| it == recorded);
         let is_replayed = applied >= network.last_at_start;
 
-        Oracle::calls(at, &target)?;
-        let accepted_at = match self.reach(at, &target) {
-            Some(to) => self.shake_hands(at, peer, to)?.then_some(to),
+        Oracle::calls(machine_index, &target)?;
+        let accepted_at = match self.reach(machine_index, &target) {
+            Some(to) => self.shake_hands(machine_index, peer, to)?.then_some(to),
             None => None,
         };
 
-        let machine = &mut self.machines[at];
+        let machine = &mut self.machines[machine_index];
         let Process::Running(network) = &mut machine.process else { return Ok(()) };
         let Some(to) = accepted_at else {
             network.routes.get_mut(&peer).unwrap().fail(&target);
@@ -403,8 +419,8 @@ impl World {
         Ok(())
     }
 
-    fn note_caller(&mut self, at: usize, caller: Caller) {
-        match &mut self.machines[at].process {
+    fn note_caller(&mut self, machine_index: usize, caller: Caller) {
+        match &mut self.machines[machine_index].process {
             Process::Stopped => {}
             Process::Starting { survey, .. } => survey.note_caller(caller),
             Process::Running(network) => network.callers.push(caller),
@@ -412,13 +428,13 @@ impl World {
     }
 
     /// Returns true if the node at `to` is `peer`, and the two admit each other.
-    fn shake_hands(&mut self, at: usize, peer: NodeId, to: usize) -> Checked<bool> {
-        let caller = &self.machines[at];
+    fn shake_hands(&mut self, machine_index: usize, peer: NodeId, to: usize) -> Checked<bool> {
+        let caller = &self.machines[machine_index];
         let target = &self.machines[to];
         let Log { id, cluster_id, directory, .. } = *caller.log();
         let last = caller.log().state.at;
         let own = caller.party(peer);
-        let noted = Caller::new(address(at), Some(peer), last != Position::ORIGIN);
+        let noted = Caller::new(address(machine_index), Some(peer), last != Position::ORIGIN);
 
         let is_peer =
             target.is_running() && target.log().id == peer && target.log().cluster_id == cluster_id;
@@ -429,51 +445,58 @@ impl World {
 
         // The called node decides first.
         let other = target.party(id);
-        let is_elsewhere = target.network().connected.get(&id).is_some_and(|it| *it != at);
+        let is_elsewhere =
+            target.network().connected.get(&id).is_some_and(|it| *it != machine_index);
         if is_guest(&other, target.log().state.at, &own, last) {
-            self.machines[to].network_mut().guests.entry(id).or_insert_with(|| address(at));
+            self.machines[to]
+                .network_mut()
+                .guests
+                .entry(id)
+                .or_insert_with(|| address(machine_index));
         }
 
         let objection = admit(&other, &own, self.peers(to).contains_key(&id)).err();
         if is_elsewhere || objection.is_some() {
             self.note_caller(to, noted);
             if let Some(objection) = objection.filter(|_| !is_elsewhere) {
-                self.on_rejection(at, peer, to, objection)?;
+                self.on_rejection(machine_index, peer, to, objection)?;
             }
             return Ok(false);
         }
 
-        self.oracle.admits(&self.machines, to, at);
+        self.oracle.admits(&self.machines, to, machine_index);
         self.record(to, id, directory);
         let network = self.machines[to].network_mut();
         let is_connected = network.connected.contains_key(&id);
         if let Some(routes) = network.routes.get_mut(&id) {
-            routes.suggest(&address(at), is_connected);
+            routes.suggest(&address(machine_index), is_connected);
         }
 
         // Then the caller decides.
         if admit(&own, &other, true).is_err() {
             return Ok(false);
         }
-        self.oracle.admits(&self.machines, at, to);
-        self.record(at, peer, other.directory.unwrap());
+        self.oracle.admits(&self.machines, machine_index, to);
+        self.record(machine_index, peer, other.directory.unwrap());
         Ok(true)
     }
 
     fn on_rejection(
         &mut self,
-        at: usize,
+        machine_index: usize,
         peer: NodeId,
         to: usize,
         objection: Objection,
     ) -> Checked {
-        let members = self.machines[at].recorded_peers();
-        let log = self.machines[at].log();
+        let members = self.machines[machine_index].recorded_peers();
+        let log = self.machines[machine_index].log();
         let has_history = !log.is_blank() || log.is_recovering;
 
-        let rejections = &mut self.machines[at].network_mut().rejections;
+        let rejections = &mut self.machines[machine_index].network_mut().rejections;
         let must_stop = match objection {
-            Objection::Directory if !has_history => return self.give_way(at, address(to)),
+            Objection::Directory if !has_history => {
+                return self.give_way(machine_index, address(to));
+            }
             Objection::Directory if members.contains_key(&peer) => {
                 rejections.replaced(peer, members.len() + 1) == Verdict::Stop
             }
@@ -481,32 +504,32 @@ impl World {
         };
 
         if must_stop {
-            self.trace(at, || "stops: its directory was replaced".into());
-            self.oracle.ends(&self.machines[at])?;
-            self.stop(at);
+            self.trace(machine_index, || "stops: its directory was replaced".into());
+            self.oracle.ends(&self.machines[machine_index])?;
+            self.stop(machine_index);
         }
         Ok(())
     }
 
-    fn give_way(&mut self, at: usize, claimant: String) -> Checked {
-        self.trace(at, || format!("gives way to {claimant}"));
-        self.oracle.suspends(&self.machines, at)?;
-        self.machines[at].volume.superseded = Some(claimant);
-        self.start(at);
+    fn give_way(&mut self, machine_index: usize, claimant: String) -> Checked {
+        self.trace(machine_index, || format!("gives way to {claimant}"));
+        self.oracle.suspends(&self.machines, machine_index)?;
+        self.machines[machine_index].volume.superseded = Some(claimant);
+        self.start(machine_index);
         Ok(())
     }
 
     /// Asks the other nodes if something is amiss.
-    fn discover(&mut self, at: usize) -> Checked {
-        let callers = std::mem::take(&mut self.machines[at].network_mut().callers);
-        let machine = &self.machines[at];
+    fn discover(&mut self, machine_index: usize) -> Checked {
+        let callers = std::mem::take(&mut self.machines[machine_index].network_mut().callers);
+        let machine = &self.machines[machine_index];
         let log = machine.log();
         let network = machine.network();
         let flags = machine.flags();
 
         let is_missing = |peer: &NodeId| !network.connected.contains_key(peer);
         let mut addresses: Vec<String> = Vec::new();
-        if log.origin == Origin::Restored || self.peers(at).keys().any(is_missing) {
+        if log.origin == Origin::Restored || self.peers(machine_index).keys().any(is_missing) {
             addresses.extend(network.routes.values().map(|routes| routes.current().to_owned()));
             for (peer, recorded) in machine.recorded_peers() {
                 let is_route =
@@ -516,13 +539,13 @@ impl World {
             addresses.extend(flags.list.values().chain(&flags.contacts).cloned());
         }
 
-        let ask = |address: &String| (address.clone(), self.respond(at, address));
+        let ask = |address: &String| (address.clone(), self.respond(machine_index, address));
         let responses: BTreeMap<_, _> = addresses.iter().map(ask).collect();
         let of_callers: BTreeMap<_, _> = callers.iter().map(|it| ask(&it.address)).collect();
         if let Some((successor, point)) =
-            self.find_successor(at, responses.values().chain(of_callers.values()))
+            self.find_successor(machine_index, responses.values().chain(of_callers.values()))
         {
-            return self.suspend(at, successor, point);
+            return self.suspend(machine_index, successor, point);
         }
 
         if log.origin == Origin::Founded && log.state.is_voter(log.id) {
@@ -546,27 +569,30 @@ impl World {
                 may_have_client_data: !log.state.writes.is_empty(),
             };
             if let Some(claimant) = review(founder, &survey) {
-                self.trace(at, || format!("has surveyed {survey:?}"));
-                return self.give_way(at, claimant.address.clone());
+                self.trace(machine_index, || format!("has surveyed {survey:?}"));
+                return self.give_way(machine_index, claimant.address.clone());
             }
         }
 
         let is_restored = log.origin == Origin::Restored;
         for (address, response) in responses {
-            if let Some(to) = self.reach(at, &address).filter(|_| is_restored) {
-                self.note_caller(to, Caller::new(crate::machine::address(at), None, true));
+            if let Some(to) = self.reach(machine_index, &address).filter(|_| is_restored) {
+                self.note_caller(
+                    to,
+                    Caller::new(crate::machine::address(machine_index), None, true),
+                );
             }
             if let Response::Running(roster) = response
-                && self.machines[at].is_running()
+                && self.machines[machine_index].is_running()
             {
-                self.learn(at, &roster)?;
+                self.learn(machine_index, &roster)?;
             }
         }
         Ok(())
     }
 
-    fn learn(&mut self, at: usize, roster: &Roster) -> Checked {
-        let machine = &mut self.machines[at];
+    fn learn(&mut self, machine_index: usize, roster: &Roster) -> Checked {
+        let machine = &mut self.machines[machine_index];
         let log = machine.log();
         let timeline = machine.timeline();
         if roster.cluster_id != log.cluster_id || roster.node_id == log.id {
@@ -575,9 +601,9 @@ impl World {
 
         let is_alone = machine.network().connected.is_empty();
         if is_alone && shows_removal(roster, log.id, timeline, log.state.at) {
-            self.trace(at, || "stops: it was removed".into());
-            self.oracle.ends(&self.machines[at])?;
-            self.stop(at);
+            self.trace(machine_index, || "stops: it was removed".into());
+            self.oracle.ends(&self.machines[machine_index])?;
+            self.stop(machine_index);
         } else if timeline.is_none() || roster.timeline == timeline {
             let network = machine.network_mut();
             for peer in roster.peers.iter().filter(|peer| peer.is_connected) {
@@ -590,22 +616,23 @@ impl World {
         Ok(())
     }
 
-    /// Elects the node at `at` if a majority would, and commits `change` on every node that it
-    /// reaches. Returns false without such a majority.
+    /// Elects the node at `machine_index` if a majority would, and commits `change` on every node
+    /// that it reaches. Returns false without such a majority.
     pub(crate) fn commit(
         &mut self,
-        at: usize,
+        machine_index: usize,
         change: impl FnOnce(&mut ClusterState),
     ) -> Checked<bool> {
-        let leader = self.machines[at].log();
+        let leader = self.machines[machine_index].log();
         let is_mutual = |to: &usize| {
             let back = self.machines[*to].network().connected.get(&leader.id);
-            back == Some(&at) && self.machines[*to].side == self.machines[at].side
+            back == Some(&machine_index)
+                && self.machines[*to].side == self.machines[machine_index].side
         };
-        let connected = self.machines[at].network().connected.iter();
+        let connected = self.machines[machine_index].network().connected.iter();
         let followers = connected.filter(|(id, _)| leader.state.members.contains_key(id));
         let mut nodes: Vec<usize> = followers.map(|(_, to)| *to).filter(is_mutual).collect();
-        nodes.push(at);
+        nodes.push(machine_index);
 
         let logs = || nodes.iter().map(|it| self.machines[*it].log());
         let votes = |id| logs().any(|it| it.id == id && !it.is_recovering);
@@ -638,7 +665,7 @@ impl World {
         state.timeline = state.timeline.or_else(|| Some(self.unique()));
         change(&mut state);
         self.oracle.commits(&self.machines, &nodes, &mut state)?;
-        self.trace(at, || format!("commits on {nodes:?}: {state:?}"));
+        self.trace(machine_index, || format!("commits on {nodes:?}: {state:?}"));
 
         for node in nodes {
             let machine = &mut self.machines[node];

@@ -45,8 +45,8 @@ impl Links {
 
     /// Picks random links: those from a node, those to it, both, or those between two halves of the
     /// cluster.
-    pub fn around(at: usize, rng: &mut Rng) -> Self {
-        let is_target = |node: usize| node == at;
+    pub fn around(node_index: usize, rng: &mut Rng) -> Self {
+        let is_target = |node: usize| node == node_index;
         let from = Self::between(is_target, |_| true);
         let to = Self::between(|_| true, is_target);
 
@@ -54,7 +54,7 @@ impl Links {
             0 => from,
             1 => to,
             2 => {
-                let half = |node: usize| node % 2 == at % 2;
+                let half = |node: usize| node % 2 == node_index % 2;
                 let other_half = |node: usize| !half(node);
                 Self::between(half, other_half).union(Self::between(other_half, half))
             }
@@ -110,15 +110,15 @@ pub struct NetworkTraits {
 /// What can happen to a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It does not arrive.
+    /// The message does not arrive.
     Lost,
-    /// It arrives twice.
+    /// The message arrives twice.
     Duplicated,
-    /// It takes much longer than others.
+    /// The message takes much longer than others.
     Late,
     /// A message that was sent later arrives first.
     Overtaken,
-    /// It could not be delivered, and arrives later.
+    /// The message could not be delivered, and arrives later.
     HeldBack,
 }
 

@@ -79,8 +79,8 @@ pub const PATCHES: [Patch; 25] = {
     ]
 };
 
-/// The mistakes that stand for no bug of etcd, and that an ordinary test finds: the name of each,
-/// the test's program, and a part of the test's name.
+/// The mistakes that an ordinary test finds, except those in [`etcd::BUGS`]. Each row has the
+/// mistake's name, the test binary, and a part of the test's name.
 pub const FOUND_BY_TESTS: [(&str, &str, &str); 14] = [
     ("leftover-believed", "operator", "a_careless_operator"),
     ("caller-adopted", "operator", "a_careless_operator"),
@@ -107,6 +107,7 @@ pub struct Patch {
     pub found_by: Level,
 }
 
+/// The kind of test that is expected to find a mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     /// The simulation of clusters in `raft-sim`.
@@ -115,6 +116,7 @@ pub enum Level {
     Servers,
     /// The simulation of any state machine, `raft-node-sim`.
     Nodes,
+    /// The model checker, `raft-model`.
     Model,
     /// A test that the patch itself brings along, or that [`etcd::BUGS`] or [`FOUND_BY_TESTS`]
     /// names.
@@ -126,6 +128,7 @@ pub struct Mutation {
     /// The name of the patch that makes it.
     pub patch: &'static str,
     pub name: &'static str,
+    /// What the mutated code does wrong.
     pub what: &'static str,
 }
 
@@ -148,7 +151,7 @@ thread_local! {
     static CURRENT: Cell<Option<&'static str>> = Cell::new(OF_PROCESS.as_deref());
 }
 
-/// Has this thread make the mistake of this name from now on, and no other; or none.
+/// Selects the only mistake that this thread makes from now on. `None` turns mistakes off.
 pub fn select(name: Option<&'static str>) {
     CURRENT.set(name);
 }

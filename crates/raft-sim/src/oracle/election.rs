@@ -17,7 +17,7 @@ use super::is_quorum;
 /// What a node has told the candidate that it voted for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Vote {
-    /// It votes for no other node in this term.
+    /// The node votes for no other node in this term.
     Reserved,
     /// The candidate's log is also at least as up to date as its own.
     Granted,

@@ -118,9 +118,9 @@ impl Oracle {
         self.ledger.written(prev, &write.entries)
     }
 
-    /// Checks the node at `at` after its step.
-    pub(crate) fn observe(&mut self, nodes: &[Node], at: usize, raft: &Raft) -> Checked {
-        let node = &nodes[at];
+    /// Checks the node at `node_index` after its step.
+    pub(crate) fn observe(&mut self, nodes: &[Node], node_index: usize, raft: &Raft) -> Checked {
+        let node = &nodes[node_index];
         check_disk(node, raft)?;
 
         let cluster = raft.cluster();

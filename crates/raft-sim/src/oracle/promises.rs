@@ -8,9 +8,9 @@ use crate::show;
 use crate::violation::{Checked, check};
 
 impl Oracle {
-    /// Checks a message that the node at `at` sends.
-    pub(crate) fn sent(&mut self, nodes: &[Node], at: usize, message: &Message) -> Checked {
-        let node = &nodes[at];
+    /// Checks a message that a node sends.
+    pub(crate) fn sent(&mut self, nodes: &[Node], node_index: usize, message: &Message) -> Checked {
+        let node = &nodes[node_index];
         let shown = || show::message(message);
         let is_addressed = message.from == node.id && message.to != node.id;
         check(is_addressed, "a message names its sender, and another node", shown)?;

@@ -1,5 +1,7 @@
-//! The end of a run, after the cluster has recovered: clients that were cut off come back, and the
-//! last duplicates arrive. With some seeds, that takes a quarter of an hour.
+//! The end of a simulation, after the cluster has recovered: clients that were cut off come back,
+//! and the last duplicates arrive. With some seeds, that takes a quarter of an hour.
+//!
+//! The *ledger* is the reference model against which the simulation checks nodes and responses.
 
 use std::time::Duration;
 
@@ -57,7 +59,8 @@ impl World {
 
         let memory_limit = self.plan.policy.memory_bytes.unwrap_or(u64::MAX);
         self.wait_for("the alarm is raised above a limit, and only there", MINUTE, |world| {
-            let leader = world.leader().and_then(|at| world.nodes[at].process.as_ref());
+            let leader =
+                world.leader().and_then(|node_index| world.nodes[node_index].process.as_ref());
             let Some(leader) = leader else { return false };
 
             let store = leader.applier.store();

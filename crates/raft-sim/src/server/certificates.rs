@@ -1,7 +1,9 @@
-//! The certificates of users, their revocation, and rotations of their CA.
+//! Simulates the certificates of users, their revocation, and rotations of their CA.
 //!
 //! They have no keys, and no handshake checks them. So it is as if no node had ever updated its
 //! revocation list, and only the rights of the principal decide.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 use kv_proto::auth::{AuthCommand, CertifiedUser, Secret};
 use kv_proto::certificates::CertificateId;

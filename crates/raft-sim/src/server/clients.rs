@@ -1,4 +1,6 @@
-//! The clients, and the life cycle of each request. `verdicts` checks the responses.
+//! The simulated clients, and the life cycle of each request. `verdicts` checks the responses.
+//!
+//! The *ledger* is the reference model against which the simulation checks nodes and responses.
 
 use std::time::Duration;
 
@@ -65,6 +67,7 @@ pub(super) struct Asked {
 
 /// The request that a client has chosen to send next.
 struct NextRequest {
+    /// The index of the node.
     at: usize,
     user: u8,
     what: ClientRequest,
@@ -157,16 +160,22 @@ impl World {
     /// Continues the client's paginated list, or draws a new request.
     fn next_request(&mut self, client: usize) -> NextRequest {
         if let Some((page, last)) = self.clients.lists[client].take() {
-            let Asked { at, start, user, invoked, .. } = self.clients.asked[last];
-            let pinned_since = self.nodes[at].runs(start).then_some(invoked);
-            return NextRequest { at, user, what: ClientRequest::Read(page), pinned_since };
+            let Asked { at: node_index, start, user, invoked, .. } = self.clients.asked[last];
+            let pinned_since = self.nodes[node_index].runs(start).then_some(invoked);
+            return NextRequest {
+                at: node_index,
+                user,
+                what: ClientRequest::Read(page),
+                pinned_since,
+            };
         }
 
         let workload = &self.plan.workload;
         let rng = &mut self.clients.rng;
         let any_node = rng.place(self.nodes.len());
         let uses_known_leader = rng.chance(900 - workload.forwarded_per_mille);
-        let at = self.clients.leaders[client].filter(|_| uses_known_leader).unwrap_or(any_node);
+        let node_index =
+            self.clients.leaders[client].filter(|_| uses_known_leader).unwrap_or(any_node);
 
         let what = workload.request(rng, self.ledger.copy().revision());
         let is_identified = rng.chance(workload.identified_per_mille);
@@ -175,18 +184,18 @@ impl World {
             ClientRequest::Write(change) if is_identified => self.sessions.request(client, change),
             other => other,
         };
-        NextRequest { at, user: what.owner().unwrap_or(user), what, pinned_since: None }
+        NextRequest { at: node_index, user: what.owner().unwrap_or(user), what, pinned_since: None }
     }
 
     /// Sends a request to a node, as root or as the owner of the write. Returns the number of the
     /// request, unless the node is down.
     pub(super) fn request_from(
         &mut self,
-        at: usize,
+        node_index: usize,
         what: ClientRequest,
         timeout: Duration,
     ) -> Result<Option<usize>, Violation> {
-        if self.nodes[at].serving().is_none() {
+        if self.nodes[node_index].serving().is_none() {
             return Ok(None);
         }
 
@@ -198,15 +207,15 @@ impl World {
             _ => self.logged_in(user),
         };
 
-        let number = self.open(at, (user, sender), what, timeout);
-        self.send_as(at, caller, number, Route::Direct)?;
+        let number = self.open(node_index, (user, sender), what, timeout);
+        self.send_as(node_index, caller, number, Route::Direct)?;
         Ok(Some(number))
     }
 
     /// Records a new request, and returns its number.
     fn open(
         &mut self,
-        at: usize,
+        node_index: usize,
         (user, sender): (u8, Sender),
         what: ClientRequest,
         timeout: Duration,
@@ -220,11 +229,11 @@ impl World {
             user,
             sender,
             rights: self.ledger.rights().number(),
-            base: self.revision_of(at),
-            level: self.level_known_at(at),
+            base: self.revision_of(node_index),
+            level: self.level_known_at(node_index),
             client: None,
-            at,
-            start: self.nodes[at].starts,
+            at: node_index,
+            start: self.nodes[node_index].starts,
             relayed: None,
             pinned_since: None,
             invoked: self.steps,
@@ -233,15 +242,15 @@ impl World {
             fate: Fate::Open,
         });
 
-        self.note(|| format!("#{number} asks node {} for {what:?} as {sender:?}", at + 1));
+        self.note(|| format!("#{number} asks node {} for {what:?} as {sender:?}", node_index + 1));
         number
     }
 
     /// Returns the feature level that a node must know of. Only the current leader has to know the
     /// cluster's: clients retry what another node rejects for its outdated one.
-    fn level_known_at(&self, at: usize) -> u32 {
+    fn level_known_at(&self, node_index: usize) -> u32 {
         let committed = self.ledger.copy().position().term;
-        let non_leader = self.nodes[at]
+        let non_leader = self.nodes[node_index]
             .serving()
             .filter(|process| !process.leads || process.replica.raft().term().get() < committed);
 
@@ -249,18 +258,27 @@ impl World {
         store.cluster().feature_level
     }
 
-    pub(super) fn revision_of(&self, at: usize) -> Revision {
-        self.nodes[at].process.as_ref().map_or(Revision::ZERO, |it| it.applier.store().revision())
+    pub(super) fn revision_of(&self, node_index: usize) -> Revision {
+        self.nodes[node_index]
+            .process
+            .as_ref()
+            .map_or(Revision::ZERO, |it| it.applier.store().revision())
     }
 
-    fn send_as(&mut self, at: usize, caller: Caller, number: usize, route: Route) -> Checked {
+    fn send_as(
+        &mut self,
+        node_index: usize,
+        caller: Caller,
+        number: usize,
+        route: Route,
+    ) -> Checked {
         let mut what = self.clients.asked[number].what;
         if self.plan.has(DriverMutation::StaleRead)
             && let ClientRequest::Read(read) = &mut what
         {
             read.consistency = Consistency::Stale;
         }
-        self.send_request(at, caller, number, what, route)
+        self.send_request(node_index, caller, number, what, route)
     }
 
     /// Lets a client stop waiting. Its request may still get a response.
@@ -275,7 +293,7 @@ impl World {
     /// Checks a node's response, and passes it to the client.
     pub(super) fn handle_response(
         &mut self,
-        at: usize,
+        node_index: usize,
         Reply { request_id, result }: Reply,
     ) -> Checked {
         if request_id.connection != CONNECTION {
@@ -283,13 +301,14 @@ impl World {
         }
 
         let number = usize::try_from(request_id.request).unwrap_or(usize::MAX);
-        self.note(|| format!("#{number} node {} answers {}", at + 1, brief(&result)));
+        self.note(|| format!("#{number} node {} answers {}", node_index + 1, brief(&result)));
 
         let asked = self.clients.asked.get(number).cloned();
-        let asked = asked.filter(|asked| asked.at == at && asked.start == self.nodes[at].starts);
+        let asked = asked
+            .filter(|asked| asked.at == node_index && asked.start == self.nodes[node_index].starts);
         let asked = asked.ok_or_else(|| Violation {
             rule: "an answer belongs to a request",
-            detail: format!("node {} answers #{number}", at + 1),
+            detail: format!("node {} answers #{number}", node_index + 1),
         })?;
         check(asked.fate == Fate::Open, "a request is answered once", || {
             format!("#{number} is answered with {result:?}, and was {:?}", asked.fate)
@@ -300,15 +319,15 @@ impl World {
         if let Err(RpcError::NotLeader { leader, client_address }) = &result {
             self.check_redirect(*leader, client_address.as_ref())?;
             let to = index_of(NodeId::new(*leader));
-            let is_reachable =
-                self.nodes[to].serving().is_some() && self.network.delivers((at, to), self.now);
+            let is_reachable = self.nodes[to].serving().is_some()
+                && self.network.delivers((node_index, to), self.now);
             if let Some(relayed) = asked.relayed.as_ref().filter(|_| is_reachable) {
                 self.tally.reach("requests forwarded");
                 let moved = &mut self.clients.asked[number];
                 moved.at = to;
                 moved.start = self.nodes[to].starts;
                 moved.relayed = None;
-                return self.forward((at, to), number, relayed);
+                return self.forward((node_index, to), number, relayed);
             }
             hint = Some(to);
         }
@@ -323,7 +342,7 @@ impl World {
         if let Some(client) = self.clients.asked[number].client.take() {
             // A client stays with a node whose store has executed its request.
             let works = matches!(fate, Fate::Answered | Fate::Failed);
-            self.clients.leaders[client] = hint.or(works.then_some(at));
+            self.clients.leaders[client] = hint.or(works.then_some(node_index));
             self.think(client);
         }
         Ok(())
@@ -357,22 +376,23 @@ impl World {
 
     /// Checks that a server has responded to every request before it shut down. Logins are exempt,
     /// because waiting for their throttle would delay the shutdown.
-    pub(super) fn check_no_request_open(&mut self, at: usize) -> Checked {
-        let start = self.nodes[at].starts;
+    pub(super) fn check_no_request_open(&mut self, node_index: usize) -> Checked {
+        let start = self.nodes[node_index].starts;
         let asked =
             self.clients.asked.iter().filter(|it| !matches!(it.what, ClientRequest::Login { .. }));
-        let open = asked.filter(|it| it.at == at && it.start == start && it.fate == Fate::Open);
+        let open =
+            asked.filter(|it| it.at == node_index && it.start == start && it.fate == Fate::Open);
         let open: Vec<_> = open.map(|asked| asked.number).collect();
         check(open.is_empty(), "a server that stops has answered everybody", || {
-            format!("node {} has not answered {open:?}", at + 1)
+            format!("node {} has not answered {open:?}", node_index + 1)
         })
     }
 
     /// Marks the outcomes of the pending requests of a process that has exited as unknown.
-    pub(super) fn forget_requests(&mut self, at: usize, start: u64) -> Checked {
+    pub(super) fn forget_requests(&mut self, node_index: usize, start: u64) -> Checked {
         let mut free = Vec::new();
         for asked in &mut self.clients.asked {
-            if asked.at == at && asked.start == start && asked.fate == Fate::Open {
+            if asked.at == node_index && asked.start == start && asked.fate == Fate::Open {
                 asked.fate = Fate::Unknown;
                 self.ledger.close(asked.number, Fate::Unknown)?;
                 free.extend(asked.client.take());

@@ -1,4 +1,9 @@
-//! The way of a request into a node: through [`admit`], and on to the leader if it is forwarded.
+//! The way of a simulated request into a node: through [`admit`], and on to the leader if it is
+//! forwarded.
+//!
+//! Admission is the server's real check of permissions and limits. An admitted request goes to
+//! [`World::turn`], which runs one iteration of the node's event loop. A request's `number`
+//! identifies it in the whole simulation, and also serves as its ID on the wire.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,6 +19,9 @@ use crate::violation::{Checked, check};
 
 /// The connection of all clients. The requests of a node itself have another one.
 pub(super) const CONNECTION: u64 = 1;
+
+/// The time in an [`Origin`] whose request no leader has accepted yet.
+const UNKNOWN_TIME: u64 = 0;
 
 /// How a client's request reaches the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +48,11 @@ impl World {
     /// Passes a request through a node's admission. A node that is down counts as shutting down.
     pub(super) fn admit(
         &self,
-        at: usize,
+        node_index: usize,
         caller: Caller,
         request: RpcRequest<'_>,
     ) -> Result<Admitted, RpcError> {
-        let shared = &self.nodes[at].process.as_ref().ok_or(RpcError::ShuttingDown)?.shared;
+        let shared = &self.nodes[node_index].process.as_ref().ok_or(RpcError::ShuttingDown)?.shared;
         let operation = Operation::Rpc(CONNECTION, request);
         let now = || shared.clock.unix_millis();
         admit(caller, operation, &Limits::default(), &shared.auth.get(), &now)
@@ -53,7 +61,7 @@ impl World {
     /// Encodes and sends the request with this number.
     pub(super) fn send_request(
         &mut self,
-        at: usize,
+        node_index: usize,
         caller: Caller,
         number: usize,
         what: ClientRequest,
@@ -65,19 +73,19 @@ impl World {
             // No real client can send this request, so it bypasses admission.
             let waiter = RequestId { connection: CONNECTION, request: id, ..RequestId::default() };
             let request = Request { waiter, timeout, call: what.call(id) };
-            return self.turn(at, vec![Event::Requests(vec![request])]);
+            return self.turn(node_index, vec![Event::Requests(vec![request])]);
         };
         if route == Route::Direct {
-            return self.submit(at, caller, number, decode(&body));
+            return self.submit(node_index, caller, number, decode(&body));
         }
 
         // Check on the way that a client cannot forge the sender of a forwarded request.
-        let node = Origin::new(Principal::Node, caller.source(), 0).to_bytes();
+        let node = Origin::new(Principal::Node, caller.source(), UNKNOWN_TIME).to_bytes();
         let forged = Rpc::Forward(Forward::on_behalf_of(&node, &body));
-        let is_denied = self.admit(at, caller, request(number, timeout, forged)).is_err();
+        let is_denied = self.admit(node_index, caller, request(number, timeout, forged)).is_err();
         check(is_denied, "only a member can name another sender", || format!("#{number}"))?;
 
-        self.submit(at, caller, number, Rpc::Forward(Forward::new(&body)))
+        self.submit(node_index, caller, number, Rpc::Forward(Forward::new(&body)))
     }
 
     /// Sends a request from a follower to the leader that it has named. The response comes from
@@ -94,22 +102,30 @@ impl World {
         self.submit(to, member, number, Rpc::Forward(Forward::on_behalf_of(&sender, body)))
     }
 
-    fn submit(&mut self, at: usize, caller: Caller, number: usize, call: Rpc<'_>) -> Checked {
-        match self.admit(at, caller, request(number, self.clients.timeout(number), call)) {
-            Ok(Admitted::Request(request)) => self.turn(at, vec![Event::Requests(vec![request])]),
+    fn submit(
+        &mut self,
+        node_index: usize,
+        caller: Caller,
+        number: usize,
+        call: Rpc<'_>,
+    ) -> Checked {
+        match self.admit(node_index, caller, request(number, self.clients.timeout(number), call)) {
+            Ok(Admitted::Request(request)) => {
+                self.turn(node_index, vec![Event::Requests(vec![request])])
+            }
             // As the gateway does, the node tries the request by itself first.
             Ok(Admitted::Forward(forwarded)) => {
                 let Forwarded { caller, body, .. } = *forwarded;
-                let origin = Origin::new(caller.principal(), caller.source(), 0);
+                let origin = Origin::new(caller.principal(), caller.source(), UNKNOWN_TIME);
                 self.clients.relay(number, Relayed { origin, body: body.clone() });
-                self.submit(at, caller, number, decode(&body))
+                self.submit(node_index, caller, number, decode(&body))
             }
             Ok(other) => unreachable!("#{number} is admitted as {other:?}"),
             Err(error) => {
                 let connection = CONNECTION;
                 let request = number as u64;
                 let request_id = RequestId { connection, request, ..RequestId::default() };
-                self.handle_response(at, Reply::failed(request_id, error))
+                self.handle_response(node_index, Reply::failed(request_id, error))
             }
         }
     }

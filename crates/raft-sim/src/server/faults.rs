@@ -77,9 +77,9 @@ impl World {
         self.schedule_after(gap, ScheduledEvent::Strike);
 
         let fault = self.rng.pick(&self.plan.fault_kinds);
-        let at = self.victim();
+        let node_index = self.victim();
         let lasts = Duration::from_millis(self.rng.pick(&LASTS_MILLIS));
-        self.note(|| format!("{fault:?} at node {} for {lasts:?}", at + 1));
+        self.note(|| format!("{fault:?} at node {} for {lasts:?}", node_index + 1));
         self.tally.reach(match fault {
             ServerFault::Cuts => "links cut",
             ServerFault::Crashes => "power losses",
@@ -92,18 +92,21 @@ impl World {
         });
 
         match fault {
-            ServerFault::Cuts => self.cut(at, lasts),
-            ServerFault::Crashes => self.take_down(at, End::Power, lasts)?,
-            ServerFault::Kills => self.take_down(at, End::Kill, lasts)?,
-            ServerFault::Stops => self.ask_to_stop(at, lasts)?,
-            ServerFault::Pauses => self.pause(at, lasts),
-            ServerFault::Flips => self.flip_bit(at, lasts),
-            ServerFault::FullDisks => self.fill(at, lasts),
+            ServerFault::Cuts => self.cut(node_index, lasts),
+            ServerFault::Crashes => self.take_down(node_index, End::Power, lasts)?,
+            ServerFault::Kills => self.take_down(node_index, End::Kill, lasts)?,
+            ServerFault::Stops => self.ask_to_stop(node_index, lasts)?,
+            ServerFault::Pauses => self.pause(node_index, lasts),
+            ServerFault::Flips => self.flip_bit(node_index, lasts),
+            ServerFault::FullDisks => self.fill(node_index, lasts),
             ServerFault::SlowDisks => {
                 // A sync outlasts an election timeout, or the fault outlasts a leader's patience.
                 let (sync_millis, extra_secs) = self.rng.pick(&[(120, 10), (1500, 0)]);
-                self.nodes[at].slow_sync = Some(Duration::from_millis(sync_millis));
-                self.schedule_end(lasts + Duration::from_secs(extra_secs), FaultEnd::Quick(at));
+                self.nodes[node_index].slow_sync = Some(Duration::from_millis(sync_millis));
+                self.schedule_end(
+                    lasts + Duration::from_secs(extra_secs),
+                    FaultEnd::Quick(node_index),
+                );
             }
         }
         Ok(())
@@ -120,47 +123,47 @@ impl World {
     }
 
     /// Schedules a start of this node's process.
-    pub(super) fn schedule_start(&mut self, at: usize, after: Duration) {
-        self.schedule_end(after, FaultEnd::Start(at));
+    pub(super) fn schedule_start(&mut self, node_index: usize, after: Duration) {
+        self.schedule_end(after, FaultEnd::Start(node_index));
     }
 
-    fn cut(&mut self, at: usize, lasts: Duration) {
-        let links = Links::around(at, &mut self.rng);
+    fn cut(&mut self, node_index: usize, lasts: Duration) {
+        let links = Links::around(node_index, &mut self.rng);
         self.network.cut(links);
         self.schedule_end(lasts, FaultEnd::Links(links));
     }
 
     /// Terminates a node's process, and restarts it when the fault is over.
-    pub(super) fn take_down(&mut self, at: usize, end: End, lasts: Duration) -> Checked {
-        if self.nodes[at].process.is_some() {
-            self.end(at, end)?;
-            self.schedule_start(at, lasts);
+    pub(super) fn take_down(&mut self, node_index: usize, end: End, lasts: Duration) -> Checked {
+        if self.nodes[node_index].process.is_some() {
+            self.end(node_index, end)?;
+            self.schedule_start(node_index, lasts);
         }
         Ok(())
     }
 
-    pub(super) fn pause(&mut self, at: usize, lasts: Duration) {
+    pub(super) fn pause(&mut self, node_index: usize, lasts: Duration) {
         // A server that is shutting down is not paused: it must exit before its next start is due.
-        if let Some(process) = self.process(at).filter(|process| !process.is_stopping) {
+        if let Some(process) = self.process(node_index).filter(|process| !process.is_stopping) {
             process.pause.get_or_insert_default();
-            self.schedule_end(lasts, FaultEnd::Resume(at));
+            self.schedule_end(lasts, FaultEnd::Resume(node_index));
         }
     }
 
-    fn resume(&mut self, at: usize) -> Checked {
-        let pause = self.process(at).and_then(|process| process.pause.take());
+    fn resume(&mut self, node_index: usize) -> Checked {
+        let pause = self.process(node_index).and_then(|process| process.pause.take());
         let Some(Pause { mut events, steps }) = pause else { return Ok(()) };
 
         // The worst order: an old leader sees the requests before the news of its successor.
         if self.rng.coin() {
             events.sort_by_key(|event| !matches!(event, Event::Requests(_)));
         }
-        self.turn(at, events)?;
-        steps.into_iter().try_for_each(|step| self.step(at, step))
+        self.turn(node_index, events)?;
+        steps.into_iter().try_for_each(|step| self.step(node_index, step))
     }
 
     /// Fills the disk of this node, of a majority, or of all nodes.
-    fn fill(&mut self, at: usize, lasts: Duration) {
+    fn fill(&mut self, node_index: usize, lasts: Duration) {
         let count = match self.rng.below(4) {
             0 => self.nodes.len(),
             1 => self.nodes.len() / 2 + 1,
@@ -168,7 +171,7 @@ impl World {
         };
 
         for nth in 0..count {
-            let node = (at + nth) % self.nodes.len();
+            let node = (node_index + nth) % self.nodes.len();
             let free_bytes = self.rng.pick(&FULL_DISK_FREE_BYTES);
             self.note(|| format!("node {} has room for {free_bytes} bytes", node + 1));
             self.nodes[node].set_free_space(Some(free_bytes));
@@ -182,15 +185,16 @@ impl World {
         self.note(|| format!("over: {end:?}"));
         match *end {
             FaultEnd::Links(links) => self.network.heal(links),
-            FaultEnd::Start(at) => self.start(at)?,
-            FaultEnd::Resume(at) => self.resume(at)?,
-            FaultEnd::Scrub(at) => self.scrub(at)?,
-            FaultEnd::Quick(at) => self.nodes[at].slow_sync = None,
-            FaultEnd::Room(at) => {
-                let stays_full = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));
+            FaultEnd::Start(node_index) => self.start(node_index)?,
+            FaultEnd::Resume(node_index) => self.resume(node_index)?,
+            FaultEnd::Scrub(node_index) => self.scrub(node_index)?,
+            FaultEnd::Quick(node_index) => self.nodes[node_index].slow_sync = None,
+            FaultEnd::Room(node_index) => {
+                let stays_full =
+                    self.recovery.as_ref().is_some_and(|it| it.leaves_full(node_index));
                 if !stays_full {
                     let free_bytes = self.draw_free_space();
-                    self.nodes[at].set_free_space(free_bytes);
+                    self.nodes[node_index].set_free_space(free_bytes);
                 }
             }
         }

@@ -4,6 +4,10 @@
 //! A leader confirms no read until a majority has stored its log up to its own first entry. If the
 //! commands of earlier terms before that entry exceed what the full followers accept, reads wait
 //! until there is space. No read is wrong because of it.
+//!
+//! A follower with a full disk still accepts a limited number of bytes of commands: its *budget*.
+//! When a simulated cluster does not serve in time, `recovery` asks this module whether the budgets
+//! explain the delay. If they do not, the run fails.
 
 use raft_core::{Entries, Index, NodeId, Payload, Position, Raft};
 
@@ -21,28 +25,31 @@ impl World {
     /// Whether the leader cannot commit its first entry, because no majority has the space or the
     /// budget for the commands before it.
     pub(super) fn is_leader_beyond_budgets(&self) -> bool {
-        let leader = self.leader().and_then(|at| self.nodes[at].process.as_ref());
+        let leader = self.leader().and_then(|node_index| self.nodes[node_index].process.as_ref());
         let Some(raft) = leader.map(|process| process.replica.raft()) else { return false };
         let can_store =
             |id: NodeId| id == raft.status().id || self.accepts(id, self.lacking_bytes(raft, id));
         !is_quorum(raft.cluster(), can_store)
     }
 
-    /// The size of the leader's commands of earlier terms that are not in this follower's log. What
-    /// the leader believes about that log would excuse a follower that ignores all appends.
+    /// The size of the leader's commands of earlier terms that are not in this follower's log.
+    ///
+    /// This inspects the follower itself. By the leader's record of its progress, a faulty follower
+    /// that ignores all appends could seem to lack space, and the bug would go unnoticed.
     fn lacking_bytes(&self, leader: &Raft, id: NodeId) -> usize {
         let Some(process) = &self.nodes[index_of(id)].process else { return 0 };
         let follower = process.replica.raft();
         let committed = follower.status().commit;
 
-        let holds = |raft: &Raft, at: &Position| raft.term_at(at.index) == Some(at.term);
+        let holds = |raft: &Raft, entry: &Position| raft.term_at(entry.index) == Some(entry.term);
         let earlier = self.command_bytes.range(..Position::new(leader.term(), Index::ZERO));
-        let lacking = earlier
-            .filter(|(at, _)| at.index > committed && holds(leader, at) && !holds(follower, at));
+        let lacking = earlier.filter(|(entry, _)| {
+            entry.index > committed && holds(leader, entry) && !holds(follower, entry)
+        });
         lacking.map(|(_, bytes)| bytes).sum()
     }
 
-    /// Whether this follower has to accept so many more bytes of commands of earlier terms.
+    /// Whether this follower has to accept `bytes` more bytes of commands of earlier terms.
     fn accepts(&self, id: NodeId, bytes: usize) -> bool {
         let process = self.nodes[index_of(id)].process.as_ref();
         let left =
@@ -66,7 +73,7 @@ mod tests {
 
     const EXCUSED: &str = "leaders whose log no majority had space for";
 
-    /// A leader accepts so many puts while it is cut off, and is elected again. Then all disks are
+    /// A leader accepts `puts` puts while it is cut off, and is elected again. Then all disks are
     /// full, and the cluster has to recover.
     fn recover_with_uncommitted(puts: usize) -> Result<Tally, Violation> {
         let mut plan = Plan { nodes: 3, spares: 0, left_full: 3, ..Plan::draw(0) };

@@ -53,7 +53,7 @@
 //! | `operator`, `faults`, [`Mistake`] | membership changes, injected faults, and injected bugs |
 //! | `verdicts`, `ledger`, `recovery` | the checks |
 //!
-//! Throughout, a parameter `at` is the index of a node, which is its id minus one. `start` numbers
+//! Throughout, `node_index` (or `at`) is the index of a node: its id minus one. `start` numbers
 //! the incarnations of a node's process, and `number` is the index of a request.
 //!
 //! Not simulated: sockets, backups, the files of the audit log, and the threads themselves. The

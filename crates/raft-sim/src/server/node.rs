@@ -114,7 +114,8 @@ pub(super) struct Process {
     /// When it last ceased to lead, as a count of steps.
     pub(super) deposed_at: u64,
     pub(super) is_stopping: bool,
-    /// It has no state, and serves no client. Its applier has an empty store on another disk.
+    /// The process has no state, and serves no client. Its applier has an empty store on another
+    /// disk.
     pub(super) is_repairing: bool,
     pub(super) space: SpaceView,
     /// Whether the replica has last reported a full disk.
@@ -220,8 +221,8 @@ impl From<std::io::Error> for NodeFailure {
 }
 
 impl Node {
-    pub(super) fn new(plan: &Plan, at: usize) -> Self {
-        let id = NodeId::new(at as u64 + 1);
+    pub(super) fn new(plan: &Plan, node_index: usize) -> Self {
+        let id = NodeId::new(node_index as u64 + 1);
         // A disk that is limited by a quota does not say how much is free.
         let new_disk =
             if plan.seed.is_multiple_of(3) { SimDisk::counting } else { SimDisk::reporting };
@@ -235,9 +236,9 @@ impl Node {
             id,
             disk,
             process: None,
-            is_used: at < plan.nodes,
+            is_used: node_index < plan.nodes,
             starts: 0,
-            level: plan.levels.get(at).copied().unwrap_or(FEATURE_LEVEL),
+            level: plan.levels.get(node_index).copied().unwrap_or(FEATURE_LEVEL),
             is_catching_up: Arc::default(),
             slow_sync: None,
             is_bounded: false,

@@ -1,5 +1,5 @@
-//! The operator, who changes settings and members: new nodes join, take over the votes of others,
-//! and leave.
+//! The simulated operator, who changes settings and members: new nodes join, take over the votes of
+//! others, and leave.
 //!
 //! The operator requests one change after the other, and leaves their completion to the leaders.
 //! The member records in the ledger decide which nodes run.
@@ -30,9 +30,9 @@ impl World {
         let Some((leader, what)) = self.next_change() else { return Ok(()) };
         if let ClientRequest::AddMember { id, .. } = what {
             // The node starts before it is a member, as with `kv-server --join`.
-            let at = place(id);
-            self.nodes[at].is_used = true;
-            self.start(at)?;
+            let node_index = place(id);
+            self.nodes[node_index].is_used = true;
+            self.start(node_index)?;
         }
         self.request_from(leader, what, TIMEOUT).map(drop)
     }
@@ -78,14 +78,14 @@ impl World {
 
     /// Starts the nodes that were added, and kills those that have left.
     pub(super) fn follow_records(&mut self) -> Checked {
-        for at in 0..self.nodes.len() {
-            let id = self.nodes[at].id;
+        for node_index in 0..self.nodes.len() {
+            let id = self.nodes[node_index].id;
             let is_member = self.ledger.members(&self.plan).is_member(id);
             let record = self.ledger.member_records().0.get(&id.get());
             let is_wanted = record.is_some_and(|record| record.wanted != Wanted::Removed);
-            let is_new = record.is_none() && at >= self.plan.nodes;
+            let is_new = record.is_none() && node_index >= self.plan.nodes;
 
-            if self.nodes[at].is_used && !is_member && !is_wanted {
+            if self.nodes[node_index].is_used && !is_member && !is_wanted {
                 // A node that is not a member yet may still be added, until the faults end.
                 if !is_new || self.recovery.is_some() {
                     self.note(|| format!("{id} is no member: it ends"));
@@ -94,12 +94,12 @@ impl World {
                     } else {
                         "members removed"
                     });
-                    self.nodes[at].is_used = false;
-                    self.end(at, End::Kill)?;
+                    self.nodes[node_index].is_used = false;
+                    self.end(node_index, End::Kill)?;
                 }
-            } else if !self.nodes[at].is_used && is_wanted {
-                self.nodes[at].is_used = true;
-                self.start(at)?;
+            } else if !self.nodes[node_index].is_used && is_wanted {
+                self.nodes[node_index].is_used = true;
+                self.start(node_index)?;
             }
         }
         Ok(())

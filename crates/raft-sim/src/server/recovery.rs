@@ -64,8 +64,11 @@ enum ProbeRequest {
 
 impl Recovery {
     /// Whether this node's disk must stay full for now.
-    pub(super) fn leaves_full(&self, at: usize) -> bool {
-        matches!(&self.phase, Phase::Loaded(full) | Phase::LeftFull(full) if full.contains(&at))
+    pub(super) fn leaves_full(&self, node_index: usize) -> bool {
+        matches!(
+            &self.phase,
+            Phase::Loaded(full) | Phase::LeftFull(full) if full.contains(&node_index)
+        )
     }
 
     /// Whether the clients still send requests.
@@ -84,16 +87,17 @@ impl World {
 
         self.network.calm_down();
         self.network.lose_nothing();
-        for at in 0..self.nodes.len() {
-            self.upgrade(at)?;
-            self.nodes[at].slow_sync = None;
-            let free_bytes = if full.contains(&at) { Some(0) } else { self.draw_free_space() };
-            self.nodes[at].set_free_space(free_bytes);
+        for node_index in 0..self.nodes.len() {
+            self.upgrade(node_index)?;
+            self.nodes[node_index].slow_sync = None;
+            let free_bytes =
+                if full.contains(&node_index) { Some(0) } else { self.draw_free_space() };
+            self.nodes[node_index].set_free_space(free_bytes);
 
             // A node that is down may need disk space to start.
-            if self.nodes[at].process.is_none() {
-                self.nodes[at].set_free_space(None);
-                self.start(at)?;
+            if self.nodes[node_index].process.is_none() {
+                self.nodes[node_index].set_free_space(None);
+                self.start(node_index)?;
             }
         }
 
@@ -130,8 +134,10 @@ impl World {
                 self.send_probe(&mut recovery, request)?
             }
             Phase::Write => self.send_probe(&mut recovery, ProbeRequest::Write)?,
-            Phase::Read(at) if !self.nodes[*at].is_used => true,
-            Phase::Read(at) => self.send_probe(&mut recovery, ProbeRequest::Read(Some(*at)))?,
+            Phase::Read(node_index) if !self.nodes[*node_index].is_used => true,
+            Phase::Read(node_index) => {
+                self.send_probe(&mut recovery, ProbeRequest::Read(Some(*node_index)))?
+            }
             Phase::Quiet => self.is_quiet(),
         };
 
@@ -147,15 +153,17 @@ impl World {
                     } else {
                         "what can be done with full disks was done"
                     });
-                    for at in full {
+                    for node_index in full {
                         let free_bytes = self.draw_free_space();
-                        self.nodes[at].set_free_space(free_bytes);
+                        self.nodes[node_index].set_free_space(free_bytes);
                     }
                     recovery.since = self.now;
                     Phase::Write
                 }
                 Phase::Write => Phase::Read(0),
-                Phase::Read(at) if at + 1 < self.nodes.len() => Phase::Read(at + 1),
+                Phase::Read(node_index) if node_index + 1 < self.nodes.len() => {
+                    Phase::Read(node_index + 1)
+                }
                 Phase::Read(_) => Phase::Quiet,
                 Phase::Quiet => {
                     self.recovery = Some(recovery);

@@ -1,4 +1,4 @@
-//! The requests of the clients, and their encoding.
+//! The requests of the simulated clients, and their encoding.
 
 use kv_node::admission::{Admitted, Operation, admit};
 use kv_node::replica::Call;

@@ -1,4 +1,4 @@
-//! [`Schedule`]: what will happen, and when.
+//! [`Schedule`]: the future events of a simulation, in the order of their times.
 
 use raft_core::{Message, Time};
 
@@ -13,6 +13,7 @@ pub(super) enum ScheduledEvent {
     },
     /// A node takes its next step, unless the incarnation `start` has exited.
     Step {
+        /// The index of the node.
         at: usize,
         start: u64,
         step: Step,

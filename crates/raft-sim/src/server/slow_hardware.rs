@@ -1,4 +1,4 @@
-//! The last part of a run: the servers have to make progress on slow hardware.
+//! The last part of a simulation: the servers have to make progress on slow hardware.
 
 use std::time::Duration;
 

@@ -74,8 +74,12 @@ pub(super) struct Receipt {
 
 impl World {
     /// Starts a transfer. Returns the event for the sender's loop if that fails immediately.
-    pub(super) fn send_snapshot(&mut self, at: usize, request: &SendSnapshot) -> Option<Event> {
-        let process = self.nodes[at].process.as_ref()?;
+    pub(super) fn send_snapshot(
+        &mut self,
+        node_index: usize,
+        request: &SendSnapshot,
+    ) -> Option<Event> {
+        let process = self.nodes[node_index].process.as_ref()?;
         let to = index_of(request.to);
         let offered = process.applier.snapshot(request);
         let (Ok((offered, content)), Some(receiver)) = (offered, &self.nodes[to].process) else {
@@ -85,10 +89,15 @@ impl World {
         let message = request.message(offered.clone());
         let starts = (process.start, receiver.start);
         self.last_transfer += 1;
-        let from = at;
+        let from = node_index;
         let transfer = Transfer { from, to, starts, message, offered, content, has_begun: false };
         self.note(|| {
-            format!("node {} sends node {} a snapshot of {}", at + 1, to + 1, transfer.offered.at)
+            format!(
+                "node {} sends node {} a snapshot of {}",
+                node_index + 1,
+                to + 1,
+                transfer.offered.at
+            )
         });
 
         self.transfers.insert(self.last_transfer, transfer);
@@ -103,11 +112,11 @@ impl World {
     }
 
     /// Cancels the incomplete transfers of a node that has lost its leadership.
-    pub(super) fn cancel_snapshots(&mut self, at: usize) {
+    pub(super) fn cancel_snapshots(&mut self, node_index: usize) {
         let processes = || self.nodes.iter().filter_map(|node| node.process.as_ref());
         let is_complete =
             |number| processes().any(|process| process.snapshot_receiver.arrived() == Some(number));
-        let from_here = self.transfers.iter().filter(|(_, transfer)| transfer.from == at);
+        let from_here = self.transfers.iter().filter(|(_, transfer)| transfer.from == node_index);
         let partial = from_here.map(|(number, _)| *number).filter(|number| !is_complete(*number));
         self.abandon(partial.collect());
     }
@@ -192,10 +201,10 @@ impl World {
 
         process.snapshot_receiver.backoff.clear();
         process.snapshot_receiver.stage = Stage::Arrived { transfer: number, received };
-        let at = transfer.to;
+        let node_index = transfer.to;
         let message = transfer.message.clone();
         self.transfers.insert(number, transfer);
-        self.turn(at, vec![Event::SnapshotArrived(message)])
+        self.turn(node_index, vec![Event::SnapshotArrived(message)])
     }
 
     /// Handles an error of the receiver. Only a lack of disk space is legitimate.
@@ -205,31 +214,35 @@ impl World {
         transfer: &Transfer,
         error: &SnapshotError,
     ) -> Checked {
-        let at = transfer.to;
+        let node_index = transfer.to;
         let now = self.instant();
-        self.note(|| format!("node {} refuses a snapshot: {error}", at + 1));
-        if let Some(process) = &mut self.nodes[at].process {
+        self.note(|| format!("node {} refuses a snapshot: {error}", node_index + 1));
+        if let Some(process) = &mut self.nodes[node_index].process {
             process.snapshot_receiver.stage = Stage::Idle;
         }
-        remove_draft(&self.nodes[at].disk);
+        remove_draft(&self.nodes[node_index].disk);
 
         let SnapshotError::NoSpace { .. } = error else {
             let rule = "only room keeps a snapshot out";
             return Err(Violation { rule, detail: error.to_string() });
         };
         self.tally.reach("snapshots without room");
-        if let Some(process) = &mut self.nodes[at].process {
+        if let Some(process) = &mut self.nodes[node_index].process {
             process.snapshot_receiver.backoff.failed(now, "it is full".to_owned());
         }
         self.end_transfer(number, transfer, None);
-        self.turn(at, vec![Event::SnapshotHasNoRoom])
+        self.turn(node_index, vec![Event::SnapshotHasNoRoom])
     }
 
     /// Replaces the state of a node with the snapshot that has arrived.
-    pub(super) fn install(&mut self, at: usize, snapshot: &Snapshot) -> Result<Event, NodeFailure> {
+    pub(super) fn install(
+        &mut self,
+        node_index: usize,
+        snapshot: &Snapshot,
+    ) -> Result<Event, NodeFailure> {
         let plan = &self.plan;
-        let disk = self.nodes[at].disk.clone();
-        let Some(process) = self.nodes[at].process.as_mut() else {
+        let disk = self.nodes[node_index].disk.clone();
+        let Some(process) = self.nodes[node_index].process.as_mut() else {
             return Ok(Event::SnapshotInstalled(None));
         };
         let (number, received) = match std::mem::take(&mut process.snapshot_receiver.stage) {
@@ -243,7 +256,7 @@ impl World {
         };
 
         if process.is_repairing {
-            self.install_copy(at, received)?;
+            self.install_copy(node_index, received)?;
         } else if !plan.has(DriverMutation::InstallForgotten) {
             let is_unsynced = plan.has(DriverMutation::InstallUnsynced);
             if is_unsynced {
@@ -272,8 +285,8 @@ impl World {
     }
 
     /// Discards a complete snapshot that will not be installed.
-    pub(super) fn discard_snapshot(&mut self, at: usize) {
-        let process = self.nodes[at].process.as_ref();
+    pub(super) fn discard_snapshot(&mut self, node_index: usize) {
+        let process = self.nodes[node_index].process.as_ref();
         let Some(number) = process.and_then(|process| process.snapshot_receiver.arrived()) else {
             return;
         };
@@ -282,8 +295,9 @@ impl World {
     }
 
     /// Fails the transfers from and to a node whose process has exited.
-    pub(super) fn break_transfers(&mut self, at: usize) {
-        let broken = self.transfers.iter().filter(|(_, it)| it.from == at || it.to == at);
+    pub(super) fn break_transfers(&mut self, node_index: usize) {
+        let broken =
+            self.transfers.iter().filter(|(_, it)| it.from == node_index || it.to == node_index);
         self.abandon(broken.map(|(number, _)| *number).collect());
     }
 
@@ -332,22 +346,22 @@ impl World {
 
     fn is_connected(&self, transfer: &Transfer) -> bool {
         let Transfer { from, to, starts, .. } = *transfer;
-        let runs = |at: usize, start| self.nodes[at].runs(start);
+        let runs = |node_index: usize, start| self.nodes[node_index].runs(start);
         let carries = |link| self.network.delivers(link, self.now);
         runs(from, starts.0) && runs(to, starts.1) && carries((from, to)) && carries((to, from))
     }
 
     /// Kills a node that cannot continue with its state, and schedules its restart.
-    pub(super) fn give_up(&mut self, at: usize, failure: NodeFailure) -> Checked {
+    pub(super) fn give_up(&mut self, node_index: usize, failure: NodeFailure) -> Checked {
         let why = match failure {
             NodeFailure::System(why) => why,
-            NodeFailure::Damaged(error) => return self.store_failed(at, &error),
+            NodeFailure::Damaged(error) => return self.store_failed(node_index, &error),
             NodeFailure::Broken(violation) => return Err(violation),
         };
 
-        self.note(|| format!("node {} gives up: {why}", at + 1));
-        self.end(at, End::Kill)?;
-        self.schedule_start(at, Duration::from_secs(1));
+        self.note(|| format!("node {} gives up: {why}", node_index + 1));
+        self.end(node_index, End::Kill)?;
+        self.schedule_start(node_index, Duration::from_secs(1));
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! A rolling upgrade: some initial members begin with a release of a lower feature level, and are
-//! restarted with the current one, one after the other.
+//! A simulated rolling upgrade: some initial members begin with a release of a lower feature level,
+//! and are restarted with the current one, one after the other.
 //!
 //! The cluster's level must never be above that of a member, and must have risen in the end.
 
@@ -27,14 +27,14 @@ impl World {
     }
 
     /// Kills a node of a lower feature level. Its next start has the current level.
-    pub(super) fn upgrade(&mut self, at: usize) -> Checked {
-        if self.nodes[at].level == FEATURE_LEVEL {
+    pub(super) fn upgrade(&mut self, node_index: usize) -> Checked {
+        if self.nodes[node_index].level == FEATURE_LEVEL {
             return Ok(());
         }
 
-        self.note(|| format!("node {} is upgraded", at + 1));
-        self.nodes[at].level = FEATURE_LEVEL;
-        self.end(at, End::Kill)
+        self.note(|| format!("node {} is upgraded", node_index + 1));
+        self.nodes[node_index].level = FEATURE_LEVEL;
+        self.end(node_index, End::Kill)
     }
 
     /// Checks a rise of the level, if there was one since the last call.

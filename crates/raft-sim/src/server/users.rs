@@ -1,5 +1,5 @@
-//! The users: an administrator who adds them and keeps changing their rights, passwords and
-//! certificates, and their logins. `ledger::rights` judges what they are allowed.
+//! The simulated users: an administrator who adds them and keeps changing their rights, passwords
+//! and certificates, and their logins. `ledger::rights` judges what they are allowed.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(super) enum Credential {
     Password(Password),
     /// A login with a password, after this many changes of the users.
     Token(Password, u64),
-    /// It was issued after this many `revocations` of all certificates of its user.
+    /// The certificate was issued after this many `revocations` of all certificates of its user.
     Certificate {
         authority: u32,
         revocations: u32,
@@ -197,10 +197,10 @@ impl World {
     /// Returns `None` if the node is down, or too far behind to tell.
     pub(super) fn identify(
         &mut self,
-        at: usize,
+        node_index: usize,
         user: u8,
     ) -> Result<Option<(Caller, Sender)>, Violation> {
-        let Some(process) = self.nodes[at].serving() else { return Ok(None) };
+        let Some(process) = self.nodes[node_index].serving() else { return Ok(None) };
         let Users { rng, tokens, certificates, .. } = &mut self.users;
         if let Some(certificate) = &certificates[usize::from(user)]
             && rng.chance(400)
@@ -214,7 +214,8 @@ impl World {
             return Ok(Some((client(user, Principal::Anonymous), None)));
         };
         let sender = Some((user, token.credential));
-        let is_still_connected = token.node == at && self.nodes[at].runs(token.start);
+        let is_still_connected =
+            token.node == node_index && self.nodes[node_index].runs(token.start);
         if is_still_connected && rng.coin() {
             return Ok(Some((client(user, token.principal), sender)));
         }
@@ -231,14 +232,16 @@ impl World {
             let mut states = self.ledger.rights().since_revision(token.base);
             let is_void = may_have_expired
                 || states.any(|it| !it.is_enabled || !it.permits(sender, Needs::Login));
-            check(is_void, "a new token is accepted", || format!("not by node {}", at + 1))?;
+            check(is_void, "a new token is accepted", || {
+                format!("not by node {}", node_index + 1)
+            })?;
             self.tally.reach("tokens rejected");
             return Ok(Some((client(user, principal), None)));
         }
 
         let idle = self.now.since(token.used_at);
         check(idle <= ttl + rounding, "an unused token expires", || {
-            format!("node {} accepts one after {idle:?}", at + 1)
+            format!("node {} accepts one after {idle:?}", node_index + 1)
         })?;
         token.used_at = self.now;
         Ok(Some((client(user, principal), sender)))

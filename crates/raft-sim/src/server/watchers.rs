@@ -1,10 +1,12 @@
-//! Clients that watch keys through the real hub of a node. They stall, ask for progress, and resume
-//! on other nodes, which may be far behind.
+//! Simulated clients that watch keys through the real hub of a node. They stall, ask for progress,
+//! and resume on other nodes, which may be far behind.
 //!
 //! 1. A watch gets every event once, in order, after the confirmation of its creation.
 //! 2. The revision of a response never falls, and no event at or below it comes later.
 //! 3. A watch ends as compacted only if a revision that it needs is compacted.
 //! 4. A watch ends before the first event after its user has lost the right.
+//!
+//! The *ledger* is the reference model against which the simulation checks nodes and responses.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -42,6 +44,7 @@ pub(super) struct Watchers {
 #[derive(Debug)]
 struct Watcher {
     id: u64,
+    /// The index of the node.
     at: usize,
     start: u64,
     caller: Caller,
@@ -165,17 +168,19 @@ impl World {
 
         self.watchers.last_id += 1;
         let id = self.watchers.last_id;
-        let at = self.watchers.rng.place(self.nodes.len());
+        let node_index = self.watchers.rng.place(self.nodes.len());
         let user = self.users.any();
-        let Some((caller, sender)) = self.identify(at, user)? else { return Ok(()) };
-        self.note(|| format!("watch {id} asks node {} for {watch:?} as {sender:?}", at + 1));
+        let Some((caller, sender)) = self.identify(node_index, user)? else { return Ok(()) };
+        self.note(|| {
+            format!("watch {id} asks node {} for {watch:?} as {sender:?}", node_index + 1)
+        });
 
-        let start = self.nodes[at].starts;
+        let start = self.nodes[node_index].starts;
         let call = Rpc::Watch(watch.clone());
-        let base = self.revision_of(at);
+        let base = self.revision_of(node_index);
         self.watchers.all[slot] = Some(Watcher {
             id,
-            at,
+            at: node_index,
             start,
             caller,
             sender,
@@ -190,9 +195,13 @@ impl World {
     }
 
     fn call_hub(&mut self, slot: usize, call: Rpc<'_>) {
-        let Some(Watcher { id, at, caller, .. }) = self.watchers.all[slot] else { return };
-        let Some(process) = &self.nodes[at].process else { return };
-        let Ok(Admitted::Watch(call)) = self.admit(at, caller, RpcRequest::new(id, 0, call)) else {
+        let Some(Watcher { id, at: node_index, caller, .. }) = self.watchers.all[slot] else {
+            return;
+        };
+        let Some(process) = &self.nodes[node_index].process else { return };
+        let Ok(Admitted::Watch(call)) =
+            self.admit(node_index, caller, RpcRequest::new(id, 0, call))
+        else {
             // Admission has denied the call. The watcher draws a new watch in its next turn.
             self.watchers.all[slot] = None;
             return;

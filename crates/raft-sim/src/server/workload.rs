@@ -1,4 +1,4 @@
-//! The mixture of requests.
+//! The mixture of requests that the simulated clients send.
 
 use kv_proto::{Compact, Consistency, LeaseChange, LeaseId, Revision};
 

@@ -144,24 +144,24 @@ impl World {
 
     /// Handles the next event. Returns true if that is a probe which finds the cluster recovered.
     pub(super) fn handle_next_event(&mut self) -> Result<bool, Violation> {
-        let Some((at, event)) = self.schedule.pop() else {
+        let Some((node_index, event)) = self.schedule.pop() else {
             let detail = format!("after {} steps", self.steps);
             return Err(Violation { rule: "a cluster is never still for ever", detail });
         };
 
-        self.now = at;
+        self.now = node_index;
         self.steps += 1;
-        *lock(&self.clock.0) = at;
+        *lock(&self.clock.0) = node_index;
         if self.steps > MAX_STEPS {
-            let detail = format!("at {at:?}");
+            let detail = format!("at {node_index:?}");
             return Err(Violation { rule: "a run comes to its end", detail });
         }
 
         match event {
             ScheduledEvent::Arrival { message, sent } => self.deliver_message(message, sent)?,
-            ScheduledEvent::Step { at, start, step } => {
-                if self.nodes[at].runs(start) {
-                    self.step(at, step)?;
+            ScheduledEvent::Step { at: node_index, start, step } => {
+                if self.nodes[node_index].runs(start) {
+                    self.step(node_index, step)?;
                 }
             }
             ScheduledEvent::Ask(client) => self.ask(client)?,
@@ -213,57 +213,59 @@ impl World {
 
     /// Returns the node with the highest term among those that consider themselves the leader.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |at: &usize| {
-            let process = self.nodes[*at].process.as_ref();
+        let leads = |node_index: &usize| {
+            let process = self.nodes[*node_index].process.as_ref();
             process.filter(|process| process.leads).map(|it| it.replica.raft().term())
         };
-        (0..self.nodes.len()).filter(|at| leads(at).is_some()).max_by_key(leads)
+        (0..self.nodes.len()).filter(|node_index| leads(node_index).is_some()).max_by_key(leads)
     }
 
     /// Starts a node that is in use and down. A start that fails on a full disk is retried later.
-    pub(super) fn start(&mut self, at: usize) -> Checked {
-        if self.nodes[at].process.is_some() || !self.nodes[at].is_used {
+    pub(super) fn start(&mut self, node_index: usize) -> Checked {
+        if self.nodes[node_index].process.is_some() || !self.nodes[node_index].is_used {
             return Ok(());
         }
 
-        match self.nodes[at].start(&self.plan, &self.clock) {
+        match self.nodes[node_index].start(&self.plan, &self.clock) {
             Ok(()) => {}
-            Err(NodeFailure::System(why)) if self.nodes[at].is_bounded => {
+            Err(NodeFailure::System(why)) if self.nodes[node_index].is_bounded => {
                 self.tally.reach("starts without room");
-                self.note(|| format!("node {} does not start: {why}", at + 1));
+                self.note(|| format!("node {} does not start: {why}", node_index + 1));
                 if self.recovery.is_some() {
-                    self.nodes[at].set_free_space(None);
+                    self.nodes[node_index].set_free_space(None);
                 }
-                self.schedule_start(at, Duration::from_millis(500));
+                self.schedule_start(node_index, Duration::from_millis(500));
                 return Ok(());
             }
             Err(NodeFailure::System(detail)) => {
                 let rule = "a node starts where there is room";
                 return Err(Violation { rule, detail });
             }
-            Err(NodeFailure::Damaged(error)) => return self.give_up(at, broken(error.to_string())),
+            Err(NodeFailure::Damaged(error)) => {
+                return self.give_up(node_index, broken(error.to_string()));
+            }
             Err(NodeFailure::Broken(violation)) => return Err(violation),
         }
 
-        self.note(|| format!("node {} starts", at + 1));
-        let Some(process) = &self.nodes[at].process else { return Ok(()) };
+        self.note(|| format!("node {} starts", node_index + 1));
+        let Some(process) = &self.nodes[node_index].process else { return Ok(()) };
         if process.replica.raft().status().recovering {
             self.tally.reach("starts with a repaired log");
         }
-        self.ledger.check_digest(at, process.applier.store().digest())?;
+        self.ledger.check_digest(node_index, process.applier.store().digest())?;
 
-        self.schedule_check(at);
+        self.schedule_check(node_index);
         // The notice of the settings is always queued, so the event loop gets its first turn.
-        self.dispatch_queued(at, Vec::new())?;
-        self.connect(at)
+        self.dispatch_queued(node_index, Vec::new())?;
+        self.connect(node_index)
     }
 
     /// Connects a node that has just started with all running nodes, in both directions.
-    fn connect(&mut self, at: usize) -> Checked {
-        let running = |node: &usize| *node != at && self.nodes[*node].process.is_some();
+    fn connect(&mut self, node_index: usize) -> Checked {
+        let running = |node: &usize| *node != node_index && self.nodes[*node].process.is_some();
         let others: Vec<usize> = (0..self.nodes.len()).filter(running).collect();
         for other in others {
-            for (node, peer) in [(at, other), (other, at)] {
+            for (node, peer) in [(node_index, other), (other, node_index)] {
                 let Node { id: peer, level: feature_level, .. } = self.nodes[peer];
                 let client_address = Some(client_address(peer));
                 let introduced = Event::Introduced { peer, feature_level };
@@ -274,21 +276,22 @@ impl World {
     }
 
     /// Terminates a node's process, along with its snapshot transfers and pending requests.
-    pub(super) fn end(&mut self, at: usize, end: End) -> Checked {
-        let Some(start) = self.nodes[at].process.as_ref().map(|process| process.start) else {
+    pub(super) fn end(&mut self, node_index: usize, end: End) -> Checked {
+        let Some(start) = self.nodes[node_index].process.as_ref().map(|process| process.start)
+        else {
             return Ok(());
         };
 
-        self.note(|| format!("the process of node {} ends: {end:?}", at + 1));
-        self.count_reads(at);
-        self.break_transfers(at);
-        self.nodes[at].end(end, &mut self.rng);
-        self.forget_requests(at, start)?;
+        self.note(|| format!("the process of node {} ends: {end:?}", node_index + 1));
+        self.count_reads(node_index);
+        self.break_transfers(node_index);
+        self.nodes[node_index].end(end, &mut self.rng);
+        self.forget_requests(node_index, start)?;
 
         // Only some of the nodes notice the exit immediately.
-        let gone = self.nodes[at].id;
+        let gone = self.nodes[node_index].id;
         for other in 0..self.nodes.len() {
-            if other != at && self.rng.coin() {
+            if other != node_index && self.rng.coin() {
                 self.suspect(other, gone);
                 self.turn(other, vec![Event::Unreachable(gone)])?;
             }
@@ -297,9 +300,11 @@ impl World {
     }
 
     /// Tells a node that the host of `peer` refuses connections.
-    fn suspect(&mut self, at: usize, peer: NodeId) {
+    fn suspect(&mut self, node_index: usize, peer: NodeId) {
         let now = self.now;
-        let Some(process) = self.process(at).filter(|it| it.pause.is_none()) else { return };
+        let Some(process) = self.process(node_index).filter(|it| it.pause.is_none()) else {
+            return;
+        };
         let deadline = process.replica.deadline();
         process.replica.suspect(now, peer);
         if process.replica.deadline() < deadline {
@@ -308,8 +313,8 @@ impl World {
     }
 
     /// Adds the read counters of a process to the tally. Call this once, when the process ends.
-    fn count_reads(&mut self, at: usize) {
-        let Some(process) = &self.nodes[at].process else { return };
+    fn count_reads(&mut self, node_index: usize) {
+        let Some(process) = &self.nodes[node_index].process else { return };
         let counts = process.applier.read_counts();
         for (what, count) in [
             ("reads that waited for memory", counts.waited_for_memory),
@@ -321,10 +326,12 @@ impl World {
     }
 
     /// Shuts a server down gracefully, and schedules its restart.
-    pub(super) fn ask_to_stop(&mut self, at: usize, lasts: Duration) -> Checked {
-        let Some(process) = self.process(at).filter(|it| it.pause.is_none()) else { return Ok(()) };
+    pub(super) fn ask_to_stop(&mut self, node_index: usize, lasts: Duration) -> Checked {
+        let Some(process) = self.process(node_index).filter(|it| it.pause.is_none()) else {
+            return Ok(());
+        };
         process.is_stopping = true;
-        self.schedule_start(at, Duration::from_secs(3) + lasts);
-        self.turn(at, vec![Event::Stop])
+        self.schedule_start(node_index, Duration::from_secs(3) + lasts);
+        self.turn(node_index, vec![Event::Stop])
     }
 }

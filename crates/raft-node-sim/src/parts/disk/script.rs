@@ -17,13 +17,13 @@ use super::{DiskState, File, Report, SECTOR_BYTES, SimDisk, set_name};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WhenFull {
-    /// It fails without effect if the file would grow. Every file takes at least one sector.
+    /// The write fails without effect if the file would grow. Every file takes at least one sector.
     #[default]
     Fails,
     /// Likewise, but overwriting also needs space until it is done. The sectors that fit are
     /// written.
     CopiesOnWrite,
-    /// It fails if the file grows, and takes effect all the same. Empty files take no space.
+    /// The write fails if the file grows, and takes effect all the same. Empty files take no space.
     WritesAnyway,
 }
 

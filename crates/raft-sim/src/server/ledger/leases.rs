@@ -1,4 +1,4 @@
-//! The rules of time and leases.
+//! The reference model's rules of time and leases.
 //!
 //! 1. The clock of the store never falls, and never runs ahead of real time.
 //! 2. No lease expires before its TTL has passed since its last renewal was sent.
