@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Returns plain text unchanged, and anything else in double quotes as the prompt reads it: on one
-/// line, and without control characters.
+/// Returns plain text unchanged, and anything else in double quotes as the interactive prompt reads
+/// it: on one line, and without control characters.
 pub(crate) fn shown(word: &[u8]) -> Cow<'_, [u8]> {
     let is_plain = |text: &str| !text.starts_with('"') && !text.contains(is_control);
     if str::from_utf8(word).is_ok_and(is_plain) {

@@ -96,6 +96,7 @@ impl Client {
     }
 }
 
+/// Extracts the reply to an [`AuthCall`]. Returns `None` for any other kind of reply.
 pub(crate) fn auth(reply: RpcReply) -> Option<AuthReply> {
     let RpcReply::Admin(reply) = reply else { return None };
     if let AdminReply::Auth(reply) = *reply { Some(reply) } else { None }

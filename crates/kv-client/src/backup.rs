@@ -1,4 +1,6 @@
 //! Online backups: the whole store, fetched from one node in chunks.
+//!
+//! A snapshot consists of numbered *pieces*, each with its own checksum.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Queries to a particular node, and the status of all nodes, including unreachable ones.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::collections::BTreeMap;
 use std::thread;

@@ -5,6 +5,8 @@
 //! 2. Any error from [`Connection::next_response`] except a timeout closes the connection.
 //! 3. A [non-blocking](Connection::set_nonblocking) connection, which lets one thread poll many,
 //!    supports only [`Connection::try_flush`] and [`Connection::try_next_response`] for I/O.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::fmt::Display;
 use std::io::{self, Read};

@@ -1,4 +1,6 @@
 //! The certificates of a cluster that issues its own, as `kv-server --secure` does.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 use kv_proto::auth::{AuthCall, AuthCommand, AuthReply, Secret};
 use kv_proto::certificates::CertificateList;

@@ -2,6 +2,8 @@
 //!
 //! This is the one implementation of a call. A `Client` blocks on a session that it keeps, and a
 //! `Kv` or an `AsyncKv` creates one for each call. Dropping one of its futures cancels the call.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -71,7 +73,7 @@ enum Ending {
 /// How an attempt is meant to reach the leader.
 #[derive(Debug)]
 enum Route {
-    /// It goes to the current endpoint, whichever node that is.
+    /// The request goes to the current endpoint, whichever node that is.
     Direct,
     /// The current endpoint should be this leader, says the follower at `from`.
     Redirected { leader: u64, from: String },

@@ -1,5 +1,9 @@
 //! [`Watches`]: keeps all watches of a client on one link to a healthy node.
 //!
+//! A [`Link`] is a connection that calls and watches share. It cannot wait for a slow reader, so a
+//! watch with too many unread events is *paused*: cancelled at the node, and created again when the
+//! reader has caught up.
+//!
 //! The link's thread puts events into the [`Subscription`]s and wakes their readers. While there
 //! are watches, one background task supervises the node, and moves them all to another one if:
 //!
@@ -56,13 +60,13 @@ pub(crate) struct Watches {
 
 #[derive(Debug, Default)]
 struct WatchTable {
-    /// Every watch, by a key that stays the same when the watch moves to another node.
+    /// Every watch, by a handle that stays the same when the watch moves to another node.
     all: HashMap<u64, Subscription>,
     /// The number of watches that have not ended.
     active: usize,
-    /// The keys in `all`, by request ID. No ID is used twice, so late responses find nothing.
+    /// The handles, by request ID. No ID is used twice, so late responses find nothing.
     by_request: HashMap<u64, u64>,
-    /// The counter for both keys and request IDs.
+    /// The counter for both handles and request IDs.
     last_id: u64,
     link: Option<Arc<Link>>,
     is_supervised: bool,
@@ -96,25 +100,25 @@ impl Watches {
         Arc::new(Self { shared, state: Mutex::default(), changed: event_listener::Event::new() })
     }
 
-    /// Starts a watch. Returns its key, which the caller must [`remove`](Self::remove). An invalid
-    /// watch is not sent, and only yields its error.
+    /// Starts a watch. Returns its handle, which the caller must [`remove`](Self::remove). An
+    /// invalid watch is not sent, and only yields its error.
     pub(crate) fn add(self: &Arc<Self>, watch: Watch, from: Revision, error: Option<Error>) -> u64 {
         let mut state = locked(&self.state);
         state.last_id += 1;
-        let key = state.last_id;
-        state.all.insert(key, Subscription::new(watch, from));
+        let handle = state.last_id;
+        state.all.insert(handle, Subscription::new(watch, from));
         state.active += 1;
 
         if let Some(error) = error {
-            state.end(key, error);
+            state.end(handle, error);
         }
-        state.create(key);
+        state.create(handle);
 
         if !mem::replace(&mut state.is_supervised, true) {
             let watches = Arc::clone(self);
             background::spawn(async move { watches.unused().or(watches.supervise()).await });
         }
-        key
+        handle
     }
 
     /// Returns the number of watches that have not ended.
@@ -122,10 +126,10 @@ impl Watches {
         locked(&self.state).active
     }
 
-    pub(crate) fn remove(&self, key: u64) {
+    pub(crate) fn remove(&self, handle: u64) {
         let mut state = locked(&self.state);
-        state.cancel(key);
-        let removed = state.all.remove(&key);
+        state.cancel(handle);
+        let removed = state.all.remove(&handle);
         if removed.as_ref().is_some_and(|watch| watch.end.is_none()) {
             state.active -= 1;
         }
@@ -138,13 +142,13 @@ impl Watches {
     }
 
     /// Takes the next event of a watch. After the last one, it returns the reason for the end.
-    pub(crate) fn poll(&self, key: u64, context: &Context<'_>) -> Poll<Result<Event, Error>> {
+    pub(crate) fn poll(&self, handle: u64, context: &Context<'_>) -> Poll<Result<Event, Error>> {
         let mut state = locked(&self.state);
-        let Some(watch) = state.all.get_mut(&key) else { return Poll::Pending };
+        let Some(watch) = state.all.get_mut(&handle) else { return Poll::Pending };
 
         if let Some(event) = watch.pop() {
             // Taking the event may have ended a pause.
-            state.create(key);
+            state.create(handle);
             return Poll::Ready(Ok(event));
         }
         if let Some(error) = &watch.end {
@@ -158,15 +162,15 @@ impl Watches {
         Poll::Pending
     }
 
-    pub(crate) fn next_revision(&self, key: u64) -> Revision {
-        locked(&self.state).all.get(&key).map_or(Revision::ZERO, Subscription::next_revision)
+    pub(crate) fn next_revision(&self, handle: u64) -> Revision {
+        locked(&self.state).all.get(&handle).map_or(Revision::ZERO, Subscription::next_revision)
     }
 
     /// Asks the node how far it has reported, unless there are events to read. The response wakes
     /// the reader.
-    pub(crate) fn ask_for_progress(&self, key: u64) {
+    pub(crate) fn ask_for_progress(&self, handle: u64) {
         let WatchTable { all, link, .. } = &mut *locked(&self.state);
-        let Some(watch) = all.get_mut(&key).filter(|watch| !watch.has_events()) else { return };
+        let Some(watch) = all.get_mut(&handle).filter(|watch| !watch.has_events()) else { return };
 
         watch.wants_progress = true;
         if let Some((link, id)) = link.as_ref().zip(watch.request) {
@@ -202,11 +206,13 @@ impl Watches {
         let mut rejections = 0;
 
         loop {
-            let limit = self.shared.connector.config.timeout / ATTEMPT_PARTS;
-            let limit = limit.max(self.shared.patience()).clamp(PING_INTERVAL, CHECK_INTERVAL);
-            let link = self.shared.link(endpoints.current(), limit);
+            // How long the node may be silent before the watches leave it.
+            let silence_limit = self.shared.connector.config.timeout / ATTEMPT_PARTS;
+            let silence_limit =
+                silence_limit.max(self.shared.patience()).clamp(PING_INTERVAL, CHECK_INTERVAL);
+            let link = self.shared.link(endpoints.current(), silence_limit);
             let newer = async { Departure::NewerLeader(self.shared.newer_leader(&link).await) };
-            let departure = self.stay_at(&link, limit).or(newer).await;
+            let departure = self.stay_at(&link, silence_limit).or(newer).await;
             let address = link.address().to_owned();
             drop(link);
 
@@ -239,9 +245,9 @@ impl Watches {
     }
 
     /// Creates the watches at a node, and waits for a reason to leave it.
-    async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, limit: Duration) -> Departure {
+    async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, silence_limit: Duration) -> Departure {
         // The link's own timeout may be that of a far more patient call.
-        let limit_to_connect = self.shared.connect_timeout(limit);
+        let limit_to_connect = self.shared.connect_timeout(silence_limit);
         let version = match link.ready(SilenceLimits::both(limit_to_connect)).await {
             Ok(welcome) => welcome.version,
             Err(error) => return error.into(),
@@ -265,8 +271,11 @@ impl Watches {
         };
         let closed = async { link.closed().await.to_string() };
         let silent = async {
-            while !link.silence(SilenceLimits::both(limit), &Deadline::after(Duration::MAX)).await {
-            }
+            // `silence` returns false if its deadline passes first. Watches have no deadline.
+            while !link
+                .silence(SilenceLimits::both(silence_limit), &Deadline::after(Duration::MAX))
+                .await
+            {}
             ConnectionError::TimedOut.to_string()
         };
         let pings = async {
@@ -305,8 +314,9 @@ impl Watches {
 
     fn end_all(&self, error: &Error) {
         let mut state = locked(&self.state);
-        let keys: Vec<_> = state.all.keys().copied().collect();
-        let wakers: Vec<_> = keys.iter().filter_map(|key| state.end(*key, error.clone())).collect();
+        let handles: Vec<_> = state.all.keys().copied().collect();
+        let wakers: Vec<_> =
+            handles.iter().filter_map(|handle| state.end(*handle, error.clone())).collect();
         drop(state);
 
         self.changed.notify(usize::MAX);
@@ -317,18 +327,18 @@ impl Watches {
 impl Listener for Watches {
     fn receive(&self, response: RpcResponse) {
         let mut state = locked(&self.state);
-        let Some(&key) = response.id().and_then(|id| state.by_request.get(&id)) else { return };
+        let Some(&handle) = response.id().and_then(|id| state.by_request.get(&id)) else { return };
 
         let waker = match response.into_result() {
-            Ok((header, RpcReply::Watch(reply))) => state.receive(key, header.revision, reply),
+            Ok((header, RpcReply::Watch(reply))) => state.receive(handle, header.revision, reply),
             Ok(_) => None,
-            Err(_) if state.all.get(&key).is_some_and(|watch| watch.is_cancelling) => {
-                state.restart(key)
+            Err(_) if state.all.get(&handle).is_some_and(|watch| watch.is_cancelling) => {
+                state.restart(handle)
             }
             Err(error) => {
                 let has_credentials = self.shared.connector.config.credentials.is_some();
                 let login = if has_credentials { Login::Possible } else { Login::Impossible };
-                state.fail(key, error, login)
+                state.fail(handle, error, login)
             }
         };
 
@@ -347,15 +357,15 @@ impl Listener for Watches {
 impl WatchTable {
     fn attach(&mut self, link: &Arc<Link>) {
         self.link = Some(Arc::clone(link));
-        for key in self.all.keys().copied().collect::<Vec<_>>() {
-            self.create(key);
+        for handle in self.all.keys().copied().collect::<Vec<_>>() {
+            self.create(handle);
         }
     }
 
     /// Leaves the link, which calls may go on using. Returns whether its node had accepted a watch.
     fn detach(&mut self) -> bool {
-        for key in self.by_request.values().copied().collect::<Vec<_>>() {
-            self.cancel(key);
+        for handle in self.by_request.values().copied().collect::<Vec<_>>() {
+            self.cancel(handle);
         }
 
         self.link = None;
@@ -364,8 +374,8 @@ impl WatchTable {
     }
 
     /// Creates a watch at the node, unless it exists there, is paused, or has ended.
-    fn create(&mut self, key: u64) {
-        let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&key)) else { return };
+    fn create(&mut self, handle: u64) {
+        let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&handle)) else { return };
         let Some(request) = watch.resume() else { return };
 
         self.last_id += 1;
@@ -377,17 +387,17 @@ impl WatchTable {
         }
 
         watch.request = Some(id);
-        self.by_request.insert(id, key);
+        self.by_request.insert(id, handle);
     }
 
     /// Cancels a watch at the node, and ignores its further responses.
-    fn cancel(&mut self, key: u64) {
-        self.request_cancellation(key);
-        self.forget(key);
+    fn cancel(&mut self, handle: u64) {
+        self.request_cancellation(handle);
+        self.forget(handle);
     }
 
-    fn request_cancellation(&mut self, key: u64) {
-        let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&key)) else { return };
+    fn request_cancellation(&mut self, handle: u64) {
+        let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&handle)) else { return };
         if let Some(id) = watch.request
             && !mem::replace(&mut watch.is_cancelling, true)
         {
@@ -396,8 +406,8 @@ impl WatchTable {
     }
 
     /// Ignores all further responses to the watch's current request.
-    fn forget(&mut self, key: u64) {
-        let Some(watch) = self.all.get_mut(&key) else { return };
+    fn forget(&mut self, handle: u64) {
+        let Some(watch) = self.all.get_mut(&handle) else { return };
         watch.is_cancelling = false;
         if let Some(id) = watch.request.take() {
             self.by_request.remove(&id);
@@ -405,30 +415,31 @@ impl WatchTable {
     }
 
     /// Creates a watch again whose request has ended, unless it is still paused.
-    fn restart(&mut self, key: u64) -> Option<Waker> {
-        self.forget(key);
-        self.create(key);
+    fn restart(&mut self, handle: u64) -> Option<Waker> {
+        self.forget(handle);
+        self.create(handle);
         None
     }
 
-    fn receive(&mut self, key: u64, revision: Revision, reply: WatchReply) -> Option<Waker> {
-        let watch = self.all.get_mut(&key)?;
+    fn receive(&mut self, handle: u64, revision: Revision, reply: WatchReply) -> Option<Waker> {
+        let watch = self.all.get_mut(&handle)?;
         match reply {
             WatchReply::Events { events, continues } => {
                 self.has_accepted = true;
                 self.has_advanced = true;
 
                 let waker = watch.waker.take();
-                let has_all = watch.receive(events);
-                if has_all && !continues {
+                let took_all_events = watch.receive(events);
+                if took_all_events && !continues {
                     watch.complete(revision);
                 }
 
                 if watch.is_paused {
-                    self.request_cancellation(key);
+                    self.request_cancellation(handle);
                 }
-                if !has_all {
-                    self.forget(key);
+                if !took_all_events {
+                    // The full watch has dropped events, so later responses would leave a gap.
+                    self.forget(handle);
                 }
                 waker
             }
@@ -438,16 +449,16 @@ impl WatchTable {
                 if mem::take(&mut watch.wants_progress) { watch.waker.take() } else { None }
             }
             // This usually confirms the cancellation. Any other cause recurs with the next request.
-            WatchReply::Ended(_) if watch.is_cancelling => self.restart(key),
+            WatchReply::Ended(_) if watch.is_cancelling => self.restart(handle),
             WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
                 let error = watch.compacted(compacted);
-                self.end(key, error)
+                self.end(handle, error)
             }
             // The user of a certificate also gets a new identity with a new connection.
             WatchReply::Ended(WatchEnd::Failed(error)) => {
-                self.fail(key, error.into(), Login::Possible)
+                self.fail(handle, error.into(), Login::Possible)
             }
-            WatchReply::Ended(_) => self.fail(key, RpcError::ShuttingDown, Login::Possible),
+            WatchReply::Ended(_) => self.fail(handle, RpcError::ShuttingDown, Login::Possible),
             // `Created`, and what later versions add.
             _ => {
                 self.has_accepted = true;
@@ -457,16 +468,16 @@ impl WatchTable {
     }
 
     /// Ends a watch, unless another connection may serve it.
-    fn fail(&mut self, key: u64, error: RpcError, login: Login) -> Option<Waker> {
+    fn fail(&mut self, handle: u64, error: RpcError, login: Login) -> Option<Waker> {
         if error.is_temporary() || (error.needs_login() && login == Login::Possible) {
             self.link_error = Some(error);
             return None;
         }
-        self.end(key, error.into())
+        self.end(handle, error.into())
     }
 
-    fn end(&mut self, key: u64, error: Error) -> Option<Waker> {
-        let watch = self.all.get_mut(&key).filter(|watch| watch.end.is_none())?;
+    fn end(&mut self, handle: u64, error: Error) -> Option<Waker> {
+        let watch = self.all.get_mut(&handle).filter(|watch| watch.end.is_none())?;
         watch.end = Some(error);
         self.active -= 1;
 

@@ -1,6 +1,6 @@
 //! [`Graphs`]: the last hour of a node's requests and size, for the graphs of the cluster page.
 //!
-//! A point describes only its own node, and only a time in which that was running. So the page
+//! A point describes only its own node, and only a time in which the node was running. So the page
 //! draws a line for each node: a sum would drop when one of them restarts and forgets its points.
 
 use std::collections::VecDeque;
@@ -49,9 +49,9 @@ impl Graphs {
         }
 
         let totals = totals();
-        let at = step(now) * STEP_MILLIS;
+        let end_millis = step(now) * STEP_MILLIS;
         // The clock may have been set back.
-        self.points.retain(|(other, _)| *other < at);
+        self.points.retain(|(other, _)| *other < end_millis);
 
         // A pause of the process leaves a gap, because one point would average over the pause.
         if let Some((then, before)) = self.last.take()
@@ -61,7 +61,8 @@ impl Graphs {
             if self.points.len() == MAX_POINTS {
                 self.points.pop_front();
             }
-            self.points.push_back((at, point(at, seconds, &before, &totals).to_string()));
+            self.points
+                .push_back((end_millis, point(end_millis, seconds, &before, &totals).to_string()));
         }
 
         self.last = Some((now, totals));
@@ -75,7 +76,7 @@ impl Graphs {
 
 /// Returns the time, and the values in the order of `GRAPHS` in `web/graphs.js`.
 #[expect(clippy::cast_precision_loss, reason = "a graph shows a few digits")]
-fn point(at: u64, seconds: f64, before: &Totals, now: &Totals) -> Value {
+fn point(end_millis: u64, seconds: f64, before: &Totals, now: &Totals) -> Value {
     let rounded = |value: f64| (value * 100.0).round() / 100.0;
     let rate = |count: u64| rounded(count as f64 / seconds);
 
@@ -84,7 +85,7 @@ fn point(at: u64, seconds: f64, before: &Totals, now: &Totals) -> Value {
     let count = |buckets: &Buckets| buckets.iter().map(|(_, count)| count).sum();
 
     json!([
-        at,
+        end_millis,
         rate(count(&writes)),
         rate(count(&reads)),
         rate(now.failures.saturating_sub(before.failures)),

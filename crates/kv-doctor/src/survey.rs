@@ -2,6 +2,8 @@
 //!
 //! The status of a cluster has one row for each id, so it hides a second cluster with the same ids.
 //! The survey asks every endpoint by itself.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::collections::{BTreeMap, BTreeSet};
 

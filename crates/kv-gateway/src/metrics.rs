@@ -48,6 +48,8 @@ fn text_of(numbers: impl Collector) -> String {
 }
 
 /// Returns the samples that have the project's own names, without the gateway's traffic.
+///
+/// The server sends them to a client that requests its metrics over the native protocol.
 pub fn own_metrics(report: Report, started_at: SystemTime) -> String {
     static NO_TRAFFIC: LazyLock<Arc<Meters>> = LazyLock::new(|| Arc::new(Meters::new()));
     let page = encode(report, Process::now(started_at), Arc::clone(&NO_TRAFFIC));
@@ -194,6 +196,7 @@ impl Page<'_> {
         )
     }
 
+    /// Writes the IDs and addresses of nodes that belong to a separately created cluster.
     fn foreign_nodes(&mut self, nodes: &[(u64, String)]) -> fmt::Result {
         // A stranger has chosen the address, and must not break the page with it.
         let is_plain = |it: char| it.is_ascii_alphanumeric() || ".:-_[]%".contains(it);
@@ -206,7 +209,7 @@ impl Page<'_> {
         self.labelled(Gauge, "kv_foreign_node", help, values)
     }
 
-    fn peers(&mut self, own: u64, peers: &[PeerReport], refused: u64) -> fmt::Result {
+    fn peers(&mut self, own_id: u64, peers: &[PeerReport], refused: u64) -> fmt::Result {
         let lags = peers.iter().filter_map(|peer| Some((labels("peer", peer), peer.lag_entries?)));
         self.labelled(
             Gauge,
@@ -222,14 +225,14 @@ impl Page<'_> {
             "Whether the node can send to the peer",
             peers.iter().map(|peer| (labels("peer", peer), connected(peer))),
         )?;
-        let own = format!("{own:x}");
-        let both =
-            |peer: &PeerReport| [("Local", own.clone()), ("Remote", format!("{:x}", peer.id))];
+        let own_id = format!("{own_id:x}");
+        let etcd_labels =
+            |peer: &PeerReport| [("Local", own_id.clone()), ("Remote", format!("{:x}", peer.id))];
         self.labelled(
             Gauge,
             "etcd_network_active_peers",
             "Whether the node can send to the peer",
-            peers.iter().map(|peer| (both(peer), connected(peer))),
+            peers.iter().map(|peer| (etcd_labels(peer), connected(peer))),
         )?;
 
         self.peer_counters(
@@ -396,8 +399,8 @@ impl Page<'_> {
         self.labelled(Counter, "grpc_server_started", "Calls of etcd's API that began", started)?;
 
         let handled = meters.methods.iter().flat_map(|method| {
-            // A rate misses the first errors unless their series exists before. Methods that no
-            // client uses would add 900 series that way.
+            // Prometheus' `rate` misses the first errors unless their series already exists. But
+            // unused methods would add 900 series that way, so they get only the first code, `OK`.
             let codes = if method.started.get() > 0 { CODE_NAMES.len() } else { 1 };
             CODE_NAMES.iter().zip(&method.handled).take(codes).map(|(code, count)| {
                 let code = ("grpc_code", (*code).to_owned());

@@ -41,7 +41,7 @@ pub struct Report {
     pub ports: Vec<PortReport>,
     /// If the cluster issues certificates: when its CA expires, in seconds since 1970.
     pub authority_expires_at: Option<u64>,
-    /// The same for the next certificate of a user that has not been renewed.
+    /// When the next unrenewed user certificate expires, in Unix seconds.
     pub user_certificate_expires_at: Option<u64>,
     /// `None` if the cluster has no continuous backup.
     pub backup: Option<BackupHealth>,
@@ -60,10 +60,10 @@ impl Report {
 pub struct PortReport {
     /// `client` or `raft`.
     pub name: &'static str,
-    /// It listens beyond loopback, and does not require TLS with a certificate from an authority,
-    /// or admits anyone.
+    /// The port listens beyond loopback, and does not require TLS with a certificate from an
+    /// authority, or admits anyone.
     pub is_unprotected: bool,
-    /// It listens beyond loopback, and admits anyone unless authentication is enabled.
+    /// The port listens beyond loopback, and admits anyone unless authentication is enabled.
     pub relies_on_login: bool,
     /// The port listens on loopback only because a host name resolves to loopback.
     pub has_loopback_name: bool,

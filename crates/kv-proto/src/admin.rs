@@ -1,4 +1,6 @@
 //! Administrative requests, which concern the cluster rather than its keys.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,8 @@
 //! Its layout is the same in every protocol version, so that peers without a common version can
 //! still report the mismatch. Only a welcome may have trailing, version-specific fields. A node
 //! that has not started adds a frame to its rejection: see [`ServerHello::write_waiting`].
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use serde::{Deserialize, Serialize};
 use wire::codec;

@@ -82,11 +82,11 @@ impl MemberRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Wanted {
-    /// It keeps the role that it had at bootstrap.
+    /// The node keeps the role that it had at bootstrap.
     Unchanged,
-    /// It has, or will get, the role that it was added with.
+    /// The node has, or will get, the role that it was added with.
     Member(NewMember),
-    /// It is no longer a member.
+    /// The node is no longer a member.
     Removed,
 }
 

@@ -92,7 +92,8 @@ impl Embedded {
     ///
     /// # Errors
     ///
-    /// Also fails if the directory is in use, is damaged, or belongs to a cluster of several nodes.
+    /// Fails like [`temporary`](Self::temporary), and if the directory is in use, is damaged, or
+    /// belongs to a cluster of several nodes.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, EmbeddedError> {
         Self::start(dir.as_ref(), Storage::Persistent)
     }
@@ -257,7 +258,11 @@ fn is_port_taken(error: &StartError) -> bool {
 /// Returns whether the node leads, and has enabled the features that new clusters begin without.
 fn is_ready(address: SocketAddr, deadline: &Deadline) -> Result<bool, ConnectionError> {
     let mut connection = Connection::open(&address.to_string(), deadline)?;
+
+    // A linearizable read of any key succeeds only once there is a leader.
     connection.call(Rpc::Range(Range::key(*b"\0")), deadline)?;
+
+    // The store reports its time only once its feature level supports write IDs.
     Ok(matches!(connection.call(Rpc::Time, deadline)?.reply, RpcReply::Time(Some(_))))
 }
 

@@ -18,8 +18,16 @@
 //!
 //! Keys are in memory and take about a hundred bytes each besides their own. Values are on disk;
 //! the latest and the most read ones are in memory as well. A thread writes the files in the
-//! background: the log is durable already, and its end is applied again after a restart. So
+//! background: the Raft log is durable already, and its end is applied again after a restart. So
 //! applying waits for the disk only when unwritten changes would take too much memory.
+//!
+//! The modules share these terms:
+//!
+//! * A *record* is one put or deletion of a key in the value log. `seq` is its sequence number in
+//!   that log, and `sub` is its index among the changes of its revision.
+//! * A *link* leads from a record to the previous record of the same key.
+//! * The *timed tables* are the clock, the leases and the outcomes of writes. The *journal* stores
+//!   their changes on disk.
 //!
 //! Where to read:
 //!
@@ -44,8 +52,8 @@
 //! # Invariants
 //!
 //! 1. Every command that changes something raises the revision by one, and nothing else raises it.
-//!    The exception is a restored cluster, which starts above all revisions that the original can
-//!    have had.
+//!    The exceptions are an import, which adopts the revisions of another store, and a restored
+//!    cluster, which starts above all revisions that the original can have had.
 //! 2. A command that fails changes only the applied index and the digest.
 //! 3. The versions of a key have strictly ascending revisions, and the first is a put.
 //! 4. A read at a revision that is not compacted returns what a read returned when that revision

@@ -4,6 +4,8 @@
 //! later entries depend on those keys: a write is denied if another key has signed its token. So a
 //! backup has *stand-ins*, which have the ids of the keys and cannot sign. Only a store that
 //! [replays](Store::begin_replay) a log uses them, and no cluster starts from such a store.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 use kv_proto::auth::{AuthCommand, Secret};
 use kv_proto::keyring::{Authority, Keyring, KeyringCommand};

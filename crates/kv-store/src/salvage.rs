@@ -47,11 +47,11 @@ pub struct Losses {
 /// What has become of a key whose current value is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// It is deleted. The lost value was that of this revision.
+    /// The key is deleted. The lost value was that of this revision.
     Deleted(Revision),
-    /// It has the value of the revision `kept` instead of that of `lost`.
+    /// The key has the value of the revision `kept` instead of that of `lost`.
     Older { lost: Revision, kept: Revision },
-    /// It is deleted, because its last known version has a lease that has ended.
+    /// The key is deleted, because its last known version has a lease that has ended.
     LeaseEnded,
 }
 

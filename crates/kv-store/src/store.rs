@@ -1,4 +1,6 @@
 //! The store as the log drives it: applies entries, and returns their results.
+//!
+//! The *journal* holds the changes of the clock, leases and write outcomes (`tables::journal`).
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -8,6 +8,8 @@
 //!
 //! Invariant: results, digests and records are those of a store that deletes every key immediately.
 //! So each replica may choose what it defers, and sweep at its own pace.
+//!
+//! A *link* leads from a record to the previous record of the same key (`mvcc::links`).
 
 use kv_proto::LeaseId;
 

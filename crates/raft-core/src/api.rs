@@ -428,21 +428,22 @@ pub enum VoteAnswer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum DropReason {
-    /// It is addressed to another node, or claims to come from this one.
+    /// The message is addressed to another node, or claims to come from this one.
     WrongAddress,
-    /// It is a vote, an acknowledgement or a read request from a node that is not a member.
+    /// The message is a vote, an acknowledgement or a read request from a node that is not a
+    /// member.
     UnknownSender,
     /// Its entries are not consecutive, do not follow `prev`, or have a higher term than the
     /// message.
     MalformedEntries,
     /// Its snapshot has no voters or an impossible position.
     MalformedSnapshot,
-    /// It shows that the leader's log lacks entries that are committed here. Some node has lost
-    /// data, and the driver should stop this one, whose state belongs to another history.
+    /// The message shows that the leader's log lacks entries that are committed here. Some node has
+    /// lost data, and the driver should stop this one, whose state belongs to another history.
     ConflictsWithCommitted,
     /// Another node is already the leader of its term.
     SecondLeader,
-    /// It acknowledges entries or heartbeats that were never sent.
+    /// The message acknowledges entries or heartbeats that were never sent.
     ImpossibleMatch,
     /// Its term is too far ahead of ours to be the result of elections.
     ImpossibleTerm,

@@ -123,7 +123,8 @@ pub enum PeerState {
     Probing,
     /// The logs match: messages are pipelined, without waiting for replies.
     Replicating,
-    /// It needs entries that were compacted: it waits for a snapshot, and is sent no entries.
+    /// The member needs entries that were compacted: it waits for a snapshot, and is sent no
+    /// entries.
     AwaitingSnapshot,
 }
 

@@ -52,8 +52,8 @@ impl Cluster {
         }
     }
 
-    /// Commits so many batches, and counts the allocations and reallocations that the process
-    /// makes meanwhile.
+    /// Commits the given number of batches, and counts the allocations and reallocations that the
+    /// process makes meanwhile.
     fn allocations(&mut self, batches: usize, depth: usize) -> usize {
         self.allocations_of(batches, depth, |ticket, command| {
             Input::Propose(vec![(ticket, command); depth])

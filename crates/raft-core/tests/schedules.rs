@@ -460,7 +460,7 @@ fn tail(text: &str, lines: usize) -> String {
     })
 }
 
-/// Runs so many seeds, or those that RAFT_SEEDS (how many) and RAFT_FIRST_SEED say.
+/// Runs `seeds` seeds, or those that RAFT_SEEDS (how many) and RAFT_FIRST_SEED say.
 fn run_seeds(seeds: u64, size: u64, steps: usize) -> BTreeMap<&'static str, usize> {
     run_plan(seeds, Plan { bootstrap_members: size, joining: 0, steps, has_snapshots: false })
 }

@@ -23,8 +23,8 @@ use crate::cluster::{Cluster, Disk, Link, hard_state, log_of_terms, n, show};
 /// What a script can say. Nodes are `n1`, `n2` and so on.
 #[derive(goldenscript::Command)]
 enum Command {
-    /// Nodes 1 to `nodes`, not yet started, and so many after them that may join. Limits in bytes
-    /// or messages.
+    /// Nodes 1 to `nodes`, not yet started, and a given number after them that may join. Limits in
+    /// bytes or messages.
     Cluster {
         nodes: u64,
         #[arg(key, optional)]
@@ -37,7 +37,7 @@ enum Command {
         inflight: Option<usize>,
         #[arg(key)]
         uncommitted: Option<usize>,
-        /// Leases for reads, with so many milliseconds of drift.
+        /// Leases for reads, with this many milliseconds of drift.
         #[arg(key)]
         lease: Option<u64>,
         /// A node that waits a second longer than the others before it campaigns.
@@ -98,11 +98,11 @@ enum Command {
     },
     /// The clock goes on to the deadline of this node, and only it is woken.
     Timeout(Node),
-    /// The clock goes on by so many milliseconds; whoever is due is woken.
+    /// The clock goes on by this many milliseconds; whoever is due is woken.
     Advance(u64),
-    /// The clock goes on by so many milliseconds, and nobody is woken.
+    /// The clock goes on by this many milliseconds, and nobody is woken.
     Pass(u64),
-    /// The cluster runs for so many milliseconds, with disks and links that take no time.
+    /// The cluster runs for this many milliseconds, with disks and links that take no time.
     Run(u64),
     /// Delivers what is under way now and fits; not what comes of it.
     Deliver {

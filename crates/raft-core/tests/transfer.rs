@@ -512,7 +512,7 @@ fn a_leader_that_never_loses_patience_with_its_disk_continues_leading() {
     assert_eq!(cluster.leader(), Some(n(1)));
 }
 
-/// Everything that needs no time, while each node finishes so many writes.
+/// Everything that needs no time, while each node finishes its given number of writes.
 fn settle_with_disks(cluster: &mut Cluster, mut writes: [usize; 3]) {
     for _ in 0..10_000 {
         for (node, writes) in (1..).zip(&mut writes) {

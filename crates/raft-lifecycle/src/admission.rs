@@ -10,7 +10,7 @@ use crate::roster::{DirectoryId, Roster};
 pub struct Party {
     /// Its timeline.
     pub timeline: Option<u64>,
-    /// It is a founder that has only heard of its timeline, and has no entry yet.
+    /// The node is a founder that has only heard of its timeline, and has no entry yet.
     pub is_latecomer: bool,
     /// Its log is known to have no entry.
     pub is_empty: bool,

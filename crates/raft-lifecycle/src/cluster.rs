@@ -23,7 +23,7 @@ pub(crate) enum Standing<'a> {
     Doubtful(&'a RosterPeer),
     /// It is the cluster of the node's flags, but does not list the node.
     Outsider,
-    /// It has replaced a cluster that was founded at this address, maybe by another node.
+    /// The cluster has replaced a cluster that was founded at this address, maybe by another node.
     Invited,
     /// The cluster has nothing to do with the node.
     Stranger,

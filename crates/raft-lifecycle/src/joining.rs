@@ -9,11 +9,11 @@ pub const HOST_GENERATION: u16 = 1000;
 /// What the flags of a joining node say about its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WantedId {
-    /// It was told to join, under any id.
+    /// The node was told to join, under any id.
     Any,
     /// The id follows from its host name. Its flags are not edited, so it returns after a removal.
     OfHost(u64),
-    /// It is a founder, and takes its place in the successor of its cluster.
+    /// The node is a founder, and takes its place in the successor of its cluster.
     OfFounder(u64),
 }
 

@@ -10,15 +10,16 @@ use raft_core::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
-    /// It has not asked everyone yet, or still listens for callers.
+    /// The node has not asked everyone yet, or still listens for callers.
     Asking,
-    /// It may found only with all founders, and these have not responded that they are new.
+    /// The node may found only with all founders, and these have not responded that they are new.
     FoundersSilent(BTreeMap<NodeId, String>),
-    /// It may not found, and no cluster has a place for it.
+    /// The node may not found, and no cluster has a place for it.
     NoCluster,
-    /// It has lost its data directory, and these members have not responded.
+    /// The node has lost its data directory, and these members have not responded.
     MembersSilent(BTreeMap<NodeId, String>),
-    /// It has lost its data directory, and the other members cannot elect a leader without it.
+    /// The node has lost its data directory, and the other members cannot elect a leader without
+    /// it.
     NoLeaderWithout,
     /// No responding member has met it, but these may have.
     SeatUnconfirmed(BTreeMap<NodeId, String>),
@@ -32,9 +33,9 @@ pub enum Reason {
         /// The member that says so.
         peer: NodeId,
     },
-    /// It is to rejoin, but knows no other member.
+    /// The node is to rejoin, but knows no other member.
     Alone,
-    /// It has stored that it was a member, and that cluster does not respond.
+    /// The node has stored that it was a member, and that cluster does not respond.
     WasMember {
         /// The address of the node that has said so. Empty if that is unknown.
         source: String,
@@ -74,9 +75,9 @@ pub enum Reason {
         /// Its address.
         address: String,
     },
-    /// It has client data, in another history than that of its cluster.
+    /// The node has client data, in another history than that of its cluster.
     Suspended,
-    /// It has lost its data directory, and may rejoin only with the operator's confirmation.
+    /// The node has lost its data directory, and may rejoin only with the operator's confirmation.
     RejoinUnconfirmed,
     /// A voter of its cluster was recovered as a new cluster.
     SupersededByRecovery,

@@ -150,9 +150,9 @@ fn misses_voter(roster: &Roster, id: NodeId, point: &RecoveryPoint) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PreviousStart {
-    /// It had the flag.
+    /// The previous start had the flag.
     WithFlag,
-    /// It did not have the flag, or nothing suggests that it did.
+    /// The previous start did not have the flag, or nothing suggests that it did.
     #[default]
     WithoutFlag,
     /// Its directory was recovered, and version 0.2.0 has not recorded the flag.

@@ -74,7 +74,7 @@ pub struct Caller {
     pub to: Option<NodeId>,
     /// False if its log is known to be empty.
     pub has_entries: bool,
-    /// It uses TLS, and this node does not. Then only its IP address is known.
+    /// The caller uses TLS, and this node does not. Then only its IP address is known.
     pub is_secured: bool,
 }
 

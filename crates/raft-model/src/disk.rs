@@ -1,4 +1,7 @@
 //! [`Disk`]: the storage of one node, on which a write is durable only once it has completed.
+//!
+//! The model checker chooses when writes complete, and when the disk fails. A [`DriverMutation`] is
+//! a deliberate bug that the checker must find; ordinary runs pass `None`.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -10,21 +13,22 @@ use raft_core::{
 
 use crate::mutation::DriverMutation;
 
-/// The disk of one node. The writes in flight have the numbers 1, 2, and so on, as in the normal
-/// form of the node.
+/// The disk of one node. The writes in flight always count as 1, 2, and so on: the checker
+/// renumbers them in the node (`Raft::normalise`), so that equivalent states compare equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Disk {
     /// What would survive a loss of power.
     pub(crate) durable: Stored,
-    /// The same with every write in flight: what the node believes it has.
+    /// `durable` plus every write in flight: what the node believes it has.
     pub(crate) newest: Stored,
     pending: VecDeque<Write>,
-    /// What was durable before the log was damaged. Others may rely on it, and still can as long as
-    /// this node gives no vote, which is until it has recovered.
+    /// The entries that were durable before the log was damaged. Other nodes may have counted them
+    /// towards a quorum. That stays safe, because this node does not vote until it has recovered.
     lost: Vec<Position>,
-    /// It was rolled back, and no message has shown that to the node yet.
+    /// The disk was rolled back, and no message has shown that to the node yet.
     pub(crate) is_outdated: bool,
-    /// The node has discarded its log up to here. The entries stay, in the place of its state.
+    /// The node has compacted its log up to here. The model keeps the compacted entries, to stand
+    /// for the state that results from them.
     start: Position,
 }
 

@@ -109,7 +109,7 @@ impl<'a> Drive<'a> {
         is_shown
     }
 
-    /// The node starts again on an older copy of its disk, which has so many entries.
+    /// The node starts again on an older copy of its disk, which has `keep` entries.
     pub(crate) fn roll_back(mut self, id: NodeId, keep: usize) -> Option<State> {
         let mut disk = self.state.node(id).disk.clone();
         disk.crash(None);

@@ -46,7 +46,7 @@ pub enum Action {
     Crash(NodeId),
     /// Like `Crash`, but only this many entries of the log are intact.
     Damage(NodeId, usize),
-    /// The node starts again on an older copy of its disk, which has so many entries.
+    /// The node starts again on an older copy of its disk, which has this many entries.
     RollBack(NodeId, usize),
     /// A heartbeat of this leader is due.
     Heartbeat(NodeId),
@@ -85,7 +85,7 @@ impl ClusterModel {
         model.with_origin()
     }
 
-    /// The same, with a mistake in the core of every node. Only a core with the patches of
+    /// Returns the model with a mistake in the core of every node. Only a core with the patches of
     /// [`mutations`] makes it.
     #[must_use]
     pub fn with_core_mutation(self, name: &'static str) -> Self {

@@ -103,7 +103,7 @@ pub fn decompress(body: &[u8], max_body_bytes: usize) -> Result<Cow<'_, [u8]>, C
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CompressionError {
-    /// It announces a longer body than the limit allows.
+    /// The frame announces a longer body than the limit allows.
     #[error("a compressed frame of {announced} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The announced length in bytes.
@@ -111,7 +111,7 @@ pub enum CompressionError {
         /// The limit, in bytes.
         limit: usize,
     },
-    /// It cannot be decompressed to the announced length.
+    /// The frame cannot be decompressed to the announced length.
     #[error("a compressed frame cannot be decompressed")]
     Damaged,
 }

@@ -29,7 +29,7 @@ pub(crate) struct DirectWrite {
 pub(crate) enum Written {
     /// All of it, with its size in bytes.
     All(usize),
-    /// Its beginning, with the size of that, and the rest. The rest must be written next.
+    /// The number of bytes written, and the remaining bytes, which must be written next.
     Part(usize, Vec<u8>),
     /// None of it.
     Nothing,

@@ -107,13 +107,14 @@ impl WireSupplement {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestsError {
-    /// It runs a release before 0.1.2, which has only connections for Raft messages and snapshots.
+    /// The other node runs a release before 0.1.2, which has only connections for Raft messages and
+    /// snapshots.
     #[error("it runs an earlier release")]
     Unsupported,
     /// One side has rejected the other's certificate, or its lack of TLS, for this reason.
     #[error("{0}")]
     Tls(String),
-    /// It was unreachable or rejected this node, for this reason.
+    /// The other node was unreachable or rejected this node, for this reason.
     #[error("{0}")]
     Failed(String),
 }

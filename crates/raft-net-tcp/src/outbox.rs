@@ -88,9 +88,9 @@ struct QueuedMessage {
 /// The result of adding a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// It was written directly, with this size in bytes.
+    /// The message was written directly, with this size in bytes.
     Written(usize),
-    /// It waits to be written.
+    /// The message waits to be written.
     Queued,
     /// The queue was full.
     Dropped,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::format::{FormatError, MAX_ENTRIES_PER_MESSAGE};
 
 /// The content of a frame between two nodes. The order of the variants is part of the format. The
-/// next number is that of a compressed packet: see `compression`.
+/// tag after that of `Pong` is taken: it marks a compressed packet (see `compression`).
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum WirePacket<M> {
     Messages(M),
@@ -181,6 +181,7 @@ fn command_of(entry: &Entry) -> Option<&[u8]> {
 
 /// See [`crate::format::message_bytes`].
 pub(crate) fn message_bytes(message: &Message) -> usize {
+    // Integers have a fixed width on the wire: each `u64` takes 8 bytes.
     const ADDRESS_AND_TERM: usize = 3 * 8;
     const TAG: usize = 4;
     const COUNT: usize = 8;

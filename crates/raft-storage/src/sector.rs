@@ -84,7 +84,7 @@ pub(crate) struct Good<'a> {
 pub enum BadSector {
     /// Its checksum does not match. It was changed, or comes from another log.
     Checksum,
-    /// It is intact, but belongs elsewhere: a misdirected read or write.
+    /// The sector is intact, but belongs elsewhere: a misdirected read or write.
     Misplaced {
         /// The segment that it was written for.
         segment: u32,

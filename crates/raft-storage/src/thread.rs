@@ -86,28 +86,28 @@ pub trait LogStore: Send + 'static {
     ///
     /// # Errors
     ///
-    /// The same as for that method.
+    /// The errors of [`Log::append`].
     fn append(&mut self, writes: &[Write]) -> Result<(), WriteError>;
 
     /// See [`Log::read`].
     ///
     /// # Errors
     ///
-    /// The same as for that method.
+    /// The errors of [`Log::read`].
     fn read(&mut self, first: Index, last: Index, max_bytes: usize) -> Result<Entries, ReadError>;
 
     /// See [`Log::compact`].
     ///
     /// # Errors
     ///
-    /// The same as for that method.
+    /// The errors of [`Log::compact`].
     fn compact(&mut self, upto: Index) -> Result<(), WriteError>;
 
     /// See [`Log::free_room`].
     ///
     /// # Errors
     ///
-    /// The same as for that method.
+    /// The errors of [`Log::free_room`].
     fn free_room(&mut self) -> Result<(), WriteError> {
         Ok(())
     }
@@ -124,7 +124,7 @@ pub trait LogStore: Send + 'static {
     ///
     /// # Errors
     ///
-    /// The same as for that method.
+    /// The errors of [`Log::check_files`].
     fn check_files(&mut self) -> Result<(), WriteError> {
         Ok(())
     }
@@ -182,8 +182,8 @@ pub struct LogThread<S> {
 }
 
 impl<S: LogStore> LogThread<S> {
-    /// Starts the thread. Its queue holds `queue_requests`, or is unbounded. `done` is called on
-    /// the log thread, and must not send to a bounded queue: that could deadlock.
+    /// Starts the thread. Its queue holds `queue_requests`, or is unbounded. `on_event` is called
+    /// on the log thread, and must not send to a bounded queue: that could deadlock.
     ///
     /// # Errors
     ///
@@ -191,7 +191,7 @@ impl<S: LogStore> LogThread<S> {
     pub fn spawn(
         log: S,
         queue_requests: Option<usize>,
-        done: impl FnMut(LogEvent) + Send + 'static,
+        on_event: impl FnMut(LogEvent) + Send + 'static,
     ) -> io::Result<Self> {
         let (requests, queue) = queue_requests.map_or_else(unbounded, bounded);
         let work = LogWork::new(log);
@@ -201,7 +201,7 @@ impl<S: LogStore> LogThread<S> {
             is_bounded: queue_requests.is_some(),
             waiting: LogQueue::default(),
         };
-        let worker = Worker { work, queue, done, space_checked_at: now, files_checked_at: now };
+        let worker = Worker { work, queue, on_event, space_checked_at: now, files_checked_at: now };
 
         let thread = thread::Builder::new().name("log".into()).spawn(move || worker.run())?;
         Ok(Self { requests, thread })
@@ -254,7 +254,7 @@ impl Queue {
 struct Worker<S, F> {
     work: LogWork<S>,
     queue: Queue,
-    done: F,
+    on_event: F,
     /// The time of the last check of a full disk.
     space_checked_at: Instant,
     /// The time of the last check of the files.
@@ -265,7 +265,7 @@ impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
     fn run(mut self) -> S {
         loop {
             let served = match self.next_request() {
-                Ok(first) => self.work.serve(first, || self.queue.try_next(), &mut self.done),
+                Ok(first) => self.work.serve(first, || self.queue.try_next(), &mut self.on_event),
                 Err(RecvTimeoutError::Timeout) => Ok(()),
                 Err(RecvTimeoutError::Disconnected) => break,
             };
@@ -273,10 +273,10 @@ impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
                 served.and_then(|()| self.retry_full_disk()).and_then(|()| self.check_files());
 
             if let Err(failure) = served {
-                (self.done)(LogEvent::Failed(failure));
+                (self.on_event)(LogEvent::Failed(failure));
                 break;
             }
-            self.work.report_room(&mut self.done);
+            self.work.report_room(&mut self.on_event);
         }
         self.work.into_log()
     }
@@ -326,6 +326,6 @@ impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
         }
 
         self.space_checked_at = Instant::now();
-        self.work.look_for_room(&mut self.done)
+        self.work.look_for_room(&mut self.on_event)
     }
 }

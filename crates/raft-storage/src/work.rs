@@ -91,30 +91,30 @@ impl<S: LogStore> LogWork<S> {
         &mut self,
         first: LogRequest,
         mut next: impl FnMut() -> Option<LogRequest>,
-        done: &mut impl FnMut(LogEvent),
+        on_event: &mut impl FnMut(LogEvent),
     ) -> Result<(), LogFailure> {
-        let mut due = Some(first);
-        while let Some(request) = due {
+        let mut next_request = Some(first);
+        while let Some(request) = next_request {
             match request {
                 // Earlier writes come first: a read must see them.
                 LogRequest::Read(wanted) => {
-                    self.write(done)?;
-                    return self.read(wanted, done);
+                    self.write(on_event)?;
+                    return self.read(wanted, on_event);
                 }
                 LogRequest::Compact(upto) => {
-                    self.write(done)?;
+                    self.write(on_event)?;
                     return self.log.compact(upto).map_err(LogFailure::Write);
                 }
                 LogRequest::FreeRoom => {
-                    self.write(done)?;
+                    self.write(on_event)?;
                     return self.log.free_room().map_err(LogFailure::Write);
                 }
                 LogRequest::Write(write) => self.batch.push(write),
             }
-            due = if self.batch.is_full() { None } else { next() };
+            next_request = if self.batch.is_full() { None } else { next() };
         }
 
-        self.write(done)
+        self.write(on_event)
     }
 
     /// Checks whether a full disk has space again. Call it regularly while
@@ -123,9 +123,9 @@ impl<S: LogStore> LogWork<S> {
     /// # Errors
     ///
     /// Like [`serve`](Self::serve).
-    pub fn look_for_room(&mut self, done: &mut impl FnMut(LogEvent)) -> Result<(), LogFailure> {
+    pub fn look_for_room(&mut self, on_event: &mut impl FnMut(LogEvent)) -> Result<(), LogFailure> {
         self.log.look_for_room();
-        self.write(done)
+        self.write(on_event)
     }
 
     /// See [`Log::check_files`](crate::Log::check_files).
@@ -138,21 +138,21 @@ impl<S: LogStore> LogWork<S> {
     }
 
     /// Reports the available disk space if it has changed. Call it after each of the other methods.
-    pub fn report_room(&mut self, done: &mut impl FnMut(LogEvent)) {
+    pub fn report_room(&mut self, on_event: &mut impl FnMut(LogEvent)) {
         // A waiting batch means that space is scarce, even if the log could take a smaller write.
         let is_waiting = !self.batch.writes.is_empty();
         let room = if is_waiting { Room::Scarce } else { self.log.room() };
 
         if room != self.reported_room {
             self.reported_room = room;
-            done(LogEvent::Room(room));
+            on_event(LogEvent::Room(room));
         }
     }
 
     /// The former name of [`LogWork::report_room`].
     #[deprecated(note = "renamed to report_room")]
-    pub fn tell_room(&mut self, done: &mut impl FnMut(LogEvent)) {
-        self.report_room(done);
+    pub fn tell_room(&mut self, on_event: &mut impl FnMut(LogEvent)) {
+        self.report_room(on_event);
     }
 
     /// Returns the log. Waiting writes are dropped.
@@ -161,7 +161,7 @@ impl<S: LogStore> LogWork<S> {
     }
 
     /// Makes the batch durable, as far as there is space for it.
-    fn write(&mut self, done: &mut impl FnMut(LogEvent)) -> Result<(), LogFailure> {
+    fn write(&mut self, on_event: &mut impl FnMut(LogEvent)) -> Result<(), LogFailure> {
         if self.batch.writes.is_empty() {
             return Ok(());
         }
@@ -173,12 +173,16 @@ impl<S: LogStore> LogWork<S> {
         };
 
         if let Some(last) = self.batch.remove_durable(written) {
-            done(LogEvent::Persisted(last));
+            on_event(LogEvent::Persisted(last));
         }
         Ok(())
     }
 
-    fn read(&mut self, wanted: ReadLog, done: &mut impl FnMut(LogEvent)) -> Result<(), LogFailure> {
+    fn read(
+        &mut self,
+        wanted: ReadLog,
+        on_event: &mut impl FnMut(LogEvent),
+    ) -> Result<(), LogFailure> {
         let ReadLog { purpose, first, last, max_bytes } = wanted;
         let entries = match self.log.read(first, last, max_bytes) {
             Ok(entries) => entries,
@@ -188,7 +192,7 @@ impl<S: LogStore> LogWork<S> {
             Err(error) => return Err(LogFailure::Read(error)),
         };
 
-        done(LogEvent::Read(LogRead { purpose, first, entries }));
+        on_event(LogEvent::Read(LogRead { purpose, first, entries }));
         Ok(())
     }
 }

@@ -10,6 +10,8 @@
 //! Every object begins with a header: a line of plaintext with the object's name and a checksum. So
 //! an archive can be checked, continued and pruned without a key. Keys, values and digests are only
 //! in the body that follows.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::fmt;
 use std::str::FromStr;

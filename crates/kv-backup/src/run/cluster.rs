@@ -1,4 +1,6 @@
 //! [`Cluster`]: the members of the cluster that is archived, and connections to them.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,6 @@
 //! Full backups: when one is due, and how it is written. The log is archived meanwhile.
+//!
+//! A snapshot consists of numbered *pieces*, each with its own checksum.
 
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};

@@ -13,6 +13,8 @@
 //! [`cluster`] and [`login`] make the connections, and [`segment`] decides what a segment has.
 //! [`health`] has the verdict that is reported, and [`rivals`] the rules for several series.
 //! [`history`] decides whether the cluster continues a series.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 mod cluster;
 mod follower;

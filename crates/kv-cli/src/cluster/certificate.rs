@@ -1,5 +1,7 @@
 //! `cert`, and its subcommand `check`, which says without a connection whether servers and clients
 //! can use a certificate.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 use std::io::{self, Write};
 

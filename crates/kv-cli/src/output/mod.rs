@@ -65,7 +65,8 @@ pub(crate) fn json_part(out: &mut impl Write, value: &impl Serialize) -> io::Res
     Ok(value.serialize(&mut serializer)?)
 }
 
-/// Also escapes the control characters that JSON permits, because terminals interpret those too.
+/// A JSON formatter that also escapes the control characters that JSON permits, because terminals
+/// interpret those too.
 struct WithoutControls;
 
 impl Formatter for WithoutControls {

@@ -7,6 +7,8 @@
 //! 2. An existing FILE is replaced only with `--force`, in one atomic step.
 //! 3. Only the owner can read the file.
 //! 4. Progress is shown only on a terminal.
+//!
+//! A snapshot consists of numbered *pieces*, each with its own checksum.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

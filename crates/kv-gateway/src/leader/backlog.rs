@@ -160,6 +160,7 @@ impl Backlog {
         let kind = if is_renewal(&call) { FlowKind::Renewals } else { FlowKind::Ordinary };
         let flow = flow(caller.source(), RequestId::GATEWAY, kind);
         // The leader adds the time, so that all times are of one clock.
+        // The time is 0, for unknown, until the leader accepts the request.
         let origin = Origin::new(caller.principal(), caller.source(), 0);
 
         // Only the body of this frame is sent, and a write is the end of the body. Appending the

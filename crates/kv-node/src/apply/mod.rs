@@ -5,6 +5,8 @@
 //! whether the state may be shown, `removals` delays the response to a removal until it is final,
 //! `archive` serves continuous backups, `replay_limit` requests commits of the state, and `host` is
 //! the way to everything slow.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 mod archive;
 mod change_log;

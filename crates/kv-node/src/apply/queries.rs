@@ -1,4 +1,6 @@
 //! Executes the queries that the event loop has queued behind the entries that they must see.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 use std::sync::Arc;
 use std::time::Duration;

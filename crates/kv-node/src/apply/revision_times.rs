@@ -3,6 +3,8 @@
 //!
 //! The store has no wall clock, so each node keeps this record by itself, and lets its host save
 //! it. A node that was cut off dates changes too late, so readers ask several nodes.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! [`AuditWriter`]: moves the buffered records to the files, and serves searches.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::io;
 

@@ -1,4 +1,6 @@
 //! The connection of one client: turns bytes into requests, and replies into bytes.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

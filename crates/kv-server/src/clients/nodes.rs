@@ -18,7 +18,7 @@ use super::Mailboxes;
 /// The maximum number of connections of all joining nodes together.
 const MAX_CONNECTIONS: usize = 16;
 
-/// The same for one member, whose gateway has a connection for each of its threads.
+/// The connection limit for one member, whose gateway has a connection for each of its threads.
 const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + kv_gateway::MAX_THREADS;
 
 /// The maximum number of connections that wait for a thread.

@@ -6,8 +6,8 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdFlag {
     pub id: u64,
-    /// It comes from a host name. Only then does it count with `--join`, which has always ignored
-    /// numbers.
+    /// The ID comes from a host name. Only then does it count with `--join`, which has always
+    /// ignored numbers.
     pub is_of_host: bool,
 }
 

@@ -96,6 +96,7 @@ impl Peer for OtherMember {
             Rpc::Admin(AdminCall::Report(topic))
                 if !matches!(topic, ReportTopic::Metrics | ReportTopic::Trends) =>
             {
+                // The time is 0, for unknown, until the leader accepts the request.
                 Origin::new(self.caller.principal(), self.caller.source(), 0).encode(&mut origin);
                 Rpc::Forward(Forward::on_behalf_of(&origin, &body))
             }

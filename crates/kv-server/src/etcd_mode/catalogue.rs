@@ -7,9 +7,9 @@ pub(super) enum Fate {
     Translated,
     /// The node has the same flag. It counts if the URLs of this flag have TLS.
     Tls(&'static str),
-    /// It is accepted, and has no effect for this reason.
+    /// The flag is accepted, and has no effect for this reason.
     Ignored(&'static str),
-    /// It is rejected with this reason, unless its value turns it off.
+    /// The flag is rejected with this reason, unless its value turns it off.
     Rejected(&'static str),
 }
 
@@ -95,7 +95,7 @@ pub(super) fn all() -> impl Iterator<Item = Flag> {
     })
 }
 
-/// Also finds a flag by the name that it had while it was experimental.
+/// Finds a flag by its name, or by the name that it had while it was experimental.
 pub(super) fn find(name: &str) -> Option<Flag> {
     let name = if name == "h" { "help" } else { name.trim_start_matches("experimental-") };
     all().find(|flag| flag.name == name)

@@ -1,4 +1,6 @@
 //! `snapshot verify`: checks a whole backup file.
+//!
+//! A snapshot consists of numbered *pieces*, each with its own checksum.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};

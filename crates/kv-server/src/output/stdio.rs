@@ -112,11 +112,11 @@ impl Write for LogTarget {
 /// What happens to a line when the queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Priority {
-    /// It is dropped.
+    /// The line is dropped.
     Normal,
-    /// It is added.
+    /// The line is added.
     High,
-    /// It is added, and closes the queue.
+    /// The line is added, and closes the queue.
     Last,
 }
 

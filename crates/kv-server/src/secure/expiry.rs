@@ -16,13 +16,13 @@ pub(super) struct Warnings {
 
 impl Warnings {
     /// Logs the warnings that are due, once a day.
-    pub(super) fn log(&mut self, auth: &Auth, data_dir: &Path, now: u64) {
+    pub(super) fn log(&mut self, auth: &Auth, data_dir: &Path, now_unix_seconds: u64) {
         let Some(validity) = validity_of(auth.keyring()) else { return };
-        if self.day.replace(now / DAY) == Some(now / DAY) {
+        if self.day.replace(now_unix_seconds / DAY) == Some(now_unix_seconds / DAY) {
             return;
         }
 
-        if !validity.contains(&now) {
+        if !validity.contains(&now_unix_seconds) {
             warn!(
                 "clients reject the cluster's certificate authority, which is valid only from {} \
                  to {}: check the clocks, or run 'kv-server reset-authority {}'",
@@ -30,13 +30,13 @@ impl Warnings {
                 flags::time_text(validity.end),
                 data_dir.display()
             );
-        } else if validity.end - now < ROTATION_WARNING_SECONDS {
+        } else if validity.end - now_unix_seconds < ROTATION_WARNING_SECONDS {
             let end = flags::time_text(validity.end);
             warn!("the cluster's certificate authority expires at {end}: run 'kv-cli cert rotate'");
         }
 
-        let mut due = auth.unrenewed_certificates(now);
-        due.retain(|it| it.expires_at - now < RENEWAL_WARNING_SECONDS);
+        let mut due = auth.unrenewed_certificates(now_unix_seconds);
+        due.retain(|it| it.expires_at - now_unix_seconds < RENEWAL_WARNING_SECONDS);
         if let Some(first) = due.first() {
             let others = match due.len() - 1 {
                 0 => String::new(),

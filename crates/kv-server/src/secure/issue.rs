@@ -1,4 +1,6 @@
 //! The authorities and the certificates that a cluster issues, and their lifetimes.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 use std::ops::Range;
 use std::time::SystemTime;
@@ -29,22 +31,25 @@ pub(crate) fn now() -> u64 {
 }
 
 /// Returns true if certificates from `issued_at` are old, or the clock was set back before them.
-pub(super) fn is_due(issued_at: u64, now: u64) -> bool {
-    !validity(issued_at, RENEWAL_SECONDS).contains(&now)
+pub(super) fn is_due(issued_at: u64, now_unix_seconds: u64) -> bool {
+    !validity(issued_at, RENEWAL_SECONDS).contains(&now_unix_seconds)
 }
 
-fn validity(now: u64, seconds: u64) -> Range<u64> {
-    now.saturating_sub(BACKDATED_SECONDS)..now.saturating_add(seconds)
+fn validity(now_unix_seconds: u64, seconds: u64) -> Range<u64> {
+    now_unix_seconds.saturating_sub(BACKDATED_SECONDS)..now_unix_seconds.saturating_add(seconds)
 }
 
 /// Creates a pair of authorities. They are separate, so that no user's certificate opens the Raft
 /// port.
-pub(super) fn authority(now: u64) -> Result<Authority, String> {
+pub(super) fn authority(now_unix_seconds: u64) -> Result<Authority, String> {
     let id = format!("{:08x}", getrandom::u32().map_err(|why| why.to_string())?);
     let create = |kind: &str| {
         let name = format!("Quorate {kind} {id}");
         // Valid from the beginning, so that nothing is lost if this clock turns out to be ahead.
-        let created = wire_tls::Authority::create(&name, 0..now.saturating_add(AUTHORITY_SECONDS));
+        let created = wire_tls::Authority::create(
+            &name,
+            0..now_unix_seconds.saturating_add(AUTHORITY_SECONDS),
+        );
         let (certificate, key) = created.map_err(|why| why.to_string())?.to_pem();
         Ok::<_, String>((certificate, Secret::from(key)))
     };
@@ -57,14 +62,15 @@ fn open((certificate, key): &(String, Secret)) -> Result<wire_tls::Authority, Er
 }
 
 /// Issues the certificate and the key for a Raft port.
-pub(super) fn for_raft_port(signer: &Authority, now: u64) -> Result<String, Error> {
+pub(super) fn for_raft_port(signer: &Authority, now_unix_seconds: u64) -> Result<String, Error> {
     let hosts = [NODE_HOST.to_owned()];
     let mut subject = Subject::default();
     subject.name = "Quorate node";
     subject.hosts = &hosts;
     subject.is_client = true;
 
-    let (_serial, identity) = open(&signer.nodes)?.issue(subject, validity(now, NODE_SECONDS))?;
+    let (_serial, identity) =
+        open(&signer.nodes)?.issue(subject, validity(now_unix_seconds, NODE_SECONDS))?;
     Ok(identity)
 }
 
@@ -72,13 +78,14 @@ pub(super) fn for_raft_port(signer: &Authority, now: u64) -> Result<String, Erro
 pub(super) fn for_client_port(
     signer: &Authority,
     hosts: &[String],
-    now: u64,
+    now_unix_seconds: u64,
 ) -> Result<String, Error> {
     let mut subject = Subject::default();
     subject.name = "Quorate server";
     subject.hosts = hosts;
 
-    let (_serial, identity) = open(&signer.clients)?.issue(subject, validity(now, NODE_SECONDS))?;
+    let (_serial, identity) =
+        open(&signer.clients)?.issue(subject, validity(now_unix_seconds, NODE_SECONDS))?;
     Ok(identity)
 }
 
@@ -118,7 +125,7 @@ pub(super) fn for_user(
     keyring: &Keyring,
     name: &str,
     holder: Holder,
-    now: u64,
+    now_unix_seconds: u64,
 ) -> Result<Option<(UserCertificate, IssuedCertificate)>, Error> {
     let Some(signer) = keyring.signer_of_users() else { return Ok(None) };
 
@@ -127,10 +134,12 @@ pub(super) fn for_user(
     subject.name = name;
     subject.unit = Some(&*unit);
     subject.is_client = true;
-    let (serial, identity) = open(&signer.clients)?.issue(subject, validity(now, USER_SECONDS))?;
+    let (serial, identity) =
+        open(&signer.clients)?.issue(subject, validity(now_unix_seconds, USER_SECONDS))?;
 
     let authorities = keyring.authorities.iter().map(|it| &*it.clients.0).collect();
-    let record = holder.record(signer.number().unwrap_or(0), serial, now + USER_SECONDS);
+    let record =
+        holder.record(signer.number().unwrap_or(0), serial, now_unix_seconds + USER_SECONDS);
     Ok(Some((UserCertificate { identity: identity.into(), authorities, serial }, record)))
 }
 

@@ -1,4 +1,6 @@
 //! [`OutboundSnapshots`]: the progress of snapshots that this node sends, for its status.
+//!
+//! A snapshot consists of numbered *pieces*, each with its own checksum.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

@@ -88,7 +88,7 @@ fn open(path: Option<&Path>) -> Store {
     }
 }
 
-/// Opens a store of so many keys again and again.
+/// Opens a store of `keys` keys again and again.
 fn opening(path: &Path, keys: u64) {
     println!("opening a store of {keys} random keys");
     put_all(&mut open(Some(path)), keys, scatter);

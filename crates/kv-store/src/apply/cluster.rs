@@ -1,4 +1,6 @@
 //! Commands about the cluster itself.
+//!
+//! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use kv_proto::levels::HISTORY_LEVEL;
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, MemberProfile, MemberProfiles, RpcError};

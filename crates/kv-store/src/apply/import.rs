@@ -1,4 +1,8 @@
 //! Imports: the content of another store is taken over with its revisions.
+//!
+//! A migration, for example from etcd, sends the content as a series of [`Import`] batches through
+//! the Raft log. Only a store without any write accepts the first batch. The store then rejects
+//! ordinary writes until the batch that has `is_last` set.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +24,18 @@ impl Store {
 
         for change in &import.changes {
             self.replicated.revision = change.revision;
+            // Discard the history before this change, because it may be incomplete.
             self.links.compact(change.revision);
             self.copy(change);
         }
 
         self.replicated.revision = import.revision;
-        // The last import may have ended within the same revision.
+        // The cached key counts of ranges assume that a revision never changes. But this batch may
+        // have continued the last revision of the previous batch.
         self.local.counts = Counts::default();
         self.links.jump_to(self.replicated.revision);
 
+        // If nothing awaits the clock, there is no lease to renew.
         if import.is_last && self.replicated.timed.clock().is_awaited {
             // Renew all leases, because their owners have yet to find this cluster.
             self.change_table(TableChange::AllRenewed);

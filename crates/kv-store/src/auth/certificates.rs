@@ -1,4 +1,11 @@
 //! [`Certificates`]: the replicated table of issued certificates, and which of them are revoked.
+//!
+//! A user's certificate can be revoked in two ways:
+//!
+//! * By its serial number. The *keyring*, the table of the cluster's CAs and their private keys,
+//!   lists these numbers.
+//! * With all others of its user. Each certificate carries a *series* number, and only the user's
+//!   current series is valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +29,8 @@ pub(crate) struct Certificates {
     issued: BTreeMap<u64, IssuedCertificate>,
     /// The [series](CertificateId::series) of each user for whom it is not 0.
     pub(crate) series: BTreeMap<u32, u32>,
-    /// The serial numbers that were revoked before a backup, which lacks the keyring.
+    /// The revoked serial numbers that a backup has copied here, because it omits the keyring.
+    /// [`Auth::revoked`] is the union of these and the keyring's.
     pub(crate) revoked: BTreeSet<u64>,
 }
 
@@ -137,9 +145,9 @@ impl Auth {
     }
 
     /// Returns the certificates whose users will be locked out when they expire, the next first.
-    pub fn unrenewed_certificates(&self, now: u64) -> Vec<ListedCertificate> {
+    pub fn unrenewed_certificates(&self, now_unix_seconds: u64) -> Vec<ListedCertificate> {
         let mut all = self.list_certificates();
-        all.retain(|it| !it.is_revoked && !it.is_renewed && it.expires_at > now);
+        all.retain(|it| !it.is_revoked && !it.is_renewed && it.expires_at > now_unix_seconds);
         all
     }
 }

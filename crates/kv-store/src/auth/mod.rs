@@ -3,6 +3,8 @@
 //! `table` is the replicated part, with the commands that change it. `decide` has the one function
 //! that permits or denies an operation, on the merged key ranges of `ranges`. `certificates` knows
 //! which certificates are revoked.
+//!
+//! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
 mod certificates;
 mod decide;

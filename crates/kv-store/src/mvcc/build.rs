@@ -2,6 +2,8 @@
 //!
 //! The builder takes the records in order, as the running store did. So a restart needs no more
 //! memory than that store had, however many versions a key has.
+//!
+//! A *link* leads from a record to the previous record of the same key (`mvcc::links`).
 
 use kv_proto::Revision;
 

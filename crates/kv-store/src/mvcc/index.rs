@@ -1,4 +1,7 @@
 //! The ordered keys, each with its history.
+//!
+//! A *sweep* completes a large deletion whose keys are hidden already (`sweeps`). A *link* leads
+//! from a record to the previous record of the same key (`links`).
 
 use std::collections::VecDeque;
 use std::iter;
@@ -53,13 +56,13 @@ impl Index {
         self.memory_bytes
     }
 
-    fn count_in(&mut self, key: &[u8], version: &Version) {
+    fn add_to_sizes(&mut self, key: &[u8], version: &Version) {
         let (bytes, memory_bytes) = sizes(key, version);
         self.live_bytes += bytes;
         self.memory_bytes += memory_bytes;
     }
 
-    pub(super) fn count_out(&mut self, key: &[u8], version: &Version) {
+    pub(super) fn subtract_from_sizes(&mut self, key: &[u8], version: &Version) {
         let (bytes, memory_bytes) = sizes(key, version);
         self.live_bytes -= bytes;
         self.memory_bytes -= memory_bytes;
@@ -125,7 +128,7 @@ impl Index {
     ) {
         let at = version.modified;
         let exists = version.is_live();
-        self.count_in(key, &version);
+        self.add_to_sizes(key, &version);
 
         let History { latest, chain } = &mut self.histories[id.place()];
         let old = latest.replace(version);
@@ -133,7 +136,7 @@ impl Index {
         links.push(at, previous, (!exists).then_some(key), chain);
 
         if let Some(old) = &old {
-            self.count_out(key, old);
+            self.subtract_from_sizes(key, old);
         }
         if !exists {
             self.live.remove(key);
@@ -143,7 +146,7 @@ impl Index {
 
     /// Gives a new key its version, which is a compacted put and so needs no link.
     pub(crate) fn set_only(&mut self, id: KeyId, key: &[u8], version: Version) {
-        self.count_in(key, &version);
+        self.add_to_sizes(key, &version);
         self.histories[id.place()].latest = Some(version);
     }
 

@@ -109,6 +109,7 @@ struct Chunk {
 
 #[derive(Clone, Copy, Debug)]
 struct Link {
+    /// The sequence number of the record in the value log.
     seq: u64,
     revision: Revision,
     /// As in [`Previous`].

@@ -11,6 +11,7 @@ use crate::value_log::values::Reader;
 pub(crate) struct LiveKey<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) modified: Revision,
+    /// The sequence number of the record in the value log.
     pub(crate) seq: u64,
     pub(crate) live: &'a LiveVersion,
 }
@@ -50,7 +51,7 @@ impl LiveKey<'_> {
 /// A key as it was at an old revision.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum KeyAt<'a> {
-    /// It did not change since.
+    /// The key did not change since.
     Latest(LiveKey<'a>),
     /// Another version has superseded it, and only its record has the metadata.
     Superseded {

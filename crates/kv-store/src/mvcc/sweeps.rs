@@ -1,19 +1,32 @@
 //! Large deletions in the index: their keys are gone immediately, and are *swept* later.
 //!
-//! To give a key its deletion (a version, a link and a record) takes about a microsecond. So a
-//! large deletion only reserves the numbers of its records, and hides its keys in one of two ways:
+//! Deleting a key normally creates three things: a tombstone [`Version`] in the key's [`History`],
+//! a numbered [`Record`] in the value log, and an entry in [`Links`] that leads from that record to
+//! the key's previous one. This takes about a microsecond, so a million keys would stall the store
+//! for a second. To *sweep* a key is to do this work afterwards.
+//!
+//! A large deletion only reserves a record number for each key, and queues a [`Sweep`]. It hides
+//! its keys from lookups in `Index::live`, the map of the live keys, in one of two ways:
 //!
 //! * The keys of a range are *detached*: their leaves move out of the map of the live keys.
 //! * The keys of a lease may be anywhere in that map, so they stay *attached*. A lookup recognises
 //!   them by their lease. One that is in the way of a write is detached first.
 //!
 //! Either way the history of the key is untouched, and serves reads of earlier revisions. If the
-//! key is put again, it gets a new id and a new history. The sweep joins the two when it arrives.
+//! key is put again, it gets a new id, its *successor*, and a new history. Sweeping the key joins
+//! the two histories. For example:
+//!
+//! ```text
+//! put "a"          record 1, under id 0
+//! delete a range   record 2 is reserved; "a" with id 0 moves from `live` into the sweep
+//! put "a"          record 3, under the successor id 1
+//! sweep "a"        record 2 is created; the links are 3 -> 2 -> 1; id 0 is free again
+//! ```
 //!
 //! Invariants:
 //! 1. No lookup depends on how far a sweep is.
-//! 2. Deletions are swept in their order, and the keys of each in theirs. That is the order of the
-//!    records.
+//! 2. Deletions are swept oldest first, and the keys of each in ascending order. The reserved
+//!    record numbers are used in the same order.
 //! 3. No version is removed while a sweep is unfinished.
 
 use std::collections::BTreeSet;
@@ -40,16 +53,21 @@ pub(crate) enum DeletionTarget<'a> {
 /// The keys of a deletion that are not swept yet: at least one.
 #[derive(Debug)]
 pub(crate) struct Sweep {
+    /// The revision of the deletion.
     pub(super) revision: Revision,
-    /// The number of the next record, and its place in the revision.
+    /// The record number that is reserved for the next key.
     seq: u64,
+    /// The index of the next key among the changes of `revision`.
     sub: u32,
+    /// The keys that were moved out of `Index::live`, with their ids.
     detached: Keys,
+    /// The keys of `lease` that are still in `Index::live`.
     attached: BTreeSet<Key>,
+    /// The revoked or expired lease, or `None` if a range was deleted.
     lease: Option<LeaseId>,
 }
 
-/// A key that has got its deletion.
+/// A key that has just been swept, with the tombstone record that the caller has to write.
 #[derive(Debug)]
 pub(crate) struct Swept<'a> {
     pub(crate) record: Record<'a>,
@@ -105,7 +123,7 @@ impl Index {
     ) -> &Sweep {
         let (detached, attached, lease) = match target {
             DeletionTarget::Range(span) => {
-                // These keys belong to an earlier deletion.
+                // Attached keys in the span belong to earlier deletions, so move them out first.
                 self.detach(span);
                 (self.live.take(span), BTreeSet::new(), None)
             }
@@ -116,7 +134,7 @@ impl Index {
         &self.sweeps[self.sweeps.len() - 1]
     }
 
-    /// Returns the revision that has deleted a key in the map of the live keys, if one has.
+    /// Returns the revision that deleted an attached key, or `None` if the key is not attached.
     #[inline]
     pub(super) fn ended_at(&self, id: KeyId) -> Option<Revision> {
         if self.is_sweeping() { self.find_end(id) } else { None }
@@ -137,6 +155,7 @@ impl Index {
         self.sweeps.iter().any(|sweep| sweep.attached(span).next().is_some())
     }
 
+    /// Counts the keys in `span` that are deleted, but still in the map of the live keys.
     #[cold]
     pub(super) fn count_attached(&self, span: Span<'_>) -> usize {
         let count = |sweep: &Sweep| {
@@ -173,15 +192,15 @@ impl Index {
     }
 
     /// Returns the keys of `span` whose last change is a deletion that is not swept yet, in order,
-    /// each with the revision of that.
+    /// each with the revision of its deletion.
     pub(super) fn unswept_deletions<'a>(
         &'a self,
         span: Span<'a>,
     ) -> Boxed<'a, (&'a [u8], Revision)> {
         let mut all: Boxed<'a, (&[u8], Revision)> = Box::new(iter::empty());
-        for (at, sweep) in self.sweeps.iter().enumerate() {
+        for (sweep_index, sweep) in self.sweeps.iter().enumerate() {
             let detached = sweep.detached.within(span).map(|(key, _)| key.as_slice());
-            let detached = detached.filter(move |key| self.successor(key, at).is_none());
+            let detached = detached.filter(move |key| self.successor(key, sweep_index).is_none());
             let keys = merged(detached, sweep.attached(span).map(Key::as_slice), |key| *key);
             all = Box::new(merged(all, keys.map(|key| (key, sweep.revision)), |(key, _)| *key));
         }
@@ -202,9 +221,9 @@ impl Index {
         newest.into_iter().chain(older).filter_map(last).collect()
     }
 
-    /// Returns the id that a detached key of the sweep at this place got when it was put again.
-    fn successor(&self, key: &[u8], place: usize) -> Option<KeyId> {
-        let later = self.sweeps.iter().skip(place + 1).map(Sweep::detached);
+    /// Returns the id that a detached key of `self.sweeps[sweep_index]` got when it was put again.
+    fn successor(&self, key: &[u8], sweep_index: usize) -> Option<KeyId> {
+        let later = self.sweeps.iter().skip(sweep_index + 1).map(Sweep::detached);
         later.chain([&self.live, &self.deleted]).find_map(|keys| keys.get(key))
     }
 
@@ -241,7 +260,7 @@ impl Index {
         let deletion = Version { modified, seq, state: VersionState::Deleted };
         let old = self.histories[id.place()].latest.replace(deletion);
         let old = old.expect("a key that was live has a version");
-        self.count_out(bytes, &old);
+        self.subtract_from_sizes(bytes, &old);
 
         let lease = old.live().and_then(|(_, live)| live.lease);
         record(Swept {
@@ -251,6 +270,7 @@ impl Index {
             left_lease: lease.filter(|_| successor.is_none() || self.lease_of(bytes) != lease),
         });
 
+        // Keep the old versions readable: by the key, and by a link from the tombstone.
         if successor.is_none() {
             self.deleted.get_or_insert(bytes, None, || id);
         }

@@ -69,7 +69,7 @@ impl Version {
         Self::with_length(record, seq, u32::try_from(value_bytes).unwrap_or(u32::MAX))
     }
 
-    /// The same for a record whose value is left out.
+    /// Returns the version of a record whose value is left out.
     pub(crate) fn with_length(record: &Record<'_>, seq: u64, value_bytes: u32) -> Self {
         let state = record.put.map_or(VersionState::Deleted, |put| {
             VersionState::Live(LiveVersion {

@@ -16,6 +16,7 @@ use crate::value_log::StoredPut;
 #[derive(Debug)]
 pub(super) struct Candidate {
     key: Key,
+    /// The sequence number of the record in the value log.
     pub(super) seq: u64,
     /// The size of the key and the value.
     size_bytes: u32,

@@ -36,6 +36,7 @@ pub struct PendingRange {
 pub(crate) struct Missing {
     /// The index of the pair in the reply.
     pub(crate) at: usize,
+    /// The sequence number of the record in the value log.
     pub(crate) seq: u64,
     pub(crate) part: Part,
 }
@@ -71,6 +72,7 @@ pub(crate) struct Selection {
 /// A value that was not read yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unread {
+    /// The sequence number of the record in the value log.
     pub(crate) seq: u64,
     pub(crate) bytes: u32,
 }

@@ -40,8 +40,8 @@ const BYTES_PER_KEY: u64 = 512;
 pub enum StartedRead {
     /// Its result is fixed.
     Found(PendingRange),
-    /// It needs further steps. If entries are applied before the last one, the caller must take a
-    /// [`Pin`](crate::Pin) first.
+    /// The read needs further steps. If entries are applied before the last one, the caller must
+    /// take a [`Pin`](crate::Pin) first.
     Scan(Box<Scan>),
 }
 

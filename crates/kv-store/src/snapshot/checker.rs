@@ -1,4 +1,8 @@
 //! Validates the pieces of a snapshot. No part of a piece is trusted until it has passed.
+//!
+//! A snapshot is a sequence of numbered [`Piece`]s. The header comes first. *Chunks* hold records,
+//! which are the versions of keys. *Journal* pieces hold the changes that rebuild the clock, the
+//! leases and the write outcomes. The last piece has totals, which reveal missing content.
 
 use std::io::Read;
 
@@ -32,17 +36,20 @@ pub struct Summary {
     pub time: Option<RevisionTime>,
     /// The ids of the authorities, if it is known to be the backup of a secure cluster.
     pub authorities: Vec<String>,
-    /// The timeline of the cluster, if it has one.
+    /// The ID that tells the cluster apart from separately created ones, if it has one.
     pub timeline: Option<u64>,
 }
 
 /// Validates pieces in order, and accumulates the totals that the last piece must match.
 #[derive(Debug)]
 pub(crate) struct Checker {
+    /// The number that the next piece must have.
     due: u64,
+    /// The content of the header, once that piece has arrived.
     state: Option<StateRow>,
     /// The minimum sequence number of the next record.
     next_seq: u64,
+    /// The totals of the pieces so far.
     content: Content,
     journal: LoadedJournal,
     is_done: bool,
@@ -74,13 +81,14 @@ impl Checker {
     }
 
     /// Removes the size that the header has announced, and returns it.
-    pub(super) fn take_size(&mut self) -> Option<u64> {
+    pub(super) fn remove_announced_size(&mut self) -> Option<u64> {
         let state = self.state.as_mut()?;
         let mut table = Cursor(state.tables.get(SNAPSHOT_SIZE));
         let index = table.number()?;
         let size_bytes = table.number();
 
         state.tables.set(SNAPSHOT_SIZE, Vec::new());
+        // Releases 0.1.1 and 0.1.2 pass on the size of an older snapshot, which has another index.
         size_bytes.filter(|_| index == state.checkpoint.position.index)
     }
 

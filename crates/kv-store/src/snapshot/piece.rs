@@ -3,6 +3,8 @@
 //! ```text
 //! CRC-32C of the rest (4) | length of the rest (4) | kind (1) | piece number (8) | content
 //! ```
+//!
+//! The *journal* holds the changes of the clock, leases and write outcomes (`tables::journal`).
 
 use std::io::{self, Read};
 

@@ -68,7 +68,7 @@ impl Restore {
     pub fn take(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         match self.checker.take(piece)? {
             Taken::Nothing => {
-                if let Some(size_bytes) = self.checker.take_size() {
+                if let Some(size_bytes) = self.checker.remove_announced_size() {
                     self.check_free_space(size_bytes)?;
                 }
             }

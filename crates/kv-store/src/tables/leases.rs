@@ -26,9 +26,9 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// Returns a lease that was granted or renewed at this time.
-    pub(crate) fn renewed(ttl: u64, now: u64) -> Self {
+    pub(crate) fn renewed(ttl: u64, now_millis: u64) -> Self {
         // The clock counts whole milliseconds: up to one more has passed already.
-        Self { ttl, ends_at: now.saturating_add(ttl).saturating_add(1) }
+        Self { ttl, ends_at: now_millis.saturating_add(ttl).saturating_add(1) }
     }
 }
 
@@ -167,8 +167,8 @@ impl Leases {
 
     /// Returns the leases that have reached their end, in the order of their ends and then of their
     /// ids.
-    pub(crate) fn ended(&self, now: u64) -> impl Iterator<Item = LeaseId> {
-        self.ends.range(..=now).flat_map(|(_, first)| {
+    pub(crate) fn ended(&self, now_millis: u64) -> impl Iterator<Item = LeaseId> {
+        self.ends.range(..=now_millis).flat_map(|(_, first)| {
             let next = |slot: &&Slot| self.slots.get(slot.next as usize);
             let list = iter::successors(Some(self.slot(*first)), next);
             let mut ids: Vec<_> = list.map(|slot| slot.id).collect();
@@ -191,9 +191,9 @@ impl Leases {
     }
 
     /// Restarts the TTL of every lease.
-    pub(crate) fn renew_all(&mut self, now: u64) {
+    pub(crate) fn renew_all(&mut self, now_millis: u64) {
         for (_, id, Lease { ttl, .. }) in self.by_slot(0).collect::<Vec<_>>() {
-            self.set(id, Lease::renewed(ttl, now));
+            self.set(id, Lease::renewed(ttl, now_millis));
         }
     }
 

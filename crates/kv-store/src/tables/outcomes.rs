@@ -43,9 +43,9 @@ pub(crate) struct TableFull;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known<'a> {
     Outcome(&'a Outcome),
-    /// It may have been applied, and that is no longer known.
+    /// The write may have been applied, and that is no longer known.
     Forgotten,
-    /// It was not applied, and it is too late for that.
+    /// The write was not applied, and it is too late for that.
     TooLate,
     New,
 }

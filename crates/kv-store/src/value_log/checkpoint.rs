@@ -37,6 +37,7 @@ pub(crate) struct Checkpoint {
     pub(crate) compacted: Revision,
     /// The digest at `position`.
     pub(crate) digest: u64,
+    /// The lowest sequence number that the next record can have.
     pub(crate) next_seq: u64,
 }
 

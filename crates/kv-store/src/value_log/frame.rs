@@ -8,6 +8,7 @@ use crate::codec::{Cursor, number_bytes, put_bytes, put_number};
 const CHECKSUM_BYTES: usize = 4;
 
 pub(super) struct Frame<'a> {
+    /// The sequence number of the record in the value log.
     pub(super) seq: u64,
     pub(super) record: &'a [u8],
     pub(super) is_intact: bool,
@@ -63,6 +64,7 @@ pub(crate) fn frame_bytes(seq: u64, record_bytes: u64) -> u64 {
 #[derive(Debug)]
 pub(super) struct KeyList {
     pub(super) bytes: Vec<u8>,
+    /// The lowest sequence number that the next record can have.
     pub(super) next_seq: u64,
 }
 
@@ -96,6 +98,7 @@ impl KeyList {
 /// An entry of a key list.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Listed<'a> {
+    /// The sequence number of the record in the value log.
     pub(super) seq: u64,
     pub(super) value_bytes: u32,
     /// The record without its value.

@@ -8,6 +8,8 @@
 //!
 //! Only the records up to the first missing one go *ahead*: the writer appends them without a
 //! commit, so that they can leave memory.
+//!
+//! The *journal* holds the changes of the clock, leases and write outcomes (`tables::journal`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Loads a state when a store is opened: the manifest, and the key list of each segment.
+//!
+//! The *journal* holds the changes of the clock, leases and write outcomes (`tables::journal`).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -35,6 +37,7 @@ pub(crate) struct Loaded {
 /// A live record, whose value is left out.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LiveRecord<'a> {
+    /// The sequence number of the record in the value log.
     pub(crate) seq: u64,
     pub(crate) record: Record<'a>,
     pub(crate) value_bytes: u32,

@@ -5,6 +5,8 @@
 //! only when the unwritten changes reach their memory limit. On a full disk that limit is higher,
 //! so that reads, which the same thread serves, go on. The writer takes all waiting changes
 //! together, so a slower disk leads to larger batches.
+//!
+//! The *journal* holds the changes of the clock, leases and write outcomes (`tables::journal`).
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

@@ -25,7 +25,7 @@ enum WriterState {
     #[default]
     Running,
     Paused,
-    /// It runs without steps, because its store is closing, or it has ended.
+    /// The writer runs without steps, because its store is closing, or it has ended.
     Released,
 }
 

@@ -14,7 +14,7 @@ pub(crate) struct View {
     pub(crate) manifest: Manifest,
     /// In the order of their records.
     pub(crate) segments: Vec<Segment>,
-    /// The same with the records that were written [ahead](super::held), if there are any.
+    /// The segments including the records that were written [ahead](super::held), if there are any.
     pub(super) ahead: Option<Vec<Segment>>,
 }
 

@@ -7,6 +7,8 @@
 //! writer takes back what it has begun, and tries again together with all later changes. It leaves
 //! out the records that are garbage by then, and draws on its reserve, so a deletion and a
 //! compaction are a way out.
+//!
+//! The *journal* holds the changes of the clock, leases and write outcomes (`tables::journal`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -43,7 +43,7 @@ pub(crate) fn disk_with(config: &ClusterConfig, more: u64) -> Disk {
 }
 
 impl Cluster {
-    /// Founders 1 to `size`, and so many nodes after them that may join; all started.
+    /// Founders 1 to `size`, and `joining` nodes after them that may join; all started.
     pub(crate) fn with_joining(size: u64, joining: u64) -> Self {
         let mut cluster = Self::new(size);
         for id in (size + 1..=size + joining).map(n) {

@@ -18,7 +18,7 @@ use super::model::Model;
 
 const ME: NodeId = NodeId::new(1);
 
-/// A life ends after so many steps.
+/// A life ends after this many steps.
 const MAX_STEPS: usize = 600;
 /// How many messages, in either direction, are remembered to be repeated or answered.
 const MAX_REMEMBERED: usize = 24;

@@ -2,7 +2,7 @@
 //! from strings of bytes ([`life`]), by chance and from a corpus of those that led somewhere.
 //!
 //! The corpus lies in `tests/corpus`, one life in a file. `RAFT_GROW_CORPUS=100000 cargo test -p
-//! raft-core --test raft grow` lives so many changed lives, and keeps those that reach something
+//! raft-core --test raft grow` lives that many changed lives, and keeps those that reach something
 //! new. `fuzz/` at the top of the repository reads the same lives with libFuzzer.
 
 mod bytes;

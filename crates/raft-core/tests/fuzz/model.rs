@@ -127,8 +127,8 @@ impl Model {
         }
     }
 
-    /// The number of the write with which so many of those under way are done; the last one if
-    /// there are fewer.
+    /// The number of the write with which the given number of those under way are done; the last
+    /// one if there are fewer.
     pub(crate) fn nth_pending(&self, count: usize) -> Option<PersistId> {
         let at = count.min(self.pending.len()).checked_sub(1)?;
         Some(self.pending[at].id)
@@ -144,7 +144,7 @@ impl Model {
         }
     }
 
-    /// What is on the disk after a crash, when so many more of the writes under way had reached it.
+    /// What is on the disk after a crash, when `kept` more of the writes under way had reached it.
     pub(crate) fn crash(&self, kept: usize) -> Stored {
         let mut stored = self.reported.clone();
         self.pending.iter().take(kept).for_each(|write| stored.apply(write));

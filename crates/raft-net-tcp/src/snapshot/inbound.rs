@@ -34,7 +34,7 @@ struct InboundState {
 pub(crate) enum SavedProgress {
     /// Some of its pieces have arrived.
     Part(Box<dyn SnapshotSink>),
-    /// It is installed.
+    /// The snapshot is installed.
     Done,
 }
 

@@ -65,16 +65,16 @@ pub fn seed(node: NodeId) -> u64 {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenLogError {
-    /// It is corrupt, and there is no other member to recover the lost entries from.
+    /// The log is corrupt, and there is no other member to recover the lost entries from.
     #[error(
         "{0}. Entries that this node acknowledged may be lost, and there is no other member to get \
          them from"
     )]
     Damaged(Damage),
-    /// It cannot be opened.
+    /// The log cannot be opened.
     #[error("{0}")]
     Open(OpenError),
-    /// It cannot be repaired.
+    /// The log cannot be repaired.
     #[error("{0}")]
     Repair(RepairError),
 }

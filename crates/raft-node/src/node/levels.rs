@@ -63,9 +63,9 @@ pub(super) struct Levels {
 /// A member that keeps a command out of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    /// It has announced this level, which is too low.
+    /// The member has announced this level, which is too low.
     Outdated(NodeId, u32),
-    /// It is down, and may return with any level.
+    /// The member is down, and may return with any level.
     Silent(NodeId),
 }
 

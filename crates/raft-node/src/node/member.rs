@@ -100,7 +100,7 @@ pub enum NodeCommand<'a> {
         id: NodeId,
         /// Its address and context.
         member: Member,
-        /// It is about to join.
+        /// The node is about to join.
         is_new: bool,
     },
 }

@@ -169,12 +169,12 @@ pub trait Application: Debug + Send + 'static {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CommandClass {
-    /// It is rejected.
+    /// The command is rejected.
     Ordinary,
-    /// It removes data, and may use the space that is reserved for that.
+    /// The command removes data, and may use the space that is reserved for that.
     Deletion,
-    /// It is small and rare, and needed to regain space, such as a compaction. A part of the
-    /// reserved space is kept for it, however many deletions precede it.
+    /// The command is small and rare, and needed to regain space, such as a compaction. A part of
+    /// the reserved space is kept for it, however many deletions precede it.
     Maintenance,
 }
 
@@ -229,9 +229,9 @@ pub enum RequestError {
     /// A typed command or its key is invalid, for this reason.
     InvalidCommand(String),
     /// A command with this idempotency key was applied earlier, and is not recognised as this one.
-    /// It is a different one, unless equal commands are serialised differently: with a `HashMap` as
-    /// a list, or with a new field whose default is not zero or empty. A retry fails in the same
-    /// way.
+    /// The command is a different one, unless equal commands are serialised differently: with a
+    /// `HashMap` as a list, or with a new field whose default is not zero or empty. A retry fails
+    /// in the same way.
     KeyReused,
     /// The recent idempotency keys and their results fill their
     /// [space](crate::TypedState::REMEMBERED_BYTES), and the program has

@@ -72,7 +72,7 @@ struct Transfer {
 pub(crate) enum Pace {
     /// This many of its bytes are exempt from the rate limit.
     Exempt(u64),
-    /// It must be cancelled, because the log has grown by this many bytes.
+    /// The transfer must be cancelled, because the log has grown by this many bytes.
     Abandon(u64),
 }
 

@@ -45,9 +45,9 @@ const WARNING_PAUSE: Duration = Duration::from_secs(10);
 pub enum DiskState {
     /// The disk has space and is fast enough.
     Fine,
-    /// It has no space for new commands, or for a snapshot that the node needs.
+    /// The disk has no space for new commands, or for a snapshot that the node needs.
     Full,
-    /// It has not finished a write for more than an election timeout.
+    /// The disk has not finished a write for more than an election timeout.
     Slow,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct DiskHealth {
     declines_until: Time,
     next_warning: Time,
     transfer: TransferAttempts,
-    /// What the node accepts with a full disk, and what is left of that.
+    /// What the node accepts with a full disk, and how much of that budget is left.
     account: Account,
 }
 

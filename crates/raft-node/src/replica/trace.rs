@@ -28,7 +28,7 @@ pub struct Stage {
 /// What happens to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StageEvent {
-    /// It is on the disk of this node.
+    /// The write is on the disk of this node.
     Durable(NodeId),
     /// A majority has it on disk.
     Committed,

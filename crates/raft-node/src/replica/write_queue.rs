@@ -74,9 +74,9 @@ pub(super) struct WriteQueue<W> {
 #[derive(Clone, Copy, Debug)]
 enum Progress {
     Accepted,
-    /// It is in the log up to this index.
+    /// The write is in the log up to this index.
     Logged(Index),
-    /// It is among this many bytes that were passed to the state machine.
+    /// The write is among this many bytes that were passed to the state machine.
     Submitted(u64),
 }
 

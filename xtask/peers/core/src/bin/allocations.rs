@@ -1,5 +1,5 @@
-//! Counts the allocations per command of both libraries, and their bytes. Reallocations count as
-//! well.
+//! Counts the allocations per command of `raft-core` and `raft-rs`, and their bytes. Reallocations
+//! count as well.
 //!
 //! This is a separate program, because counting would distort the measured times. The driver's
 //! allocations for proposing a batch are included for both libraries, but not the bytes of the

@@ -36,6 +36,7 @@ pub(super) fn debian(site: &Site) -> Result<(), Failure> {
         systemctl start kv-server
         kv-backup verify /srv/archive",
     )?;
+    // The purge removed the configuration, so the node uses its first data directory again.
     node.expect("kv-cli --timeout 60s get colour", "green")?;
     println!("a purge stops and disables both services, and keeps the data and the backup");
     Ok(())
