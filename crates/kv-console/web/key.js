@@ -163,6 +163,9 @@ function isAimingAtHistory() {
 /** @param {Bytes} key @param {string} stamp */
 export async function refreshKey(key, stamp) {
   const open = select(key);
+  // A write reads the key to learn its own outcome. A later request would replace that read.
+  if (open.isBusy) return;
+
   // To ask again would only fill the audit log.
   if (open.deniedAt !== stamp) await open.load();
   if (hasStatus(open.latest.error, Status.denied)) open.deniedAt = stamp;
@@ -171,7 +174,7 @@ export async function refreshKey(key, stamp) {
     open.isHistoryOutdated = true;
   lastStamp = stamp;
   const pause = Math.min((open.pair?.bytes ?? 0) * HISTORY_MILLIS_PER_BYTE, MAX_HISTORY_MILLIS);
-  const isDue = open.isHistoryOutdated && Date.now() - open.historyAt >= pause;
+  const isDue = open.isHistoryOutdated && !open.isBusy && Date.now() - open.historyAt >= pause;
   if (isDue && open.latest.error === null && !isAimingAtHistory()) await open.loadHistory();
   if (started === key && open.pair !== undefined) {
     started = null;

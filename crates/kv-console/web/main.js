@@ -43,6 +43,7 @@ let loginError = null;
 let lost = null;
 /** The addresses whose pages are being refreshed. @type {Set<string>} */
 const refreshing = new Set();
+let sessionRequests = 0;
 
 function route() {
   const [name, ...path] = location.hash.slice(1).split("/");
@@ -71,6 +72,7 @@ async function changeUser() {
 }
 
 async function refreshSession() {
+  const number = ++sessionRequests;
   try {
     /** @type {Session} */
     const fresh = await call("session", {}, LOST_AFTER_MILLIS);
@@ -79,6 +81,9 @@ async function refreshSession() {
     void refreshPage();
     void refreshLag();
   } catch (error) {
+    // The rejection of a request from before a login must not end that login.
+    if (number !== sessionRequests) return;
+
     const isNew = !needsLogin && hasStatus(error, Status.login);
     if (hasStatus(error, Status.login)) [needsLogin, lost] = [true, null];
     else lost = { since: lost?.since ?? Date.now(), error };
