@@ -3,7 +3,17 @@ import { once } from "node:events";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { base64, logIn, press, sees, startNode, stopAll, withPage } from "./support.js";
+import {
+  base64,
+  logIn,
+  press,
+  sees,
+  seesCount,
+  seesToast,
+  startNode,
+  stopAll,
+  withPage,
+} from "./support.js";
 
 const HOSTILE = "app/<img src=x onerror=alert(1)>\u202e";
 const SHOWN = "app/<img src=x onerror=alert(1)>\\u{202e}";
@@ -51,7 +61,7 @@ test("the timeline has diffs and deleted keys, follows the store, and is filtere
     const deletion = await remove(node, HOSTILE);
     await sees(entry(page, deletion), SHOWN);
     await sees(entry(page, deletion).locator("del"), "81");
-    assert.equal(await page.locator(".timeline > li").count(), 20);
+    await seesCount(page.locator(".timeline > li"), 20);
     await press(page, "Older");
     await sees(entry(page, purge), "1,500 keys deleted");
     const revisions = await page.$$eval(".timeline > li", (all) => all.map((it) => +it.dataset.id));
@@ -63,7 +73,7 @@ test("the timeline has diffs and deleted keys, follows the store, and is filtere
     await page.getByLabel("Key prefix").fill("app/");
     await press(page, "Filter");
     await sees(entry(page, edit).locator("ins"), "port: 81");
-    assert.equal(await page.locator(".timeline > li").count(), 3);
+    await seesCount(page.locator(".timeline > li"), 3);
 
     // Under the pointer, no row moves.
     await entry(page, edit).hover();
@@ -102,7 +112,7 @@ test("a prefix is rolled back, but never over a change that the preview has not 
     await sees(page.locator("del"), "unseen");
     await node.put("app/later", "stays");
     await confirm(page, "Roll back");
-    await sees(page, "Reverted 3 keys.");
+    await seesToast(page, "Reverted 3 keys.");
   });
   const keys = ["app/kept", "app/gone", HOSTILE, "app/lock", "app/later", "apple"];
   const values = await Promise.all(keys.map(async (key) => (await node.get(key))?.toString()));
@@ -130,9 +140,10 @@ test("a rollback finds a conflict before it writes, and rejects a compacted or a
 test("without users, times survive a crash, and lead to a moment", async () => {
   const node = await startNode();
   await node.cli("put", "app/key", "first");
-  // Longer than the resolution of the record, and of the input.
-  await sleep(3000);
-  const between = Date.now() - 1000;
+  // The record and the input have a resolution of a second.
+  const between = 1000 * Math.ceil(Date.now() / 1000) + 2000;
+  // The page sends the age of the moment, so a slow request arrives at a later moment.
+  await sleep(between + 4000 - Date.now());
   const second = await node.put("app/key", "second");
   await sleep(1500);
   const ageOf = async () =>
@@ -144,18 +155,23 @@ test("without users, times survive a crash, and lead to a moment", async () => {
   await node.cli("get", "app/key");
   assert(age > 0 && (await ageOf()) > age);
 
+  // After midnight, the page would add the date to the time.
+  const zone =
+    new Date().getUTCHours() < 12
+      ? { id: "Asia/Kolkata", hours: 5.5 }
+      : { id: "Pacific/Marquesas", hours: -9.5 };
   await withPage(
     `${node.url}#changes/app/`,
     async (page) => {
       await sees(entry(page, second), /^\d\d:\d\d:\d\d$/);
-      const local = new Date(between + 5.5 * 3_600_000).toISOString().slice(0, 19);
+      const local = new Date(between + zone.hours * 3_600_000).toISOString().slice(0, 19);
       await page.getByLabel("Up to").fill(local.replace(/:00$/, ""));
       await entry(page, second).waitFor({ state: "detached" });
       await press(page, "Roll back to this moment…");
       await confirm(page, "Roll back");
-      await sees(page, "Reverted 1 key.");
+      await seesToast(page, "Reverted 1 key.");
     },
-    { timezoneId: "Asia/Kolkata" },
+    { timezoneId: zone.id },
   );
   assert.equal(String(await node.get("app/key")), "first");
 });
@@ -178,7 +194,7 @@ test("a limited user sees only its keys, with their authors but without addresse
   await withPage(`${node.url}#changes`, async (page) => {
     await logIn(page, "ann", "secret");
     await sees(page, "by root");
-    assert.equal(await page.locator(".timeline > li").count(), 2);
+    await seesCount(page.locator(".timeline > li"), 2);
     assert.doesNotMatch(await page.locator("main").innerText(), /vault|127\.0\.0\.1|2 keys/);
     await press(page.locator(".timeline"), "Undo…");
     await confirm(page, "Undo");

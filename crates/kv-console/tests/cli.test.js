@@ -9,7 +9,16 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 
-import { directory, press, sees, startNode, startServer, stopAll, withPage } from "./support.js";
+import {
+  directory,
+  press,
+  sees,
+  seesToast,
+  startNode,
+  startServer,
+  stopAll,
+  withPage,
+} from "./support.js";
 
 const file = (name) => join(directory, name);
 const AS_ROOT = ["--cacert", file("ca.crt"), "--cert", file("root.crt"), "--key", file("root.key")];
@@ -63,7 +72,7 @@ test("a browser without a certificate uses a node that demands one, but only by 
   await withPage(`${url}#keys/key`, async (page) => {
     await press(page, "Create it");
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
     assert.deepEqual(await page.context().cookies(), []);
 
     const headers = (await page.reload()).headers();

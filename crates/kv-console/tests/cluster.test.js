@@ -4,7 +4,16 @@ import { after, before, test } from "node:test";
 
 import { runs } from "../web/graphs.js";
 import { logRows } from "../web/logs.js";
-import { freeAddresses, logIn, press, sees, startNode, stopAll, withPage } from "./support.js";
+import {
+  PATIENT,
+  freeAddresses,
+  logIn,
+  press,
+  sees,
+  startNode,
+  stopAll,
+  withPage,
+} from "./support.js";
 
 const HOSTILE = `<img src=x onerror=alert(1)>\u202e${"n".repeat(80)}`;
 const SHOWN = "<img src=x onerror=alert(1)>\\u{202e}";
@@ -16,8 +25,7 @@ before(async () => {
   addresses = await freeAddresses(6);
   const flags = (at) => [
     ...["--node-id", `${at + 1}`, "--cluster", addresses.slice(0, 3).join()],
-    // A busy machine must not cause elections.
-    ...["--election-timeout-min", "1500ms", "--election-timeout-max", "3s"],
+    ...PATIENT,
     ...(at === 2 ? ["--name", HOSTILE] : []),
   ];
   nodes = await Promise.all(
@@ -89,8 +97,13 @@ test("the former Members tab leads to cards that have all of it", async () => {
   await withPage(`${nodes[0].url}#operations/members`, async (page) => {
     await logIn(page, "root", "secret");
     await page.waitForURL(/#cluster$/);
-    for (const text of [SHOWN, addresses[2], addresses[5], /^3$/, /^\d+\.\d+\.\d+/])
-      await sees(card(page, 3), text);
+    const fact = (label) => card(page, 3).locator(`dt:text-is("${label}") + dd`);
+    await sees(card(page, 3), SHOWN);
+    await sees(fact("Id"), /^3$/);
+    await sees(fact("Raft address"), addresses[2]);
+    await sees(fact("Client address"), addresses[5]);
+    await sees(fact("Version"), /^\d+\.\d+\.\d+/);
+
     const follower = page.locator("article.follower").first();
     const id = await follower.getAttribute("data-id");
     await press(card(page, id), "Make leader");

@@ -2,11 +2,11 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 
 import { nextFrame } from "../web/raft.js";
-import { press, sees, startServer, stopAll, withPage } from "./support.js";
+import { press, sees, seesToast, startDemo, stopAll, withPage } from "./support.js";
 
 let demo, url;
 before(async () => {
-  demo = startServer(["demo", "--timing-mode", "debug"]);
+  demo = await startDemo("debug");
   [, url] = await demo.next(/Console: (\S+)/);
   await demo.next(/etcdctl --endpoints/);
   await demo.next(/curl /);
@@ -21,6 +21,15 @@ function type(line, response) {
 
 const card = (page, id) => page.getByRole("article", { name: `Node ${id}` });
 const controls = (page, id) => page.getByRole("group", { name: `Controls of node ${id}` });
+
+/**
+ * Presses a control, and waits for its outcome. The page repeats a command whose response is lost,
+ * so an unfinished Stop could otherwise undo the next restart.
+ */
+async function command(within, name) {
+  await press(within, name);
+  await seesToast(within.page(), /./);
+}
 
 /** Waits for a leader other than `former`, and returns its id. */
 async function leader(page, former = "") {
@@ -47,7 +56,7 @@ async function observe(page) {
 test("a leader that is stopped from the page is replaced, vote by vote", async () => {
   await withPage(url, async (page) => {
     const [saw, first] = [await observe(page), await leader(page)];
-    await press(controls(page, first), "Stop");
+    await command(controls(page, first), "Stop");
     await sees(card(page, first), "No response");
     await leader(page, first);
     for (const step of [
@@ -61,7 +70,7 @@ test("a leader that is stopped from the page is replaced, vote by vote", async (
     }
     await type("demo", new RegExp(`node ${first}: stopped`));
 
-    await press(controls(page, first), "Restart");
+    await command(controls(page, first), "Restart");
     await sees(card(page, first), "follower");
     await saw(`Node ${first} starts as a follower with the log`);
 
@@ -94,12 +103,12 @@ test("the controls are in sight, never move or change, and the narration is not 
         note();
         new MutationObserver(note).observe(document.body, { childList: true, subtree: true });
       });
-      await press(controls(page, first), "Partition");
+      await command(controls(page, first), "Partition");
       await sees(page, "the demo has cut it off");
       await leader(page, first);
-      await press(page, "Heal");
-      await press(controls(page, first), "Stop");
-      await press(controls(page, first), "Restart");
+      await command(page.locator(".controls"), "Heal");
+      await command(controls(page, first), "Stop");
+      await command(controls(page, first), "Restart");
       await sees(page.locator(".headline"), /^Available$/);
 
       const layouts = await page.evaluate(() => [...window.layouts]);
@@ -114,7 +123,7 @@ test("the controls are in sight, never move or change, and the narration is not 
 test("the console outlives the node that serves it", async () => {
   await withPage(url, async (page) => {
     const own = (await page.locator(".session .link").innerText()).at(-1);
-    await press(controls(page, own), "Stop");
+    await command(controls(page, own), "Stop");
     await sees(card(page, own), "No response");
     await type(`demo restart ${own}`, /is running/);
     await sees(page, "3 of 3 nodes up");
@@ -140,7 +149,7 @@ test("an entry of a partitioned leader is never committed, and is replaced", asy
       if (states.join() === "uncommitted") break;
       await type("demo heal", /reach each other/);
     }
-    await press(page, "Heal");
+    await command(page.locator(".controls"), "Heal");
     await saw(`Node ${cutOff} deletes its entries`);
     await page.locator(".entry", { hasText: key }).waitFor({ state: "detached" });
     const [found] = await type(`list ${key}\nget greeting`, /.+/);

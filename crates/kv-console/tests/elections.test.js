@@ -3,38 +3,52 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 
-import { press, sees, startServer, stopAll, withPage } from "./support.js";
+import { press, sees, startDemo, stopAll, withPage } from "./support.js";
 
 let url;
 before(async () => {
-  const demo = startServer(["demo", "--timing-mode", "demo"]);
+  const demo = await startDemo("demo");
   [, url] = await demo.next(/Console: (\S+)/);
 });
 after(stopAll);
 
-/** Runs in the page. Collects the sentences, and how full each node's ring is in each frame. */
+/**
+ * Runs in the page. Collects how full each node's ring is in each frame, and the sentences. Each
+ * sentence begins with its time in microseconds.
+ */
 function collect() {
   window.sentences = new Set();
   window.rings = [];
   const note = () => {
     const items = [...document.querySelectorAll(".story li")].reverse();
-    for (const item of items) window.sentences.add(item.textContent);
+    for (const item of items) window.sentences.add(item.dataset.id);
 
     for (const ring of document.querySelectorAll(".follower .timer")) {
       const length = parseFloat(ring.style.animationDuration);
       const elapsed = -parseFloat(ring.style.animationDelay);
-      window.rings.push({ node: ring.closest(".node").dataset.id, length, elapsed });
+      const at = ring.parentElement.dataset.id / 1000;
+      window.rings.push({ node: ring.closest(".node").dataset.id, at, length, elapsed });
     }
   };
   note();
   new MutationObserver(note).observe(document.body, { childList: true, subtree: true });
 }
 
+/** Waits until the picture, which is behind, shows the present leader at work. Returns its id. */
+async function settledLeader(page) {
+  const leader = await page.waitForFunction(() => {
+    const headline = document.querySelector(".headline").textContent;
+    const [, id, term] = /Available.*node (\d) leads in term (\d+)/.exec(headline) ?? [];
+    const roles = document.querySelectorAll(`.leader[data-id="${id}"] .role, .follower .role`);
+    const current = [...roles].filter((it) => it.textContent.endsWith(`term ${term}`));
+    const isAtWork = document.querySelector(".node.leader ~ .flights .heartbeat");
+    return current.length === 3 && isAtWork && id;
+  });
+  return leader.jsonValue();
+}
+
 /** Presses a button of the leader, and returns what the page tells up to the next candidate. */
-async function depose(page, control) {
-  await page.locator(".node.leader").waitFor();
-  await page.locator(".message.heartbeat").first().waitFor();
-  const leader = await page.locator(".node.leader").getAttribute("data-id");
+async function depose(page, leader, control) {
   const earlier = await page.evaluate(() => window.sentences.size);
 
   await press(page.getByRole("group", { name: `Controls of node ${leader}` }), control);
@@ -46,12 +60,12 @@ async function depose(page, control) {
 }
 
 /** Returns the problems that are reported as soon as two nodes have elected a leader. */
-async function problemsAfterStop(page) {
+async function problemsAfterStop(page, stopped) {
   const problems = [];
   const ask = async () => {
     const response = await page.request.post(`${url}console/api/cluster`, { data: {} });
     const { state, members, findings } = await response.json();
-    if (state === "degraded" && members.some((it) => !it.status)) {
+    if (state === "degraded" && members.some((it) => it.id === stopped && !it.status)) {
       problems.push(...findings.map((it) => it.problem));
     }
   };
@@ -73,21 +87,28 @@ test("timers run out after a partition, and a stop is explained as a fast failov
     await sees(page.locator(".headline"), /^Available$/);
     await page.evaluate(collect);
 
-    const partition = await depose(page, "Partition");
-    const [, first] = /Node (\d) has heard from no leader for a whole election/.exec(partition);
+    const partition = await depose(page, await settledLeader(page), "Partition");
+    const timeout = /(\d+) Node (\d) has heard from no leader for a whole election/;
+    const [, micros, first] = timeout.exec(partition);
     assert.doesNotMatch(partition, /fast failover|shortens/);
 
-    // The lost heartbeats, two seconds apart, must not refill the ring.
+    // The lost heartbeats, two seconds apart, must not refill the ring. A stall can leave out any
+    // frame, so the last ring is extrapolated to the timeout.
+    const timeoutAt = micros / 1000;
     const rings = await page.evaluate(() => window.rings);
-    const ring = rings.findLast((it) => it.node === first && it.elapsed > it.length / 2);
-    assert(ring?.length >= 5000, "no ring of a full timeout has run down");
+    const ring = rings.findLast((it) => it.node === first && it.at < timeoutAt);
+    const remaining = ring.length - ring.elapsed - (timeoutAt - ring.at);
+    assert(ring.length >= 5000, `the ring is not that of a full timeout: ${ring.length} ms`);
+    assert(remaining < ring.length / 4, `the ring has not run down: ${remaining} ms remain`);
 
     await sees(page.locator(".headline"), /^Degraded$/);
     await press(page, "Heal");
-    await sees(page.locator(".headline"), /^Available$/);
-    await page.locator(".node.follower").nth(1).waitFor();
+    const leader = await settledLeader(page);
 
-    const [stop, problems] = await Promise.all([depose(page, "Stop"), problemsAfterStop(page)]);
+    const [stop, problems] = await Promise.all([
+      depose(page, leader, "Stop"),
+      problemsAfterStop(page, leader),
+    ]);
     assert.doesNotMatch(problems, /it has no leader/);
     assert.match(stop, /closed.*shortens its election timer[^]*starts a fast failover/);
     assert.doesNotMatch(stop, /silence/);

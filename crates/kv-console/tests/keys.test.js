@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
-import { base64, press, sees, startNode, stopAll, withPage } from "./support.js";
+import { base64, press, sees, seesToast, startNode, stopAll, withPage } from "./support.js";
 
 let node;
 before(async () => (node = await startNode()));
@@ -18,7 +19,7 @@ test("an edit appears in the history as a line diff, and can be undone", async (
     await press(page, "Edit");
     await editor(page).fill("a\nB\nc\n");
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
     assert.equal(await text("app/config"), "a\nB\nc\n");
     const [latest, first] = await page.locator(".history li").all();
     assert.deepEqual(await latest.locator("del, ins").allInnerTexts(), ["b", "B"]);
@@ -26,7 +27,7 @@ test("an edit appears in the history as a line diff, and can be undone", async (
 
     await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
-    await sees(page, "has the value of");
+    await seesToast(page, "has the value of");
     assert.equal(await text("app/config"), "a\nb\nc\n");
 
     await press(page, "Delete");
@@ -48,8 +49,10 @@ test("a restore keeps a live lease, and asks before a lock returns without one",
   await openKey("held", async (page) => {
     await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
-    await sees(page, "has the value of");
+    await seesToast(page, "has the value of");
     assert.equal(await text("held"), "first");
+    // The history stands still while the pointer is on one of its buttons.
+    await page.mouse.move(0, 0);
     await node.etcd("lease/revoke", { ID: 2 });
     await page.locator(".history li").nth(4).waitFor();
     await press(page, "Restore");
@@ -64,7 +67,7 @@ test("a restore keeps a live lease, and asks before a lock returns without one",
     await node.put("held", "unseen");
     await node.etcd("kv/deleterange", { key: base64("held") });
     await press(page.getByRole("dialog"), "Yes");
-    await sees(page, "Nothing was written");
+    await seesToast(page, "Nothing was written");
     await sees(page.locator(".history"), "unseen");
   });
 });
@@ -72,11 +75,16 @@ test("a restore keeps a live lease, and asks before a lock returns without one",
 test("a save whose response is lost is recognised as the user's own", async () => {
   await node.put("lossy", "old");
   await openKey("lossy", async (page) => {
-    await page.route("**/api/save", (route) => route.fetch().then(() => route.abort()));
+    await page.route("**/api/save", async (save) => {
+      await save.fetch();
+      // The next poll becomes due while the page reads the outcome.
+      await page.route("**/api/get", (get) => sleep(2000).then(() => get.continue()));
+      await save.abort();
+    });
     await press(page, "Edit");
     await editor(page).fill("new");
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
   });
 });
 
@@ -101,13 +109,15 @@ test("a conflict loses neither the other write nor the draft", async () => {
     await press(page, "Save");
     await sees(dialog.locator("del"), "theirs");
     await node.put("contended", "later");
+    const rejection = page.waitForResponse("**/api/save");
     await press(dialog, "Overwrite their change");
+    assert.equal((await rejection).status(), 409);
     await sees(page.locator(".history"), "later");
     assert.equal(await text("contended"), "later");
 
     await press(page, "Save");
     await press(dialog, "Overwrite their change");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
     assert.equal(await text("contended"), "mine");
   });
 });
@@ -159,7 +169,7 @@ test("a value older than the retained changes returns, and compacted ones are no
   await openKey("aged", async (page) => {
     await press(page.locator(".history li", { hasText: "the value before" }), "Restore");
     await press(page.getByRole("dialog"), "Yes");
-    await sees(page, "has the value of");
+    await seesToast(page, "has the value of");
     assert.equal(await text("aged"), "ancient");
 
     await page.mouse.move(0, 0);
@@ -177,8 +187,7 @@ test("a value above 1 MiB returns", async () => {
   await openKey("large", async (page) => {
     await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
-    await page.locator(".toast p").waitFor();
-    assert.match(await page.locator(".toast").innerText(), /has the value of/);
+    await seesToast(page, "has the value of");
     assert((await text("large")) === large);
   });
 });
@@ -197,7 +206,7 @@ test("an edit keeps line endings, a byte order mark, binary bytes and the lease"
       await page.keyboard.press("Control+End");
       await page.keyboard.type(typed);
       await page.keyboard.press("Control+Enter");
-      await sees(page, "Saved.");
+      await seesToast(page, "Saved.");
       await sees(page, /^lease [0-9a-f]+$/);
       assert.deepEqual(await node.get(`bytes/${at}`), Buffer.from(expected));
     });
@@ -228,6 +237,7 @@ test("the tree pages, searches, follows changes, and works by keyboard", async (
   await node.etcd("kv/txn", { success: Array.from({ length: 120 }, (_, at) => put(at)) });
   await withPage(`${node.url}#keys`, async (page) => {
     const many = page.getByRole("button", { name: /^many\// });
+    await sees(many, "KiB");
     assert.match(await many.innerText(), /120 keys\s+1\.2 KiB/);
     await many.focus();
     await page.keyboard.press("ArrowRight");
@@ -253,7 +263,7 @@ test("the tree pages, searches, follows changes, and works by keyboard", async (
     await page.keyboard.press("Enter");
     await editor(page).fill("fresh");
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
     assert.equal(await text("näme with 100%25"), "fresh");
   });
 });
@@ -261,11 +271,11 @@ test("the tree pages, searches, follows changes, and works by keyboard", async (
 test("no page is wider than a phone", async () => {
   await node.put(`wide/${"k".repeat(300)}`, "v".repeat(3000));
   const pages = {
-    cluster: "Term",
+    cluster: "Requests and size",
     changes: "created",
     top: "Clients",
     "operations/settings": "quota",
-    [`keys/wide/${"k".repeat(300)}`]: "created",
+    [`keys/wide/${"k".repeat(300)}`]: /^created$/,
   };
   await withPage(
     node.url,
@@ -288,6 +298,6 @@ test("the page says when it has lost its node, which has no controls of a demo",
     await once(node.child, "exit");
     await sees(page, "The connection to node 1 was lost");
     await node.start();
-    await page.getByRole("alert").waitFor({ state: "detached" });
+    await page.getByRole("alert").first().waitFor({ state: "detached" });
   });
 });

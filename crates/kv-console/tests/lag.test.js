@@ -41,7 +41,7 @@ test("a node that knows its leader but lacks its changes says so until it catche
     ];
     return startNode(flags, [addresses[at], addresses[at + 3]]);
   };
-  const [first] = await Promise.all([start(0, 2), start(1, 2)]);
+  const [first] = await Promise.all([start(0, 5), start(1, 5)]);
   await first.cli("put", "early", "1");
   // This node does not give its leader up during the test.
   const lagging = await start(2, 300);

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { after, test } from "node:test";
 
-import { freeAddresses, press, sees, startNode, stopAll, withPage } from "./support.js";
+import { freeAddresses, press, sees, seesToast, startNode, stopAll, withPage } from "./support.js";
 
 after(stopAll);
 
@@ -39,6 +39,6 @@ test("behind a proxy, the page and the log name the flag with which it works", a
   await withProxy(address, allowing, async (page) => {
     await press(page, "Create it");
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
   });
 });

@@ -5,7 +5,6 @@ import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -14,10 +13,17 @@ import { promisify } from "node:util";
 
 import { chromium } from "playwright-core";
 
+import { freeAddresses } from "./ports.js";
+
+export { freeAddresses };
+
 const BIN = process.env.KV_BIN ?? "../../target/debug";
 
 /** Only a test that fails waits this long. */
 const TIMEOUT_MILLIS = 90_000;
+
+/** Flags with which a machine that stalls for a few seconds causes no election. */
+export const PATIENT = ["--election-timeout-min", "5s", "--election-timeout-max", "8s"];
 
 export const directory = mkdtempSync(join(tmpdir(), "quorate-console-"));
 // No saved login or context of the person who runs the tests applies.
@@ -55,12 +61,10 @@ export function startServer(args, binary = "kv-server") {
   return { child, next, log: () => log };
 }
 
-export async function freeAddresses(count) {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((it) => once(it, "listening")));
-  const addresses = servers.map((it) => `127.0.0.1:${it.address().port}`);
-  await Promise.all(servers.map((it) => once(it.close(), "close")));
-  return addresses;
+export async function startDemo(timingMode) {
+  // The nodes take the three ports after that of the console.
+  const [address] = await freeAddresses(4);
+  return startServer(["demo", "--timing-mode", timingMode, "--port", address.split(":")[1]]);
 }
 
 /** Starts a node, by default as a cluster of one. */
@@ -102,6 +106,18 @@ export function base64(bytes) {
   return Buffer.from(bytes).toString("base64");
 }
 
+/** Runs in the page. Queues the text of each toast, because a toast disappears after seconds. */
+function recordToasts() {
+  window.toasts = [];
+  let previous;
+  new MutationObserver(() => {
+    const toast = document.querySelector(".toast p");
+    const text = toast?.checkVisibility() && toast.textContent;
+    if (text && text !== previous) window.toasts.push(text);
+    previous = text;
+  }).observe(document, { characterData: true, childList: true, subtree: true });
+}
+
 /** Opens a page for a test, which fails if a script throws or the security policy is violated. */
 export async function withPage(url, use, options = {}) {
   browser ??= await chromium.launch({
@@ -115,6 +131,7 @@ export async function withPage(url, use, options = {}) {
   // The browser logs every response with an error status.
   page.on("console", (it) => /^Failed to load resource/.test(it.text()) || faults.push(it.text()));
   try {
+    await page.addInitScript(recordToasts);
     await page.goto(url);
     await use(page);
   } catch (error) {
@@ -126,12 +143,41 @@ export async function withPage(url, use, options = {}) {
   assert.deepEqual(faults, []);
 }
 
-export function press(within, name) {
-  return within.getByRole("button", { name, exact: true }).first().click();
+export async function press(within, name) {
+  const button = within.getByRole("button", { name, exact: true }).first();
+  await button.click();
+
+  // The page acts on the choice in a dialog only a frame later, when it removes the dialog.
+  await button.page().locator("dialog:not([open])").waitFor({ state: "detached" });
 }
 
+/** Unlike Playwright's own matching of a string, this respects case and splits no number. */
+function toPattern(text) {
+  if (text instanceof RegExp) return text;
+
+  const start = /^\d/.test(text) ? "(?<!\\d)" : "";
+  const end = /\d$/.test(text) ? "(?!\\d)" : "";
+  return new RegExp(start + text.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&") + end);
+}
+
+/** Waits until an element shows `text`. For a toast, use `seesToast`. */
 export function sees(within, text) {
-  return within.getByText(text).first().waitFor();
+  return within.getByText(toPattern(text)).first().waitFor();
+}
+
+/** Waits for a toast with `text` that is newer than the toast of the previous call. */
+export async function seesToast(page, text) {
+  const take = (pattern) => {
+    const at = window.toasts.findIndex((it) => pattern.test(it));
+    return window.toasts.splice(0, at + 1).length > 0;
+  };
+  await page.waitForFunction(take, toPattern(text));
+}
+
+/** Waits until a list that loads in parts has `count` items, and checks that it has no more. */
+export async function seesCount(items, count) {
+  await items.nth(count - 1).waitFor();
+  assert.equal(await items.count(), count);
 }
 
 export async function logIn(page, user, password) {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { base64, press, sees, startNode, stopAll, withPage } from "./support.js";
+import { base64, press, sees, seesCount, startNode, stopAll, withPage } from "./support.js";
 
 after(stopAll);
 
@@ -39,7 +39,7 @@ test("updates are folded, but not creations, deletions or changes of two keys", 
 
     const latest = await node.put("hot", "latest");
     await sees(row(page, latest), "51 updates since revision 8");
-    assert.equal(await rows(page).count(), 6);
+    await seesCount(rows(page), 6);
     await press(row(page, latest), "Show the last");
     await sees(row(page, latest).locator("ins"), "latest");
 
@@ -56,7 +56,7 @@ test("each update counts once, also with more busy keys than a page has rows", a
 
   await withPage(`${node.url}#changes`, async (page) => {
     // The click counts even while the page waits for a new change.
-    await rows(page).first().waitFor();
+    await rows(page).nth(19).waitFor();
     const clickMeanwhile = async (route) => {
       await press(page, "Older");
       await route.continue();

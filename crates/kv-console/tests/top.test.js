@@ -3,6 +3,7 @@ import { once } from "node:events";
 import { after, test } from "node:test";
 
 import {
+  PATIENT,
   base64,
   freeAddresses,
   logIn,
@@ -25,8 +26,7 @@ test("the busiest keys of all nodes are counted once, and lead to their changes"
   const addresses = await freeAddresses(6);
   const flags = (at) => [
     ...["--node-id", `${at + 1}`, "--cluster", addresses.slice(0, 3).join()],
-    // A busy machine must not cause elections.
-    ...["--election-timeout-min", "1500ms", "--election-timeout-max", "3s"],
+    ...PATIENT,
   ];
   const nodes = await Promise.all(
     [0, 1, 2].map((at) => startNode(flags(at), [addresses[at], addresses[at + 3]])),
@@ -91,14 +91,18 @@ test("a limited user sees its own requests, and others only on keys that it may 
   const texts = [await as("ann", "top", "--hour")];
   await withPage(`${node.url}#top`, async (page) => {
     await logIn(page, "ann", "secret");
+    // The ranking of the last minute has the same rows, but is about to be replaced.
+    const hour = page.waitForResponse((it) => it.request().postDataJSON()?.seconds === 3600);
     await press(page, "Last hour");
+    await hour;
     await sees(page, "Other clients");
     texts.push(await page.locator("main").innerText());
 
     // Unlike the console's other reads, a denied read has the browser's address.
     await page.goto(`${node.url}#keys/vault/denied`);
     await sees(page, "Permission denied");
-    await press(page, "Log out");
+    // The login form may appear before the reload, which would empty it.
+    await Promise.all([page.waitForEvent("load"), press(page, "Log out")]);
     await logIn(page, "root", "secret");
     await page.getByRole("link", { name: "Operations" }).click();
     await page.getByRole("link", { name: "Audit" }).click();

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 
-import { base64, press, sees, startNode, stopAll, withPage } from "./support.js";
+import { base64, press, sees, seesToast, startNode, stopAll, withPage } from "./support.js";
 
 after(stopAll);
 
@@ -31,7 +31,7 @@ test("an undo reverts one revision, and names a key that was written again", asy
     await press(entry(page, mistake), "Undo…");
     await sees(page, "a later revision has changed the key: db-port");
     await confirm(page, "Undo", "restore 1 key and delete 1 key");
-    await sees(page, "Reverted 2 keys.");
+    await seesToast(page, "Reverted 2 keys.");
   });
   const found = await values("db", "db-port", "db-typo", "db-replica");
   assert.deepEqual(found, ["good", "3", undefined, "unrelated"]);
@@ -48,7 +48,7 @@ test("a rollback discards no moved value, and an undo moves it back", async () =
 
     await press(page, `Undo revision ${move.header.revision} instead…`);
     await confirm(page, "Undo", "recreate 1 key and delete 1 key");
-    await sees(page, "Reverted 2 keys.");
+    await seesToast(page, "Reverted 2 keys.");
   });
   assert.deepEqual(await values("old/a", "new/a"), ["only copy", undefined]);
 });
@@ -81,7 +81,7 @@ test("a lease with objects of Kubernetes cannot be revoked", async () => {
 
   await withPage(`${node.url}#operations/leases`, async (page) => {
     await press(page, "Revoke");
-    await sees(page, "Lease 5 holds objects of Kubernetes");
+    await seesToast(page, "Lease 5 holds objects of Kubernetes");
     assert.equal(await page.getByRole("dialog").count(), 0);
   });
 });
@@ -101,7 +101,7 @@ test("a key that keeps changing is named, and can be skipped", async () => {
     await sees(page, "Skipped at your request: app/beat");
     await node.put("app/beat", "4");
     await confirm(page, "Roll back", "restore 1 key");
-    await sees(page, "Reverted 1 key.");
+    await seesToast(page, "Reverted 1 key.");
   });
   assert.deepEqual(await values("app/host", "app/beat"), ["good", "4"]);
 });
@@ -123,7 +123,7 @@ test("the objects of Kubernetes are read-only, and lead to the runbook", async (
     await press(entry(page, plain), "Roll back prefix…");
     await sees(page, "belongs to Kubernetes: /k8s/gone");
     await confirm(page, "Roll back", "delete 1 key");
-    await sees(page, "Reverted 1 key.");
+    await seesToast(page, "Reverted 1 key.");
 
     for (const key of ["/k8s/live", "/k8s/gone", "/registry/namespaces/new"]) {
       await page.goto(`${node.url}#keys/${key}`);

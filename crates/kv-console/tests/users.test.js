@@ -2,7 +2,17 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 
 import { toPath } from "../web/bytes.js";
-import { base64, logIn, press, sees, startNode, stopAll, withPage } from "./support.js";
+import {
+  base64,
+  logIn,
+  press,
+  sees,
+  seesCount,
+  seesToast,
+  startNode,
+  stopAll,
+  withPage,
+} from "./support.js";
 
 const MARKUP = `<img src=x onerror=alert(1)><script>alert(2)</script>"'`;
 /** With a terminal's escape sequence, and an override that would reverse the text after it. */
@@ -58,11 +68,14 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await fetch(`${node.url}v3/auth/user/changepw`, { method: "POST", body, headers: { token } });
     await sees(page, "Your login has expired");
     await logIn(page, "ann", "new");
+    // The button moves when the errors of the expired login disappear.
+    await page.locator(".value:not(:has([role=alert]))").waitFor();
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
     assert.equal(await asRoot("get", "team/key"), "by ann\n");
     await sees(page.locator(".history .facts"), "ann");
 
+    await seesCount(page.locator(".tree .row"), 3);
     const rows = await page.locator(".tree .row").allInnerTexts();
     assert.deepEqual(
       rows.map((it) => it.split(/\s+/).slice(0, 2).join(" ")),
@@ -71,21 +84,36 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await page.getByLabel("Search keys").fill("hidden");
     await sees(page, "No key contains this text");
 
+    // The history has an error of its own, which may come a poll earlier.
+    const valueError = page.locator(".value > [role=alert]");
     await page.goto(`${node.url}#keys/vault/hidden`);
-    await sees(page.locator(".value"), "Permission denied");
+    await sees(valueError, "Permission denied");
     assert.doesNotMatch(await page.content(), /classified/);
     await page.goto(`${node.url}#keys/mixed/readable`);
     await sees(page.locator(".value"), "read-only");
     // No key changes with the rights, but the page must.
     await asRoot("role", "revoke", "ann", "mixed/readable");
-    await sees(page.locator(".value"), "Permission denied");
+    await sees(valueError, "Permission denied");
     assert.doesNotMatch(await page.content(), /classified/);
     await page.goto(`${node.url}#operations/slow`);
-    await sees(page.locator("main"), "Permission denied");
+    await sees(page.locator(".operations"), "Permission denied");
     assert.match(await asRoot("audit", "--by", "ann"), /denied.*console/);
 
     await press(page, "Log out");
     await page.getByLabel("Password").waitFor();
+  });
+});
+
+test("a login survives the late rejection of an earlier poll", async () => {
+  await withPage(node.url, async (page) => {
+    await page.getByLabel("Password").waitFor();
+    const poll = await new Promise((hold) => page.route("**/api/session", hold, { times: 1 }));
+    await logIn(page, "root", "secret");
+    await sees(page, "Log out");
+
+    const next = page.waitForRequest("**/api/session");
+    await poll.continue();
+    assert((await next).headers().authorization, "the page has dropped its token");
   });
 });
 
@@ -122,8 +150,13 @@ test("hostile keys, values and names stay text in every view", async () => {
   );
   await withPage(node.url, async (page) => {
     await logIn(page, "root", "secret");
-    await showsAsText(page, ".logs", "put <img src=x");
-    await showsAsText(page, ".story", "put <img src=x");
+    // The story has only the latest steps, and the node also writes entries of its own.
+    await page.locator(".logs").waitFor();
+    await Promise.all([
+      showsAsText(page, ".story", "put new<img src=x"),
+      asRoot("put", `new${HOSTILE}`, "1"),
+    ]);
+    await showsAsText(page, ".logs", "put new<img src=x");
     for (const subject of ["Leases", "Users and roles", "Audit", "Locks"]) {
       await page.getByRole("link", { name: "Operations" }).click();
       await page.getByRole("link", { name: subject }).click();
@@ -148,7 +181,7 @@ test("operations show locks, settings and findings, and revoke a lease", async (
     await open("Leases");
     await press(page.getByRole("row", { name: /^a1 / }), "Revoke");
     await press(page.getByRole("dialog"), "Revoke");
-    await sees(page, "is revoked");
+    await seesToast(page, "is revoked");
     await open("Locks");
     await sees(page.getByRole("row", { name: "/a2" }), "holder");
   });

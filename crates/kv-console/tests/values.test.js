@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 
-import { base64, logIn, press, sees, startNode, stopAll, withPage } from "./support.js";
+import { base64, logIn, press, sees, seesToast, startNode, stopAll, withPage } from "./support.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
@@ -129,14 +129,14 @@ test("JSON is edited by field, and the rest of it stays as it was", async () => 
     const port = page.getByLabel('["db.x"].ports[1]');
     await port.fill("81, 82");
     await press(page, "Save");
-    await sees(page, "is not JSON");
+    await seesToast(page, "is not JSON");
     await port.fill("8080");
     await page.getByLabel("a", { exact: true }).nth(1).fill('"B"');
     await press(page, "Text");
     assert.match(await page.getByRole("textbox", { name: "Value" }).inputValue(), /8080/);
     await press(page, "Fields");
     await press(page, "Save");
-    await sees(page, "Saved.");
+    await seesToast(page, "Saved.");
     assert.equal(await text("form"), json('"B"', 8080));
     assert.deepEqual(await latestChange(page), [
       'a: "\\u0041"',
@@ -208,7 +208,7 @@ test("a restore says that a permanent value loses the lease of the mistake", asy
     await press(page, "Restore");
     await sees(page, "The key loses its lease");
     await press(page.getByRole("dialog"), "Yes");
-    await sees(page, "again.");
+    await seesToast(page, "has the value of");
     await press(page, "Restore");
     await sees(page, "does not regain the lease");
   });
@@ -231,7 +231,7 @@ test("secrets are hidden again on the timeline and in the editor", async () => {
     await sees(page, "hunter2");
     await leaveAndReturn();
     await page.goto(`${node.url}#keys/${key}`);
-    await press(page, "Show secrets");
+    await press(page.locator(".value"), "Show secrets");
     await press(page, "Edit");
     await leaveAndReturn();
     assert.equal(await page.getByRole("button", { name: "Save" }).count(), 0);
