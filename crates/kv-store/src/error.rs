@@ -149,8 +149,11 @@ impl fmt::Display for StoreError {
             ),
             Self::CannotDowngrade(level) => write!(
                 f,
-                "the cluster has reached feature level {level}, and earlier releases support \
-                 levels up to {}: to go back, restore a backup from before the upgrade",
+                "the cluster has feature level {level}, so the state cannot be converted for \
+                 version 0.1.1, which supports levels up to {}. Later releases need no \
+                 conversion, and 0.2.0 supports levels up to 6. If your release supports level \
+                 {level}, start it on this directory. Otherwise restore a backup from before the \
+                 upgrade",
                 crate::released::FEATURE_LEVEL
             ),
             Self::TooOld { file, state_end, log_start } => write!(

@@ -483,6 +483,7 @@ fn a_downgrade_names_why_it_is_not_possible() {
     fails_with(&elsewhere, "cannot find a data directory");
     fails_with(&data, "in use");
     cluster.stop(1);
+    fails_with(&data, "Later releases need no conversion");
     fails_with(&data, "restore a backup");
     assert!(!elsewhere.exists());
 }
