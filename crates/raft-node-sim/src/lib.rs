@@ -67,7 +67,8 @@
 //!
 //! [`check_upgrade`] also mixes two versions of a program.
 //!
-//! The state is hashed after every command, so small states are tested fastest.
+//! The state is hashed after every command, so small states are tested fastest. The idempotency
+//! keys of a typed state do not expire during a run.
 //!
 //! Threads, sockets, full disks and corrupt files are not simulated, because they do not affect a
 //! state machine. Quorate simulates them for `raft-node` itself, with the same [`parts`].

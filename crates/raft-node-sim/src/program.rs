@@ -28,7 +28,7 @@ impl<'a> Program<'a> {
     ) -> Self {
         Self {
             version: S::VERSION,
-            empty: Box::new(|| Box::new(empty())),
+            empty: Box::new(|| Box::new(with_first_tick(empty()))),
             restore: |mut bytes| Ok(Box::new(S::restore(&mut bytes)?)),
             command,
             required_version: S::required_version,
@@ -52,6 +52,15 @@ impl<'a> Program<'a> {
             detail: error.to_string(),
         })
     }
+}
+
+/// Starts the clock of a typed state, as a real leader does. Without the clock, a snapshot has the
+/// format of release 0.1.2, and a restored node recognises only retries with identical bytes.
+fn with_first_tick<S: StateMachine>(mut state: S) -> S {
+    if let Some(tick) = S::TYPED.and_then(|hooks| hooks.first_tick()) {
+        state.apply(&tick);
+    }
+    state
 }
 
 /// A [`StateMachine`] whose type is erased.

@@ -117,6 +117,26 @@ fn a_sound_upgrade_passes_with_rollbacks() {
 }
 
 #[test]
+fn a_retry_that_the_other_version_encodes_differently_passes() {
+    let old = |random: &mut Rng| {
+        let key = random.below(20).to_string();
+        Typed::<Old>::encode(Some(&key), &Add { amount: 1 }).unwrap()
+    };
+    let new = |random: &mut Rng| {
+        let key = random.below(20).to_string();
+        Typed::<New<SOUND>>::encode(Some(&key), &AddWithTip { amount: 1, tip: 0 }).unwrap()
+    };
+
+    let reached = check_upgrade(
+        0..10,
+        (|| Typed::new(Old::default()), old),
+        (|| Typed::new(New::<SOUND>::default()), new),
+    );
+
+    assert!(reached.count("states saved") > 0);
+}
+
+#[test]
 fn a_field_that_is_not_declared_as_new_is_found() {
     let message = found(upgrade::<HIDES_THE_FIELD>);
     assert!(message.contains("\"tip\"") && message.contains("check_upgrade("), "{message}");

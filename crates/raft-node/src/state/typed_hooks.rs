@@ -38,6 +38,12 @@ impl<S: ?Sized, O> TypedHooks<S, O> {
     pub fn reencode(&self, value: &[u8]) -> Readable<Vec<u8>> {
         (self.reencode)(value)
     }
+
+    /// For `raft-node-sim`: returns the tick that a leader proposes before its first command.
+    pub fn first_tick(&self) -> Option<Vec<u8>> {
+        let is_full = false;
+        (self.tick)(Duration::ZERO, is_full)
+    }
 }
 
 impl<S: ?Sized, O> fmt::Debug for TypedHooks<S, O> {
