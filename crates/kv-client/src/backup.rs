@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
+use crate::pin::OpenError;
 
 /// Number of pieces requested in advance: enough to keep the connection busy, few enough to need
 /// little memory.
@@ -91,9 +92,8 @@ impl Backup {
         options: BackupOptions,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let mut connection = connector.open(address, deadline)?;
-        let admitted = connector.pin.admit(connection.welcome().cluster_id, connection.timeline());
-        admitted.map_err(|mismatch| ConnectionError::Lost(mismatch.to_string()))?;
+        let mut connection =
+            connector.open_admitted(address, deadline).map_err(OpenError::flatten)?;
 
         let version = connection.welcome().version;
         if version < SINCE_VERSION {

@@ -54,22 +54,33 @@ impl Connector {
         Connection::open_with(address, &self.config, deadline)
     }
 
-    /// Connects to a node of the pinned cluster.
-    pub(crate) fn open_pinned(
+    /// Connects to a node whose handshake matches the pinned cluster.
+    pub(crate) fn open_admitted(
         &self,
         address: &str,
         deadline: &Deadline,
     ) -> Result<Connection, OpenError> {
         let mut connection = Connection::connect(address, &self.config, deadline)?;
-        let Welcome { cluster_id, version, .. } = connection.welcome;
+        let cluster_id = connection.welcome.cluster_id;
         self.pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
 
         // The login follows that check, so that no password goes to another cluster.
         connection.log_in(&self.config, deadline)?;
+        Ok(connection)
+    }
+
+    /// Like [`open_admitted`](Self::open_admitted), and also checks a timeline that the node learns
+    /// after the handshake.
+    pub(crate) fn open_pinned(
+        &self,
+        address: &str,
+        deadline: &Deadline,
+    ) -> Result<Connection, OpenError> {
+        let mut connection = self.open_admitted(address, deadline)?;
 
         if connection.timeline.is_none() {
             connection.awaited = Some(AwaitedTimeline::new(&self.pin));
-            if version >= TIMELINE_SINCE_VERSION {
+            if connection.welcome.version >= TIMELINE_SINCE_VERSION {
                 connection.queue_as(TIMELINE_REQUEST, Rpc::Admin(AdminCall::Timeline), deadline)?;
                 connection.flush(deadline)?;
             }

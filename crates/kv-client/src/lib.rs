@@ -46,6 +46,9 @@
 //! different cluster ID or timeline, such as a cluster bootstrapped again from empty directories.
 //! To use such a cluster, create a new client.
 //!
+//! [`Client::cluster_status`] and the calls that take a node's address are exceptions, because they
+//! serve to diagnose a split. They log in at any node that responds. Only TLS verifies a node.
+//!
 //! If the leader cannot be reached at its advertised address, for example because that is a
 //! loopback or load balancer address, the client asks a follower to forward its writes.
 //!

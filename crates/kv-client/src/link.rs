@@ -456,10 +456,7 @@ impl Inner {
     }
 
     fn fail_to_open(&self, error: OpenError) {
-        let reason = match &error {
-            OpenError::Connection(error) => error.clone(),
-            OpenError::Mismatch(why) => ConnectionError::Lost(why.to_string()),
-        };
+        let reason = error.clone().flatten();
 
         // Closed first, so that a caller who sees the error does not get this link again.
         locked(&self.state).closed.get_or_insert(Closed { at: Instant::now(), reason });

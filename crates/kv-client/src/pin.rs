@@ -107,6 +107,16 @@ pub(crate) enum OpenError {
     Mismatch(Mismatch),
 }
 
+impl OpenError {
+    /// Returns the error for a caller that treats another cluster like a lost connection.
+    pub(crate) fn flatten(self) -> ConnectionError {
+        match self {
+            Self::Connection(error) => error,
+            Self::Mismatch(why) => ConnectionError::Lost(why.to_string()),
+        }
+    }
+}
+
 impl From<ConnectionError> for OpenError {
     fn from(error: ConnectionError) -> Self {
         Self::Connection(error)

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use kv_client::{BackupOptions, Client, Error, Options};
-use kv_proto::{BackupPiece, Rpc, RpcReply};
+use kv_client::{BackupOptions, Client, Config, Credentials, Error, Options};
+use kv_proto::auth::AuthError;
+use kv_proto::{BackupPiece, Rpc, RpcError, RpcReply};
 
-use crate::fake::{Fake, Play, nobody};
+use crate::fake::{Fake, Greeting, Play, nobody};
 
 /// Starts a server with a backup of this number of pieces. Each piece contains its number.
 fn serves(pieces: u64) -> Fake {
@@ -51,6 +52,25 @@ fn the_first_node_that_can_gives_it() -> Result<(), Error> {
 
     assert_eq!(backup.address(), server.address);
     assert_eq!(backup.count(), 3);
+    Ok(())
+}
+
+#[test]
+fn a_node_of_another_cluster_gets_no_login() -> Result<(), Error> {
+    let reject = |error| Play::Fail(RpcError::Auth(error).into());
+    let ours = Fake::single(move |call| match call {
+        Rpc::Auth(_) => reject(AuthError::NotEnabled),
+        _ => Play::Fail(kv_proto::Error::Busy),
+    });
+    let greeting = Greeting::Welcome { cluster_id: 8 };
+    let theirs = Fake::start_with(1, greeting, move |_| reject(AuthError::LoginFailed));
+
+    let mut config = Config::default().with_timeout(Duration::from_mins(1));
+    config.credentials = Some(Credentials::password("root", "secret"));
+    let client = Client::with_config([&ours.address, &theirs.address], config)?;
+
+    let error = client.backup(BackupOptions::default()).expect_err("our only node is busy");
+    assert!(error.to_string().contains("another cluster"), "{error}");
     Ok(())
 }
 

@@ -333,8 +333,12 @@ impl Server {
         let id = request.id;
 
         let call = match request.call {
-            call
-            @ (Rpc::Write(_) | Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests) => call,
+            call @ (Rpc::Write(_)
+            | Rpc::Range(_)
+            | Rpc::Status
+            | Rpc::Backup(_)
+            | Rpc::Digests
+            | Rpc::Auth(_)) => call,
             Rpc::WriteOnce(identity, command) => {
                 self.identities.lock().expect("no panic").push(identity);
                 Rpc::Write(command)
