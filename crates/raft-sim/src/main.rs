@@ -272,11 +272,9 @@ fn explain(seed: u64, overrides: &Overrides, violation: &Violation) {
     show(&format!("cargo xtask sim --seed {seed}{}", shrunk.overrides));
 }
 
-/// Prints a line. Exits if that fails, as it does when the reader has closed the pipe.
+/// Prints a line. Ignores a closed pipe or a full disk, so that the exit code is still the result.
 fn show(line: &str) {
-    if writeln!(std::io::stdout(), "{line}").is_err() {
-        std::process::exit(0);
-    }
+    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 #[cfg(test)]

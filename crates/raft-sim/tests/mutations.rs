@@ -2,6 +2,7 @@
 //! stated number of seeds.
 //! Here they are mistakes of what drives the core; `product_mutations.rs` has those of the product.
 
+use std::process::Command;
 use std::time::Duration;
 
 use raft_sim::Violation;
@@ -84,4 +85,19 @@ fn a_failing_run_is_made_simpler_and_still_breaks_the_same_rule() {
 fn a_run_without_a_mistake_cannot_be_shrunk() {
     let overrides = Overrides { steps: Some(200), ..Overrides::default() };
     assert!(shrink(1, &overrides, 10).is_none());
+}
+
+#[test]
+fn a_missed_mistake_fails_the_command_even_if_its_output_is_closed() -> std::io::Result<()> {
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+
+    // Only a crash reveals a missing sync.
+    let status = Command::new(env!("CARGO_BIN_EXE_raft-sim"))
+        .args(["--mutations=no-file-sync", "--faults=none", "--seeds=1", "--steps=0"])
+        .stdout(writer)
+        .status()?;
+
+    assert_eq!(status.code(), Some(1));
+    Ok(())
 }
