@@ -135,7 +135,7 @@ fn a_password_never_becomes_part_of_a_name() {
         "echo secret | kv user add ann:secret",
         "echo secret >f; kv user add ann:secret --new-password-file f",
         "kv user add ann:secret </dev/null",
-        "echo user add ann:secret | kv",
+        "echo secret >f; echo user add ann:secret --new-password-file f | kv",
     ] {
         let run = desk.sh(line);
         assert!(run.code == 2 && run.err.contains("NAME:PASSWORD"), "{run:?}");

@@ -43,7 +43,7 @@ pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, Strin
 /// As [`new`], but rejects etcdctl's `NAME:PASSWORD`. Splitting that word instead would give a name
 /// such as `system:admin` a password that anybody can guess.
 ///
-/// A colon belongs to the name only if a file or a pipe supplies a different password.
+/// A colon belongs to the name unless the text after the colon is the password.
 pub(super) fn for_new_user(
     name: &str,
     args: &NewPassword,
@@ -51,20 +51,17 @@ pub(super) fn for_new_user(
 ) -> Result<Secret, Failure> {
     let Some((_, after_colon)) = name.split_once(':') else { return new(name, args, input) };
 
-    let password =
-        supplied(args, input)?.filter(|password| !password.is_empty() && password != after_colon);
-    let Some(password) = password else {
-        let why = "give only the name, not NAME:PASSWORD, and type the password when you are \
-                   asked; if the colon belongs to the name, put a different password in \
-                   --new-password-file";
-        return Err(Failure::Usage(why.into()));
-    };
-
-    // In a shell's loop, standard input may be something other than a password.
     if args.new_password_file.is_none() {
-        output::warn("the colon is part of the name, and the password comes from standard input");
+        output::warn("the colon is part of the name: this command does not take NAME:PASSWORD");
     }
-    checked(password)
+
+    let password = new(name, args, input)?;
+    if password.expose() == after_colon {
+        let why = "give only the name, not NAME:PASSWORD; if the colon belongs to the name, choose \
+                   a different password";
+        return Err(Failure::Usage(why.into()));
+    }
+    Ok(password)
 }
 
 /// Reads a new password from a file or a pipe, or else asks for it twice.
