@@ -219,11 +219,22 @@ fn the_credentials_of_etcdctl_count_beside_endpoints_or_are_named() {
 }
 
 #[test]
+fn a_committed_transaction_is_never_reported_as_invalid() {
+    let desk = Desk::new();
+
+    for format in ["text", "json", "table"] {
+        let run = desk.sh(&format!("kv -o {format} txn then put k green then get k --raw"));
+        assert!(run.code == 0 && run.out.contains("green"), "{format}: {run:?}");
+    }
+    desk.fails("kv -o table get k --raw", 2, "remove --output");
+}
+
+#[test]
 fn prefix_is_accepted_wherever_people_add_it() {
     let desk = Desk::new();
     desk.sh("kv put app/a 1; kv put app/b 2; kv put other 3; kv role add r");
 
-    for command in ["export", "tree", "du", "diff --from 1", "list"] {
+    for command in ["export", "tree", "du", "diff --from 1", "list", "rollback --to 2 --dry-run"] {
         let plain = desk.sh(&format!("kv {command} app/")).out;
         desk.expect(&format!("kv {command} app/ --prefix"), &plain);
         desk.expect(&format!("echo {command} app/ --prefix=true | kv"), &plain);

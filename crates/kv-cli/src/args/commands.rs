@@ -493,6 +493,8 @@ pub(crate) struct RollbackArgs {
     /// The prefix
     #[arg(allow_negative_numbers = true)]
     prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// Roll back to the state at revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX - 1))]
     #[arg(required_unless_present = "since", conflicts_with = "since")]
@@ -512,7 +514,7 @@ pub(crate) struct RollbackArgs {
 }
 
 impl From<RollbackArgs> for UndoArgs {
-    fn from(RollbackArgs { prefix, to, since, force, skip, dry_run }: RollbackArgs) -> Self {
+    fn from(RollbackArgs { prefix, to, since, force, skip, dry_run, .. }: RollbackArgs) -> Self {
         let revision = to.map(|to| Revisions::From(Revision::new(to).next()));
         Self { key: prefix, revision, since, prefix: true, force, skip, dry_run }
     }

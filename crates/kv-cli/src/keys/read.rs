@@ -19,7 +19,11 @@ pub(crate) fn get(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let shown = shown(args, format)?;
+    if args.raw && format != Format::Text {
+        return Err(Failure::Usage("--raw prints only the value: remove --output".into()));
+    }
+
+    let shown = shown(args, format);
     let GetArgs { selection, view, .. } = args;
     let range = selection.range(args.key.as_bytes())?;
 
@@ -30,18 +34,15 @@ pub(crate) fn get(
 }
 
 /// Returns the parts of the pairs that `get` prints.
-pub(crate) fn shown(args: &GetArgs, format: Format) -> Result<Shown, Failure> {
+pub(crate) fn shown(args: &GetArgs, format: Format) -> Shown {
     let GetArgs { selection, view, raw, .. } = args;
-    Ok(match format {
-        Format::Json | Format::Table if *raw => {
-            return Err(Failure::Usage("--raw prints only the value: remove --output".into()));
-        }
-        _ if *raw => Shown::Raw,
+    match format {
+        Format::Text if *raw => Shown::Raw,
         _ if view.keys_only => Shown::Key,
         Format::Text if view.print_value_only => Shown::Value,
         Format::Text if !view.values && !selection.is_range() => Shown::Value,
         _ => Shown::Pair,
-    })
+    }
 }
 
 pub(crate) fn list(

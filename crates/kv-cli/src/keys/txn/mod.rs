@@ -10,7 +10,7 @@
 mod condition;
 mod script;
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use kv_client::Client;
 use kv_client::kv_proto::{OperationReply, Revision, TransactionReply};
@@ -50,7 +50,7 @@ pub(crate) fn run(
             written(output::json(out, &json))?;
         }
         Format::Text | Format::Table => {
-            print(out, format, steps, response.header.revision, &reply)?;
+            written(print(out, format, steps, response.header.revision, &reply))?;
         }
     }
 
@@ -64,22 +64,24 @@ pub(crate) fn run(
 }
 
 /// Prints each reply as the command of the same name would.
+///
+/// The transaction is committed by now, so it is too late to reject a flag.
 fn print(
     out: &mut impl Write,
     format: Format,
     steps: &[Step],
     revision: Revision,
     reply: &TransactionReply,
-) -> Result<(), Failure> {
+) -> io::Result<()> {
     for (step, reply) in steps.iter().zip(&reply.replies) {
         match (&step.args, reply) {
             (StepArgs::Get(args), OperationReply::Range(reply)) if args.view.count_only => {
-                written(writeln!(out, "{}", reply.count))?;
+                writeln!(out, "{}", reply.count)?;
             }
             (StepArgs::Get(args), OperationReply::Range(reply)) => {
-                let mut printer = PairPrinter::new(format, read::shown(args, format)?);
-                written(printer.add(out, revision, reply.count, &reply.kvs))?;
-                written(printer.end(out))?;
+                let mut printer = PairPrinter::new(format, read::shown(args, format));
+                printer.add(out, revision, reply.count, &reply.kvs)?;
+                printer.end(out)?;
 
                 if reply.more && args.view.limit.is_none() {
                     let kvs = reply.kvs.len();
@@ -89,10 +91,8 @@ fn print(
                     );
                 }
             }
-            (StepArgs::Put(args), OperationReply::Put(reply)) => written(args.print(out, reply))?,
-            (StepArgs::Delete(args), OperationReply::Delete(reply)) => {
-                written(args.print(out, reply))?;
-            }
+            (StepArgs::Put(args), OperationReply::Put(reply)) => args.print(out, reply)?,
+            (StepArgs::Delete(args), OperationReply::Delete(reply)) => args.print(out, reply)?,
             _ => {}
         }
     }
