@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Bytes;
+use kv_proto::Caller;
 use prost::Message;
 
 use super::auth::{self, Freshness};
@@ -27,6 +28,7 @@ use super::stream::{Requests, Responder};
 use super::unary::Unary;
 use crate::body::Body;
 use crate::node::Node;
+use crate::report::Report;
 
 /// A stream that needs a leader looks for one once in an election timeout, but no more often than
 /// with the default timing of etcd.
@@ -34,6 +36,10 @@ const MIN_LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of consecutive failed checks that close such a stream. It must survive an election.
 const LEADER_CHECKS: usize = 3;
+
+/// etcd's Go client resumes a watch after this error, but gives it up after [`NO_LEADER`].
+const NOT_SERVING: Status =
+    Status::new(Code::Unavailable, "the node is starting or leaving, and has no leader");
 
 impl<N: Node> Etcd<N> {
     /// Serves a gRPC call.
@@ -57,7 +63,9 @@ impl<N: Node> Etcd<N> {
             Err(status) => return grpc::unary_response(metered.finish(Err(status))),
         };
         if limits.needs_leader && !self.calls.has_leader().await {
-            return grpc::unary_response(metered.finish(Err(NO_LEADER)));
+            let status =
+                if is_stream(path) { Box::pin(self.leaderless_status()).await } else { NO_LEADER };
+            return grpc::unary_response(metered.finish(Err(status)));
         }
 
         if is_stream(path) {
@@ -243,9 +251,23 @@ impl<N: Node> Etcd<N> {
 
         tokio::select! {
             () = timed_out => DEADLINE_EXCEEDED,
-            () = leader_lost, if limits.needs_leader => NO_LEADER,
+            () = leader_lost, if limits.needs_leader => Box::pin(self.leaderless_status()).await,
         }
     }
+
+    /// Returns the error for a stream that needs a leader, and has found none.
+    async fn leaderless_status(&self) -> Status {
+        let report = self.node.for_caller(Caller::Local).report().await;
+        if report.is_ok_and(|report| !has_lost_leader(&report)) { NOT_SERVING } else { NO_LEADER }
+    }
+}
+
+/// Returns whether etcd would report a missing leader in this state. etcd serves no client before
+/// its first leader, or after its removal.
+fn has_lost_leader(report: &Report) -> bool {
+    report.raft.leader.is_none()
+        && report.raft.leaders_seen > 0
+        && !report.members.is_removed(report.node_id)
 }
 
 fn freshness_of(method: &str) -> Freshness {

@@ -374,3 +374,19 @@ fn a_client_that_needs_a_leader_learns_that_there_is_none() {
     assert_eq!(stream.receive::<WatchResponse>(), no_leader);
     assert_eq!(served.client.open(path, &needs_leader).unwrap().receive(), no_leader);
 }
+
+#[test]
+fn a_watch_that_needs_a_leader_may_retry_while_its_node_starts() {
+    let mut served = Served::in_process(2);
+    served.put("a", "1");
+    served.cluster.stop(1);
+    served.cluster.stop(2);
+    served.cluster.restart(1);
+
+    let mut client = connect(&served.cluster, 1);
+    let mut stream = client.open("/etcdserverpb.Watch/Watch", &[("hasleader", "true")]).unwrap();
+
+    // etcd's Go client retries this code, unless the text is one of etcd's.
+    let starting = failure(14, "the node is starting or leaving, and has no leader");
+    assert_eq!(stream.receive::<WatchResponse>(), Err(starting));
+}
