@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use etcd_file::{Lease, Put, Totals, Version, Writer};
+use kv_client::kv_proto::{Import, ImportedChange, ImportedPut, Revision};
 use kv_testkit::{Cluster, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -62,6 +63,32 @@ fn a_running_store_is_copied_with_revisions_and_leases() {
     assert_eq!(parsed(&import)["keys"], json!(30));
     assert_eq!(pairs(&new), pairs(&old));
     assert!(run(&new, &["lease", "list"]).out.contains(&lease));
+}
+
+#[test]
+fn an_import_resumes_between_the_deletions_of_one_revision() {
+    let old = Cluster::in_process(1);
+    for command in [["put", "k/a", "v"], ["put", "k/b", "v"]] {
+        assert_eq!(run(&old, &command).code, 0, "{command:?}");
+    }
+    for key in ["k/a", "k/b"] {
+        assert_eq!(run(&old, &["delete", key]).code, 0);
+    }
+
+    // The interrupted import has reached the last revision, but has sent only one deletion.
+    let new = Cluster::in_process(1);
+    let put = |revision, key: &'static [u8]| {
+        let revision = Revision::new(revision);
+        ImportedChange::new(revision, 0, key, Some(ImportedPut::new(revision, 1, None, b"v")))
+    };
+    let last = Revision::new(5);
+    let changes = [put(2, b"k/a"), put(3, b"k/b"), ImportedChange::new(last, 0, b"k/a", None)];
+    new.client().import(&Import::new(changes, last)).expect("a new cluster");
+
+    let import = run(&new, &["import", "--now", "--from-etcd", &old.client_address(1)]);
+
+    assert_eq!(import.code, 0, "{import:?}");
+    assert_eq!(run(&new, &["list"]).out, "");
 }
 
 #[test]

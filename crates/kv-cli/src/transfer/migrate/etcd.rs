@@ -9,11 +9,13 @@ use etcd_messages::{
     AuthenticateResponse, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotResponse,
 };
+use kv_client::kv_proto::Revision;
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 use prost::Message;
 
 use super::grpc::{Channel, Status};
 use super::source::{Lease, Pair, Scan, Selection, Source, TakePair};
+use super::spans::ChangedSpans;
 use crate::args::import::EtcdArgs;
 use crate::auth::password;
 use crate::escape;
@@ -150,6 +152,34 @@ impl Etcd {
         Failure::Source(format!("cannot read etcd at {}: {message}{remedy}", self.address))
     }
 
+    /// Reads the range of `request` page by page.
+    fn read_pages(
+        &mut self,
+        mut request: RangeRequest,
+        take: &mut TakePair<'_>,
+    ) -> Result<Scan, Failure> {
+        loop {
+            let response: RangeResponse = match self.call("KV/Range", &request) {
+                Ok(response) => response,
+                Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(Scan::Compacted),
+                Err(status) => return Err(self.failed(&status)),
+            };
+
+            let after_last = response.kvs.last().map(|pair| [&pair.key[..], &b"\0"[..]].concat());
+            let bytes = (response.encoded_len() as u64).cast_signed();
+            for pair in response.kvs {
+                take(pair.into())?;
+            }
+
+            let Some(next) = after_last.filter(|_| response.more) else {
+                return Ok(Scan::Complete);
+            };
+            request.key = next.into();
+            // The limit counts pairs, so it is scaled to bring the next page near the target size.
+            request.limit = (request.limit * PAGE_BYTES / bytes).clamp(1, MAX_PAGE_PAIRS);
+        }
+    }
+
     /// Downloads a snapshot for its users and roles: no other method returns the password hashes.
     fn read_auth_from_snapshot(&mut self) -> Result<Auth, Failure> {
         let cannot_store = |why: io::Error| {
@@ -199,27 +229,32 @@ impl Source for Etcd {
     }
 
     fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure> {
-        let mut request = range_request(FIRST_PAGE_PAIRS, selected);
-        loop {
-            let response: RangeResponse = match self.call("KV/Range", &request) {
-                Ok(response) => response,
-                Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(Scan::Compacted),
-                Err(status) => return Err(self.failed(&status)),
-            };
-
-            let after_last = response.kvs.last().map(|pair| [&pair.key[..], &b"\0"[..]].concat());
-            let bytes = (response.encoded_len() as u64).cast_signed();
-            for pair in response.kvs {
-                take(pair.into())?;
-            }
-
-            let Some(next) = after_last.filter(|_| response.more) else {
-                return Ok(Scan::Complete);
-            };
-            request.key = next.into();
-            // The limit counts pairs, so it is scaled to bring the next page near the target size.
-            request.limit = (request.limit * PAGE_BYTES / bytes).clamp(1, MAX_PAGE_PAIRS);
+        let request = range_request(FIRST_PAGE_PAIRS, selected);
+        if selected.since <= Revision::FRESH.get() {
+            return self.read_pages(request, take);
         }
+
+        let mut spans = ChangedSpans::since(selected.since);
+        let keys_scan = self.pairs(Selection::all_keys(selected.at), &mut |pair| {
+            spans.add(pair);
+            Ok(())
+        })?;
+        if keys_scan == Scan::Compacted {
+            return Ok(Scan::Compacted);
+        }
+
+        for span in spans.finish() {
+            let filtered = RangeRequest {
+                key: span.start.into(),
+                range_end: span.end.into(),
+                min_mod_revision: selected.since.cast_signed(),
+                ..request.clone()
+            };
+            if self.read_pages(filtered, take)? == Scan::Compacted {
+                return Ok(Scan::Compacted);
+            }
+        }
+        Ok(Scan::Complete)
     }
 
     fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
@@ -258,14 +293,13 @@ impl Source for Etcd {
     }
 }
 
-/// Returns a request for the whole key space. A `limit` of 0 means none.
+/// Returns a request for the whole key space, without a revision filter. A `limit` of 0 means none.
 fn range_request(limit: i64, selected: Selection) -> RangeRequest {
     RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
         limit,
         revision: selected.at.cast_signed(),
-        min_mod_revision: selected.since.cast_signed(),
         keys_only: selected.keys_only,
         ..RangeRequest::default()
     }

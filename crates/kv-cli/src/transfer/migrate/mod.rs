@@ -17,6 +17,7 @@ mod compare;
 mod etcd;
 mod grpc;
 mod source;
+mod spans;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,9 +54,6 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Number of attempts for one round. An attempt fails if etcd compacts the revision that it reads.
 const MAX_ATTEMPTS: usize = 5;
-
-/// The first sub-revision of a resumed import, which lies after those of the earlier process.
-const RESUMED_SUB_REVISION: u32 = 1 << 20;
 
 #[derive(Serialize)]
 struct Migrated {
@@ -177,11 +175,12 @@ struct Migration<'a> {
     /// The keys of the cluster, each with its lease or 0.
     keys: BTreeMap<Vec<u8>, u64>,
     /// The keys that an interrupted import has written at `revision`, which it may have left
-    /// incomplete. Empty once that revision is known to be complete.
-    last_keys: BTreeSet<Vec<u8>>,
+    /// incomplete. `None` once that revision is known to be complete.
+    last_keys: Option<BTreeSet<Vec<u8>>>,
     /// The leases that have been copied from the source.
     leases: BTreeSet<u64>,
-    /// The position of the next change within `revision`.
+    /// The position of the next change within `revision`. A resumed import cannot count the earlier
+    /// deletions, and reuses their positions. The store orders changes by their arrival.
     sub_revision: u32,
     /// Whether this process has put the cluster into the importing state.
     has_started: bool,
@@ -207,7 +206,8 @@ impl<'a> Migration<'a> {
             }
         }
 
-        let sub_revision = if last_keys.is_empty() { 0 } else { RESUMED_SUB_REVISION };
+        let sub_revision = u32::try_from(last_keys.len()).unwrap_or_default();
+        let last_keys = Some(last_keys);
         let leases = keys.values().copied().filter(|lease| *lease != 0).collect();
         Ok(Self { client, revision, keys, last_keys, leases, sub_revision, has_started: false })
     }
@@ -294,7 +294,7 @@ impl<'a> Migration<'a> {
                 )));
             }
 
-            let is_up_to_date = revision == self.revision && self.last_keys.is_empty();
+            let is_up_to_date = revision == self.revision && self.last_keys.is_none();
             if is_up_to_date || self.copy_up_to(revision, source)? == Scan::Complete {
                 return Ok(());
             }
@@ -353,7 +353,7 @@ impl<'a> Migration<'a> {
         let newer = Selection { at: revision, since: self.revision, keys_only: false };
         let changes_scan = source.pairs(newer, &mut |pair| {
             // An interrupted import may have missed some keys of its last revision.
-            let is_missing = !self.last_keys.is_empty() && !self.last_keys.contains(&pair.key);
+            let is_missing = self.last_keys.as_ref().is_some_and(|keys| !keys.contains(&pair.key));
             if pair.modified > self.revision || is_missing {
                 pairs.push(pair);
             }
@@ -427,7 +427,7 @@ impl<'a> Migration<'a> {
 
         self.send(&mut batch, Some(revision))?;
         // The cluster now has every change of its latest revision.
-        self.last_keys.clear();
+        self.last_keys = None;
         Ok(())
     }
 
