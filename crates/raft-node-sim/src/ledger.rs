@@ -122,6 +122,16 @@ impl Ledger {
         result: &dyn DynResult,
     ) -> Checked {
         let known = self.known(program, at).and_then(|outcome| outcome.result.as_deref());
+
+        // Each version drops results by its own sizes and limits, and snapshots pass the losses on.
+        let is_upgrade = self.references.len() > 1;
+        if is_upgrade
+            && let Some(Reference { state, .. }) = &self.references[program]
+            && known.is_some_and(|known| state.is_dropped(known) || state.is_dropped(result))
+        {
+            return Ok(());
+        }
+
         check(
             known.is_some_and(|known| known.is_equal(result)),
             "a command has the same result on every node",

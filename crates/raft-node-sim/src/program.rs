@@ -70,6 +70,8 @@ pub(crate) trait DynState {
     fn save(&self) -> Result<Vec<u8>, Violation>;
     fn save_view(&self) -> Result<Vec<u8>, Violation>;
     fn digest(&self) -> Result<u64, Violation>;
+    /// Returns true for the error of a retry whose result a typed state has not kept.
+    fn is_dropped(&self, result: &dyn DynResult) -> bool;
 }
 
 impl<S: StateMachine<Answer: Debug + PartialEq>> DynState for S {
@@ -96,6 +98,11 @@ impl<S: StateMachine<Answer: Debug + PartialEq>> DynState for S {
 
     fn digest(&self) -> Result<u64, Violation> {
         written(self.content_digest())
+    }
+
+    fn is_dropped(&self, result: &dyn DynResult) -> bool {
+        let result = (result as &dyn Any).downcast_ref();
+        S::TYPED.zip(result).is_some_and(|(hooks, result)| hooks.is_dropped(result))
     }
 }
 

@@ -136,6 +136,36 @@ fn a_retry_that_the_other_version_encodes_differently_passes() {
     assert!(reached.count("states saved") > 0);
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Counter<const BYTES: usize>(u64);
+
+impl<const BYTES: usize> TypedState for Counter<BYTES> {
+    type Command = u64;
+    type Output = u64;
+    const REMEMBERED_BYTES: usize = BYTES;
+
+    fn apply(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+#[test]
+fn an_upgrade_may_change_the_space_for_results() {
+    let command = |random: &mut Rng| {
+        let key = random.below(30).to_string();
+        Typed::<Counter<1000>>::encode(Some(&key), &1).unwrap()
+    };
+
+    let reached = check_upgrade(
+        0..10,
+        (|| Typed::new(Counter::<1000>::default()), command),
+        (|| Typed::new(Counter::<100_000>::default()), command),
+    );
+
+    assert!(reached.count("nodes upgraded") > 0);
+}
+
 #[test]
 fn a_field_that_is_not_declared_as_new_is_found() {
     let message = found(upgrade::<HIDES_THE_FIELD>);

@@ -26,6 +26,8 @@ pub struct TypedHooks<S: ?Sized, O> {
     pub(crate) is_full: fn(&S) -> bool,
     /// Returns the command of a tick, from the elapsed time and that flag.
     pub(crate) tick: fn(Duration, bool) -> Option<Vec<u8>>,
+    /// Returns true for the error of a retry whose result the node has not kept.
+    pub(crate) is_dropped: fn(&O) -> bool,
 }
 
 impl<S: ?Sized, O> TypedHooks<S, O> {
@@ -43,6 +45,11 @@ impl<S: ?Sized, O> TypedHooks<S, O> {
     pub fn first_tick(&self) -> Option<Vec<u8>> {
         let is_full = false;
         (self.tick)(Duration::ZERO, is_full)
+    }
+
+    /// For `raft-node-sim`: returns true if the node has not kept the result for this retry.
+    pub fn is_dropped(&self, result: &O) -> bool {
+        (self.is_dropped)(result)
     }
 }
 

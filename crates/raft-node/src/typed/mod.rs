@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::decoding::decode;
-use self::results::{Identity, Limits, Results, Saved, Tick, fingerprint_of};
+use self::results::{DROPPED, Identity, Limits, Results, Saved, Tick, fingerprint_of};
 use crate::node::settings::Settings;
 use crate::node::start_error::StartError;
 use crate::node::{Node, Pending};
@@ -267,6 +267,7 @@ impl<T: TypedState> StateMachine for Typed<T> {
         reencode: Self::reencode,
         is_full: |typed| typed.results.is_full(Self::limits()),
         tick: Self::tick,
+        is_dropped: |result| matches!(result, Err(RequestError::ResultLost(why)) if why == DROPPED),
     });
 
     fn required_version(command: &[u8]) -> u16 {

@@ -25,6 +25,9 @@ use crate::state::digest::{Hasher, length_of};
 /// The memory of a row besides its key and its result.
 const ROW_BYTES: usize = 128;
 
+/// The reason for a lost result that the table has not kept.
+pub(super) const DROPPED: &str = "it exceeded `REMEMBERED_BYTES`, or could not be saved";
+
 /// The limits of a table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
@@ -123,7 +126,7 @@ impl<O> Row<O> {
         match &self.output {
             Output::Value(output) | Output::Volatile(output) => Ok(output.clone()),
             Output::Encoded(bytes) => rmp_serde::from_slice(bytes).map_err(|it| it.to_string()),
-            Output::Lost => Err("it exceeded `REMEMBERED_BYTES`, or could not be saved".to_owned()),
+            Output::Lost => Err(DROPPED.to_owned()),
         }
     }
 }
