@@ -23,6 +23,8 @@ pub struct Report {
     pub alarms: Alarms,
     /// Connections to this node that it refused, because they came from no member.
     pub peer_connections_refused: u64,
+    /// Whether the peers reject this node as a non-member.
+    pub is_membership_denied: bool,
     /// The claimed ids and the addresses of nodes of other clusters that it has met recently.
     pub foreign_nodes: Vec<(u64, String)>,
     /// When the node last rejoined with an empty data directory, in seconds since 1970.

@@ -31,6 +31,8 @@ pub(crate) struct Link {
     runs_earlier_release: AtomicBool,
     /// The latest attempt to connect ended with a refusal, by either side.
     pub(crate) refuses: AtomicBool,
+    /// The peer has refused the latest attempt that ended, because this node is not its peer.
+    pub(crate) denies_membership: AtomicBool,
 
     is_removed: AtomicBool,
     pub(crate) outbox: Outbox,
@@ -78,6 +80,7 @@ impl Link {
             guest: Mutex::new(guest),
             runs_earlier_release: AtomicBool::new(false),
             refuses: AtomicBool::new(false),
+            denies_membership: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             outbox,
             counters: Counters::default(),

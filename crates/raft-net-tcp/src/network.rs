@@ -63,6 +63,14 @@ impl StatsReader {
     pub fn foreign_nodes(&self) -> Vec<(NodeId, String)> {
         lock(&self.0.strangers).recent()
     }
+
+    /// Returns true if no peer is connected, and at least one rejects this node as a non-member.
+    /// This node was then removed, or the peers have yet to learn that it was added.
+    pub fn is_membership_denied(&self) -> bool {
+        let links = self.0.links.all();
+        let is_alone = !links.iter().any(|link| link.is_connected());
+        is_alone && links.iter().any(|link| link.denies_membership.load(Ordering::Relaxed))
+    }
 }
 
 impl fmt::Debug for StatsReader {

@@ -67,6 +67,9 @@ pub(crate) fn run(shared: &NetworkState, link: &Link) {
             backoff.reset();
         }
 
+        let is_denied = matches!(&end, AttemptEnd::Refused(it) if it.code == RefusalCode::Sender);
+        link.denies_membership.store(is_denied, Ordering::Relaxed);
+
         report(shared, link, &address, &end);
         let refusal = match &end {
             AttemptEnd::Refused(refusal) | AttemptEnd::NotAdmitted(refusal) => Some(refusal.code),

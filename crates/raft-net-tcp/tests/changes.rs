@@ -28,6 +28,7 @@ fn a_peer_that_called_too_early_is_rejected_and_is_connected_once_it_is_added() 
     early.timing.backoff_max = TIMEOUT * 2;
     let two = Node::start_on(second, early);
     assert_eq!(wait_refused(&two, RefusalCode::Sender), id(1));
+    assert!(two.network.stats_reader().is_membership_denied());
 
     one.network.set_peer(id(2), at_2.to_string()).expect("a new peer");
     assert_eq!(one.wait_connected(id(2)).as_deref(), Some("client-2:1"));
@@ -37,6 +38,7 @@ fn a_peer_that_called_too_early_is_rejected_and_is_connected_once_it_is_added() 
     assert_eq!(two.wait_message(), heartbeat(1, 2, 7));
     two.network.send(heartbeat(2, 1, 8));
     assert_eq!(one.wait_message(), heartbeat(2, 1, 8));
+    assert!(!two.network.stats_reader().is_membership_denied());
 }
 
 #[test]

@@ -265,9 +265,9 @@ impl<N: Node> Etcd<N> {
 /// Returns whether etcd would report a missing leader in this state. etcd serves no client before
 /// its first leader, or after its removal.
 fn has_lost_leader(report: &Report) -> bool {
-    report.raft.leader.is_none()
-        && report.raft.leaders_seen > 0
-        && !report.members.is_removed(report.node_id)
+    // The leader may disconnect a follower before the follower learns of its removal.
+    let is_removed = report.members.is_removed(report.node_id) || report.is_membership_denied;
+    report.raft.leader.is_none() && report.raft.leaders_seen > 0 && !is_removed
 }
 
 fn freshness_of(method: &str) -> Freshness {
@@ -293,4 +293,19 @@ fn unknown(service: &str, method: &str) -> Status {
         format!("unknown service {service}")
     };
     Status::with_text(Code::Unimplemented, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_that_has_missed_its_removal_reports_no_lost_leader() {
+        let mut report = Report::default();
+        report.raft.leaders_seen = 1;
+        assert!(has_lost_leader(&report));
+
+        report.is_membership_denied = true;
+        assert!(!has_lost_leader(&report));
+    }
 }

@@ -49,6 +49,7 @@ impl Reporter {
             version: kv_node::VERSION,
             peers,
             peer_connections_refused,
+            is_membership_denied: self.meters.network.is_membership_denied(),
             foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
             rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
             capped_flags: self.capped_flags.iter().map(|it| it.name()).collect(),
