@@ -237,6 +237,18 @@ impl Raft {
         self.finish_step(out);
     }
 
+    /// Returns a write without entries, which stores the commit index. Treat the write like an
+    /// [`Action::Persist`] that follows the actions of the last step.
+    ///
+    /// Calling this method is optional. Every write has the commit index, but no write follows the
+    /// last entries before a pause. A restarted node then applies those entries only when a leader
+    /// confirms them.
+    #[must_use = "the node waits for this write"]
+    pub fn persist_commit(&mut self, now: Time) -> Write {
+        self.now = self.now.max(now);
+        self.issue_write()
+    }
+
     /// Returns the deadline for the next [`Input::Wake`].
     pub fn deadline(&self) -> Time {
         if self.writes.is_hard_state_new || self.log.has_unwritten() {
@@ -551,11 +563,12 @@ impl Raft {
     /// appended several chunks.
     fn persist(&mut self, out: &mut Vec<Action>) {
         while self.writes.is_hard_state_new || self.log.has_unwritten() {
-            self.issue_write(out);
+            out.push(Action::Persist(self.issue_write()));
         }
     }
 
-    fn issue_write(&mut self, out: &mut Vec<Action>) {
+    #[inline]
+    fn issue_write(&mut self) -> Write {
         let id = self.writes.upcoming();
         self.writes.last = id;
         if self.writes.is_hard_state_new {
@@ -567,7 +580,7 @@ impl Raft {
         let entries = self.log.take_unwritten(id, self.now);
         let hard_state = self.hard_state;
         let commit = self.commit.min(self.log.written());
-        out.push(Action::Persist(Write { id, hard_state, commit, reset, entries }));
+        Write { id, hard_state, commit, reset, entries }
     }
 
     /// Tells the driver about any change of the role, the term, the leader or the membership.

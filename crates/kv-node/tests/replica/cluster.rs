@@ -25,6 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
 
+pub(crate) const COMMIT_RECORD_DELAY: Duration = Duration::from_secs(2);
+
 /// The time between two heartbeats, and between the first campaigns of two nodes that start
 /// together.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(50);
@@ -529,7 +531,8 @@ impl Node {
         let raft = Raft::restore(Config::new(NodeId::new(id)), boot, Time::ZERO).unwrap();
         let application = application(id, members);
         Self {
-            replica: Replica::new(raft, application, ELECTION_TIMEOUT_MAX, KEEP),
+            replica: Replica::new(raft, application, ELECTION_TIMEOUT_MAX, KEEP)
+                .recording_commits_after(COMMIT_RECORD_DELAY),
             store: Store::new(Limits::default()),
             log: MemoryLog::new(),
             held: None,

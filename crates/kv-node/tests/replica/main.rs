@@ -2,6 +2,7 @@
 //! clock, disk or sockets.
 
 mod cluster;
+mod commit_record;
 mod disk;
 mod freeing;
 mod leases;

@@ -34,6 +34,10 @@ use crate::timeline::begin_timeline;
 /// The time between two log lines about the progress of a conversion.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long writes may pause before the log records that the last ones are committed. An idle
+/// Kubernetes cluster writes more often than this, and so pays for no further sync.
+const COMMIT_RECORD_DELAY: Duration = Duration::from_secs(2);
+
 /// A node in memory that does not run yet.
 pub(crate) struct LoadedNode {
     pub(crate) cluster_id: u64,
@@ -121,7 +125,8 @@ fn restore_replica(
     }
 
     let election_timeout_max = settings.timing.election_timeout_max;
-    let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention);
+    let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention)
+        .recording_commits_after(COMMIT_RECORD_DELAY);
     // The slow presets exist to watch elections, so they keep the initial election timeout.
     if !settings.timing.is_paced {
         replica = replica.electing_at_start(settings.timing.heartbeat_interval);

@@ -27,11 +27,12 @@
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, `write_queue` their order, and `member_change` membership changes; `transfer`
 //! transfers leadership; `application` has the program's own part. `log_retention` and `catch_up`
-//! decide how much of the log is kept.
+//! decide how much of the log is kept. `commit_record` stores the commit index when writes pause.
 
 mod application;
 mod apply_backlog;
 mod catch_up;
+mod commit_record;
 pub mod disk_health;
 mod event;
 mod first_election;
@@ -67,6 +68,7 @@ use apply_backlog::ApplyBacklog;
 pub use apply_backlog::ApplyLimits;
 pub(crate) use catch_up::Pace;
 use catch_up::{Budget, CatchUp};
+use commit_record::CommitRecord;
 use disk_health::DiskHealth;
 pub use disk_health::{DiskNotice, DiskState};
 pub use event::{ApplyWork, Call, Deadline, Effect, Event, NodeStatus, PendingQuery, Request};
@@ -145,6 +147,7 @@ pub struct Replica<A: Application> {
     log_size: LogSize,
     /// The state up to this index is durable.
     stored: Index,
+    commit_record: CommitRecord,
     catch_up: CatchUp,
     /// The core has accepted the snapshot that has arrived last.
     is_snapshot_accepted: bool,
@@ -209,6 +212,7 @@ impl<A: Application> Replica<A> {
             keep,
             log_size: LogSize::default(),
             stored: Index::ZERO,
+            commit_record: CommitRecord::default(),
             catch_up: CatchUp::default(),
             is_snapshot_accepted: false,
             stop_by: None,
@@ -267,6 +271,7 @@ impl<A: Application> Replica<A> {
             self.repair.deadline(),
             self.write_queue.deadline(),
             self.announce_at,
+            self.commit_record.deadline(),
         ];
         own.into_iter().flatten().fold(self.raft.deadline(), Time::min)
     }
@@ -583,6 +588,7 @@ impl<A: Application> Replica<A> {
 
         self.step(now, Input::Wake, effects);
         self.request_state(now, effects);
+        self.record_commit(now, effects);
 
         if self.first_election.as_mut().is_some_and(|election| election.take_due(now))
             && !self.disk.is_full()
@@ -609,6 +615,7 @@ impl<A: Application> Replica<A> {
                         self.write_queue.on_persist(now, &write.entries);
                     }
 
+                    self.commit_record.on_persist();
                     self.log_size.add(&write.entries);
                     self.is_blank = self.is_blank
                         && write.reset.is_none()
@@ -616,6 +623,7 @@ impl<A: Application> Replica<A> {
                     effects.push(Effect::Persist(write));
                 }
                 Action::Apply(entries) => {
+                    self.commit_record.on_apply(now);
                     self.backlog.on_submit(now, &entries);
                     self.write_queue.on_handed_out(now, self.raft.handed_out());
                     if self.joint_change.is_some() {

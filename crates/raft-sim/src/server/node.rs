@@ -349,6 +349,8 @@ impl Node {
                 .with_timing(&config, config.seed)
                 .commanding(commands.supporting(self.level));
             Replica::new(raft, application, config.election_timeout_max, plan.sizes.keep)
+                // Far shorter than the server's delay, so that these writes meet every fault.
+                .recording_commits_after(config.heartbeat_interval)
                 .electing_at_start(config.heartbeat_interval)
         };
         replica.set_full_disk_budget(plan.sizes.full_disk_budget);

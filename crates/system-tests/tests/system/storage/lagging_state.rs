@@ -6,7 +6,7 @@ use kv_store::damaged;
 use kv_testkit::faults::with_slow_syncs;
 use kv_testkit::workload::{assert_all_there, key, put_all};
 use kv_testkit::{Cluster, run, wait_for, wait_until};
-use raft_storage::FileDisk;
+use raft_storage::{FileDisk, Verified};
 
 use crate::backup::recover::recover;
 
@@ -40,12 +40,40 @@ fn a_killed_node_replays_and_commits_its_log_without_a_quorum() {
     let writes = kill_with_lagging_state(&mut cluster);
     cluster.restart(1);
 
-    // Only a leader can confirm that the last batch of the log is committed.
+    // The log may not have recorded yet that its last batch is committed.
     let (_, first) = wait_for("the first stale read", || cluster.stale_read(1, &key(writes - 2)));
     assert_eq!(first.kvs.len(), 1);
 
     let (applied, _) = wait_for("the applied index", || cluster.applied(1));
     wait_until("a commit of the replayed entries", || stored(&cluster, 1) == applied);
+}
+
+#[test]
+fn after_a_pause_a_killed_node_shows_its_last_write_without_a_quorum() {
+    let mut cluster = Cluster::start(3);
+    wait_for("a complete state", || cluster.stale_read(1, b"any"));
+    let disk = FileDisk::existing(cluster.data_dir(1)).unwrap();
+
+    let mut writes = 0;
+    let mut applied = 0;
+    wait_until("the log to record that its last entry is committed", || {
+        // A write that has reached the state files needs no such record, so try another write.
+        if stored(&cluster, 1) >= applied {
+            put_all(&cluster, writes, writes + 1);
+            writes += 1;
+            cluster.wait_until_equal();
+            (applied, _) = wait_for("the applied index", || cluster.applied(1));
+        }
+
+        let Ok(Verified { recovered: log, .. }) = raft_storage::verify(&disk) else { return false };
+        log.commit == log.last.index && log.commit.get() >= applied
+    });
+
+    cluster.kill_all();
+    cluster.restart(1);
+
+    let (_, first) = wait_for("the first stale read", || cluster.stale_read(1, &key(writes - 1)));
+    assert_eq!(first.kvs.len(), 1);
 }
 
 #[test]
