@@ -73,6 +73,9 @@ impl CacheSizes {
     pub(crate) fn of(settings: &ClusterSettings) -> Self {
         let all = settings.get(Setting::CacheSize);
         let all = usize::try_from(all.unwrap_or(0)).unwrap_or(usize::MAX);
-        Self { recent: all / 4, read: all / 2, events: all / 4 }
+
+        // Any burst of writes fills `recent`, whether or not anybody reads the values, and the
+        // allocator keeps that memory. The other caches grow only when they are used.
+        Self { recent: all / 8, read: all / 8 * 5, events: all / 4 }
     }
 }
