@@ -15,6 +15,9 @@ import (
 // With fewer samples, one full disk or one pruning would decide.
 const minSamples = 20
 
+// How much a median may grow between the two halves of the samples.
+const maxGrowthPercent = 5
+
 // A sample has the values of all processes, by their descriptions.
 type sample map[string]int64
 
@@ -26,11 +29,11 @@ func (s *site) measure() sample {
 			dir = path("archive")
 		}
 		_, memory, _ := strings.Cut(string(must(os.ReadFile(process+"/status"))), "RssAnon:")
-		measured[m.name+" memory MiB"] = firstNumber(memory) >> 10
+		measured[m.name+" memory KiB"] = firstNumber(memory)
 		measured[m.name+" descriptors"] = int64(len(must(os.ReadDir(process + "/fd"))))
 		// It fails if a file vanishes meanwhile, but still prints the sum.
-		size, _ := run("du", "-sm", dir)
-		measured[m.name+" disk MiB"] = firstNumber(size)
+		size, _ := run("du", "-sk", dir)
+		measured[m.name+" disk KiB"] = firstNumber(size)
 	}
 	// A failure is explained by the course of the figures, which the medians hide.
 	log.Print(measured)
@@ -51,7 +54,9 @@ func checkLevels(samples []sample) {
 	for _, name := range slices.Sorted(maps.Keys(samples[0])) {
 		before, after := median(samples[:len(samples)/2], name), median(samples[len(samples)/2:], name)
 		log.Printf("%s: %d, then %d", name, before, after)
-		if after > before+before/5+8 {
+		// Rounded up, so that a process with few descriptors may have one more.
+		allowed := (before*maxGrowthPercent + 99) / 100
+		if after > before+allowed {
 			growing = append(growing, name)
 		}
 	}

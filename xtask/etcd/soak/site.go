@@ -49,6 +49,11 @@ func (s *site) found() {
 		s.add(m, s.joinFlags()...)
 		s.settle()
 	}
+
+	// With their default sizes, both would grow for hours, which looks like a leak.
+	must(s.cli("config", "set", "cache-size", "8MiB"))
+	must(s.cli("config", "set", "audit-size", "1MiB"))
+
 	check(os.WriteFile(path("password"), []byte(password), 0o600))
 	must(s.cli("role", "add", "apiserver"))
 	must(s.cli("role", "grant", "apiserver", "readwrite", registry, "--prefix"))
