@@ -243,10 +243,21 @@ impl Raft {
     /// Calling this method is optional. Every write has the commit index, but no write follows the
     /// last entries before a pause. A restarted node then applies those entries only when a leader
     /// confirms them.
-    #[must_use = "the node waits for this write"]
-    pub fn persist_commit(&mut self, now: Time) -> Write {
-        self.now = self.now.max(now);
-        self.issue_write()
+    ///
+    /// Nothing waits for this write, so a leader does not step down if only this write stalls.
+    /// Returns `None` if the next step writes anyway, as the first step after a restart may.
+    #[must_use]
+    pub fn persist_commit(&mut self) -> Option<Write> {
+        if self.writes.is_hard_state_new || self.log.has_unwritten() {
+            return None;
+        }
+
+        let id = self.writes.upcoming();
+        self.writes.last = id;
+
+        let hard_state = self.hard_state;
+        let commit = self.commit.min(self.log.written());
+        Some(Write { id, hard_state, commit, reset: None, entries: Entries::empty() })
     }
 
     /// Returns the deadline for the next [`Input::Wake`].
@@ -563,12 +574,11 @@ impl Raft {
     /// appended several chunks.
     fn persist(&mut self, out: &mut Vec<Action>) {
         while self.writes.is_hard_state_new || self.log.has_unwritten() {
-            out.push(Action::Persist(self.issue_write()));
+            self.issue_write(out);
         }
     }
 
-    #[inline]
-    fn issue_write(&mut self) -> Write {
+    fn issue_write(&mut self, out: &mut Vec<Action>) {
         let id = self.writes.upcoming();
         self.writes.last = id;
         if self.writes.is_hard_state_new {
@@ -580,7 +590,7 @@ impl Raft {
         let entries = self.log.take_unwritten(id, self.now);
         let hard_state = self.hard_state;
         let commit = self.commit.min(self.log.written());
-        Write { id, hard_state, commit, reset, entries }
+        out.push(Action::Persist(Write { id, hard_state, commit, reset, entries }));
     }
 
     /// Tells the driver about any change of the role, the term, the leader or the membership.

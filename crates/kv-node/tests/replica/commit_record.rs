@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_proto::Consistency;
 use raft_storage::Room;
 
 use crate::cluster::{COMMIT_RECORD_DELAY, Cluster};
@@ -68,4 +69,24 @@ fn a_full_disk_gets_no_commit_record() {
     cluster.set_room(2, Room::Low);
 
     assert_eq!(writes_in_a_pause(&mut cluster, 2), 0);
+}
+
+#[test]
+fn a_commit_record_on_stalled_disks_stops_no_read() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.put(1, 1, "key", "value");
+    for node in 1..=3 {
+        cluster.hold_disk(node);
+    }
+
+    assert_eq!(writes_in_a_pause(&mut cluster, 1), 1);
+    assert_eq!(cluster.leader(), Some(1));
+    cluster.get(2, 2, "key", Consistency::Linearizable);
+    assert_eq!(cluster.found(2, 2), Some(b"value".to_vec()));
+
+    for node in 1..=3 {
+        cluster.release_disk(node);
+    }
+    cluster.put(1, 3, "key", "later");
+    cluster.answer(1, 3).expect("writes continue behind the record");
 }

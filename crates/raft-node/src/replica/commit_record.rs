@@ -63,9 +63,10 @@ impl<A: Application> Replica<A> {
             return;
         }
 
-        let write = self.raft.persist_commit(now);
-        let classify = |command: &[u8]| self.application.classify(command);
-        self.disk.on_persist(now, &write, self.raft.term(), &classify);
-        effects.push(Effect::Persist(write));
+        // No request waits for this write, so it does not count towards the disk's health.
+        if let Some(write) = self.raft.persist_commit() {
+            self.counters.writes += 1;
+            effects.push(Effect::Persist(write));
+        }
     }
 }
