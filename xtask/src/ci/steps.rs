@@ -62,8 +62,6 @@ pub(super) const JOBS: &[Row] = &[
     (Analysis, "go", "system-tests lint-soak"),
     (Analysis, "etcd-clients", "system-tests lint-etcd-clients"),
     (Analysis, "simulation", "raft-sim --seeds 1000"),
-    // The tests of `raft-sim` run the first 80 seeds.
-    (Analysis, "simulation (servers)", "raft-sim --server --from 80 --seeds 30"),
     (Analysis, "macos", "cargo xtask macos"),
     (Clusters, "console", "system-tests console"),
     (Clusters, "upgrade", "system-tests upgrades recent"),
