@@ -31,6 +31,12 @@ pub(super) trait Shell {
         Ok(output.trim().to_owned())
     }
 
+    /// Runs a command, and returns its trimmed standard output without any warnings.
+    fn stdout_of(&self, command: &str) -> Result<String, Failure> {
+        self.run(&format!("{command} >/run/stdout"))?;
+        self.run("cat /run/stdout")
+    }
+
     /// Runs a script that must print exactly `expected`.
     fn expect(&self, script: &str, expected: &str) -> Result<(), Failure> {
         let output = self.run(script)?;

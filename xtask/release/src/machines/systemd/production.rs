@@ -157,7 +157,7 @@ impl<'a> Cluster<'a> {
 
     fn add_other_nodes(&self) -> Result<(), Failure> {
         for number in [2, 3] {
-            let token = self.nodes[0].run(&format!("{CLI} join-token"))?;
+            let token = self.nodes[0].stdout_of(&format!("{CLI} join-token"))?;
             self.configure(number, &format!("join = '10.0.0.1:8080'\njoin-token = '{token}'"))?;
             self.nodes[number - 1].run("systemctl enable --now kv-server")?;
         }
@@ -223,7 +223,7 @@ impl<'a> Cluster<'a> {
 
         // The archiver is asynchronous, so the latest revision takes a moment to become restorable.
         let first = &self.nodes[0];
-        let response = first.run(&format!("{CLI} put last write --output json"))?;
+        let response = first.stdout_of(&format!("{CLI} put last write --output json"))?;
         let response: serde_json::Value =
             response.parse().context(|| format!("cannot parse {response}"))?;
         let revision = &response["revision"];
