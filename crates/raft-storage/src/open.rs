@@ -8,7 +8,7 @@
 //! 3. Write the last batch again, unchanged, and sync it. A killed process may have left it in
 //!    memory only, and after a failed sync the system may hold pages that it believes to be on
 //!    disk. From now on, everything that is reported as recovered must survive a loss of power.
-//! 4. Sync the directory, and remove files that are not needed.
+//! 4. Sync the directory and the next segment, and remove files that are not needed.
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{IoError, OpenError, WriteError};
@@ -298,9 +298,18 @@ fn remove_leftovers<D: Disk>(
     }
 
     let Some(&number) = scanned.unused.first() else { return Ok(None) };
-    open_segment(disk, number)
-        .map(Some)
-        .map_err(|error| OpenError::io("open", &disk.path(&file_name(number)), error))
+    open_unused_segment(disk, number).map(Some)
+}
+
+/// Opens a segment that reads as unused, and ensures that it is also unused on the disk.
+fn open_unused_segment<D: Disk>(disk: &D, number: u32) -> Result<SegmentFile<D::File>, OpenError> {
+    let path = disk.path(&file_name(number));
+    let segment =
+        open_segment(disk, number).map_err(|error| OpenError::io("open", &path, error))?;
+
+    // An earlier start may have zeroed a torn first batch here, and been killed before its sync.
+    segment.file.sync().map_err(|error| OpenError::io("sync", &path, error))?;
+    Ok(segment)
 }
 
 /// Makes `segment` the first one of the log. Earlier segments are recycled if they can be, and

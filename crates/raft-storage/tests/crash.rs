@@ -211,6 +211,31 @@ fn recovery_itself_may_be_cut_short_at_every_change() {
     }
 }
 
+/// A killed start leaves its changes in the page cache, where the next start finds them done. For
+/// example, a segment whose torn first batch was zeroed looks unused.
+#[test]
+fn opening_syncs_everything_that_a_killed_start_left_unsynced() {
+    for sectors in [4, 6, 9] {
+        let options = options(sectors);
+        let whole = new_disk();
+        run(&whole, &options, &story());
+
+        for moment in 0..whole.changes() {
+            let disk = new_disk();
+            disk.fail_power_at(moment);
+            run(&disk, &options, &story());
+            let disk = disk.crash(|nth| nth % 2 == 1, disk.unsynced_names());
+
+            disk.fail_next("sync", ".log");
+            assert!(Log::open(disk.clone(), &options).is_err(), "killed before the sync");
+
+            drop(open(&disk, &options));
+            let durable = disk.crash(|_| false, disk.unsynced_names());
+            assert!(durable.content() == disk.content(), "{sectors} sectors, change {moment}");
+        }
+    }
+}
+
 #[test]
 fn recovered_writes_are_durable_even_if_they_were_never_synced_before() {
     // The process is killed between its write and its sync: the next one finds the bytes in the
