@@ -44,10 +44,7 @@ var faults = []fault{
 }
 
 // strike injects one or two faults, and heals them after a while. It returns their names.
-func (c *chaos) strike(mayEndProcesses bool) string {
-	allowed := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
-		return f.endsProcesses && !mayEndProcesses
-	})
+func (c *chaos) strike(allowed []fault) string {
 	chosen := c.random.Perm(len(allowed))[:1+c.random.IntN(2)]
 	slices.Sort(chosen)
 	var (

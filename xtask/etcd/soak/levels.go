@@ -10,50 +10,86 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
-// With fewer samples, one full disk or one pruning would decide.
-const minSamples = 20
+// Disk use rises and falls with every compaction and pruning, so only frequent samples average out.
+const sampleInterval = 2 * time.Second
 
-// How much a median may grow between the two halves of the samples.
+// With fewer samples in a period, one full disk or one pruning would decide.
+const minSamples = 200
+
+// How much a mean may grow from one period to the next.
 const maxGrowthPercent = 5
 
 // A sample has the values of all processes, by their descriptions.
 type sample map[string]int64
 
-func (s *site) measure() sample {
+// A sampler collects the samples of one period.
+type sampler struct {
+	samples []sample
+	due     time.Time
+}
+
+func (s *sampler) poll(site *site) {
+	if time.Now().Before(s.due) {
+		return
+	}
+	s.due = time.Now().Add(sampleInterval)
+
+	measured, isComplete := site.measure()
+	if !isComplete {
+		return
+	}
+	// A failure is explained by the course of the figures, which the means hide.
+	if len(s.samples)%10 == 0 {
+		log.Print(measured)
+	}
+	s.samples = append(s.samples, measured)
+}
+
+// measure returns false if a process has just exited. The supervisor judges that exit.
+func (s *site) measure() (sample, bool) {
 	measured := sample{}
 	for _, m := range append([]*machine{s.archiver}, s.members...) {
-		process, dir := fmt.Sprint("/proc/", m.process.Process.Pid), m.data()
+		process := fmt.Sprint("/proc/", m.process.Process.Pid)
+		status, _ := os.ReadFile(process + "/status")
+		_, memory, isRunning := strings.Cut(string(status), "RssAnon:")
+		descriptors, err := os.ReadDir(process + "/fd")
+		if !isRunning || err != nil {
+			return nil, false
+		}
+		measured[m.name+" memory KiB"] = firstNumber(memory)
+		measured[m.name+" descriptors"] = int64(len(descriptors))
+
+		dir := m.data()
 		if m == s.archiver {
 			dir = path("archive")
 		}
-		_, memory, _ := strings.Cut(string(must(os.ReadFile(process+"/status"))), "RssAnon:")
-		measured[m.name+" memory KiB"] = firstNumber(memory)
-		measured[m.name+" descriptors"] = int64(len(must(os.ReadDir(process + "/fd"))))
-		// It fails if a file vanishes meanwhile, but still prints the sum.
+		// du fails if a file vanishes meanwhile, but still prints the sum.
 		size, _ := run("du", "-sk", dir)
 		measured[m.name+" disk KiB"] = firstNumber(size)
 	}
-	// A failure is explained by the course of the figures, which the medians hide.
-	log.Print(measured)
-	return measured
+	return measured, true
 }
 
 func firstNumber(text string) int64 {
 	return must(strconv.ParseInt(strings.Fields(text)[0], 10, 64))
 }
 
-// checkLevels compares the medians of the two halves of the samples.
-func checkLevels(samples []sample) {
-	if len(samples) < minSamples {
+// checkLevels compares the means of two periods that had the same faults.
+func checkLevels(earlier, later []sample) {
+	if min(len(earlier), len(later)) < minSamples {
 		log.Print("the run is too short to tell whether the use of resources is level")
 		return
 	}
+
 	var growing []string
-	for _, name := range slices.Sorted(maps.Keys(samples[0])) {
-		before, after := median(samples[:len(samples)/2], name), median(samples[len(samples)/2:], name)
+	for _, name := range slices.Sorted(maps.Keys(earlier[0])) {
+		before := mean(earlier, name)
+		after := mean(later, name)
 		log.Printf("%s: %d, then %d", name, before, after)
+
 		// Rounded up, so that a process with few descriptors may have one more.
 		allowed := (before*maxGrowthPercent + 99) / 100
 		if after > before+allowed {
@@ -63,11 +99,10 @@ func checkLevels(samples []sample) {
 	expect(growing == nil, "these still grow: %q", growing)
 }
 
-func median(samples []sample, name string) int64 {
-	var values []int64
+func mean(samples []sample, name string) int64 {
+	var sum int64
 	for _, sample := range samples {
-		values = append(values, sample[name])
+		sum += sample[name]
 	}
-	slices.Sort(values)
-	return values[len(values)/2]
+	return sum / int64(len(samples))
 }

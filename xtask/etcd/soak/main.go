@@ -21,6 +21,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -64,27 +65,42 @@ func soak() {
 	site.found()
 	traffic := startTraffic(site)
 	chaos := &chaos{site, rand.New(rand.NewPCG(*seed, 0)), map[string]int{}}
-	var samples []sample
-	for start := time.Now(); time.Since(start) < *duration; {
-		// A restart would hide a leak, so the same processes run for the second half.
-		endsProcesses := time.Since(start) < *duration/2
-		names := chaos.strike(endsProcesses)
-		healed := time.Now()
-		site.settle()
-		traffic.waitForProgress(site)
-		log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
-			time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
-		site.sleep(5 * time.Second)
-		// A new process grows while its caches and its allocator's arenas fill.
-		if time.Since(start) > *duration*2/3 {
-			samples = append(samples, site.measure())
-		}
+	disturb(chaos, traffic, faults, *duration/2)
+
+	// A restart would hide a leak, so the same processes run for the second half.
+	survivable := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.endsProcesses })
+	var periods [3][]sample
+	for number := range periods {
+		// The faults decide how much is written and buffered, so each period gets the same ones.
+		chaos.random = rand.New(rand.NewPCG(*seed, 1))
+		site.sampler = new(sampler)
+		disturb(chaos, traffic, survivable, *duration/6)
+		periods[number] = site.sampler.samples
 	}
+	site.sampler = nil
+
 	revision := traffic.finish(site)
 	site.waitFor("equal states on all nodes", site.compareStates)
 	checkBackup(site, revision)
 	log.Printf("faults: %v; exits that the supervisor has handled: %d", chaos.counts, site.exits)
-	checkLevels(samples)
+
+	// In the first period, new processes still fill their caches and their allocator's arenas.
+	checkLevels(periods[1], periods[2])
+}
+
+// disturb injects faults for this long, and waits for the recovery from each.
+func disturb(chaos *chaos, traffic *traffic, allowed []fault, length time.Duration) {
+	for start := time.Now(); time.Since(start) < length; {
+		names := chaos.strike(allowed)
+		healed := time.Now()
+
+		chaos.settle()
+		traffic.waitForProgress(chaos.site)
+		log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
+			time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
+
+		chaos.sleep(5 * time.Second)
+	}
 }
 
 // checkBackup relies on kv-backup, which compares each replay with the digests of the cluster.

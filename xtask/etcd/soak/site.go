@@ -27,6 +27,8 @@ type site struct {
 	joining  *machine
 	archiver *machine
 	exits    int
+	// Set while the use of resources is measured.
+	sampler *sampler
 }
 
 func (s *site) found() {
@@ -183,6 +185,10 @@ func (s *site) sleep(duration time.Duration) {
 				time.Sleep(time.Second)
 				m.start()
 			}
+		}
+
+		if s.sampler != nil {
+			s.sampler.poll(s)
 		}
 	}
 }
