@@ -174,9 +174,7 @@ impl Installer {
         for Package { name, version, .. } in &packages {
             let packed = self.folder.join(format!("package/{name}-{version}.crate"));
             succeed(Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(&folder))?;
-            if name.as_str() != SERVER {
-                let _ = writeln!(manifest, "{name} = {{ path = \"{name}-{version}\" }}");
-            }
+            let _ = writeln!(manifest, "{name} = {{ path = \"{name}-{version}\" }}");
         }
         self.write_manifest(&folder, &manifest)?;
 
