@@ -79,10 +79,15 @@ fn a_minority_refuses_writes_within_the_timeout() {
     client.put(b"lonely", b"write").expect_err("acknowledged by a minority");
 
     wait_until("the leader to step down", || cluster.status(leader).unwrap().role != Role::Leader);
-    for _ in 0..2 {
+    let last_index = cluster.status(leader).unwrap().last_index;
+
+    // The outcome is rightly unknown if the deadline passes before the last rejection arrives.
+    wait_until("a write that is known to be rejected", || {
         let error = client.put(b"lonely", b"write").expect_err("acknowledged by a minority");
-        assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
-    }
+        error.outcome() == Outcome::NotApplied
+    });
+    assert_eq!(cluster.status(leader).unwrap().last_index, last_index);
+
     client.get(&key(0)).expect_err("a linearizable read served by a minority");
 }
 
