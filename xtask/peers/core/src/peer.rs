@@ -30,6 +30,7 @@ use raft::{Error, GetEntriesContext, RaftState, RawNode, StateRole, Storage, Sto
 use crate::Cluster;
 use crate::raft_rs;
 
+/// A cluster of raft-rs nodes with the tuned driver.
 pub struct RaftRs {
     nodes: Vec<RawNode<Tail>>,
     command: Bytes,

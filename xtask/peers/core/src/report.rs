@@ -10,6 +10,7 @@ use crate::rounds::{Pair, median};
 /// Figures of both libraries for one command, with their ratios.
 #[derive(Clone, Debug)]
 pub struct Row {
+    /// What was measured.
     pub case: Case,
     /// The figures, with their names in JSON.
     pub figures: Vec<(&'static str, f64)>,

@@ -17,8 +17,11 @@ use crate::{Case, Cluster};
 /// Measurements of both libraries: one value per round, in nanoseconds per command.
 #[derive(Clone, Debug)]
 pub struct Pair {
+    /// What was measured.
     pub case: Case,
+    /// The times of raft-core.
     pub ours: Vec<f64>,
+    /// The times of raft-rs.
     pub peer: Vec<f64>,
 }
 
