@@ -93,6 +93,10 @@ func (m *machine) start() {
 		"nsenter", "--net=/run/netns/" + m.name}
 	process, exited := exec.Command("sh", append(enter, m.command...)...), make(chan struct{})
 	process.Stdout, process.Stderr = output, output
+	// By default, each of glibc's arenas keeps the freed memory of its largest burst, which looks
+	// like a leak. The caller's environment comes last, so that it can override this.
+	tunables := "GLIBC_TUNABLES=glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold=32768"
+	process.Env = append([]string{tunables}, os.Environ()...)
 	check(process.Start())
 	m.process, m.exited = process, exited
 	go func() {
