@@ -357,11 +357,11 @@ fn a_bench_with_two_threads_and_a_rate_goes_on_as_well() {
 #[test]
 fn a_bench_without_any_leader_ends_and_says_why() {
     let pair = Pair::start(Fate::LeavesNobody, 100);
-    let flags = ["--endpoints", &pair.fakes[0].address, "--timeout", "300ms"];
+    let flags = ["--endpoints", &pair.fakes[0].address, "--timeout", "3s"];
     let bench = ["bench", "--connections=3", "--in-flight=4", "--duration=60m", "--keys=50"];
     let run = kv_cli(&[&flags[..], &bench, &["-o", "json"]].concat(), b"");
     assert_eq!(run.code, 5, "{run:?}");
-    let early = "the run ended early: could not reconnect within 300ms (the cluster has no leader";
+    let early = "the run ended early: could not reconnect within 3s (the cluster has no leader";
     assert!(run.err.contains(early), "{}", run.err);
     assert!(run.err.contains("could not be read back"), "{}", run.err);
     let report = parsed(&run);
