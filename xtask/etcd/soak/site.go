@@ -17,6 +17,10 @@ import (
 
 const password = "correct horse"
 
+// A full backup includes the history, which doubles between two compactions. With a whole number of
+// minutes, backups would drift slowly through that cycle, and the archive would seem to grow.
+const fullInterval = "97s"
+
 type site struct {
 	// Every machine, also while the site is being built.
 	all     []*machine
@@ -66,7 +70,7 @@ func (s *site) found() {
 	s.archiver.command = []string{*backupBinary, "run", path("archive"),
 		"--credentials", path("root"), "--endpoints", strings.Join(s.endpoints(), ","),
 		"--recipient", must(run(*backupBinary, "keygen", path("key"))),
-		"--keep", "5m", "--full-interval", "2m"}
+		"--keep", "5m", "--full-interval", fullInterval}
 	s.archiver.start()
 }
 
