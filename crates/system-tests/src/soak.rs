@@ -66,6 +66,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     soak.args([format!("--seed={seed}"), format!("--duration={}s", options.duration.as_secs())]);
     // Variables that are meant for another cluster must not redirect the nodes or their clients.
     soak.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    // The program has its own default for the allocator, which the caller may replace.
+    if let Some(tunables) = std::env::var_os("GLIBC_TUNABLES") {
+        soak.env("GLIBC_TUNABLES", tunables);
+    }
 
     println!("seed {seed}, in {}", work.display());
     if !soak.status().context(|| "cannot run unshare".into())?.success() {
