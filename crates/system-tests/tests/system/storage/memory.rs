@@ -245,7 +245,8 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
             running >> 20
         );
         // Buffers weigh more in a small node. One more copy of long keys would still show.
-        assert!(restart.max(deletion) < sized(160, 140));
+        assert!(restart < sized(160, 130));
+        assert!(deletion < sized(160, 140));
     }
 }
 
