@@ -1,4 +1,5 @@
 //! Rules for a Markdown file: no broken relative links, and none of the leftovers in [`marks`].
+//! A path into the manual in a message or a comment counts as a link too.
 
 use std::fs;
 use std::path::Path;
@@ -28,6 +29,24 @@ pub(crate) fn check(root: &Path, path: &str, text: &str) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Finds the paths into the manual that lead nowhere, in the source file at `path` in `root`.
+pub(crate) fn check_references(root: &Path, path: &str, text: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (line, text) in (1..).zip(text.lines()) {
+        let problems = manual_paths(text).filter_map(|target| broken_link(root, "", target));
+        findings.extend(problems.map(|what| Finding::new(path, line, what)));
+    }
+    findings
+}
+
+/// Returns the words of a line that name a page of the manual, with their anchors.
+fn manual_paths(line: &str) -> impl Iterator<Item = &str> {
+    let is_separator = |it: char| !it.is_alphanumeric() && !"/.#-_".contains(it);
+    line.split(is_separator)
+        .filter(|word| word.starts_with("docs/") && word.contains(".md"))
+        .map(|word| word.trim_end_matches('.'))
 }
 
 /// Returns what is wrong with a link to `target` from the document `text`, which is in `folder`.
@@ -120,6 +139,24 @@ mod tests {
                 "README.md:6: no heading at the link `#bottom`",
             ]
         );
+    }
+
+    #[test]
+    fn a_message_cannot_refer_to_a_missing_page_or_heading() {
+        let root = tempfile::tempdir().expect("a temporary folder");
+        // A variable hides these samples from the check of this file.
+        let docs = "docs";
+        fs::create_dir(root.path().join(docs)).expect("a folder is created");
+        fs::write(root.path().join(docs).join("a.md"), "# Lost quorum").expect("a file is written");
+        let text = format!(
+            "// See `{docs}/a.md`, and {docs}/a.md#lost-quorum.\n\
+             warn!(\"see {docs}/b.md\");\n\
+             warn!(\"see {docs}/a.md#disasters\");\n"
+        );
+
+        let found = check_references(root.path(), "main.rs", &text);
+        let lines: Vec<_> = found.iter().map(|finding| finding.line).collect();
+        assert_eq!(lines, [2, 3]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! 1. Crates depend on each other only as the design allows (`arrows`).
 //! 2. Comments and strings fit into a line, and nothing unfinished and no path of one machine is
 //!    committed (`source`).
-//! 3. Links between documents work (`links`).
+//! 3. Links between documents work, as do references to the manual in Rust code (`links`).
 //! 4. Code that a simulation runs is pure (`pure`), and the modules of the larger crates have no
 //!    import cycles (`circles`).
 //! 5. Every test file is part of a test program (`test_files`).
@@ -90,6 +90,7 @@ fn run() -> Result<(), Failure> {
             findings.extend(source::check(path, &text, kind));
             findings.extend(test_files::check(root, path, is_crate_root(path, &metadata)));
             findings.extend(pure::check(path, &text));
+            findings.extend(links::check_references(root, path, &text));
             if kind == FileKind::Product {
                 imports.add(path, &text);
             }
