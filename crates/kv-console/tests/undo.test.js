@@ -37,6 +37,21 @@ test("an undo reverts one revision, and names a key that was written again", asy
   assert.deepEqual(found, ["good", "3", undefined, "unrelated"]);
 });
 
+test("the list shows an undo, although the pointer rests on the list", async () => {
+  // These rows make the list reach the place of the dialog's button.
+  for (let at = 0; at < 10; at++) await node.put(`row/${at}`, "good");
+  const mistake = await node.put("row/0", "bad");
+  const undone = { header: { revision: Number(mistake.header.revision) + 1 } };
+
+  await withPage(`${node.url}#changes`, async (page) => {
+    await press(entry(page, mistake), "Undo…");
+    await confirm(page, "Undo", "restore 1 key");
+
+    await page.locator(".timeline:hover").waitFor();
+    await sees(entry(page, undone).locator("ins"), "good");
+  });
+});
+
 test("a rollback discards no moved value, and an undo moves it back", async () => {
   await node.put("old/a", "only copy");
   const move = await commit(remove("old/a"), put("new/a", "only copy"));

@@ -134,10 +134,10 @@ class Timeline {
     await this.#fill();
   }
 
-  /** @param {Found} found */
-  async #follow(found) {
+  /** @param {Found} found @param {() => boolean} mustStay Asked when the changes have arrived. */
+  async #follow(found, mustStay) {
     const newer = await this.#ask({ after: found.newest });
-    if (isHeld() || BigInt(newer.newest) <= BigInt(found.newest)) return;
+    if (mustStay() || BigInt(newer.newest) <= BigInt(found.newest)) return;
     // Otherwise, so much is new that the two lists would have a gap between them.
     const isJoined = newer.next === null && BigInt(newer.compacted ?? 0) <= BigInt(found.newest);
     const all = isJoined ? join(newer.entries, found.entries) : newer.entries;
@@ -153,7 +153,15 @@ class Timeline {
     // To ask again would move the time on, or repeat its error.
     if (this.until !== null && (found || this.error)) return;
     if (!found) return this.#load(() => this.#begin());
-    if (revision !== found.newest && !isHeld()) return this.#load(() => this.#follow(found));
+    if (revision === found.newest || isHeld()) return;
+    return this.#load(() => this.#follow(found, isHeld));
+  }
+
+  /** Loads the newest changes once, wherever the pointer is. */
+  catchUp() {
+    const { found } = this;
+    if (!found || this.until !== null) return;
+    void this.#load(() => this.#follow(found, () => isPaused));
   }
 
   older() {
@@ -188,6 +196,8 @@ function before(revision) {
 function preview(action) {
   undoPreview = new UndoPreview(action, () => {
     undoPreview = null;
+    // The list reappears under the pointer, which would hold back the user's own undo.
+    timeline?.catchUp();
     redraw();
   });
   focus(".undo h1");
