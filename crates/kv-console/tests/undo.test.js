@@ -39,7 +39,9 @@ test("an undo reverts one revision, and names a key that was written again", asy
 
 test("the list shows an undo, although the pointer rests on the list", async () => {
   // These rows make the list reach the place of the dialog's button.
-  for (let at = 0; at < 10; at++) await node.put(`row/${at}`, "good");
+  for (let at = 0; at < 10; at++) await node.put(`row/${at}`, "first");
+  // The undo will be the third update in a row, which would count as routine and lose its diff.
+  await node.put("row/0", "good");
   const mistake = await node.put("row/0", "bad");
   const undone = { header: { revision: Number(mistake.header.revision) + 1 } };
 

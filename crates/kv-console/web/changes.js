@@ -204,14 +204,21 @@ function preview(action) {
 }
 
 /** @param {Entry} entry @param {Bytes} prefix */
-function renderActions({ revision, keys, deletions }, prefix) {
+function renderActions(entry, prefix) {
+  const { revision, keys, deletions } = entry;
   if (keys.every((it) => it.isKubernetes)) return deletions > 0 && runbookLink();
 
-  const rollBack = () => preview(rollback(prefix, before(revision), `before revision ${revision}`));
+  /** @param {import("./undo.js").Action} action */
+  const revert = (action) => {
+    // The revert may be folded into this row, and must still show its diff.
+    entry.isExpanded = true;
+    preview(action);
+  };
+  const rollBack = () => revert(rollback(prefix, before(revision), `before revision ${revision}`));
   return h(
     "div.facts",
     {},
-    button("Undo…", () => preview(undo(revision)), { class: "quiet" }),
+    button("Undo…", () => revert(undo(revision)), { class: "quiet" }),
     prefix && button("Roll back prefix…", rollBack, { class: "quiet" }),
   );
 }
