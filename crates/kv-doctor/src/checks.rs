@@ -373,7 +373,7 @@ fn examine_leader_changes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding
         findings.push(Finding::new(
             Some(id),
             format!("{changes} leader changes in {days:.1} days"),
-            "the network or a disk is too slow for the election timeout: see \
+            "the network or a disk is too slow for the election timeout: see the manual, \
              docs/operate/configure.md#timing",
         ));
     }

@@ -83,7 +83,7 @@ fn no_quorum(seen: &Observation) -> Finding {
         format!(
             "start or reconnect the other nodes: a quorum needs {needed} voters; they may be \
              cut off only from here, so ask one of them too; if they are lost for good, see \
-             docs/repair/runbooks.md#the-quorum-is-permanently-lost"
+             the manual, docs/repair/runbooks.md#the-quorum-is-permanently-lost"
         )
     } else {
         "wait for the election; if no node wins it, check that the nodes can reach each other"
