@@ -23,7 +23,7 @@ const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mo
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     /// For how long faults are injected
-    #[arg(long, default_value = "2h", value_parser = flags::duration)]
+    #[arg(long, default_value = "140m", value_parser = flags::duration)]
     duration: Duration,
     /// Determines the faults, but not their timing [default: from the clock]
     #[arg(long, value_parser = whole(0..=u64::MAX))]

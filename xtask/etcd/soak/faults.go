@@ -45,7 +45,8 @@ var faults = []fault{
 
 // strike injects one or two faults, and heals them after a while. It returns their names.
 func (c *chaos) strike(allowed []fault) string {
-	chosen := c.random.Perm(len(allowed))[:1+c.random.IntN(2)]
+	count := min(1+c.random.IntN(2), len(allowed))
+	chosen := c.random.Perm(len(allowed))[:count]
 	slices.Sort(chosen)
 	var (
 		names []string

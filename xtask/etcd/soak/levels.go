@@ -16,9 +16,6 @@ import (
 // Disk use rises and falls with every compaction and pruning, so only frequent samples average out.
 const sampleInterval = 2 * time.Second
 
-// With fewer samples in a period, one full disk or one pruning would decide.
-const minSamples = 200
-
 // How much a mean may grow from one period to the next.
 const maxGrowthPercent = 5
 
@@ -77,13 +74,8 @@ func firstNumber(text string) int64 {
 	return must(strconv.ParseInt(strings.Fields(text)[0], 10, 64))
 }
 
-// checkLevels compares the means of two periods that had the same faults.
-func checkLevels(earlier, later []sample) {
-	if min(len(earlier), len(later)) < minSamples {
-		log.Print("the run is too short to tell whether the use of resources is level")
-		return
-	}
-
+// findGrowth returns the resources whose mean grew too much between two periods with the same faults.
+func findGrowth(earlier, later []sample) []string {
 	var growing []string
 	for _, name := range slices.Sorted(maps.Keys(earlier[0])) {
 		before := mean(earlier, name)
@@ -96,7 +88,7 @@ func checkLevels(earlier, later []sample) {
 			growing = append(growing, name)
 		}
 	}
-	expect(growing == nil, "these still grow: %q", growing)
+	return growing
 }
 
 func mean(samples []sample, name string) int64 {

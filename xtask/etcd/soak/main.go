@@ -2,8 +2,8 @@
 // `cargo xtask soak` starts it in namespaces of its own.
 //
 // It fails if an acknowledged write, a watch event or a live lease is lost, if the cluster does not
-// recover from a fault by itself, if the backup cannot be restored, or if a process still grows at
-// the end.
+// recover from a fault by itself, if the backup cannot be restored, or if a process still grows
+// after its first hour.
 //
 // A killed process loses nothing that it has written to the kernel, so this does not test
 // fdatasync. Nor does it disturb clocks.
@@ -39,6 +39,20 @@ var (
 // Anything that takes longer than this would need an operator.
 const patience = 2 * time.Minute
 
+// A run consists of periods of equal length, in this order.
+const (
+	warmUpPeriods   = 3
+	comparedPeriods = 2
+	// Only these periods include the faults that end processes.
+	crashPeriods = 2
+
+	allPeriods = warmUpPeriods + comparedPeriods + crashPeriods
+)
+
+// The check for growth needs a warm-up of an hour. A node keeps tokens and a sample of its requests
+// for that long, and its buffers grow until they have seen their largest burst.
+const minDuration = time.Hour / warmUpPeriods * allPeriods
+
 // The first failure on any goroutine cancels the run, and is its cause.
 var running, abort = context.WithCancelCause(context.Background())
 
@@ -52,11 +66,20 @@ func main() {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	go func() { abort(errors.New((<-signals).String())) }()
+
+	warnIfShort()
 	guard(soak)
 	if cause := context.Cause(running); cause != nil {
 		log.Fatal("FAILED: ", cause)
 	}
 	log.Print("ok: nothing was lost, and nobody had to intervene")
+	warnIfShort()
+}
+
+func warnIfShort() {
+	if *duration < minDuration {
+		log.Printf("growth is not checked: that needs --duration %.0fm", minDuration.Minutes())
+	}
 }
 
 func soak() {
@@ -64,43 +87,67 @@ func soak() {
 	defer site.close()
 	site.found()
 	traffic := startTraffic(site)
-	chaos := &chaos{site, rand.New(rand.NewPCG(*seed, 0)), map[string]int{}}
-	disturb(chaos, traffic, faults, *duration/2)
+	chaos := &chaos{site, rand.New(rand.NewPCG(*seed, 2)), map[string]int{}}
+	period := *duration / allPeriods
 
-	// A restart would hide a leak, so the same processes run for the second half.
-	survivable := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.endsProcesses })
-	var periods [3][]sample
-	for number := range periods {
-		// The faults decide how much is written and buffered, so each period gets the same ones.
-		chaos.random = rand.New(rand.NewPCG(*seed, 1))
-		site.sampler = new(sampler)
-		disturb(chaos, traffic, survivable, *duration/6)
-		periods[number] = site.sampler.samples
+	// A leak may begin only after a restart or a change of members, so each fault occurs once before
+	// the measurement. In reverse order, the last fault replaces the member with the damaged disk.
+	for _, single := range slices.Backward(faults) {
+		strikeAndRecover(chaos, traffic, []fault{single})
 	}
-	site.sampler = nil
+
+	growing := measureGrowth(chaos, traffic, period)
+
+	chaos.random = rand.New(rand.NewPCG(*seed, 0))
+	disturb(chaos, traffic, faults, crashPeriods*period)
 
 	revision := traffic.finish(site)
 	site.waitFor("equal states on all nodes", site.compareStates)
 	checkBackup(site, revision)
 	log.Printf("faults: %v; exits that the supervisor has handled: %d", chaos.counts, site.exits)
 
-	// In the first period, new processes still fill their caches and their allocator's arenas.
-	checkLevels(periods[1], periods[2])
+	// Growth fails the run last, so that it cannot hide a loss of data.
+	expect(growing == nil, "these still grow: %q", growing)
+}
+
+// measureGrowth runs the periods without restarts. It returns the resources that still grow.
+func measureGrowth(chaos *chaos, traffic *traffic, period time.Duration) []string {
+	// A restart would hide a leak.
+	survivable := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.endsProcesses })
+
+	var periods [warmUpPeriods + comparedPeriods][]sample
+	for number := range periods {
+		// The faults decide how much is written and buffered, so each period gets the same ones.
+		chaos.random = rand.New(rand.NewPCG(*seed, 1))
+		chaos.sampler = new(sampler)
+		disturb(chaos, traffic, survivable, period)
+		periods[number] = chaos.sampler.samples
+	}
+	chaos.sampler = nil
+
+	if *duration < minDuration {
+		return nil
+	}
+	return findGrowth(periods[warmUpPeriods], periods[warmUpPeriods+1])
 }
 
 // disturb injects faults for this long, and waits for the recovery from each.
 func disturb(chaos *chaos, traffic *traffic, allowed []fault, length time.Duration) {
 	for start := time.Now(); time.Since(start) < length; {
-		names := chaos.strike(allowed)
-		healed := time.Now()
-
-		chaos.settle()
-		traffic.waitForProgress(chaos.site)
-		log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
-			time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
-
-		chaos.sleep(5 * time.Second)
+		strikeAndRecover(chaos, traffic, allowed)
 	}
+}
+
+func strikeAndRecover(chaos *chaos, traffic *traffic, allowed []fault) {
+	names := chaos.strike(allowed)
+	healed := time.Now()
+
+	chaos.settle()
+	traffic.waitForProgress(chaos.site)
+	log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
+		time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
+
+	chaos.sleep(5 * time.Second)
 }
 
 // checkBackup relies on kv-backup, which compares each replay with the digests of the cluster.

@@ -56,7 +56,7 @@ func (s *site) found() {
 		s.settle()
 	}
 
-	// With their default sizes, both would grow for hours, which looks like a leak.
+	// Both must fill during the warm-up, or their growth would look like a leak.
 	must(s.cli("config", "set", "cache-size", "8MiB"))
 	must(s.cli("config", "set", "audit-size", "1MiB"))
 
