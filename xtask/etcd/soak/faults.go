@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	. "etcdclients/harness"
 )
 
 const maxFaultTime = 20 * time.Second
@@ -90,13 +92,13 @@ func (c *chaos) flipBits(victim *machine) func() {
 	c.settle()
 	m := c.failingOr(victim)
 	m.isFailing = true
-	files := must(filepath.Glob(filepath.Join(m.data(), "state.*")))
-	files = append(files, must(filepath.Glob(filepath.Join(m.data(), "*.log")))...)
+	files := Must(filepath.Glob(filepath.Join(m.data(), "state.*")))
+	files = append(files, Must(filepath.Glob(filepath.Join(m.data(), "*.log")))...)
 	for range 3 {
 		name, place := files[c.random.IntN(len(files))], c.random.Float64()
 		// The node may have just removed it.
 		if err := flipBit(name, place); !errors.Is(err, fs.ErrNotExist) {
-			check(err)
+			Check(err)
 		}
 	}
 	if c.random.IntN(2) == 0 {
@@ -112,13 +114,13 @@ func flipBit(name string, place float64) error {
 		return err
 	}
 	defer file.Close()
-	offset, content := int64(place*float64(must(file.Stat()).Size())), []byte{0}
+	offset, content := int64(place*float64(Must(file.Stat()).Size())), []byte{0}
 	if count, _ := file.ReadAt(content, offset); count == 0 {
 		return nil
 	}
 	log.Printf("flipping a bit of byte %d of %s", offset, name)
 	content[0] ^= 1 << (offset % 8)
-	must(file.WriteAt(content, offset))
+	Must(file.WriteAt(content, offset))
 	return file.Sync()
 }
 
@@ -126,16 +128,16 @@ func flipBit(name string, place float64) error {
 func fill(machines ...*machine) func() {
 	var names []string
 	for _, m := range machines {
-		file := must(os.Create(filepath.Join(m.disk(), "ballast")))
+		file := Must(os.Create(filepath.Join(m.disk(), "ballast")))
 		err := syscall.Fallocate(int(file.Fd()), 0, 0, diskBytes)
-		expect(errors.Is(err, syscall.ENOSPC), "cannot fill the disk of %s: %v", m.name, err)
-		check(file.Close())
+		Expect(errors.Is(err, syscall.ENOSPC), "cannot fill the disk of %s: %v", m.name, err)
+		Check(file.Close())
 		names = append(names, file.Name())
 	}
 	return func() {
 		for _, name := range names {
 			// Two faults may have filled the same disk.
-			check(os.RemoveAll(name))
+			Check(os.RemoveAll(name))
 		}
 	}
 }

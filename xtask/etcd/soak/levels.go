@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	. "etcdclients/harness"
 )
 
 // Disk use rises and falls with every compaction and pruning, so only frequent samples average out.
@@ -49,7 +51,7 @@ func (s *sampler) poll(site *site) {
 func (s *site) measure() (sample, bool) {
 	measured := sample{}
 	for _, m := range append([]*machine{s.archiver}, s.members...) {
-		process := fmt.Sprint("/proc/", m.process.Process.Pid)
+		process := fmt.Sprint("/proc/", m.process.Pid())
 		status, _ := os.ReadFile(process + "/status")
 		_, memory, isRunning := strings.Cut(string(status), "RssAnon:")
 		descriptors, err := os.ReadDir(process + "/fd")
@@ -64,14 +66,14 @@ func (s *site) measure() (sample, bool) {
 			dir = path("archive")
 		}
 		// du fails if a file vanishes meanwhile, but still prints the sum.
-		size, _ := run("du", "-sk", dir)
+		size, _ := Run("du", "-sk", dir)
 		measured[m.name+" disk KiB"] = firstNumber(size)
 	}
 	return measured, true
 }
 
 func firstNumber(text string) int64 {
-	return must(strconv.ParseInt(strings.Fields(text)[0], 10, 64))
+	return Must(strconv.ParseInt(strings.Fields(text)[0], 10, 64))
 }
 
 // findGrowth returns the resources whose mean grew too much between two periods with the same faults.

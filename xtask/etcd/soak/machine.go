@@ -13,7 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
+
+	. "etcdclients/harness"
 )
 
 const (
@@ -27,8 +28,7 @@ type machine struct {
 	group   string
 	command []string
 	// Nil while it is stopped.
-	process *exec.Cmd
-	exited  chan struct{}
+	process *Process
 	// Its disk flips bits, so its node may have a reason to exit.
 	isFailing bool
 }
@@ -44,12 +44,12 @@ func newMachine(name string, number int) *machine {
 }
 
 func ip(format string, arguments ...any) {
-	must(run(strings.Fields("ip " + fmt.Sprintf(format, arguments...))...))
+	Must(Run(strings.Fields("ip " + fmt.Sprintf(format, arguments...))...))
 }
 
 // newGroup creates a control group below that of this process, of version 1 or 2.
 func newGroup(name string) string {
-	own := string(must(os.ReadFile("/proc/self/cgroup")))
+	own := string(Must(os.ReadFile("/proc/self/cgroup")))
 	root, limit := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
 	_, parent, isVersion1 := strings.Cut(own, ":memory:")
 	if !isVersion1 {
@@ -58,9 +58,9 @@ func newGroup(name string) string {
 	}
 	parent, _, _ = strings.Cut(parent, "\n")
 	group := filepath.Join(root, parent, filepath.Base(*work)+"-"+name)
-	check(os.Mkdir(group, 0o755))
+	Check(os.Mkdir(group, 0o755))
 	if err := os.WriteFile(filepath.Join(group, limit), []byte(strconv.Itoa(memoryBytes)), 0); err != nil {
-		check(errors.Join(fmt.Errorf("cannot limit the memory: %w", err), os.Remove(group)))
+		Check(errors.Join(fmt.Errorf("cannot limit the memory: %w", err), os.Remove(group)))
 	}
 	return group
 }
@@ -74,11 +74,11 @@ func (m *machine) clientAddress() string { return m.host + ":9080" }
 func (m *machine) newDisk() {
 	image := m.disk() + ".img"
 	if err := os.Mkdir(m.disk(), 0o755); errors.Is(err, fs.ErrExist) {
-		must(run("umount", m.disk()))
-		check(os.Remove(image))
+		Must(Run("umount", m.disk()))
+		Check(os.Remove(image))
 	}
-	must(run("mkfs.ext4", "-q", "-m0", image, fmt.Sprint(diskBytes>>10, "k")))
-	must(run("mount", "-o", "loop", image, m.disk()))
+	Must(Run("mkfs.ext4", "-q", "-m0", image, fmt.Sprint(diskBytes>>10, "k")))
+	Must(Run("mount", "-o", "loop", image, m.disk()))
 	m.isFailing = false
 }
 
@@ -86,30 +86,20 @@ func (m *machine) start() {
 	if m.process != nil {
 		return
 	}
-	output := must(os.OpenFile(path(m.name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644))
-	defer output.Close()
 	// `ip netns exec` would mount another /sys, in which the node cannot find its memory limit.
 	enter := []string{"-c", `echo $$ > "$0/cgroup.procs" && exec "$@"`, m.group,
 		"nsenter", "--net=/run/netns/" + m.name}
-	process, exited := exec.Command("sh", append(enter, m.command...)...), make(chan struct{})
-	process.Stdout, process.Stderr = output, output
+	command := exec.Command("sh", append(enter, m.command...)...)
 	// By default, each of glibc's arenas keeps the freed memory of its largest burst, which looks
 	// like a leak. The caller's environment comes last, so that it can override this.
 	tunables := "GLIBC_TUNABLES=glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold=32768"
-	process.Env = append([]string{tunables}, os.Environ()...)
-	check(process.Start())
-	m.process, m.exited = process, exited
-	go func() {
-		// The result is in ProcessState.
-		_ = process.Wait()
-		close(exited)
-	}()
+	command.Env = append([]string{tunables}, os.Environ()...)
+	m.process = Start(command, path(m.name+".log"))
 }
 
 func (m *machine) signal(signal syscall.Signal) {
 	if m.process != nil {
-		// It may have just exited.
-		_ = m.process.Process.Signal(signal)
+		m.process.Signal(signal)
 	}
 }
 
@@ -117,14 +107,8 @@ func (m *machine) stop(signal syscall.Signal) {
 	if m.process == nil {
 		return
 	}
-	m.signal(signal)
-	m.signal(syscall.SIGCONT)
-	select {
-	case <-m.exited:
-		m.process = nil
-	case <-time.After(patience):
-		expect(false, "%s ignores the signal %q", m.name, signal)
-	}
+	Expect(m.process.Stop(signal, patience), "%s ignores the signal %q", m.name, signal)
+	m.process = nil
 }
 
 // takeExit returns how the process has ended, if it has done so by itself.
@@ -132,14 +116,11 @@ func (m *machine) takeExit() *os.ProcessState {
 	if m.process == nil {
 		return nil
 	}
-	select {
-	case <-m.exited:
-		state := m.process.ProcessState
+	state := m.process.Exit()
+	if state != nil {
 		m.process = nil
-		return state
-	default:
-		return nil
 	}
+	return state
 }
 
 // close removes what would outlive the namespaces.

@@ -14,17 +14,16 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
-	"fmt"
 	"log"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
+
+	. "etcdclients/harness"
 )
 
 var (
@@ -68,7 +67,7 @@ func main() {
 	go func() { abort(errors.New((<-signals).String())) }()
 
 	warnIfShort()
-	guard(soak)
+	Guard(abort, soak)
 	if cause := context.Cause(running); cause != nil {
 		log.Fatal("FAILED: ", cause)
 	}
@@ -107,7 +106,7 @@ func soak() {
 	log.Printf("faults: %v; exits that the supervisor has handled: %d", chaos.counts, site.exits)
 
 	// Growth fails the run last, so that it cannot hide a loss of data.
-	expect(growing == nil, "these still grow: %q", growing)
+	Expect(growing == nil, "these still grow: %q", growing)
 }
 
 // measureGrowth runs the periods without restarts. It returns the resources that still grow.
@@ -153,55 +152,13 @@ func strikeAndRecover(chaos *chaos, traffic *traffic, allowed []fault) {
 // checkBackup relies on kv-backup, which compares each replay with the digests of the cluster.
 func checkBackup(site *site, revision int64) {
 	site.archiver.stop(syscall.SIGTERM)
-	log.Print(must(run(*backupBinary, "verify", path("archive"), "--identity", path("key"))))
+	log.Print(Must(Run(*backupBinary, "verify", path("archive"), "--identity", path("key"))))
 	var restored struct{ Revision int64 }
-	check(json.Unmarshal([]byte(must(run(*backupBinary, "restore", path("archive"), "--json",
+	Check(json.Unmarshal([]byte(Must(Run(*backupBinary, "restore", path("archive"), "--json",
 		"--identity", path("key"), "--output", path("restored")))), &restored))
-	expect(restored.Revision == revision, "the backup ends at %d, not %d", restored.Revision, revision)
-}
-
-// A failure unwinds its goroutine up to guard.
-type failure struct{ error }
-
-func guard(task func()) {
-	defer func() {
-		switch cause := recover().(type) {
-		case nil:
-		case failure:
-			abort(cause.error)
-		default:
-			panic(cause)
-		}
-	}()
-	task()
-}
-
-func check(err error) {
-	if err != nil {
-		panic(failure{err})
-	}
-}
-
-func must[T any](value T, err error) T {
-	check(err)
-	return value
-}
-
-func expect(holds bool, format string, arguments ...any) {
-	if !holds {
-		check(fmt.Errorf(format, arguments...))
-	}
+	Expect(restored.Revision == revision, "the backup ends at %d, not %d", restored.Revision, revision)
 }
 
 func path(names ...string) string {
 	return filepath.Join(append([]string{*work}, names...)...)
-}
-
-// run returns the standard output of a command.
-func run(arguments ...string) (string, error) {
-	output, err := exec.Command(arguments[0], arguments[1:]...).Output()
-	if exit, isExit := errors.AsType[*exec.ExitError](err); isExit {
-		err = fmt.Errorf("%q: %w: %s%s", arguments, err, output, exit.Stderr)
-	}
-	return strings.TrimSpace(string(output)), err
 }

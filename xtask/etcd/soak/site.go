@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	. "etcdclients/harness"
 )
 
 const password = "correct horse"
@@ -36,7 +38,7 @@ type site struct {
 }
 
 func (s *site) found() {
-	must(run("mount", "-t", "tmpfs", "run", "/run"))
+	Must(Run("mount", "-t", "tmpfs", "run", "/run"))
 	ip("link set lo up")
 	ip("link add name site address 02:00:00:00:00:01 up type bridge")
 	ip("address add 10.0.0.254/24 dev site")
@@ -47,7 +49,7 @@ func (s *site) found() {
 
 	s.add(s.all[0], "--secure")
 	s.waitFor("root's credentials", func() error {
-		_, err := run(*cliBinary, "--credentials", path("m1/data/credentials"),
+		_, err := Run(*cliBinary, "--credentials", path("m1/data/credentials"),
 			"cert", "client", "root", "--out", path("root"))
 		return err
 	})
@@ -57,19 +59,19 @@ func (s *site) found() {
 	}
 
 	// Both must fill during the warm-up, or their growth would look like a leak.
-	must(s.cli("config", "set", "cache-size", "8MiB"))
-	must(s.cli("config", "set", "audit-size", "1MiB"))
+	Must(s.cli("config", "set", "cache-size", "8MiB"))
+	Must(s.cli("config", "set", "audit-size", "1MiB"))
 
-	check(os.WriteFile(path("password"), []byte(password), 0o600))
-	must(s.cli("role", "add", "apiserver"))
-	must(s.cli("role", "grant", "apiserver", "readwrite", registry, "--prefix"))
-	must(s.cli("user", "add", "apiserver", "--role", "apiserver", "--new-password-file", path("password")))
-	must(s.cli("cert", "client", "apiserver", "--out", path("apiserver")))
+	Check(os.WriteFile(path("password"), []byte(password), 0o600))
+	Must(s.cli("role", "add", "apiserver"))
+	Must(s.cli("role", "grant", "apiserver", "readwrite", registry, "--prefix"))
+	Must(s.cli("user", "add", "apiserver", "--role", "apiserver", "--new-password-file", path("password")))
+	Must(s.cli("cert", "client", "apiserver", "--out", path("apiserver")))
 
-	check(os.Mkdir(path("archive"), 0o755))
+	Check(os.Mkdir(path("archive"), 0o755))
 	s.archiver.command = []string{*backupBinary, "run", path("archive"),
 		"--credentials", path("root"), "--endpoints", strings.Join(s.endpoints(), ","),
-		"--recipient", must(run(*backupBinary, "keygen", path("key"))),
+		"--recipient", Must(Run(*backupBinary, "keygen", path("key"))),
 		"--keep", "5m", "--full-interval", fullInterval}
 	s.archiver.start()
 }
@@ -92,12 +94,12 @@ func (s *site) joinFlags() []string {
 	for _, m := range s.members {
 		addresses = append(addresses, m.raftAddress())
 	}
-	return []string{"--join", strings.Join(addresses, ","), "--join-token", must(s.cli("join-token"))}
+	return []string{"--join", strings.Join(addresses, ","), "--join-token", Must(s.cli("join-token"))}
 }
 
 // replace starts a node on the spare machine, which takes the place of old.
 func (s *site) replace(old *machine) {
-	flags := append(s.joinFlags(), "--replace", must(s.listed())[old.raftAddress()][0])
+	flags := append(s.joinFlags(), "--replace", Must(s.listed())[old.raftAddress()][0])
 	s.spare.stop(syscall.SIGKILL)
 	s.members = slices.DeleteFunc(s.members, func(m *machine) bool { return m == old })
 	s.add(s.spare, flags...)
@@ -122,7 +124,7 @@ func (s *site) cli(arguments ...string) (string, error) {
 
 func cliAt(endpoints string, arguments ...string) (string, error) {
 	root := []string{*cliBinary, "--credentials", path("root"), "--endpoints", endpoints, "--timeout", "10s"}
-	return run(append(root, arguments...)...)
+	return Run(append(root, arguments...)...)
 }
 
 // listed returns the columns of `member list` by Raft addresses.
@@ -164,7 +166,7 @@ func (s *site) compareStates() error {
 	if err != nil {
 		return err
 	}
-	check(json.Unmarshal([]byte(text), &status))
+	Check(json.Unmarshal([]byte(text), &status))
 	if digests := slices.Compact(status.Nodes); len(digests) != 1 || digests[0].Digest == "" {
 		return errors.New(text)
 	}
@@ -174,7 +176,7 @@ func (s *site) compareStates() error {
 // sleep supervises the processes meanwhile, and ends the run if another goroutine has failed.
 func (s *site) sleep(duration time.Duration) {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
-		check(context.Cause(running))
+		Check(context.Cause(running))
 		for _, m := range s.all {
 			state := m.takeExit()
 			if state == nil {
@@ -182,7 +184,7 @@ func (s *site) sleep(duration time.Duration) {
 			}
 			// A signal is a panic or the OOM killer. A new node may find no space to start.
 			hasReason := m == s.spare || m == s.joining || m.isFailing
-			expect(state.Exited() && hasReason, "%s has ended by itself: %v", m.name, state)
+			Expect(state.Exited() && hasReason, "%s has ended by itself: %v", m.name, state)
 			if m != s.spare {
 				log.Printf("%s has ended, and is restarted: %v", m.name, state)
 				s.exits++
@@ -203,6 +205,6 @@ func (s *site) waitFor(what string, attempt func() error) {
 		if err == nil {
 			return
 		}
-		expect(time.Now().Before(deadline), "waited %v for %s: %v", patience, what, err)
+		Expect(time.Now().Before(deadline), "waited %v for %s: %v", patience, what, err)
 	}
 }

@@ -19,6 +19,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"go.uber.org/zap"
+
+	. "etcdclients/harness"
 )
 
 const (
@@ -65,7 +67,7 @@ func startTraffic(site *site) *traffic {
 	for number := range watcherCount {
 		w := &watcher{client: connect(site, "apiserver", number%2 == 0)}
 		t.watchers = append(t.watchers, w)
-		go guard(w.run)
+		go Guard(abort, w.run)
 	}
 	for _, client := range servers {
 		t.every(5*time.Second, func() { t.list(client) })
@@ -86,19 +88,19 @@ func connect(site *site, user string, hasPassword bool) kubernetes.Client {
 		DialKeepAliveTimeout: 10 * time.Second,
 		Logger:               zap.NewNop(),
 	}
-	config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(path(user, "ca.crt"))))
+	config.TLS.RootCAs.AppendCertsFromPEM(Must(os.ReadFile(path(user, "ca.crt"))))
 	if hasPassword {
 		config.Username, config.Password = user, password
 	} else {
 		file := path(user, "client.pem")
-		config.TLS.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(file, file))}
+		config.TLS.Certificates = []tls.Certificate{Must(tls.LoadX509KeyPair(file, file))}
 	}
-	return kubernetes.Client{Client: must(clientv3.New(config))}
+	return kubernetes.Client{Client: Must(clientv3.New(config))}
 }
 
 func (t *traffic) every(interval time.Duration, step func()) {
 	t.clients.Go(func() {
-		guard(func() {
+		Guard(abort, func() {
 			for due := time.Tick(interval); t.writing.Err() == nil; {
 				step()
 				select {
@@ -112,11 +114,11 @@ func (t *traffic) every(interval time.Duration, step func()) {
 
 // request limits the time of a call, and fails the run if a user's rights are rejected.
 func request[T any](call func(context.Context) (T, error)) (T, error) {
-	check(context.Cause(running))
+	Check(context.Cause(running))
 	ctx, cancel := context.WithTimeout(running, requestTimeout)
 	defer cancel()
 	response, err := call(ctx)
-	expect(!errors.Is(err, rpctypes.ErrPermissionDenied), "a permitted request was denied")
+	Expect(!errors.Is(err, rpctypes.ErrPermissionDenied), "a permitted request was denied")
 	return response, err
 }
 
@@ -138,7 +140,7 @@ func (t *traffic) takeLongestPause() (pause time.Duration) {
 func (t *traffic) list(client kubernetes.Client) {
 	acknowledged := t.revision.Load()
 	if _, revision, err := listAt(client, 0); err == nil {
-		expect(revision >= acknowledged, "a list has revision %d after a write of %d", revision, acknowledged)
+		Expect(revision >= acknowledged, "a list has revision %d after a write of %d", revision, acknowledged)
 		t.lists.Add(1)
 	}
 }
@@ -163,12 +165,12 @@ func (t *traffic) report(client kubernetes.Client) {
 
 // hold returns a step that renews a lease, which must never expire.
 func hold(client kubernetes.Client) func() {
-	lease := must(client.Grant(running, heldTTL)).ID
+	lease := Must(client.Grant(running, heldTTL)).ID
 	return func() {
 		_, err := request(func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
 			return client.KeepAliveOnce(ctx, lease)
 		})
-		expect(!errors.Is(err, rpctypes.ErrLeaseNotFound), "lease %x has expired while it was renewed", lease)
+		Expect(!errors.Is(err, rpctypes.ErrLeaseNotFound), "lease %x has expired while it was renewed", lease)
 	}
 }
 
@@ -177,7 +179,7 @@ func trespass(client kubernetes.Client) {
 	ctx, cancel := context.WithTimeout(running, requestTimeout)
 	defer cancel()
 	_, err := client.Put(ctx, "/forbidden", "")
-	expect(err != nil, "a user has written a key without the permission")
+	Expect(err != nil, "a user has written a key without the permission")
 }
 
 // compactor returns a step that discards the history before its previous step, as Kubernetes does.

@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
+
+	. "etcdclients/harness"
 )
 
 // The revision of the last change of each key.
@@ -89,12 +91,12 @@ func (w *watcher) watch() {
 func (w *watcher) apply(event *clientv3.Event) {
 	key, revision, last := string(event.Kv.Key), event.Kv.ModRevision, w.revision.Load()
 	known, exists := w.mirror[key]
-	expect(revision == last+1 || revision == last && known < last, "revision %d follows %d in a watch", revision, last)
-	expect(exists != event.IsCreate(), "%s is created twice or never, at revision %d", key, revision)
+	Expect(revision == last+1 || revision == last && known < last, "revision %d follows %d in a watch", revision, last)
+	Expect(exists != event.IsCreate(), "%s is created twice or never, at revision %d", key, revision)
 	// A compaction may have removed it.
 	if previous := event.PrevKv; previous != nil {
 		checkValue(previous)
-		expect(previous.ModRevision == known, "%s has the wrong predecessor at revision %d", key, revision)
+		Expect(previous.ModRevision == known, "%s has the wrong predecessor at revision %d", key, revision)
 	}
 	if event.Type == mvccpb.DELETE {
 		delete(w.mirror, key)
@@ -109,7 +111,7 @@ func (w *watcher) apply(event *clientv3.Event) {
 // compare finds a missing event even within a revision.
 func (w *watcher) compare() {
 	if stored, revision, err := listAt(w.client, w.revision.Load()); err == nil {
-		expect(maps.Equal(stored, w.mirror), "the events up to revision %d do not add up to its keys", revision)
+		Expect(maps.Equal(stored, w.mirror), "the events up to revision %d do not add up to its keys", revision)
 		w.compared.Store(revision)
 	}
 }

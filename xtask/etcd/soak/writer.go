@@ -13,6 +13,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/client/v3/kubernetes"
+
+	. "etcdclients/harness"
 )
 
 const (
@@ -39,7 +41,7 @@ func valueOf(key string, version int64) []byte {
 }
 
 func checkValue(pair *mvccpb.KeyValue) {
-	expect(bytes.Equal(pair.Value, valueOf(string(pair.Key), pair.Version)),
+	Expect(bytes.Equal(pair.Value, valueOf(string(pair.Key), pair.Version)),
 		"%s has a wrong value at revision %d", pair.Key, pair.ModRevision)
 }
 
@@ -89,7 +91,7 @@ func (w *writer) step() {
 		// Nobody else writes this key, so only an earlier attempt can have changed it.
 		found := response.KV
 		isDone := deletes && found == nil || !deletes && found.GetVersion() == it.version+1
-		expect(response.Succeeded || isRetry && isDone, "%s was acknowledged with version %d at %d, but has %d at %d",
+		Expect(response.Succeeded || isRetry && isDone, "%s was acknowledged with version %d at %d, but has %d at %d",
 			it.key, it.version, it.revision, found.GetVersion(), found.GetModRevision())
 		switch {
 		case deletes:
