@@ -48,6 +48,19 @@ pub fn build(copy: &Path, binaries: &[&str]) -> Result<(), Failure> {
     succeed(&mut build)
 }
 
+/// Builds the optimised `kv-server` of the latest release, unless an earlier run has done that.
+pub fn optimised_server() -> Result<PathBuf, Failure> {
+    let target = directory(LATEST, "optimised")?.join("target");
+    let server = target.join("release/kv-server");
+    if !server.exists() {
+        let sources = unpack(LATEST, "optimised")?;
+        let mut build = Profile::Release.build_command(&["kv-server"]);
+        build.arg("--locked").current_dir(sources).env("CARGO_TARGET_DIR", target);
+        succeed(&mut build)?;
+    }
+    Ok(server)
+}
+
 pub fn read_manifest(directory: &Path) -> Result<String, Failure> {
     let path = directory.join("Cargo.toml");
     fs::read_to_string(&path).context(|| format!("cannot read {}", path.display()))

@@ -191,7 +191,7 @@ fn peer_system(
         Peer::Released => {
             let server = match &options.peer_program {
                 Some(server) => server.clone(),
-                None => released_server()?,
+                None => releases::optimised_server()?,
             };
             Native { server, has_write_ids: false, ..Native::new("old", programs) }
         }
@@ -207,19 +207,6 @@ fn peer_system(
 fn through_etcd_api(server: Server, options: &Options) -> Result<Box<dyn System>, Failure> {
     let load = EtcdLoad::new(options.client, options.etcd_load.as_deref())?;
     Ok(Box::new(EtcdApi { server, load }))
-}
-
-/// Builds the optimised `kv-server` of the latest release, unless an earlier run has done that.
-fn released_server() -> Result<PathBuf, Failure> {
-    let target = releases::directory(releases::LATEST, "optimised")?.join("target");
-    let server = target.join("release/kv-server");
-    if !server.exists() {
-        let sources = releases::unpack(releases::LATEST, "optimised")?;
-        let mut build = Profile::Release.build_command(&["kv-server"]);
-        build.arg("--locked").current_dir(sources).env("CARGO_TARGET_DIR", target);
-        workspace::succeed(&mut build)?;
-    }
-    Ok(server)
 }
 
 /// Runs a workload on a system, if the system supports it.
