@@ -28,7 +28,7 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 22] = [
+const COMMANDS: [(&str, Handler, &str); 23] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
@@ -42,6 +42,7 @@ const COMMANDS: [(&str, Handler, &str); 22] = [
     ("upgrade", Tool("system-tests"), "Test a rolling upgrade from each release, under load"),
     ("secure", Tool("system-tests"), "Upgrade a cluster, secure it and rotate its CA, under load"),
     ("soak", Tool("system-tests"), "Run a secure cluster for hours under random faults"),
+    ("drill", Tool("system-tests"), "Check that real applications notice no reboot or upgrade"),
     ("etcd", Tool("system-tests"), "Run etcd's own clients and tools against real nodes"),
     ("parity", Tool("system-tests"), "Compare with etcd on slow disks, links and CPUs"),
     ("dist", Tool("xtask-release"), "Build an archive, a Debian package and a container image"),

@@ -3,7 +3,8 @@
 //! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
 //! xtask ci`, because they need many other tools, and take minutes.
 
-use std::path::PathBuf;
+use std::env;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv_testkit::{Need, require};
@@ -16,11 +17,12 @@ use crate::console::npm;
 type Tool = (&'static str, &'static str, &'static str);
 
 const LATEST_SERVER: Tool = ("etcd-3.7", ".", "go.etcd.io/etcd/server/v3");
+pub(crate) const PREVIOUS_SERVER: Tool = ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3");
 
 const TOOLS: [Tool; 8] = [
     LATEST_SERVER,
     // Later patch releases demand less of a snapshot.
-    ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3"),
+    PREVIOUS_SERVER,
     // Up to 3.5.19, the database misses changes of the members.
     ("etcd-3.5", "v3.5.16", "go.etcd.io/etcd/server/v3"),
     ("etcdutl-3.7", ".", "go.etcd.io/etcd/etcdutl/v3"),
@@ -62,17 +64,42 @@ pub(crate) fn lint_clients() -> Result<(), Failure> {
     succeed(maven.args(["--batch-mode", "--no-transfer-progress", "checkstyle:check"]))
 }
 
+/// Lints the soak and the drill, checks their format, and runs their unit tests.
+pub(crate) fn check_go() -> Result<(), Failure> {
+    let packages = ["./drill", "./harness", "./soak"];
+    succeed(go(".").arg("vet").args(packages))?;
+    succeed(go(".").args(["test", "-vet=off"]).args(packages))?;
+
+    let mut format = Command::new("gofmt");
+    format.current_dir(source_path("xtask/etcd"));
+    let (code, changes, errors) = kv_testkit::run(format.arg("-d").args(packages));
+    if code != Some(0) || !changes.is_empty() {
+        return Err(Failure::new(changes + &errors));
+    }
+    Ok(())
+}
+
+/// Returns a command that runs a program in new namespaces for processes, mounts and the network.
+pub(crate) fn isolated(program: &Path) -> Command {
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]).arg(program);
+
+    // Variables that are meant for another cluster must not redirect the nodes or their clients.
+    unshare.env_clear().env("PATH", env::var_os("PATH").unwrap_or_default());
+    unshare
+}
+
 pub(crate) fn build_latest_server() -> Result<PathBuf, Failure> {
     build(LATEST_SERVER)
 }
 
-fn build((name, module, package): Tool) -> Result<PathBuf, Failure> {
+pub(crate) fn build((name, module, package): Tool) -> Result<PathBuf, Failure> {
     let binary = tools_directory()?.join(name);
     succeed(go(module).args(["build", "-o"]).arg(&binary).arg(package))?;
     Ok(binary)
 }
 
-fn tools_directory() -> Result<PathBuf, Failure> {
+pub(crate) fn tools_directory() -> Result<PathBuf, Failure> {
     Ok(workspace::target_directory()?.join("etcd"))
 }
 

@@ -3,6 +3,7 @@
 
 mod cli;
 mod console;
+mod drill;
 mod etcd;
 mod parity;
 mod released;
@@ -36,6 +37,9 @@ enum Task {
     Secure,
     /// Run a secure cluster under Kubernetes' traffic and random faults (needs root and Go)
     Soak(soak::Options),
+    /// Check that real applications notice no reboot, replacement or upgrade (needs root, Go,
+    /// Python, kube-apiserver and postgres)
+    Drill(drill::Options),
     /// Run software for etcd against real nodes (needs the tools in docs/from-etcd/software.md)
     Etcd {
         /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
@@ -62,7 +66,7 @@ enum Task {
     Console,
     LintConsole,
     LintEtcdClients,
-    LintSoak,
+    CheckGo,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -96,6 +100,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Upgrade(options) => options.releases().try_for_each(upgrade),
         Task::Secure => torture::secure::run(&build_programs(Profile::Test)?),
         Task::Soak(options) => soak::run(&options),
+        Task::Drill(options) => drill::run(&options),
         Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Parity(options) => parity::run(&options),
         Task::ParityTrial { trial } => parity::trial::run_in_namespaces(&trial),
@@ -109,7 +114,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Console => console::test(),
         Task::LintConsole => console::lint(),
         Task::LintEtcdClients => etcd::lint_clients(),
-        Task::LintSoak => soak::lint(),
+        Task::CheckGo => etcd::check_go(),
     }
 }
 

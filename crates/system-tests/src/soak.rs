@@ -6,18 +6,15 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use flags::whole;
 use kv_testkit::{Need, require};
 use xtask::failure::{Context, Failure};
-use xtask::workspace::{self, Profile, source_path, succeed};
+use xtask::workspace::{self, Profile, succeed};
 
-use crate::etcd::go;
-
-const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+use crate::etcd::{go, isolated};
 
 /// The options of `cargo xtask soak`.
 #[derive(Args, Clone, Debug)]
@@ -50,8 +47,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let work = work.context(|| "cannot make a temporary directory".into())?.keep();
     succeed(go.args(["build", "-o"]).arg(work.join("soak")).arg("./soak"))?;
 
-    let mut soak = Command::new("unshare");
-    soak.args(NAMESPACES).arg(work.join("soak")).arg("--dir").arg(&work);
+    let mut soak = isolated(&work.join("soak"));
+    soak.arg("--dir").arg(&work);
     for name in ["server", "cli", "backup"] {
         // The soak runs copies, because a concurrent build could replace the binaries.
         let file = format!("kv-{name}");
@@ -64,8 +61,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let seed = options.seed.unwrap_or_else(clock);
     soak.args([format!("--seed={seed}"), format!("--duration={}s", options.duration.as_secs())]);
-    // Variables that are meant for another cluster must not redirect the nodes or their clients.
-    soak.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     // The program has its own default for the allocator, which the caller may replace.
     if let Some(tunables) = std::env::var_os("GLIBC_TUNABLES") {
         soak.env("GLIBC_TUNABLES", tunables);
@@ -76,17 +71,4 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         return Err(Failure::new(format!("the logs and disks are kept in {}", work.display())));
     }
     fs::remove_dir_all(&work).context(|| format!("cannot remove {}", work.display()))
-}
-
-/// Checks the format of the soak's source, and lints it.
-pub(crate) fn lint() -> Result<(), Failure> {
-    succeed(go(".").args(["vet", "./soak"]))?;
-
-    let mut format = Command::new("gofmt");
-    let (code, changes, errors) =
-        kv_testkit::run(format.arg("-d").arg(source_path("xtask/etcd/soak")));
-    if code != Some(0) || !changes.is_empty() {
-        return Err(Failure::new(changes + &errors));
-    }
-    Ok(())
 }

@@ -59,7 +59,7 @@ pub(super) const JOBS: &[Row] = &[
     (Analysis, "format", "cargo fmt --check --all"),
     (Analysis, "tidy", "xtask-tidy tidy"),
     (Analysis, "console (lints)", "system-tests lint-console"),
-    (Analysis, "go", "system-tests lint-soak"),
+    (Analysis, "go", "system-tests check-go"),
     (Analysis, "etcd-clients", "system-tests lint-etcd-clients"),
     (Analysis, "simulation", "raft-sim --seeds 1000"),
     (Analysis, "macos", "cargo xtask macos"),

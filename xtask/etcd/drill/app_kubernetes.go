@@ -1,0 +1,121 @@
+// The users of a Kubernetes API server: controllers, an informer, and the kubelet's probes.
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	. "etcdclients/harness"
+)
+
+const (
+	configMapsPath  = "/api/v1/namespaces/default/configmaps"
+	controllerCount = 3
+)
+
+func setUpKubernetes(t *trial) {
+	api := startAPIServer(t.cluster)
+	objects := configMaps{api}
+	writes := new(feed)
+
+	calls := t.newRecord("Kubernetes calls")
+	for number := range controllerCount {
+		name := fmt.Sprint("controller-", number)
+		t.waitFor("the first ConfigMaps", objects.update(name, new(feed)))
+
+		t.every(300*time.Millisecond, calls, objects.update(name, writes))
+		t.every(300*time.Millisecond, calls, api.get(configMapsPath+"/"+name))
+	}
+	// A list waits until the watch cache is current, so it notices a silent watch.
+	t.every(500*time.Millisecond, calls, api.get(configMapsPath))
+
+	probes := t.newRecord("Kubernetes probes")
+	t.every(time.Second, probes, api.get("/livez"))
+	t.every(time.Second, probes, api.get("/readyz"))
+
+	watches := t.newRecord("Kubernetes watches")
+	follow(t, objects, watches.newSubscriber(writes))
+	countCacheRelists(t, api, watches)
+}
+
+// countCacheRelists covers the API server's own watches, of which it has one for each resource.
+func countCacheRelists(t *trial, api apiServer, r *record) {
+	const metric = "apiserver_watch_cache_initializations_total"
+
+	initial := api.counter(t.site, metric)
+	Expect(initial > 0, "this kube-apiserver lacks the metric %s: use version 1.34", metric)
+
+	t.finalChecks = append(t.finalChecks, func() {
+		r.relists.Add(api.counter(t.site, metric) - initial)
+	})
+}
+
+// An object has the fields that the drill needs of a ConfigMap, a list or an error.
+type object struct {
+	Metadata struct {
+		Revision int64 `json:"resourceVersion,string"`
+	}
+	Message string
+}
+
+func revisionOf(response []byte) int64 {
+	var o object
+	Check(json.Unmarshal(response, &o))
+	return o.Metadata.Revision
+}
+
+type configMaps struct{ api apiServer }
+
+func (c configMaps) update(name string, writes *feed) call {
+	const template = `{apiVersion: v1, kind: ConfigMap, metadata: {name: %s}, data: {time: "%d"}}`
+	path := configMapsPath + "/" + name + "?fieldManager=drill"
+
+	return func(ctx context.Context) error {
+		// An update that changes nothing would not reach the store.
+		manifest := fmt.Sprintf(template, name, time.Now().UnixNano())
+
+		response, err := c.api.request(ctx, http.MethodPatch, path, manifest)
+		if err == nil {
+			writes.acknowledge(revisionOf(response), time.Now())
+		}
+		return err
+	}
+}
+
+func (c configMaps) list(ctx context.Context) (int64, error) {
+	response, err := c.api.request(ctx, http.MethodGet, configMapsPath, "")
+	if err != nil {
+		return 0, err
+	}
+	return revisionOf(response), nil
+}
+
+func (c configMaps) watch(ctx context.Context, s *subscriber) error {
+	path := fmt.Sprint(configMapsPath, "?watch=true&resourceVersion=", s.revision)
+	events, err := c.api.stream(ctx, http.MethodGet, path, "")
+	if err != nil {
+		return err
+	}
+	defer events.Close()
+
+	for decoder := json.NewDecoder(events); ; {
+		var event struct {
+			Type   string
+			Object object
+		}
+		if decoder.Decode(&event) != nil {
+			// An API server may close a watch at any time, and an informer then resumes it.
+			return nil
+		}
+
+		if event.Type == "ERROR" {
+			return errors.New(event.Object.Message)
+		}
+		s.receive(event.Object.Metadata.Revision, time.Now())
+	}
+}

@@ -1,0 +1,144 @@
+// Three members under etcd's flags, and the steps that operations are made of.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	memberCount = 3
+	// An operator waits for this long after a member is ready, and then turns to the next one.
+	settleTime = 5 * time.Second
+)
+
+type member struct {
+	name, host, dataDir string
+	// These apply from its next start.
+	server       server
+	initialState string
+}
+
+func (m *member) clientAddress() string { return m.host + ":2379" }
+func (m *member) clientURL() string     { return "http://" + m.clientAddress() }
+func (m *member) peerURL() string       { return "http://" + m.host + ":2380" }
+func (m *member) metricsURL() string    { return "http://" + m.host + ":2381" }
+
+type cluster struct {
+	*site
+	store   store
+	members []*member
+	// The client for calls that belong to no application.
+	operator  *clientv3.Client
+	shutdowns []shutdown
+}
+
+func (c *cluster) bootstrap(initial server) {
+	for number := 1; number <= memberCount; number++ {
+		name := fmt.Sprint("m", number)
+		c.members = append(c.members, &member{
+			name:         name,
+			host:         fmt.Sprint("127.0.1.", number),
+			dataDir:      c.dataPath(name),
+			server:       initial,
+			initialState: "new",
+		})
+	}
+
+	for _, m := range c.members {
+		c.start(m)
+	}
+	c.waitUntilReady()
+	c.operator = c.connect()
+}
+
+// each returns one property of every member.
+func (c *cluster) each(property func(*member) string) (values []string) {
+	for _, m := range c.members {
+		values = append(values, property(m))
+	}
+	return values
+}
+
+// connect returns a client that knows all members, and is closed with the site.
+func (c *cluster) connect() *clientv3.Client {
+	client := newClient(c.ctx, c.each((*member).clientURL))
+	context.AfterFunc(c.ctx, func() { client.Close() })
+	return client
+}
+
+func (c *cluster) start(m *member) {
+	peers := c.each(func(m *member) string { return m.name + "=" + m.peerURL() })
+
+	command := exec.Command(*m.server.binary, c.store.arguments...)
+	command.Env = append(os.Environ(), c.store.environment...)
+	command.Args = append(command.Args,
+		"--name="+m.name,
+		"--data-dir="+m.dataDir,
+		"--initial-cluster="+strings.Join(peers, ","),
+		"--initial-cluster-state="+m.initialState,
+		"--initial-advertise-peer-urls="+m.peerURL(),
+		"--listen-peer-urls="+m.peerURL(),
+		"--advertise-client-urls="+m.clientURL(),
+		"--listen-client-urls="+m.clientURL(),
+		"--listen-metrics-urls="+m.metricsURL(),
+		fmt.Sprint("--quota-backend-bytes=", 8<<30),
+		// kubeadm sets these two.
+		"--snapshot-count=10000",
+		"--watch-progress-notify-interval=5s",
+	)
+
+	log.Print("starting ", m.name)
+	c.startProcess(m.name, command)
+}
+
+// stop shuts a member down gracefully.
+func (c *cluster) stop(m *member) {
+	log.Print("stopping ", m.name)
+	signalled := time.Now()
+	c.stopProcess(m.name, syscall.SIGTERM)
+
+	c.shutdowns = append(c.shutdowns, shutdown{m.clientAddress(), since(signalled)})
+	log.Print(m.name, " has exited")
+}
+
+// waitUntilReady waits for the readiness probe of every running member.
+func (c *cluster) waitUntilReady() {
+	for _, m := range c.members {
+		if c.processes[m.name] != nil {
+			c.waitFor(m.name+" to be ready", probe(m.metricsURL()+"/readyz"))
+		}
+	}
+}
+
+// settle waits until the next member may be stopped.
+func (c *cluster) settle() {
+	c.waitUntilReady()
+	log.Print("the members are ready")
+	c.sleep(settleTime)
+}
+
+func (c *cluster) leader() (leader *member, id uint64) {
+	c.waitFor("a leader", func(ctx context.Context) error {
+		for _, m := range c.members {
+			status, err := c.operator.Status(ctx, m.clientURL())
+			if err == nil && status.Leader == status.Header.MemberId {
+				leader = m
+				id = status.Leader
+				return nil
+			}
+		}
+		return errors.New("no member leads")
+	})
+	return leader, id
+}

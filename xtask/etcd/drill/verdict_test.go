@@ -1,0 +1,119 @@
+package main
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+)
+
+var (
+	errTimeout = errors.New("context deadline exceeded")
+	errClosed  = errors.New("rpc error: code = Unavailable desc = error reading from server: EOF")
+)
+
+func second(number int64) time.Time { return time.Unix(number, 0) }
+
+func seconds(from, to int64) period { return period{second(from), second(to)} }
+
+func rebootOf(store string, rows ...row) result {
+	return result{plan: plan{operations["reboot"], stores[store]}, rows: rows}
+}
+
+func TestOnlyEvidenceExcusesAFailedCall(t *testing.T) {
+	shutdowns := []shutdown{{"m1", seconds(10, 13)}}
+
+	for name, test := range map[string]struct {
+		outcome
+		isExcused bool
+	}{
+		"at the stopping member":   {outcome{seconds(9, 11), "m1", errTimeout}, true},
+		"at another member":        {outcome{seconds(9, 11), "m2", errClosed}, false},
+		"before the signal":        {outcome{seconds(8, 9), "m1", errClosed}, false},
+		"long after the signal":    {outcome{seconds(12, 13), "m1", errClosed}, false},
+		"after the restart":        {outcome{seconds(13, 18), "m1", errTimeout}, false},
+		"on a closed connection":   {outcome{seconds(9, 11), "", errClosed}, true},
+		"closed at another time":   {outcome{seconds(13, 14), "", errClosed}, false},
+		"merely at the right time": {outcome{seconds(9, 14), "", errTimeout}, false},
+	} {
+		r := new(record)
+		r.newCaller().add(test.outcome)
+
+		if faults := r.summarize(shutdowns).faults(); (faults == nil) != test.isExcused {
+			t.Errorf("%s: the faults are %q", name, faults)
+		}
+	}
+}
+
+func TestAPauseSpansFailedCallsButNoIdleTime(t *testing.T) {
+	c := new(caller)
+	c.add(outcome{period: seconds(0, 1)})
+	c.add(outcome{period: seconds(20, 25), err: errTimeout})
+	c.add(outcome{period: seconds(26, 27)})
+	c.add(outcome{period: seconds(40, 41)})
+
+	if c.longestPause != 7*time.Second {
+		t.Errorf("the longest pause is %v", c.longestPause)
+	}
+}
+
+func TestEveryAcknowledgedWriteNeedsOneEventOrARelist(t *testing.T) {
+	writes := new(feed)
+	for revision := int64(1); revision <= 7; revision++ {
+		writes.acknowledge(revision, second(revision))
+	}
+
+	// The watch skips 2, repeats 3, wrongly reports progress past 4, and is silent about 7.
+	r := new(record)
+	s := r.newSubscriber(writes)
+	s.receive(1, second(0))
+	s.receive(3, second(4))
+	s.receive(3, second(5))
+	s.advance(4)
+	s.relist(6, second(9))
+
+	sum := r.summarize(nil)
+	if sum.missed != 3 || sum.duplicates != 1 || sum.relists != 1 {
+		t.Errorf("the totals are %+v", sum)
+	}
+	if sum.longestPause != 4*time.Second {
+		t.Errorf("revision 5 has waited %v for the relist", sum.longestPause)
+	}
+}
+
+func TestEachFaultFailsQuorateButNotEtcd(t *testing.T) {
+	for reason, faulty := range map[string]row{
+		"failed calls: 1":     {calls: 1, failed: make([]outcome, 1)},
+		"lost locks: 1":       {calls: 1, lostLocks: 1},
+		"failovers: 1":        {calls: 1, failovers: 1},
+		"missed events: 1":    {events: 1, missed: 1},
+		"duplicate events: 1": {events: 1, duplicates: 1},
+		"no activity":         {},
+	} {
+		_, err := verdict([]result{rebootOf("quorate", faulty)})
+		if err == nil || !strings.Contains(err.Error(), reason) {
+			t.Errorf("%s: Quorate's verdict is %v", reason, err)
+		}
+
+		if _, err := verdict([]result{rebootOf("etcd", faulty)}); err != nil {
+			t.Errorf("%s: etcd's verdict is %v", reason, err)
+		}
+	}
+}
+
+func TestPausesAndRelistsAreOnlyReported(t *testing.T) {
+	slow := row{calls: 1, relists: 1, longestPause: time.Minute}
+
+	if _, err := verdict([]result{rebootOf("quorate", slow)}); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAnIncompleteTrialFails(t *testing.T) {
+	incomplete := rebootOf("quorate", row{calls: 1})
+	incomplete.err = errors.New("m1 has exited by itself")
+
+	if summary, err := verdict([]result{incomplete}); err == nil {
+		t.Error(summary)
+	}
+}
