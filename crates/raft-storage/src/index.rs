@@ -84,6 +84,14 @@ pub(crate) struct Slot {
     pub(crate) address: SectorAddress,
 }
 
+impl Slot {
+    /// Returns true if the slot stands for a whole segment, whose records were not read yet. No
+    /// record begins in sector 0.
+    pub(crate) fn is_skipped(self) -> bool {
+        self.address.sector == 0
+    }
+}
+
 impl LogIndex {
     /// Creates the index of a log without entries, which begins after `start`.
     pub(crate) fn starting_after(start: Position) -> Self {
@@ -180,6 +188,24 @@ impl LogIndex {
             self.slots.push(Slot { first: prev.index.next(), address });
         }
         self.last = last;
+    }
+
+    /// Adds the entries up to `last`, which continue the last term, and are somewhere in `segment`.
+    pub(crate) fn skip_segment(&mut self, segment: u32, last: Position) {
+        self.extend(self.last, std::iter::once(last.term), SectorAddress::new(segment, 0));
+        self.last = last;
+    }
+
+    /// Replaces the slot of a skipped segment by those of its records.
+    pub(crate) fn fill_in(&mut self, skipped: Slot, records: Vec<Slot>) {
+        let at = self.slots.partition_point(|slot| slot.first < skipped.first);
+        self.slots.splice(at..=at, records);
+    }
+
+    /// Returns the last index in a skipped segment.
+    pub(crate) fn last_skipped(&self) -> Option<Index> {
+        let slot = self.slots.iter().rfind(|slot| slot.is_skipped())?;
+        self.locate(slot.first).map(|(_, last)| last)
     }
 
     fn cut_after(&mut self, prev: Position) {

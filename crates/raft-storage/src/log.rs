@@ -6,14 +6,15 @@ use crate::damage::{Damage, Fault};
 use crate::disk::{Access, Disk};
 use crate::error::{IoError, OpenError, ReadError, WriteError};
 use crate::hard_state_copy;
-use crate::index::LogIndex;
+use crate::index::{LogIndex, Slot};
 use crate::lock::LockGuard;
 use crate::meta::{self, Meta};
 use crate::open;
 use crate::options::Options;
-use crate::record::{decode_metas, entries_from};
+use crate::record::{Header, decode_metas, entries_from};
 use crate::recovery::Recovered;
 use crate::room::Room;
+use crate::scan::Mode;
 use crate::sector::{SectorAddress, offset_bytes};
 use crate::segment::{ReadOutcome, SegmentReader, file_name};
 use crate::writer::Writer;
@@ -51,7 +52,44 @@ impl<D: Disk> Log<D> {
     /// If the directory is in use, belongs to another node, cluster or version, or cannot be read
     /// or written.
     pub fn open(disk: D, options: &Options) -> Result<(Self, Recovered), OpenError> {
-        open::open(disk, options)
+        open::open(disk, options, Mode::Strict)
+    }
+
+    /// Like [`open`](Self::open), but takes little longer for a long log than for a short one. It
+    /// reads about the last `recent_bytes`, and the earlier segments in which the term changes.
+    /// Each other segment is checked when one of its entries is first read.
+    ///
+    /// Use the result only if the durable state machine includes
+    /// [`last_unchecked`](Self::last_unchecked). Otherwise, drop the log and call `open`. There are
+    /// two reasons: [`Recovered::configs`] omits the configurations up to that index, and entries
+    /// up to that index count as compacted once they turn out to be unreadable.
+    ///
+    /// # Errors
+    ///
+    /// Like [`open`](Self::open).
+    pub fn open_recent(
+        disk: D,
+        options: &Options,
+        recent_bytes: u64,
+    ) -> Result<(Self, Recovered), OpenError> {
+        options.validate()?;
+
+        let segments = recent_bytes.div_ceil(options.segment_bytes);
+        let mode = Mode::Recent(segments.try_into().unwrap_or(usize::MAX));
+        let (log, recovered) = open::open(disk.clone(), options, mode)?;
+        if recovered.damage.is_none() || log.last_unchecked().is_none() {
+            return Ok((log, recovered));
+        }
+
+        // A repair relies on all entries before the reported damage.
+        drop(log);
+        Self::open(disk, options)
+    }
+
+    /// Returns the last index that [`open_recent`](Self::open_recent) has skipped, and that was
+    /// not checked since.
+    pub fn last_unchecked(&self) -> Option<Index> {
+        self.index.last_skipped()
     }
 
     /// Returns the id of this log, a random number chosen when the log is created. A node that has
@@ -127,6 +165,12 @@ impl<D: Disk> Log<D> {
             reader.refresh();
         }
 
+        if let Some((slot, slot_end)) = self.index.locate(first)
+            && slot.is_skipped()
+        {
+            self.check_skipped(slot, slot_end);
+        }
+
         let start = self.index.start().index;
         let end = self.index.last().index;
         if first <= start || first > end || last < first {
@@ -138,6 +182,11 @@ impl<D: Disk> Log<D> {
         let mut size_bytes = 0_usize;
         while next <= last && (size_bytes < max_bytes || entries.is_empty()) {
             let Some((slot, slot_end)) = self.index.locate(next) else { break };
+            // Writes wait for this read, so it checks no second segment.
+            if slot.is_skipped() {
+                break;
+            }
+
             for entry in self.record_entries(slot.address, next, slot_end.min(last))? {
                 size_bytes = size_bytes.saturating_add(entry.size_bytes());
                 if size_bytes > max_bytes && !entries.is_empty() {
@@ -150,6 +199,45 @@ impl<D: Disk> Log<D> {
         Ok(entries.into())
     }
 
+    /// Indexes the records of a skipped segment, whose entries end at `last`. If some are missing,
+    /// the log begins after that segment from now on.
+    fn check_skipped(&mut self, skipped: Slot, last: Index) {
+        match self.find_records(skipped, last) {
+            Ok(Some(records)) => return self.index.fill_in(skipped, records),
+            Ok(None) => {}
+            // An error would stop the node, and its next start would skip the segment again.
+            Err(error) => log::warn!(
+                "{error}. Nothing is lost, because the state includes this part of the log. It is \
+                 a sign of a failing disk"
+            ),
+        }
+
+        self.index.forget_before(skipped.address.segment + 1);
+    }
+
+    /// Returns the records of a skipped segment, up to the index `last`. Returns `None` if a
+    /// snapshot has left a gap between them.
+    fn find_records(&mut self, skipped: Slot, last: Index) -> Result<Option<Vec<Slot>>, ReadError> {
+        let mut records = Vec::new();
+        let mut payload = Vec::new();
+        let mut address = SectorAddress::new(skipped.address.segment, 1);
+        let mut first = skipped.first;
+
+        while first <= last {
+            let (header, sectors) = self.read_record(address, &mut payload)?;
+            if header.prev.index.next() != first {
+                return Ok(None);
+            }
+
+            if header.entries > 0 {
+                records.push(Slot { first, address });
+            }
+            first = first.plus(header.entries.into());
+            address.sector += sectors;
+        }
+        Ok(Some(records))
+    }
+
     /// Returns the entries from `first` to `last` of the record at `address`.
     fn record_entries(
         &mut self,
@@ -158,35 +246,40 @@ impl<D: Disk> Log<D> {
         last: Index,
     ) -> Result<Vec<Entry>, ReadError> {
         let mut payload = Vec::new();
-        let found = self.read_record(address, &mut payload);
-
-        let file = || self.disk.path(&file_name(address.segment));
-        let damaged = |sector: u32, fault| {
-            let offset_bytes = offset_bytes(sector);
-            ReadError::Damaged(Damage { file: file(), offset_bytes, fault })
-        };
-        let header = match found.map_err(|error| IoError::new("read", &file(), error))? {
-            ReadOutcome::Record { header, .. } => header,
-            ReadOutcome::Bad(sector, fault) => return Err(damaged(sector, fault)),
-            ReadOutcome::Nothing | ReadOutcome::Torn => {
-                let rule = "some of its sectors have reverted to unwritten";
-                return Err(damaged(address.sector, Fault::Record { rule }));
-            }
-        };
+        let (header, _) = self.read_record(address, &mut payload)?;
 
         let (metas, commands) = decode_metas(&header, &payload)
-            .map_err(|rule| damaged(address.sector, Fault::Record { rule }))?;
+            .map_err(|rule| self.damaged(address, Fault::Record { rule }))?;
         let entries = entries_from(&header, &metas, commands, first);
         Ok(entries.take_while(|entry| entry.at.index <= last).collect())
     }
 
-    /// Reads the record at `address`. Its payload goes to `payload`.
+    /// Reads the record at `address`, and returns its header and its number of sectors. Its payload
+    /// goes to `payload`.
     fn read_record(
         &mut self,
         address: SectorAddress,
         payload: &mut Vec<u8>,
-    ) -> std::io::Result<ReadOutcome> {
-        self.reader_of(address.segment)?.record(address.sector, payload)
+    ) -> Result<(Header, u32), ReadError> {
+        let SectorAddress { segment, sector } = address;
+        let found = self.reader_of(segment).and_then(|reader| reader.record(sector, payload));
+        let failed = |error| IoError::new("read", &self.disk.path(&file_name(segment)), error);
+
+        match found.map_err(failed)? {
+            ReadOutcome::Record { header, sectors, .. } => Ok((header, sectors)),
+            ReadOutcome::Bad(sector, fault) => {
+                Err(self.damaged(SectorAddress::new(segment, sector), fault))
+            }
+            ReadOutcome::Nothing | ReadOutcome::Torn => {
+                let rule = "some of its sectors have reverted to unwritten";
+                Err(self.damaged(address, Fault::Record { rule }))
+            }
+        }
+    }
+
+    fn damaged(&self, address: SectorAddress, fault: Fault) -> ReadError {
+        let file = self.disk.path(&file_name(address.segment));
+        ReadError::Damaged(Damage { file, offset_bytes: address.offset_bytes(), fault })
     }
 
     fn reader_of(&mut self, segment: u32) -> std::io::Result<&mut SegmentReader<D::File>> {

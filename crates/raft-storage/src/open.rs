@@ -2,7 +2,7 @@
 //!
 //! The order of the steps makes it safe:
 //!
-//! 1. Take the lock, check the identity, and scan everything, without changing a byte. A damaged
+//! 1. Take the lock, check the identity, and scan the log, without changing a byte. A damaged
 //!    log is left like this.
 //! 2. Fill the remains of a torn write with zeros, so that they cannot be taken for a later write.
 //! 3. Write the last batch again, unchanged, and sync it. A killed process may have left it in
@@ -23,7 +23,7 @@ use crate::preallocation::{
 };
 use crate::recovery::{Collector, Recovered};
 use crate::room::{is_full, remove_left_over};
-use crate::scan::{ScanResult, examine};
+use crate::scan::{Mode, ScanResult, examine_in};
 use crate::sector::offset_bytes;
 use crate::segment::{file_name, is_unfinished, number_of};
 use crate::writer::Writer;
@@ -43,7 +43,11 @@ const FIRST_SEGMENT: u32 = 1;
 /// The size of the buffer for rewriting sectors.
 const COPY_BYTES: usize = 1 << 20;
 
-pub(crate) fn open<D: Disk>(disk: D, options: &Options) -> Result<(Log<D>, Recovered), OpenError> {
+pub(crate) fn open<D: Disk>(
+    disk: D,
+    options: &Options,
+    mode: Mode,
+) -> Result<(Log<D>, Recovered), OpenError> {
     options.validate()?;
     let lock = lock(&disk)?;
     let meta = match Meta::read(&disk)? {
@@ -52,7 +56,7 @@ pub(crate) fn open<D: Disk>(disk: D, options: &Options) -> Result<(Log<D>, Recov
     };
 
     let mut collector = Collector::default();
-    let (scanned, copy) = examine(&disk, &meta, &mut collector)?;
+    let (scanned, copy) = examine_in(&disk, &meta, mode, &mut collector)?;
     let recovered = collector.recovered(&disk, &scanned, copy);
 
     let writer = match &scanned.damage {

@@ -81,6 +81,10 @@ impl Visitor for Collector {
         self.index.begin_segment(header.number);
     }
 
+    fn skipped(&mut self, segment: u32, last: Position) {
+        self.index.skip_segment(segment, last);
+    }
+
     fn record(
         &mut self,
         address: SectorAddress,
@@ -123,7 +127,9 @@ impl Collector {
         copy: Option<HardStateCopy>,
     ) -> Recovered {
         let start = self.index.start();
-        let in_log = |(index, _): &&(Index, _)| *index > start.index;
+        // A skipped segment may have a configuration that supersedes the earlier ones.
+        let known_after = self.index.last_skipped().unwrap_or(start.index);
+        let in_log = |(index, _): &&(Index, _)| *index > known_after;
 
         Recovered {
             hard_state: hard_state_copy::merge(

@@ -20,6 +20,13 @@
 //! One case cannot be decided by one machine alone. If the sectors of the last batches went back to
 //! unwritten, as far back as the `witness` file was last written, they look like batches that were
 //! never synced.
+//!
+//! [`Mode::Recent`] applies these rules to the last segments only. It skips an earlier segment if
+//! that segment's header and the next one have the same term, for the node and for its last entry.
+//! A node replaces no entry within a term, so the two headers tell the positions of all entries
+//! between them.
+
+use raft_core::Position;
 
 use crate::damage::{Damage, Fault};
 use crate::disk::{Access, Disk};
@@ -35,6 +42,9 @@ use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name, numbe
 pub(crate) trait Visitor {
     /// A segment begins.
     fn segment(&mut self, header: &SegmentHeader);
+
+    /// The records of the segment that has just begun are skipped. Their entries end at `last`.
+    fn skipped(&mut self, _segment: u32, _last: Position) {}
 
     /// A whole record begins at `address`. Returns the rule that it breaks, if it cannot follow the
     /// records before it.
@@ -97,6 +107,8 @@ pub(crate) enum Mode {
     /// Every fault, except for those before the given record, and for a single flipped bit in an
     /// unwritten sector after the records of a segment.
     Lenient(Option<Resumption>),
+    /// Every fault in this many of the last segments, and in earlier ones that cannot be skipped.
+    Recent(usize),
 }
 
 /// Like [`examine`], in either mode.
@@ -147,13 +159,15 @@ fn scan<D: Disk>(
     mode: Mode,
     visitor: &mut dyn Visitor,
 ) -> Result<ScanResult, IoError> {
-    let (is_lenient, from) = match mode {
-        Mode::Strict => (false, None),
-        Mode::Lenient(from) => (true, from),
+    let (is_lenient, from, recent) = match mode {
+        Mode::Strict => (false, None, usize::MAX),
+        Mode::Lenient(from) => (true, from, usize::MAX),
+        Mode::Recent(segments) => (false, None, segments),
     };
     let failed = |error| IoError::new("read the log in", &disk.directory(), error);
     let first = from.map_or(meta.first_segment, |it| it.address.segment);
     let numbers = segment_numbers(&disk.list().map_err(failed)?, first);
+    let old = &numbers[..numbers.len().saturating_sub(recent)];
 
     let scanned = ScanResult {
         tail: LogTail::default(),
@@ -170,6 +184,7 @@ fn scan<D: Disk>(
         meta,
         is_lenient,
         from,
+        last_old: old.last().copied(),
         visitor,
         scanned,
         is_end_found: false,
@@ -212,6 +227,8 @@ struct Scan<'w, D> {
     meta: &'w Meta,
     is_lenient: bool,
     from: Option<Resumption>,
+    /// The segments up to this one may be skipped.
+    last_old: Option<u32>,
     visitor: &'w mut dyn Visitor,
     scanned: ScanResult,
     /// The end was found. All later sectors must be unwritten.
@@ -296,6 +313,12 @@ impl<D: Disk> Scan<'_, D> {
             return Ok(0);
         }
 
+        if let Some(tail) = self.tail_after_skipping(number) {
+            self.visitor.skipped(number, tail.last);
+            self.scanned.tail = tail;
+            return Ok(reader.sectors);
+        }
+
         while self.scanned.end.sector < reader.sectors {
             let address = self.scanned.end;
             match reader.record(address.sector, &mut self.payload)? {
@@ -323,6 +346,22 @@ impl<D: Disk> Scan<'_, D> {
         Ok(self.scanned.end.sector)
     }
 
+    /// Returns the state after the segment that has just begun, if its records can be skipped.
+    fn tail_after_skipping(&self, number: u32) -> Option<LogTail> {
+        if number > self.last_old? {
+            return None;
+        }
+
+        // The scan of the next segment reports why its header is unreadable.
+        let mut next = SegmentReader::open(self.disk, self.meta, number + 1, Access::Read).ok()?;
+        let after = next.header(&self.meta.identity).ok()??.tail;
+        let before = self.scanned.tail;
+
+        let terms = [before.hard_state.term, after.last.term, after.hard_state.term];
+        let is_one_term = terms == [before.last.term; 3];
+        (is_one_term && after.last.index > before.last.index).then_some(after)
+    }
+
     /// Returns true if this segment has a header.
     fn is_begun(&self, number: u32) -> std::io::Result<bool> {
         if !self.disk.list()?.contains(&file_name(number)) {
@@ -341,10 +380,7 @@ impl<D: Disk> Scan<'_, D> {
         from: Resumption,
     ) -> Result<bool, Stop> {
         // The header shows whether the file has lost its end.
-        let header = match reader.sector(0)? {
-            Sector::Good(good) => SegmentHeader::decode(&self.meta.identity, good.content).ok(),
-            Sector::Unwritten | Sector::Bad(_) => None,
-        };
+        let header = reader.header(&self.meta.identity)?;
         if let Some(header) = header {
             reader.expect_sectors(header.sectors);
         }

@@ -208,6 +208,14 @@ impl<F: DiskFile> SegmentReader<F> {
         Ok(classify(self.log_id, self.first_segment, address, self.bytes(n)?))
     }
 
+    /// Returns the header of the segment, unless it is missing or damaged.
+    pub(crate) fn header(&mut self, identity: &Identity) -> io::Result<Option<SegmentHeader>> {
+        Ok(match self.sector(0)? {
+            Sector::Good(good) => SegmentHeader::decode(identity, good.content).ok(),
+            Sector::Unwritten | Sector::Bad(_) => None,
+        })
+    }
+
     /// Returns true if the bad sector `n` is an unwritten one with a flipped bit.
     pub(crate) fn is_nearly_unwritten(&mut self, n: u32) -> io::Result<bool> {
         let address = SectorAddress::new(self.number, n);

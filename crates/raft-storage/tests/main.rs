@@ -13,6 +13,7 @@ mod inspect;
 mod log;
 mod model;
 mod portable;
+mod recent;
 mod repair;
 mod reuse;
 mod thread;
