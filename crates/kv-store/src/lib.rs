@@ -113,6 +113,6 @@ pub use tables::cluster::{ClusterState, ImportState, Timeline};
 pub use tables::revision_time::RevisionTime;
 pub use tables::timed::Clock;
 pub use value_log::{
-    DRAFT_FILE, Defragmentation, MANIFEST_FILE, Position, ScrubProgress, StateDisk, Steps,
-    is_state_file, limit_open_segments,
+    DRAFT_FILE, Defragmentation, MANIFEST_FILE, Position, ReadAhead, ScrubProgress, StateDisk,
+    Steps, is_state_file, limit_open_segments,
 };

@@ -45,7 +45,7 @@ use crate::tables::{
 use crate::value_log::values::Values;
 use crate::value_log::{
     self, Checkpoint, Defragmentation, Draft, Files, MANIFEST_FILE, MIN_SEGMENT_BYTES, Position,
-    ScrubProgress, StateDisk, StateFile, StateRow, Steps, ValueLog,
+    ReadAhead, ScrubProgress, StateDisk, StateFile, StateRow, Steps, ValueLog,
 };
 
 /// The best batch size for [`Store::look_ahead`]: as many cache misses as a processor can overlap,
@@ -728,6 +728,11 @@ impl Store {
     /// Returns the changes of the store, for watches. `None` for a store in memory.
     pub fn feed(&self) -> Option<Feed> {
         self.disk().map(|disk| Feed::new(Arc::clone(&disk.sources), self.local.shared_auth.clone()))
+    }
+
+    /// Plans to read at most `max_bytes` of the files into the page cache.
+    pub fn read_ahead(&self, max_bytes: u64) -> ReadAhead {
+        self.disk().map(|disk| ReadAhead::new(&disk.sources.view(), max_bytes)).unwrap_or_default()
     }
 
     /// The size of the files; 0 for a store in memory.

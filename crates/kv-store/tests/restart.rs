@@ -132,3 +132,28 @@ fn only_the_owner_can_read_the_file() {
         .mode();
     assert_eq!(mode & 0o777, 0o600);
 }
+
+#[test]
+fn reading_ahead_takes_large_pieces_and_stops_at_its_limit() {
+    let disk = new_disk();
+    let options = Options { scrub_bytes_per_second: 0, ..Options::default() };
+    let mut store = Store::open_on(disk.clone(), &options).expect("it opens");
+    for index in 1..=1000_u64 {
+        let put = encode(&Command::Put(Put::new(&index.to_be_bytes(), &[7; 4000])));
+        store.apply(entry(index), &put).expect("the disk works");
+    }
+    store.flush().expect("the disk works");
+
+    let before = (disk.reads(), disk.read_bytes());
+    store.read_ahead(u64::MAX).run();
+    assert_eq!(disk.reads() - before.0, 4);
+    assert!(disk.read_bytes() - before.1 > 4_000_000);
+
+    let before = disk.read_bytes();
+    store.read_ahead(1_500_000).run();
+    assert_eq!(disk.read_bytes() - before, 1_500_000);
+
+    let pending = store.read_ahead(u64::MAX);
+    drop(store);
+    assert_eq!(pending.run(), 0, "it keeps no file open");
+}

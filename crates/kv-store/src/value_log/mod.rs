@@ -23,7 +23,7 @@
 //! * `reader`: reads records from a `view` of the files. `read_cache` and `shared_values` keep
 //!   values in memory. `ancestry`: which record superseded which, for watches.
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
-//!   `remains`: reads what is left of a damaged one.
+//!   `remains`: reads what is left of a damaged one. `read_ahead`: fills the page cache.
 //! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
 //!   the directory down. `docs/internals/formats/state.md` has every byte.
 //! * `any_disk`: the disk below the files. `descriptors`: how many of them stay open.
@@ -60,6 +60,7 @@ mod listeners;
 mod load;
 mod manifest;
 mod queue;
+mod read_ahead;
 mod read_cache;
 mod reader;
 mod recent;
@@ -96,6 +97,7 @@ pub use self::chores::ScrubProgress;
 pub use self::defragmentation::Defragmentation;
 pub use self::descriptors::limit_open_segments;
 pub use self::files::{DRAFT_FILE, MANIFEST_FILE, is_state_file};
+pub use self::read_ahead::ReadAhead;
 pub use self::steps::Steps;
 
 pub(crate) use self::checkpoint::{BadState, Checkpoint, StateRow};
