@@ -66,6 +66,13 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
+    /// Returns the size up to which the log is retained even if it has more than
+    /// [`LogRetention::entries`]. The size of the state is a good choice, because a longer log costs
+    /// more to send than a snapshot. [`LogRetention::bytes`] and a full disk still limit the log.
+    fn extra_log_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns true if a node with an empty log needs a snapshot, because replaying the log does
     /// not reproduce the state. The first entry is then compacted as soon as the state is durable.
     fn needs_snapshots(&self) -> bool {

@@ -59,14 +59,17 @@ impl LogRetention {
         // remove an entry that is not in the durable state.
         let upto = stored.min(slowest.max(within_bytes));
 
-        let tail = status.commit.get().saturating_sub(size.start_of_last(tail_bytes).get());
-        let keep = self.entries.min(tail);
+        let keep = self.entries.min(size.entries_in_last(tail_bytes, status.commit));
         Input::Compact { upto, keep }
     }
 }
 
 /// The distance between two samples of the log's size, in bytes.
 pub(super) const STEP_BYTES: u64 = 1 << 20;
+
+/// The log stores each write as a record, which has a header and takes whole sectors.
+const RECORD_HEADER_BYTES: u64 = 96;
+const SECTOR_BYTES: u64 = 512;
 
 /// The maximum number of samples: enough for 64 GiB of entries.
 const MAX_SAMPLES: usize = 1 << 16;
@@ -84,7 +87,9 @@ impl LogSize {
     /// Adds entries that are written.
     pub(crate) fn add(&mut self, entries: &Entries) {
         if let Some(last) = entries.last_position() {
-            self.add_bytes(last.index, entries.size_bytes() as u64);
+            // A small entry in a record of its own takes several times its size on the disk.
+            let bytes = entries.size_bytes() as u64 + RECORD_HEADER_BYTES;
+            self.add_bytes(last.index, bytes.next_multiple_of(SECTOR_BYTES));
         }
     }
 
@@ -116,6 +121,11 @@ impl LogSize {
     pub(super) fn bytes_after(&self, index: Index) -> u64 {
         let at = self.samples.partition_point(|(sampled, _)| *sampled <= index);
         self.written_bytes - at.checked_sub(1).map_or(0, |last| self.samples[last].1)
+    }
+
+    /// Returns the number of entries up to `commit` in the last `bytes` of the log.
+    pub(super) fn entries_in_last(&self, bytes: u64, commit: Index) -> u64 {
+        commit.get().saturating_sub(self.start_of_last(bytes).get())
     }
 
     /// Returns the index behind which the last `bytes` of the log begin, rounded up to a sample.

@@ -59,8 +59,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::{
-    Action, Command, Counters, DropReason, Entries, Event as TraceEvent, Index, Input, Message,
-    NodeId, Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot, Ticket, Time,
+    Action, Command, Counters, DropReason, Entries, Event as TraceEvent, Index, Input, LogRead,
+    Message, NodeId, Payload, Position, Raft, ReadPurpose, RoleChange, RoleKind, SendSnapshot,
+    Ticket, Time,
 };
 
 pub use application::{Application, ClusterVersion, CommandClass, RequestError};
@@ -327,7 +328,7 @@ impl<A: Application> Replica<A> {
                 effects.extend(waits.then_some(Effect::FreeLogRoom));
                 effects.extend(self.disk.on_state_room(waits).map(Effect::Disk));
             }
-            Event::LogRead(read) => self.step(now, Input::LogRead(read), effects),
+            Event::LogRead(read) => self.on_log_read(now, read, effects),
             Event::Stored(upto) => {
                 self.stored = upto;
                 self.disk.on_stored(upto);
@@ -565,6 +566,16 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    fn on_log_read(&mut self, now: Time, read: LogRead, effects: &mut Vec<Effect<A>>) {
+        // The log gives up old entries that it cannot read. Unless the core does the same, it asks
+        // for them again and again, instead of sending a snapshot.
+        if read.entries.is_empty() && read.first <= self.stored {
+            self.step(now, Input::Compact { upto: read.first, keep: 0 }, effects);
+        }
+
+        self.step(now, Input::LogRead(read), effects);
+    }
+
     fn on_connected(&mut self, now: Time, peer: NodeId, client_address: Option<String>) {
         self.application.connected(peer, client_address);
         self.repair.on_connected(peer);
@@ -685,8 +696,13 @@ impl<A: Application> Replica<A> {
         let recently = Time::ZERO + now.since(Time::ZERO + self.election_timeout_max);
         let upto = self.catch_up.keep_after().map_or(self.stored, |kept| kept.min(self.stored));
 
-        let (retention, tail_bytes) = self.retention();
+        let (mut retention, tail_bytes) = self.retention();
         let status = self.raft.status();
+        if let Some(bytes) = self.application.extra_log_bytes() {
+            let extra_entries = self.log_size.entries_in_last(bytes, status.commit);
+            retention.entries = retention.entries.max(extra_entries);
+        }
+
         let input = retention.compact(upto, tail_bytes, &self.log_size, &status, recently);
         self.step(now, input, effects);
         if self.application.needs_snapshots() {
@@ -810,7 +826,9 @@ impl<A: Application> Replica<A> {
         self.removals.on_role_changed(self.raft.last().index);
         self.write_queue.on_role_changed();
         self.application.role_changed(change);
-        self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
+        if let Some(read) = &mut self.first_read {
+            read.on_role_changed(change);
+        }
 
         if change.leader.is_some() || change.role == RoleKind::Candidate {
             // From here on, election timeouts decide.
