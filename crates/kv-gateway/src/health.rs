@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use kv_proto::admin::Alarm;
 use serde_json::json;
 
+use crate::gate::Gate;
 use crate::node::{Node, NodeQueries};
 use crate::report::Report;
 
@@ -41,9 +42,10 @@ impl Parameters<'_> {
 /// Serves `/health`.
 pub(crate) async fn health<N: Node>(
     node: &NodeQueries<N>,
+    gate: &Gate,
     parameters: Parameters<'_>,
 ) -> (StatusCode, String) {
-    verdict(problem(node, parameters).await)
+    verdict(problem(node, gate, parameters).await)
 }
 
 /// Returns the response to `/health` of a node that is unhealthy for `reason`, or healthy.
@@ -56,7 +58,11 @@ pub(crate) fn verdict(reason: Option<String>) -> (StatusCode, String) {
     (status, json!({ "health": word, "reason": reason.unwrap_or_default() }).to_string())
 }
 
-async fn problem<N: Node>(node: &NodeQueries<N>, parameters: Parameters<'_>) -> Option<String> {
+async fn problem<N: Node>(
+    node: &NodeQueries<N>,
+    gate: &Gate,
+    parameters: Parameters<'_>,
+) -> Option<String> {
     let range_error = |why| format!("RANGE ERROR:etcdserver: {why}");
     let report = match node.report().await {
         Ok(report) => report,
@@ -74,6 +80,9 @@ async fn problem<N: Node>(node: &NodeQueries<N>, parameters: Parameters<'_>) -> 
     if report.raft.leader.is_none() {
         return Some("RAFT NO LEADER".to_owned());
     }
+    if let Err(closed) = gate.pass().await {
+        return Some(closed.to_string());
+    }
     node.confirm_read().await.err().map(range_error)
 }
 
@@ -84,17 +93,25 @@ type Check = (&'static str, Result<(), String>);
 /// no such check.
 pub(crate) async fn probe<N: Node>(
     node: &NodeQueries<N>,
+    gate: &Gate,
     probe: Probe,
     only: Option<&str>,
     parameters: Parameters<'_>,
 ) -> Option<(StatusCode, String)> {
     let names = check_names(probe, only, parameters)?;
+    let passed = match probe {
+        Probe::Live => Ok(()),
+        Probe::Ready => gate.pass().await.map_err(|closed| closed.to_string()),
+    };
     let report = node.report().await.map_err(|why| why.to_string());
 
     let mut checks: Vec<Check> = Vec::new();
     for name in names {
         let outcome = match name {
+            "linearizable_read" if passed.is_err() => passed.clone(),
             "linearizable_read" => node.confirm_read().await.map_err(|why| why.to_string()),
+            // The report may have a more precise reason.
+            "serializable_read" => check(probe, name, &report).and(passed.clone()),
             name => check(probe, name, &report),
         };
         checks.push((name, outcome));

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use http_body_util::BodyExt;
 use hyper::body::{Bytes, Frame};
 
 use crate::http2;
@@ -22,6 +23,14 @@ impl Incoming {
         let Self::Http2(stream) = self else { return };
         while let Some(Ok(data)) = stream.data().await {
             stream.release(data.len());
+        }
+    }
+
+    /// Like [`discard`](Self::discard), but in HTTP/1 too.
+    pub(crate) async fn skip_to_end(self) {
+        match self {
+            Self::Http1(mut body) => while let Some(Ok(_)) = body.frame().await {},
+            Self::Http2(_) => self.discard().await,
         }
     }
 }

@@ -17,7 +17,8 @@
 //! `calls` submits etcd requests to it in batches, and `leader` forwards those that only the leader
 //! can execute. The node's other threads forward theirs through a [`Relay`].
 //!
-//! Until the node has started, [`Waiting`] responds in its place.
+//! Until the node has started, [`Waiting`] responds in its place. Until the node has caught up, the
+//! [`Gate`] keeps etcd's clients away.
 //!
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
 //! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
@@ -33,6 +34,7 @@ mod console;
 mod dispatch;
 mod drain;
 pub mod etcd;
+mod gate;
 mod gateway;
 mod head_timer;
 mod health;
@@ -56,7 +58,9 @@ mod watches;
 pub use connections::{Connections, HttpVersion, Inboxes, connections};
 pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
+pub use gate::Gate;
 pub use gateway::{Gateway, NO_ADDRESS};
+pub use http2::has_request;
 pub use metrics::own_metrics;
 pub use node::{
     Audited, Credential, Defragmentation, MAX_PENDING_QUERIES, MemberConnection, Node, Responder,

@@ -9,11 +9,14 @@ use hyper::{Method, Request, Response, StatusCode};
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::body::Body;
 use crate::connections::Accepted;
 use crate::console;
+use crate::drain::GRACE_PERIOD;
 use crate::etcd::{self, Etcd, GrpcCall};
+use crate::gate::Gate;
 use crate::health::{Parameters, Probe, health, probe};
 use crate::http2::{Head, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
@@ -37,7 +40,7 @@ pub(crate) struct Routes<N: Node> {
 
 impl<N: Node> Service for Routes<N> {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
-        if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() {
+        if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() || !self.gate().is_open() {
             let routes = Arc::clone(self);
             let body = stream.clone();
             return stream.respond_later(async move { routes.serve_rare(head, body).await });
@@ -109,7 +112,12 @@ impl<N: Node> Routes<N> {
         &self.etcd
     }
 
-    /// Serves an HTTP/2 request that is not a gRPC call, or that comes from a web page.
+    pub(crate) fn gate(&self) -> &Gate {
+        &self.etcd.settings().gate
+    }
+
+    /// Serves an HTTP/2 request that is not a gRPC call, comes from a web page, or has found the
+    /// gate closed.
     async fn serve_rare(&self, head: Head, body: StreamHandle) -> Response<Body> {
         if !etcd::is_grpc(&head) {
             return self.serve_http(head.into_request(Incoming::Http2(body))).await;
@@ -117,7 +125,12 @@ impl<N: Node> Routes<N> {
 
         let token = etcd::grpc_token(&head.fields);
         let call = GrpcCall::new(head.clone(), body, self.etcd.calls().message_limit());
-        let serve = |_| async move { self.sender(token).await.serve_grpc(call).await };
+        let serve = |_| async move {
+            match self.gate().pass().await {
+                Ok(()) => self.sender(token).await.serve_grpc(call).await,
+                Err(closed) => etcd::grpc_unavailable(closed.to_string()),
+            }
+        };
         self.for_origin(head.into_request(()), serve).await
     }
 
@@ -203,6 +216,13 @@ impl<N: Node> Routes<N> {
         if head.method == Method::POST
             && let Some(method) = etcd::json_method(path)
         {
+            if let Err(closed) = self.gate().pass().await {
+                // Closing a socket with unread input could lose the response. The body of a stream
+                // never ends.
+                let _ = timeout(GRACE_PERIOD, body.skip_to_end()).await;
+                return etcd::json_unavailable(closed.to_string());
+            }
+
             let etcd = self.sender(etcd::token(&head.headers)).await;
             return etcd.serve_json(method, &head.headers, body).await;
         }
@@ -230,7 +250,7 @@ impl<N: Node> Routes<N> {
             _ if etcd::json_method(path).is_some() => method_not_allowed("POST"),
             ("metrics", None) => self.metrics().await,
             ("health", None) => {
-                let (status, text) = health(&self.etcd.node, parameters).await;
+                let (status, text) = health(&self.etcd.node, self.gate(), parameters).await;
                 response(status, JSON, text)
             }
             ("livez", only) => self.probe(Probe::Live, only, parameters).await,
@@ -263,7 +283,7 @@ impl<N: Node> Routes<N> {
         only: Option<&str>,
         parameters: Parameters<'_>,
     ) -> Response<Body> {
-        match probe(&self.etcd.node, which, only, parameters).await {
+        match probe(&self.etcd.node, self.gate(), which, only, parameters).await {
             Some((status, text)) => response(status, TEXT, text),
             None => not_found(),
         }

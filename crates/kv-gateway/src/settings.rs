@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::gate::Gate;
+
 /// What the gateway must know of its node.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -25,6 +27,7 @@ pub struct Settings {
     pub head_timeout: Duration,
     /// HTTP/2 clients are told to queue their calls beyond this number on one connection.
     pub max_concurrent_streams: Option<u32>,
+    pub gate: Gate,
 }
 
 /// The rules for changes of the members through etcd's API, besides those of the node.

@@ -5,7 +5,6 @@ use std::io::{self, Cursor};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use http_body_util::BodyExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -76,9 +75,9 @@ impl Waiting {
         let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
 
         let service = service_fn(|request: Request<hyper::body::Incoming>| async {
-            let (head, mut body) = request.into_parts();
+            let (head, body) = request.into_parts();
             // Closing a socket with unread input would reset it, and could lose the response.
-            while let Some(Ok(_)) = body.frame().await {}
+            Incoming::Http1(body).skip_to_end().await;
             Ok::<_, Infallible>(self.respond(&Request::from_parts(head, ())))
         });
 

@@ -84,6 +84,7 @@ pub(crate) fn serve_with(
         election_timeout: Duration::from_secs(1),
         head_timeout,
         max_concurrent_streams: None,
+        gate: kv_gateway::Gate::opened(),
     };
 
     let (connections, inboxes) = kv_gateway::connections(THREADS);

@@ -192,7 +192,8 @@ impl StateMachine {
             | Q::Admin(AdminCall::TransferLeadership { .. })
             | Q::Inspect(..)
             | Q::Redirect(_)
-            | Q::CaughtUp => return Ok(()),
+            | Q::CaughtUp
+            | Q::Leaderless => return Ok(()),
         };
         self.store.authorize(principal, need)
     }

@@ -22,8 +22,8 @@ pub enum Setting {
     KeepRevisions = 0,
     /// How long a superseded revision can be read; 0 for no time limit.
     KeepTime = 1,
-    /// The number of log entries retained for lagging nodes. More are retained for a node that
-    /// needs a snapshot.
+    /// The number of log entries retained for lagging nodes. Unless it is set, more are retained
+    /// while the log is smaller than the state.
     LogKeepEntries = 2,
     /// The maximum size of the log retained for lagging nodes.
     LogKeepSize = 3,

@@ -384,6 +384,7 @@ mod tests {
             election_timeout: never,
             head_timeout: never,
             max_concurrent_streams: None,
+            gate: crate::Gate::opened(),
         };
         let node = Arc::new(Syncing(Notify::new()));
         let etcd = Etcd::new(Arc::clone(&node), settings);

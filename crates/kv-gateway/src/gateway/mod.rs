@@ -177,9 +177,9 @@ async fn serve_connection<N: Node>(
     memory: Memory,
     head_timeout: Duration,
 ) -> io::Result<()> {
-    let Accepted { stream, version, first_bytes, counted: _counted, .. } = accepted;
+    let Accepted { stream, version, mut first_bytes, counted: _counted, .. } = accepted;
     let drain = routes.etcd().drain().clone();
-    let socket = Socket::new(stream)?;
+    let mut socket = Socket::new(stream)?;
     let stop = drain.begun();
 
     match version {
@@ -188,6 +188,22 @@ async fn serve_connection<N: Node>(
             served.await.map_err(io::Error::other)
         }
         HttpVersion::Http2 => {
+            let gate = routes.gate().clone();
+            if !gate.is_open() {
+                let held =
+                    timeout(head_timeout, gate.hold_handshake(&mut socket, &mut first_bytes));
+                tokio::select! {
+                    released = Box::pin(held) => released??,
+                    () = drain.begun() => return Ok(()),
+                }
+            }
+
+            // Behind a load balancer, only a new connection takes a client to another node.
+            let stop = async {
+                if gate.pass().await.is_ok() {
+                    stop.await;
+                }
+            };
             http2::serve(socket, first_bytes, routes, memory, head_timeout, stop).await
         }
     }
@@ -209,7 +225,7 @@ async fn serve_http1<N: Node>(
         let routes = Arc::clone(&routes);
         async move {
             let mut response = routes.serve_http(request.map(Incoming::Http1)).await;
-            if routes.etcd().drain().has_begun() {
+            if routes.etcd().drain().has_begun() || !routes.gate().is_open() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(response)

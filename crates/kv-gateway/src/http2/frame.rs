@@ -45,6 +45,18 @@ pub(super) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(super) const MAX_FRAME_SIZE: u16 = 5;
 pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
+/// Returns true if the beginning of an HTTP/2 connection has the beginning of a request.
+pub fn has_request(input: &[u8]) -> bool {
+    let mut at = PREFACE.len();
+    while let Some(&[high, middle, low, kind, ..]) = input.get(at..) {
+        if kind == HEADERS {
+            return true;
+        }
+        at += HEADER_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
+    }
+    false
+}
+
 /// Why a stream or a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {

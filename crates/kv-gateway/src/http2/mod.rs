@@ -43,6 +43,7 @@ use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
 use crate::socket::Socket;
 
+pub use self::frame::has_request;
 pub(crate) use self::head::{Fields, Head};
 pub(crate) use self::memory::Memory;
 pub(crate) use self::session::{Exceeded, Limits};

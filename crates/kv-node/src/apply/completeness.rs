@@ -27,15 +27,17 @@ pub enum Completeness {
 }
 
 impl Completeness {
-    /// Examines a node. If it has to catch up, the replica will send [`Query::CaughtUp`].
+    /// Examines a node. The replica will send [`Query::CaughtUp`].
     pub fn at_start(was_catching_up: bool, store: &Store, replica: &mut Replica) -> Self {
+        // Even a complete state may be far behind, and etcd's clients wait until it is not.
+        replica.query_when_caught_up(RequestId::default(), Query::CaughtUp);
+
         let raft = replica.raft().status();
         let applied = Index::new(store.applied_index());
 
         // A damaged log may have lost any part, so replaying it does not complete the state.
         let has_no_state = applied == Index::ZERO && (raft.commit == applied || raft.recovering);
         if has_no_state || was_catching_up {
-            replica.query_when_caught_up(RequestId::default(), Query::CaughtUp);
             Self::CatchingUp
         } else if applied < raft.commit {
             Self::Replaying(raft.commit)

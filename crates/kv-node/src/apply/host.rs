@@ -30,6 +30,10 @@ pub trait Host {
     /// Records durably that the node has [caught up](super::Completeness::CatchingUp).
     fn caught_up(&mut self);
 
+    /// Begins to serve etcd's clients, because the node has caught up since its start, or has found
+    /// no leader. May be called twice.
+    fn open_to_clients(&mut self) {}
+
     /// Creates a join token, and what the cluster stores of it.
     fn join_token(&self, _auth: &Auth) -> Result<(Secret, TokenHash), RpcError> {
         Err(AuthError::NoAuthority.into())

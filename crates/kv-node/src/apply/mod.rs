@@ -3,14 +3,15 @@
 //!
 //! `queries` executes the queries, `notices` keeps the event loop informed, `completeness` knows
 //! whether the state may be shown, `removals` delays the response to a removal until it is final,
-//! `archive` serves continuous backups, `replay_limit` requests commits of the state, and `host` is
-//! the way to everything slow.
+//! `archive` serves continuous backups, `extra_log` sizes the log for absent members,
+//! `replay_limit` requests commits of the state, and `host` is the way to everything slow.
 //!
 //! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 mod archive;
 mod change_log;
 mod completeness;
+mod extra_log;
 mod host;
 mod notices;
 mod queries;
@@ -37,6 +38,7 @@ use self::archive::ArchiveProgress;
 pub use self::archive::LogTask;
 use self::change_log::ChangeLog;
 pub use self::completeness::Completeness;
+use self::extra_log::ExtraLog;
 pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
 use self::notices::Notices;
 use self::removals::Removals;
@@ -122,6 +124,7 @@ pub struct Applier<H> {
     reads: Reads,
     removals: Removals,
     replay_limit: ReplayLimit,
+    extra_log: ExtraLog,
     upkeep: Upkeep,
     memory_limit: MemoryLimit,
     change_log: ChangeLog,
@@ -155,6 +158,7 @@ impl<H: Host> Applier<H> {
             reads: Reads::new(&shared, Arc::clone(&replies), parts.readers, thresholds.reads),
             removals: Removals::new(replies, Arc::clone(&shared.clock)),
             replay_limit: ReplayLimit::default(),
+            extra_log: ExtraLog::default(),
             upkeep: Upkeep::new(parts.policy, shared.settings.clone(), shared.clock.now()),
             memory_limit: MemoryLimit::new(parts.identity.node_id, parts.policy.memory_bytes),
             change_log: ChangeLog::default(),
@@ -428,11 +432,22 @@ impl<H: Host> Applier<H> {
         self.replay_limit.retention = LogRetention { entries, bytes };
         self.notices.send(Notice::LogRetention(self.replay_limit.retention));
 
+        let is_count_set = self.store().settings().get(Setting::LogKeepEntries).is_some();
+        self.extra_log.is_enabled = self.upkeep.policy.keeps_extra_log && !is_count_set;
+        self.retain_for_absent_members();
+
         // A follower keeps the last excess until it leads, but the limits may have changed.
         self.notices.send(Notice::ExcessHistory(None));
 
         self.host.follow_settings(&values);
         self.watches.follow(values);
+    }
+
+    fn retain_for_absent_members(&mut self) {
+        let store = self.state.store();
+        if self.extra_log.update(store.size_in_use(), store.free_bytes()) {
+            self.notices.send(Notice::ExtraLog(self.extra_log.bytes));
+        }
     }
 
     fn retain_for_archive(&mut self, now: Time) {
@@ -530,6 +545,7 @@ impl<H: Host> Applier<H> {
 
             self.report_applied();
             self.report_quota(Reporting::Repeat);
+            self.retain_for_absent_members();
 
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {

@@ -56,6 +56,13 @@ impl<H: Host> Applier<H> {
                 self.state.operations.transactions += 1;
                 Keys::Transaction(bytes)
             }
+            Query::CaughtUp => {
+                if !self.completeness.is_complete() {
+                    self.finish_state();
+                }
+                return self.open_to_clients();
+            }
+            Query::Leaderless => return self.open_to_clients(),
             query => {
                 let header = self.state.header(term);
                 if let Some(result) = self.respond(request_id, header, deadline, query).transpose()
@@ -71,6 +78,13 @@ impl<H: Host> Applier<H> {
         self.reads.add(request, &self.state, &mut self.batch)
     }
 
+    fn open_to_clients(&mut self) -> Result<(), StoreError> {
+        // The first request must find the settings and the watches as current as the state.
+        self.flush()?;
+        self.host.open_to_clients();
+        Ok(())
+    }
+
     /// Executes an authorized query that reads no keys.
     fn respond(
         &mut self,
@@ -81,7 +95,11 @@ impl<H: Host> Applier<H> {
     ) -> Response {
         let store = self.state.store();
         Ok(Some(match query {
-            Query::Range(_) | Query::Transaction(_) | Query::Status(None) => {
+            Query::Range(_)
+            | Query::Transaction(_)
+            | Query::Status(None)
+            | Query::CaughtUp
+            | Query::Leaderless => {
                 return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });
             }
             Query::Lease(query, time) => RpcReply::Lease(store.find_lease(&query, time)),
@@ -126,10 +144,6 @@ impl<H: Host> Applier<H> {
             // immediately.
             Query::Denied(_) => return Err(RpcError::Overwritten),
             Query::Redirect(error) => return Err(error),
-            Query::CaughtUp => {
-                self.finish_state();
-                return Ok(None);
-            }
         }))
     }
 

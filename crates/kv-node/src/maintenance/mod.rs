@@ -37,6 +37,8 @@ pub struct Policy {
     pub compaction_interval: Duration,
     /// The [memory for its state](state_memory_bytes), if that is limited.
     pub memory_bytes: Option<u64>,
+    /// The log may grow to the size of the state, unless the cluster has set `log-keep-entries`.
+    pub keeps_extra_log: bool,
 }
 
 /// When a due change of the alarms is reported to the event loop.
@@ -52,7 +54,7 @@ pub(crate) enum Reporting {
 /// immediately; only the leader proposes them.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
-    policy: Policy,
+    pub(crate) policy: Policy,
     settings: SettingsInForce,
     round_at: Time,
     excess_reported_at: Time,

@@ -99,6 +99,7 @@ pub struct KvApplication {
     /// The latest request for a leadership transfer was one for this node's removal.
     transfers_to_leave: bool,
     log_retention: Option<LogRetention>,
+    extra_log_bytes: Option<u64>,
     /// The log after this index is retained for a continuous backup.
     archived: Option<u64>,
     last_index: u64,
@@ -127,6 +128,8 @@ pub enum Notice {
     Alarm(Option<AlarmCommand>),
     /// How much of the log stays for nodes that are behind.
     LogRetention(LogRetention),
+    /// The size up to which the log stays, however many entries it has.
+    ExtraLog(Option<u64>),
     /// The index after which the log stays for a continuous backup, if any.
     Archived(Option<u64>),
     /// The feature level that the settings need.
@@ -154,6 +157,7 @@ impl KvApplication {
             next_transfer_at: Time::ZERO,
             transfers_to_leave: false,
             log_retention: None,
+            extra_log_bytes: None,
             archived: None,
             last_index: 0,
         }
@@ -544,6 +548,7 @@ impl Application for KvApplication {
             | Query::Admin(_)
             | Query::Trace(..)
             | Query::CaughtUp
+            | Query::Leaderless
             | Query::Auth(..)
             | Query::Denied(_) => {}
             Query::Status(known) => {
@@ -578,6 +583,10 @@ impl Application for KvApplication {
         self.log_retention.map(|it| LogRetention { entries: it.entries.max(unarchived), ..it })
     }
 
+    fn extra_log_bytes(&self) -> Option<u64> {
+        self.extra_log_bytes
+    }
+
     fn notice(&mut self, notice: Notice) {
         match notice {
             Notice::Difference(difference) => self.divergence.learn(difference),
@@ -594,6 +603,7 @@ impl Application for KvApplication {
             Notice::TokenKey(key) => self.token_key = key,
             Notice::Alarm(command) => self.alarm = command,
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
+            Notice::ExtraLog(bytes) => self.extra_log_bytes = bytes,
             Notice::Archived(index) => self.archived = index,
             Notice::WantedLevel(level) => {
                 if let Some(commands) = &mut self.commands {

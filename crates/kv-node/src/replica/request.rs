@@ -74,6 +74,8 @@ pub enum Query {
     Trace(Index, Vec<Stage>),
     /// Note that this node has caught up with its cluster. No client waits for this.
     CaughtUp,
+    /// The node has waited for a leader for as long as it may, and has not caught up.
+    Leaderless,
     /// Log in, or read users, roles or the audit log.
     Auth(Box<AuthCall>),
     /// Decide again on a request that admission has denied: this node may have lacked a change.
@@ -149,6 +151,7 @@ impl Query {
             | Self::Transaction(_)
             | Self::Trace(..)
             | Self::CaughtUp
+            | Self::Leaderless
             | Self::Denied(_) => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }

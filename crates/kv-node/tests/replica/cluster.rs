@@ -627,6 +627,7 @@ impl Node {
             | Query::Admin(_)
             | Query::Health(_)
             | Query::CaughtUp
+            | Query::Leaderless
             | Query::Inspect(..) => {
                 panic!("nobody asks for this here")
             }

@@ -254,3 +254,25 @@ fn a_full_disk_takes_the_log_back_whatever_the_settings_say() {
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.cut(1), Some(last - 4));
 }
+
+#[test]
+fn every_member_keeps_the_extra_log_within_the_size_limit_and_the_disk() {
+    let mut cluster = Cluster::with_leader(1);
+    for (node, bytes) in [(1, 1 << 30), (2, 8 << 20)] {
+        let retention = LogRetention { entries: 1, bytes };
+        cluster.event(node, Event::Notice(Notice::LogRetention(retention)));
+        cluster.event(node, Event::Notice(Notice::ExtraLog(Some(10 << 20))));
+    }
+
+    cluster.cut_off(3);
+    put_mebibytes(&mut cluster, 0, 20);
+    cluster.pass(Duration::from_secs(1));
+
+    let last = cluster.store(1).applied_index();
+    cluster.stored(1, last);
+    cluster.stored(2, last);
+    assert_eq!((cluster.cut(1), cluster.cut(2)), (Some(last - 10), Some(last - 8)));
+
+    cluster.set_state_waits(2, true);
+    assert_eq!(cluster.cut(2), Some(last - 4));
+}

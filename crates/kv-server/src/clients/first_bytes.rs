@@ -10,7 +10,7 @@ pub(crate) enum Protocol {
 }
 
 /// The beginning of every connection with HTTP/2.
-pub(crate) const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Returns `None` while there are too few bytes to decide.
 ///

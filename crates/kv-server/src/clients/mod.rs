@@ -72,7 +72,7 @@ pub(crate) use bounds::MIN_CLIENTS;
 pub use bounds::{Bounds, FREE_HELD_BYTES};
 pub(crate) use connection::HELLO_TIMEOUT;
 pub(crate) use counters::ClientCounters;
-pub(crate) use first_bytes::{HTTP_2, Protocol, protocol};
+pub(crate) use first_bytes::{Protocol, protocol};
 pub(crate) use handshakes::{REQUIRES_TLS, plaintext_rejection};
 pub use listener::Listener;
 

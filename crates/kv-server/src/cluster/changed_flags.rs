@@ -8,6 +8,9 @@
 //! A new default is no wish of the operator. That of `keep-time` has changed, so its value is
 //! recorded with a unit: a line without one is from version 0.1.1, which in turn ignores
 //! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
+//!
+//! For the same reason, a missing `--log-keep-entries` is recorded as the number that was its
+//! default up to version 0.3.0.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -30,6 +33,8 @@ const MILLIS: &str = "ms";
 const EARLIER_KEEP_TIME_MILLIS: u64 = 5 * 60 * 1000;
 const KEEP_TIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
+const EARLIER_LOG_KEEP_ENTRIES: u64 = 10_000;
+
 /// Changed flags, until the cluster has taken them over.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangedFlags {
@@ -48,7 +53,9 @@ impl ChangedFlags {
         let is_for_cluster =
             |it: &&Setting| it.default_value().is_none() && **it != Setting::CacheSize;
         let with_flags = Setting::ALL.iter().filter(is_for_cluster);
-        let values: Vec<_> = with_flags.map(|it| (*it, flags.get(*it))).collect();
+        let missing = [(Setting::LogKeepEntries, EARLIER_LOG_KEEP_ENTRIES)];
+        let recorded = flags.or(&missing.into_iter().collect());
+        let values: Vec<_> = with_flags.map(|it| (*it, recorded.get(*it))).collect();
 
         let file = data_dir.join(names::FLAGS);
         let last = read(&optional::read_text(&file).unwrap_or_default(), flags);
@@ -60,14 +67,14 @@ impl ChangedFlags {
             if is_changed && let Some(value) = value {
                 // The leader would reject an invalid value, and the other changed flags with it.
                 match setting.check(value) {
-                    Ok(()) => changed.push((setting, value)),
+                    Ok(()) => changed.push(setting),
                     Err(why) => warn!("--{setting} is not applied to the cluster: {why}"),
                 }
             }
         }
 
-        let names: Vec<&str> = changed.iter().map(|(setting, _)| setting.name()).collect();
-        let change = changed.iter().map(|(setting, value)| (*setting, Some(*value))).collect();
+        let names: Vec<&str> = changed.iter().map(|setting| setting.name()).collect();
+        let change = changed.iter().map(|setting| (*setting, flags.get(*setting))).collect();
         let found = Self { change, names: names.join(", "), file, text };
         if changed.is_empty() {
             found.record();
@@ -139,6 +146,21 @@ mod tests {
         assert!(is_changed("300000", 60_000), "the flag was added");
         assert!(is_changed("60000", KEEP_TIME_MILLIS), "the flag was removed");
         assert!(is_changed("300000ms", KEEP_TIME_MILLIS), "it was removed after the upgrade");
+    }
+
+    #[test]
+    fn a_missing_log_keep_entries_changes_the_cluster_only_if_the_flag_was_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("flags");
+
+        fs::write(&file, "log-keep-entries 10000\n").expect("a file");
+        assert!(find(dir.path(), 1).is_none(), "an upgrade");
+        let recorded = fs::read_to_string(&file).expect("a file");
+        assert!(recorded.contains("log-keep-entries 10000\n"), "for a rollback: {recorded}");
+
+        fs::write(&file, "log-keep-entries 50\n").expect("a file");
+        let changed = find(dir.path(), 1).expect("the flag was removed");
+        assert_eq!(changed.change, [(Setting::LogKeepEntries, None)].into_iter().collect());
     }
 
     #[test]

@@ -27,6 +27,19 @@ pub(super) fn available_bytes() -> Option<u64> {
     memory_bytes(Path::new("/"))
 }
 
+/// Returns how much of the page cache a node may fill in advance. `memory_bytes` is its limit, of
+/// which the state's index takes `index_bytes`.
+pub(crate) fn read_ahead_bytes(memory_bytes: Option<u64>, index_bytes: u64) -> u64 {
+    let own_bytes = memory_bytes.unwrap_or(ASSUMED_BYTES).saturating_sub(index_bytes);
+
+    // Other programs on the machine, such as an API server, may have taken most of it.
+    let machine = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let unused_kib = field(&machine, "MemAvailable:").unwrap_or(u64::MAX);
+
+    // The other half is for requests, responses and the pages that clients ask for.
+    own_bytes.min(unused_kib.saturating_mul(1024)) / 2
+}
+
 pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
     let memory_bytes = memory_bytes.unwrap_or(ASSUMED_BYTES);
     let fraction = |divisor: u64| (memory_bytes / divisor / MIB).max(1) * MIB;

@@ -104,6 +104,12 @@ pub struct NodeOptions {
     #[arg(long, switch(true))]
     pub auto_rejoin: bool,
 
+    /// After a start, etcd's clients are served once the node has caught up, or has had no leader
+    /// for this long. With 'forever', as in etcd, a node that is cut off attracts no clients
+    /// [default: --election-timeout-max, and at least 1s]
+    #[arg(long, value_name = "TIME", value_parser = duration_or_forever)]
+    pub wait_for_leader: Option<Duration>,
+
     /// Vote and store the data, but leave leadership to the other members; for a small or distant
     /// site. The node leads only until it has sent them entries that they lack
     #[arg(long)]
@@ -222,12 +228,12 @@ impl NodeOptions {
         let keep_time = u64::try_from(history.keep_time.as_millis()).unwrap_or(u64::MAX);
         let values = [
             (Setting::KeepTime, keep_time),
-            (Setting::LogKeepEntries, log.log_keep_entries),
             (Setting::LogKeepSize, log.log_keep_size.0),
             (Setting::SnapshotRate, log.snapshot_rate.0),
         ];
 
         let optional = [
+            (Setting::LogKeepEntries, log.log_keep_entries),
             (Setting::KeepRevisions, history.keep_revisions),
             (Setting::KeepSize, history.keep_size),
             (Setting::KeepMemory, history.keep_memory),
@@ -301,10 +307,14 @@ pub struct HistoryOptions {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Raft log (sizes: 64KiB, 32MiB, 1GiB; a bare number means bytes)")]
 pub struct LogOptions {
-    /// Number of committed log entries to keep for lagging followers
-    #[arg(long, value_name = "N", default_value_t = LogRetention::default().entries)]
-    #[arg(value_parser = whole(0..=u64::MAX))]
-    pub log_keep_entries: u64,
+    /// Number of committed log entries to keep for lagging followers [default: 10000, and more
+    /// while the log is smaller than the state]
+    #[arg(long, value_name = "N", value_parser = whole(0..=u64::MAX))]
+    pub log_keep_entries: Option<u64>,
+
+    /// Raise the default of --log-keep-entries to this number
+    #[arg(long, value_name = "N", value_parser = whole(0..=u64::MAX), hide = true)]
+    pub snapshot_catchup_entries: Option<u64>,
 
     /// Maximum size of the log kept for lagging followers. It may be exceeded while a follower
     /// catches up from a snapshot
@@ -326,6 +336,17 @@ pub struct LogOptions {
     /// at which the log is growing is added to it
     #[arg(long, value_name = "SIZE", default_value_t = Size(32 << 20))]
     pub snapshot_rate: Size,
+}
+
+impl LogOptions {
+    pub(crate) fn retention(&self) -> LogRetention {
+        // etcd's flag is a minimum. As a limit, its usual value of 5000 would shorten the log.
+        let min_entries = self.snapshot_catchup_entries.unwrap_or(0);
+        let default_entries = LogRetention::default().entries.max(min_entries);
+
+        let entries = self.log_keep_entries.unwrap_or(default_entries);
+        LogRetention { entries, bytes: self.log_keep_size.0 }
+    }
 }
 
 /// Timeouts, intervals and delays. Durations are written 50ms or 2s; a bare number is milliseconds.
@@ -374,6 +395,13 @@ pub struct TimingOptions {
     /// Add this delay to every response sent to clients
     #[arg(long, value_name = "TIME", default_value = "0")]
     pub client_delay: Span,
+}
+
+fn duration_or_forever(text: &str) -> Result<Duration, String> {
+    if text.trim().eq_ignore_ascii_case("forever") {
+        return Ok(Duration::MAX);
+    }
+    flags::duration(text).map_err(|why| format!("{why}; for no limit, use 'forever'"))
 }
 
 /// Parses a token age of at least one second.

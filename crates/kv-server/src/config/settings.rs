@@ -79,6 +79,8 @@ pub struct Settings {
     /// The memory that the node may use, if it is known.
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) token_max_age: Option<Duration>,
+    /// After this time without a leader, a node that has not caught up serves etcd's clients.
+    pub(crate) wait_for_leader: Duration,
 
     // Storage and consensus.
     pub data_dir: PathBuf,
@@ -289,6 +291,7 @@ impl Settings {
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
             token_max_age: options.auth_token_max_age,
+            wait_for_leader: options.wait_for_leader.unwrap_or(timing.time_to_find_leader()),
             memory_bytes: options.memory.or_else(super::memory::available_bytes),
             members,
             listed,
@@ -314,10 +317,7 @@ impl Settings {
             may_rejoin: options.auto_rejoin || options.rejoin,
             never_leads: options.never_lead,
             is_throwaway: options.throwaway,
-            log_retention: LogRetention {
-                entries: options.log.log_keep_entries,
-                bytes: options.log.log_keep_size.0,
-            },
+            log_retention: options.log.retention(),
             log_segment_bytes: options.log.log_segment_size.0,
             log_reserve_bytes: options.log.log_reserve.0,
             snapshot_rate: NonZeroU64::new(options.log.snapshot_rate.0),

@@ -91,6 +91,12 @@ impl Timing {
         self.election_timeout_min / ROUND_TRIPS_PER_ELECTION
     }
 
+    /// Returns the time within which a node that starts in a healthy cluster knows a leader. Fast
+    /// elections do not shorten the DNS lookups and TLS handshakes before them.
+    pub(crate) fn time_to_find_leader(&self) -> Duration {
+        self.election_timeout_max.max(Duration::from_secs(1))
+    }
+
     /// Returns flags that are suitable for this round trip.
     pub(crate) fn flags_for(round_trip: Duration) -> String {
         let heartbeat = round_trip.as_millis().max(1);

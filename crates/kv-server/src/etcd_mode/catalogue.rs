@@ -26,7 +26,7 @@ const FLAGS: &[(Fate, &str)] = &[
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
          initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config? \
-         watch-progress-notify-interval",
+         watch-progress-notify-interval snapshot-catchup-entries wait-for-leader",
     ),
     (
         Tls("listen-client-urls"),
@@ -41,7 +41,7 @@ const FLAGS: &[(Fate, &str)] = &[
     ),
     (
         Ignored("the storage engine differs from etcd's"),
-        "snapshot-count snapshot-catchup-entries max-snapshots max-wals memory-mlock? \
+        "snapshot-count max-snapshots max-wals memory-mlock? \
          backend-bbolt-freelist-type backend-batch-interval backend-batch-limit \
          compaction-batch-limit compaction-sleep-interval bootstrap-defrag-threshold-megabytes",
     ),

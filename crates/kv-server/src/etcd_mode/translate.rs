@@ -63,6 +63,7 @@ pub(super) fn translate(given: &EtcdFlags, stored: &Stored) -> Result<Translatio
     translator.history()?;
     translator.limits()?;
     translator.streams()?;
+    translator.catch_up()?;
     translator.watch_progress();
     translator.tokens()?;
     translator.logging()?;
@@ -626,6 +627,16 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
+    fn catch_up(&mut self) -> Result<(), String> {
+        if let Some(count) = self.number("snapshot-catchup-entries")? {
+            self.flag("snapshot-catchup-entries", count);
+        }
+        if let Some(time) = self.given.get("wait-for-leader") {
+            self.flag("wait-for-leader", time);
+        }
+        Ok(())
+    }
+
     fn streams(&mut self) -> Result<(), String> {
         const FLAG: &str = "max-concurrent-streams";
         // etcd's default is the largest number, which stands for no limit.
@@ -750,6 +761,26 @@ mod tests {
             node.client_binds.len() == 1 && node.client_ports().all(|it| it.ip().is_unspecified())
         );
         assert_eq!(node.flags.get(Setting::KeepTime), Some(8 * 3_600_000));
+    }
+
+    #[test]
+    fn the_entries_for_catching_up_are_a_minimum() {
+        for (given, kept) in [(5000, 10_000), (100_000, 100_000)] {
+            let flag = format!("--experimental-snapshot-catchup-entries={given}");
+            let node = settings(with_variables(&flag, &[]).unwrap());
+
+            assert_eq!(node.log_retention.entries, kept);
+            assert_eq!(node.flags.get(Setting::LogKeepEntries), None);
+        }
+    }
+
+    #[test]
+    fn the_wait_for_a_leader_follows_the_election_timeout_unless_it_is_given() {
+        let wait = |flags| settings(with_variables(flags, &[]).unwrap()).wait_for_leader;
+
+        assert_eq!(wait("--election-timeout=5000"), Duration::from_secs(10));
+        assert_eq!(wait("--wait-for-leader=1m"), Duration::from_mins(1));
+        assert_eq!(wait("--wait-for-leader=forever"), Duration::MAX);
     }
 
     #[test]

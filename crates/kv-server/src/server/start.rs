@@ -3,13 +3,16 @@
 //! This file has the sequence. [`wiring`](super::wiring) has the arguments of each part.
 
 use std::path::Path;
+use std::{io, thread};
 
-use kv_node::replica::Replica;
+use kv_node::replica::{Query, Replica, RequestId};
+use kv_store::Store;
+use log::debug;
 
 use super::Server;
 use super::ports::{Listeners, PortSecurity};
 use super::wiring::{CoreParts, Wiring, etcd_dir};
-use crate::config::Settings;
+use crate::config::{Settings, read_ahead_bytes};
 use crate::snapshots::StateFile;
 use crate::startup::{self, EarlyPorts, RaftPort, StartError, descriptors};
 use crate::{incomplete, log_messages};
@@ -33,6 +36,7 @@ impl Server {
         let PortSecurity { tls, protection, agent } = PortSecurity::prepare(settings, &node.store)?;
         let discovery = startup::discovery(settings, &node.store, agent.as_ref())?;
         let data_description = describe_data(&settings.data_dir, &node.replica);
+        start_read_ahead(settings, &node.store)?;
 
         // 3. Create the queues and the shared values that connect the threads.
         let (wiring, queues, gateway_queues) = Wiring::new(settings, &node, &open_files);
@@ -42,6 +46,8 @@ impl Server {
         // The watches and the core must know whether the state is complete or has to catch up.
         let completeness =
             incomplete::completeness(&settings.data_dir, &node.store, &mut node.replica);
+        let max_wait = settings.wait_for_leader;
+        node.replica.query_when_leaderless(max_wait, RequestId::default(), Query::Leaderless);
         let watch_thread = wiring.start_watches(&node.store, completeness)?;
         let watches = watch_thread.watches();
         let clients = wiring.start_clients(listeners.clients, tls, &watches, &queues)?;
@@ -84,6 +90,18 @@ impl Server {
             data: data_description,
         })
     }
+}
+
+/// Starts a thread that reads the values into the page cache. Nothing waits for it.
+fn start_read_ahead(settings: &Settings, store: &Store) -> io::Result<()> {
+    let max_bytes = read_ahead_bytes(settings.memory_bytes, store.memory_bytes());
+    let read_ahead = store.read_ahead(max_bytes);
+
+    let run = move || {
+        let bytes = read_ahead.run();
+        debug!("read {bytes} bytes of the state into the page cache");
+    };
+    thread::Builder::new().name("read-ahead".into()).spawn(run).map(drop)
 }
 
 /// Returns the address for clients as they must write it.

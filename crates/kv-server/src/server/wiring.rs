@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_console::Steps;
-use kv_gateway::Gateway;
+use kv_gateway::{Gate, Gateway};
 use kv_node::admission::{inspect, searcher};
 use kv_node::apply::{Completeness, ReportTask, version};
 use kv_node::auth::Tokens;
@@ -23,7 +23,7 @@ use kv_node::shared::SharedState;
 use kv_node::watches::Watches;
 use kv_proto::{
     Caller, Consistency, Difference, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError,
-    Welcome,
+    Setting, Welcome,
 };
 use kv_store::{Pins, Store};
 use log::warn;
@@ -64,6 +64,8 @@ pub(super) struct Wiring<'a> {
     bounds: Bounds,
     /// Passes HTTP connections to the gateway.
     pub(super) http: kv_gateway::Connections,
+    /// The apply thread opens it to etcd's clients.
+    gate: Gate,
     /// The event loop's queue for the node's own threads.
     events: Sender<Event>,
 }
@@ -113,8 +115,11 @@ impl<'a> Wiring<'a> {
         let (senders, inbox, steps) = loop_queues(settings);
         let (report_sender, report_receiver) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
         let (http, inboxes) = kv_gateway::connections(settings.client_threads);
+        let gate = Gate::closed(settings.timing.time_to_find_leader());
 
-        let defaults = memory_defaults(settings.memory_bytes);
+        let log_entries = [(Setting::LogKeepEntries, settings.log_retention.entries)];
+        let defaults =
+            memory_defaults(settings.memory_bytes).or(&log_entries.into_iter().collect());
         let in_force = SettingsInForce::new(&settings.flags.or(&defaults));
         let bounds = Bounds {
             max_connections: open_files.clients,
@@ -134,7 +139,7 @@ impl<'a> Wiring<'a> {
             Header { cluster_id: node.cluster_id, node_id: settings.node_id, ..Header::default() };
         let events = senders.inside.clone();
         (
-            Self { settings, identity, shared, bounds, http, events },
+            Self { settings, identity, shared, bounds, http, gate, events },
             CoreQueues { reports: report_sender, inbox, senders },
             GatewayQueues { inboxes, reports: report_receiver, steps },
         )
@@ -231,6 +236,7 @@ impl<'a> Wiring<'a> {
             peers,
             replies: clients.replies(),
             reports: queues.reports,
+            gate: self.gate.clone(),
             halt: settings.halt.clone(),
         };
 
@@ -316,7 +322,7 @@ impl<'a> Wiring<'a> {
             console: Arc::new(self.console(core)),
             pins: core.pins.clone(),
         };
-        let settings = gateway_settings(self.settings, self.identity.cluster_id);
+        let settings = gateway_settings(self.settings, self.identity.cluster_id, self.gate.clone());
         Gateway::start(queues.inboxes, entrance, settings)
     }
 
@@ -485,10 +491,11 @@ fn policy(settings: &Settings) -> Policy {
         keeps_alarms: settings.etcd.keep_alarms,
         compaction_interval: settings.etcd.compaction_interval.unwrap_or_default(),
         memory_bytes: settings.memory_bytes.map(kv_node::maintenance::state_memory_bytes),
+        keeps_extra_log: settings.flags.get(Setting::LogKeepEntries).is_none(),
     }
 }
 
-fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Settings {
+fn gateway_settings(settings: &Settings, cluster_id: u64, gate: Gate) -> kv_gateway::Settings {
     kv_gateway::Settings {
         names: host_names(settings),
         allowed_origins: settings.allowed_origins.clone(),
@@ -504,6 +511,7 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
         election_timeout: settings.timing.election_timeout_min,
         max_concurrent_streams: settings.etcd.max_concurrent_streams,
         head_timeout: HELLO_TIMEOUT,
+        gate,
     }
 }
 

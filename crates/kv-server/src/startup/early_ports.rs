@@ -21,13 +21,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
-use kv_gateway::{HttpVersion, Waiting};
+use kv_gateway::{HttpVersion, Waiting, has_request};
 use kv_proto::ServerHello;
 use mio::{Events, Poll, Token, Waker};
 use wire::transport::Transport;
 
 use super::StartError;
-use crate::clients::{HELLO_TIMEOUT, HTTP_2, Listener, Protocol, plaintext_rejection, protocol};
+use crate::clients::{HELLO_TIMEOUT, Listener, Protocol, plaintext_rejection, protocol};
 use crate::config::{ClientBind, ClientPortTls, Settings};
 
 /// The reason of a node that waits for nothing but itself.
@@ -317,21 +317,6 @@ fn read_until<T>(
             Err(error) => return Err(error),
         }
     }
-}
-
-/// Returns true if the beginning of an HTTP/2 connection has a HEADERS frame (RFC 9113, 4.1).
-fn has_request(input: &[u8]) -> bool {
-    const FRAME_HEADER_BYTES: usize = 9;
-    const HEADERS: u8 = 1;
-
-    let mut at = HTTP_2.len();
-    while let Some(&[high, middle, low, kind, ..]) = input.get(at..) {
-        if kind == HEADERS {
-            return true;
-        }
-        at += FRAME_HEADER_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
-    }
-    false
 }
 
 /// Sends `bytes`, and lets the client disconnect first. Closing a socket with unread input would

@@ -3,7 +3,7 @@
 //! Damage is repaired on the way, as far as the node can do that alone. A state that only another
 //! member can replace is reported as [`StartError::StateLost`].
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use kv_node::snapshots::boot;
 use kv_store::damaged::{self, Rebuilt};
 use kv_store::snapshot::remove_partial;
 use kv_store::{Store, StoreError, released};
-use log::{info, warn};
-use raft_core::{Boot, Config, NodeId, Raft, Time};
+use log::{debug, info, warn};
+use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
 use raft_node::{Clock, ReservedThread, seed};
@@ -37,6 +37,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long writes may pause before the log records that the last ones are committed. An idle
 /// Kubernetes cluster writes more often than this, and so pays for no further sync.
 const COMMIT_RECORD_DELAY: Duration = Duration::from_secs(2);
+
+/// How much of the log a start checks. After a crash, the state rarely lacks more.
+const RECENT_LOG_BYTES: u64 = 64 << 20;
 
 /// A node in memory that does not run yet.
 pub(crate) struct LoadedNode {
@@ -71,11 +74,10 @@ pub(crate) fn raft_config(settings: &Settings) -> Config {
 pub(crate) fn load(settings: &Settings) -> Result<LoadedNode, StartError> {
     reject_unusable(&settings.data_dir)?;
 
-    let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
+    let thread = ReservedThread::start()?;
+    let (OpenedLog { cluster_id, log, recovered }, store) = open_log_and_store(settings, &thread)?;
     let disk = FileDisk::existing(&settings.data_dir)?;
     let config = raft_config(settings);
-    let thread = ReservedThread::start()?;
-    let store = open_store(settings, &disk, &recovered, &thread)?;
 
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
@@ -89,6 +91,36 @@ pub(crate) fn load(settings: &Settings) -> Result<LoadedNode, StartError> {
     let replica = restore_replica(settings, &config, &recovered, &store)?;
     let own_address = own_address(settings, &disk)?;
     Ok(LoadedNode { cluster_id, own_address, clock: Clock::start(), replica, thread, store, log })
+}
+
+/// Leaves the old part of a long log unchecked, unless the state needs that part.
+fn open_log_and_store(
+    settings: &Settings,
+    thread: &ReservedThread,
+) -> Result<(OpenedLog, Store), StartError> {
+    let mut opened = open_recent_log(settings, RECENT_LOG_BYTES)?;
+
+    // A crash may have left an incomplete snapshot.
+    let disk = FileDisk::existing(&settings.data_dir)?;
+    remove_partial(disk.clone())?;
+    if released::is_in(&settings.data_dir) {
+        convert(settings)?;
+    }
+
+    if let Some(unchecked) = opened.log.last_unchecked() {
+        // The store rejects a state that ends before the usable log, without changing its files.
+        match open_intact_store(settings, unchecked, thread) {
+            Ok(store) => return Ok((opened, store)),
+            Err(why) => debug!("checking the whole log: {why}"),
+        }
+
+        // The open log holds the lock of the directory.
+        drop(opened);
+        opened = open_log(settings)?;
+    }
+
+    let store = open_store(settings, &disk, &opened.recovered, thread)?;
+    Ok((opened, store))
 }
 
 fn restore_replica(
@@ -227,8 +259,21 @@ fn cluster_id(members: &Members, disk: &FileDisk) -> Result<u64, StartError> {
     }
 }
 
-/// Opens the store, and removes an incomplete snapshot that a crash has left. The log must continue
-/// where the state ends: if it begins later, entries between them are missing.
+/// Opens the store. The state must reach `log_start`, or the entries between them are missing.
+fn open_intact_store(
+    settings: &Settings,
+    log_start: Index,
+    thread: &ReservedThread,
+) -> Result<Store, StoreError> {
+    let dir = settings.data_dir.clone();
+    let options = kv_store::Options { log_start: log_start.get(), ..settings.store_options() };
+    let store = thread.run(move || Store::open(&dir, &options))?;
+
+    released::fence(&settings.data_dir)?;
+    Ok(store)
+}
+
+/// Opens the store, and rebuilds a damaged state if the log reaches back far enough.
 fn open_store(
     settings: &Settings,
     disk: &FileDisk,
@@ -236,14 +281,8 @@ fn open_store(
     thread: &ReservedThread,
 ) -> Result<Store, StartError> {
     let dir = &settings.data_dir;
-    remove_partial(disk.clone())?;
-    if released::is_in(dir) {
-        convert(settings)?;
-    }
-
     let log_start = recovered.start.index.get();
-    let options = kv_store::Options { log_start, ..settings.store_options() };
-    let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
+    let open = || open_intact_store(settings, recovered.start.index, thread);
 
     // Mark the node as incomplete before a new state is created: after a crash, nothing else would
     // show that there was an older one.
@@ -252,7 +291,7 @@ fn open_store(
         incomplete::mark(dir);
     }
 
-    let store = match open(dir.clone()) {
+    let store = match open() {
         Err(damage) if damage.is_damage() => {
             incomplete::mark(dir);
             match kv_node::repair::leave_to_log(disk.clone(), recovered)? {
@@ -274,12 +313,10 @@ fn open_store(
                     }
                 }
             }
-            open(dir.clone())
+            open()
         }
         opened => opened,
     }?;
-
-    released::fence(&settings.data_dir)?;
     Ok(store)
 }
 
@@ -312,12 +349,17 @@ pub(crate) fn has_peers(settings: &Settings) -> bool {
     settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists()
 }
 
-/// Opens the log, and says what was done if it was damaged.
+/// Opens and checks the whole log, and says what was done if it was damaged.
 pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
+    open_recent_log(settings, u64::MAX)
+}
+
+/// Like [`open_log`], but checks only the last `recent_bytes`, if those are intact.
+fn open_recent_log(settings: &Settings, recent_bytes: u64) -> Result<OpenedLog, StartError> {
     let disk = FileDisk::create(&settings.data_dir)?;
     let options = log_options(settings, &disk)?;
 
-    let (mut log, mut recovered) = Log::open(disk.clone(), &options)?;
+    let (mut log, mut recovered) = Log::open_recent(disk.clone(), &options, recent_bytes)?;
     if recovered.damage.is_some() {
         damaged_log::repair(settings, &disk, &options, log, &recovered)?;
         (log, recovered) = Log::open(disk.clone(), &options)?;
@@ -336,7 +378,7 @@ pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{ClusterConfig, Index};
+    use raft_core::ClusterConfig;
 
     use super::*;
 

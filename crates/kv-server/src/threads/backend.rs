@@ -1,13 +1,15 @@
 //! [`KvBackend`]: gives the [`Applier`] its threads and files, and `raft-node` its backend.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use handoff::Sender;
+use kv_gateway::Gate;
 use kv_node::apply::{
     Applier, Completeness, Host, Parts, ReportTask, SavedTimes, Task, Thresholds, member_names,
     version,
@@ -22,7 +24,8 @@ use kv_proto::auth::Secret;
 use kv_proto::certificates::IssuedCertificate;
 use kv_proto::keyring::{TokenHash, UserCertificate};
 use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending, Setting};
-use kv_store::{Auth, Store, StoreError};
+use kv_store::{Auth, MANIFEST_FILE, Store, StoreError};
+use log::{info, warn};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_net_tcp::SnapshotSender;
 use raft_node::{Backend, ClusterVersion, LogReader, Problem, ReservedThread, SyncTimes};
@@ -40,6 +43,9 @@ use crate::secure::calls;
 use crate::snapshots::{OutboundSnapshots, Pieces, StateFile};
 use crate::system::random_key;
 
+/// How often a halting node checks whether its state is committed.
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 #[derive(Debug)]
 pub(crate) struct KvBackend {
     /// Dropped first, because it keeps the state file open.
@@ -50,6 +56,8 @@ pub(crate) struct KvBackend {
     known_profiles: Vec<u8>,
     thread: Option<ReservedThread>,
     halt: Halt,
+    /// The data directory in which the node has started.
+    directory_id: Option<(u64, u64)>,
 }
 
 /// What a backend needs besides the network.
@@ -68,6 +76,7 @@ pub(crate) struct BackendParts {
     pub(crate) peers: Peers,
     pub(crate) replies: Replies,
     pub(crate) reports: crossbeam_channel::Sender<ReportTask>,
+    pub(crate) gate: Gate,
     pub(crate) halt: Halt,
 }
 
@@ -82,6 +91,7 @@ struct ServerHost {
     log_reads: LogReads,
     reports: crossbeam_channel::Sender<ReportTask>,
     outbound: OutboundSnapshots,
+    gate: Gate,
     sync_times: Arc<SyncTimes>,
 }
 
@@ -104,6 +114,7 @@ impl BackendParts {
             log_reads: LogReads::new(Arc::clone(&shared.clock), Arc::clone(&replies)),
             reports: self.reports,
             outbound: OutboundSnapshots::new(snapshots),
+            gate: self.gate,
             sync_times,
         };
 
@@ -124,6 +135,7 @@ impl BackendParts {
             host,
         });
 
+        let directory_id = directory_id(&file.dir);
         Ok(KvBackend {
             _watch_thread: watch_thread,
             applier,
@@ -131,6 +143,7 @@ impl BackendParts {
             known_profiles: Vec::new(),
             thread: Some(self.thread),
             halt: self.halt,
+            directory_id,
         })
     }
 }
@@ -153,6 +166,10 @@ impl Host for ServerHost {
 
     fn caught_up(&mut self) {
         incomplete::unmark(&self.data_dir);
+    }
+
+    fn open_to_clients(&mut self) {
+        self.gate.open();
     }
 
     fn join_token(&self, auth: &Auth) -> Result<(Secret, TokenHash), RpcError> {
@@ -281,6 +298,27 @@ impl Backend for KvBackend {
         self.applier.install(received, open).map_err(|error| failed(&self.halt, error))
     }
 
+    fn store_before_halt(&mut self, timeout: Duration) {
+        // A commit may create files, which must not appear in an emptied or replaced directory.
+        let dir = &self.file.dir;
+        if directory_id(dir) != self.directory_id || !dir.join(MANIFEST_FILE).exists() {
+            return;
+        }
+
+        // `Store::flush` would wait for ever on a full disk.
+        let deadline = Instant::now() + timeout;
+        self.applier.finish_sweeps();
+        self.applier.store().commit_soon();
+        while self.stored() < self.applied() && Instant::now() < deadline {
+            if let Err(error) = self.applier.store().check() {
+                return warn!("cannot commit the state: {error}");
+            }
+            thread::sleep(COMMIT_POLL_INTERVAL);
+        }
+
+        info!("the state is committed up to index {} of {}", self.stored(), self.applied());
+    }
+
     fn stop(mut self) {
         self.applier.finish_sweeps();
         self.stop_after_halt();
@@ -289,6 +327,11 @@ impl Backend for KvBackend {
     fn stop_after_halt(mut self) {
         self.applier.reject_pending();
     }
+}
+
+/// Returns the device and the inode of a directory.
+fn directory_id(dir: &Path) -> Option<(u64, u64)> {
+    dir.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 /// Nothing is lost when the store fails, because the log has all entries.

@@ -148,6 +148,7 @@ impl Plan {
                 keeps_alarms: rng.chance(200),
                 compaction_interval: Duration::from_secs(rng.pick(&[0, 0, 3])),
                 memory_bytes: rng.chance(100).then(|| rng.pick(&[4 << 10, 16 << 10])),
+                keeps_extra_log: false,
             },
             mistake: None,
         };

@@ -65,7 +65,7 @@ fn the_configuration_is_printed_with_its_origins_and_can_be_read_again() {
             || has("cluster = \"a:1,b:1\" ", "# --cluster"),
         "{printed}"
     );
-    assert!(has("# log-keep-entries = 10000 ", "# default"), "{printed}");
+    assert!(has("# client-port-offset = 1000 ", "# default"), "{printed}");
     assert!(has("# bind = ", "# not set"), "{printed}");
 
     let (code, again, said) = run(with_file(&directory, &printed).arg("--print-config"));

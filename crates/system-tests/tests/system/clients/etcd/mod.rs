@@ -5,5 +5,6 @@ mod failover;
 mod many_keys;
 mod members;
 mod memory;
+mod starting;
 mod stopping;
 mod threads;

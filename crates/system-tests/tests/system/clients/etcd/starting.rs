@@ -1,0 +1,98 @@
+//! After a start, a node serves etcd's clients only once it has caught up.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+
+use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
+use kv_proto::Setting;
+use kv_testkit::grpc::{Client, Failure};
+use kv_testkit::http::{get, post};
+use kv_testkit::{Cluster, TIMEOUT, wait_for_ok, wait_until};
+
+use crate::storage::snapshots::{MANY, SHORT_LOG, put_many};
+
+fn stale_colour(address: &str) -> Result<Vec<u8>, Failure> {
+    let read = RangeRequest { key: "colour".into(), serializable: true, ..RangeRequest::default() };
+    let mut client = Client::connect(address).unwrap();
+    let response: RangeResponse = client.call("/etcdserverpb.KV/Range", &read)?;
+    Ok(response.kvs[0].value.to_vec())
+}
+
+/// Returns three nodes, the third of which has stopped before the colour became green.
+fn with_outdated_node_3(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start_with(3, flags);
+    cluster.kv().put("colour", "red").unwrap();
+    cluster.wait_until_equal();
+    wait_until("readiness", || get(&cluster.client_address(3), "/readyz").0 == 200);
+
+    cluster.stop(3);
+    cluster.kv().put("colour", "green").unwrap();
+    cluster
+}
+
+fn assert_only_etcds_clients_are_turned_away(cluster: &Cluster) {
+    let address = cluster.client_address(3);
+
+    let failure = stale_colour(&address).unwrap_err();
+    assert!(failure.code == 14 && failure.message.contains("has not caught up"), "{failure}");
+    let (status, json) = post(&address, "/v3/maintenance/status", "{}");
+    assert!(status == 503 && json.contains("has not caught up"), "{json}");
+    for path in ["/readyz", "/readyz/serializable_read", "/health"] {
+        assert_eq!(get(&address, path).0, 503, "{path}");
+    }
+
+    for path in ["/livez", "/health?serializable=true", "/metrics", "/"] {
+        assert_eq!(get(&address, path).0, 200, "{path}");
+    }
+    assert!(cluster.stale_read(3, b"colour").is_some(), "the native protocol");
+}
+
+#[test]
+fn a_node_with_a_leader_waits_for_its_data_beyond_the_wait_for_a_leader() {
+    let mut cluster = with_outdated_node_3(&SHORT_LOG);
+    cluster.set(Setting::SnapshotRate, 16 << 10);
+    put_many(&cluster, 0, MANY);
+    // Only a restart shows that the states are durable, so that the logs are compacted.
+    for node in [1, 2] {
+        cluster.stop(node);
+        cluster.restart(node);
+    }
+    cluster.kv().put("other", "value").unwrap();
+
+    cluster.restart_with(3, &["--wait-for-leader=3s"]);
+    assert_only_etcds_clients_are_turned_away(&cluster);
+    stale_colour(&cluster.client_address(3)).unwrap_err();
+
+    cluster.set(Setting::SnapshotRate, 0);
+    let colour = wait_for_ok("the first read", || stale_colour(&cluster.client_address(3)));
+    assert_eq!(colour, b"green");
+}
+
+#[test]
+fn a_node_without_a_leader_serves_stale_reads_unless_it_waits_forever() {
+    let mut cluster = with_outdated_node_3(&[]);
+    let address = cluster.client_address(3);
+    cluster.kill_all();
+
+    cluster.restart(3);
+    assert_eq!(wait_for_ok("a read without a quorum", || stale_colour(&address)), b"red");
+    cluster.stop(3);
+
+    // gRPC's libraries send their settings, and use the connection once they have the server's.
+    cluster.restart_with(3, &["--wait-for-leader=forever"]);
+    let begin_handshake = || {
+        let mut grpc = TcpStream::connect(&address).unwrap();
+        grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+        grpc.set_read_timeout(Some(TIMEOUT)).unwrap();
+        grpc
+    };
+    let mut grpc = begin_handshake();
+    assert_only_etcds_clients_are_turned_away(&cluster);
+    grpc.set_nonblocking(true).unwrap();
+    let received = grpc.read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(received, Ok(0) | Err(ErrorKind::WouldBlock)), "{received:?}");
+
+    cluster.spawn(1);
+    wait_for_ok("the settings", || begin_handshake().read_exact(&mut [0]));
+    assert_eq!(stale_colour(&address).unwrap(), b"green");
+}

@@ -1,0 +1,101 @@
+//! The log that members keep for one that is down.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::thread;
+
+use kv_proto::Setting;
+use kv_testkit::Cluster;
+use kv_testkit::workload::key;
+
+fn put_mebibytes(cluster: &Cluster, count: u32) {
+    let mut client = cluster.client();
+    for number in 0..count {
+        client.put(&key(number), &vec![7; 1 << 20]).unwrap();
+    }
+}
+
+fn has_installed_a_snapshot(cluster: &Cluster, node: usize) -> bool {
+    cluster.latest_log(node).contains("has installed a snapshot")
+}
+
+/// Restarts nodes 1 and 2. Each commits its state, and then compacts its log as far as it will.
+fn restart_majority(cluster: &mut Cluster, meanwhile: impl Fn(&Cluster, usize)) {
+    for node in [1, 2] {
+        cluster.stop(node);
+        meanwhile(cluster, node);
+        cluster.restart(node);
+    }
+    cluster.kv().put("restarted", "yes").unwrap();
+}
+
+/// Returns whether a node needs a snapshot for 12,000 small writes, beside a state of 16 MiB.
+fn does_a_short_absence_cost_a_snapshot(mut cluster: Cluster) -> bool {
+    put_mebibytes(&cluster, 16);
+    cluster.wait_until_equal();
+    cluster.stop(3);
+    restart_majority(&mut cluster, |_, _| {});
+
+    thread::scope(|scope| {
+        for _ in 0..40 {
+            scope.spawn(|| {
+                let mut client = cluster.client();
+                for _ in 0..300 {
+                    client.put(b"lease", b"renewed").unwrap();
+                }
+            });
+        }
+    });
+    restart_majority(&mut cluster, |_, _| {});
+
+    cluster.restart(3);
+    cluster.wait_until_equal();
+    has_installed_a_snapshot(&cluster, 3)
+}
+
+#[test]
+fn a_short_absence_costs_only_the_missed_entries() {
+    assert!(!does_a_short_absence_cost_a_snapshot(Cluster::start(3)));
+}
+
+#[test]
+fn a_chosen_number_of_entries_limits_the_log_even_if_it_equals_the_default() {
+    let with_flag = Cluster::start_with(3, &["--log-keep-entries=10000"]);
+    assert!(does_a_short_absence_cost_a_snapshot(with_flag));
+
+    let with_setting = Cluster::start(3);
+    with_setting.set(Setting::LogKeepEntries, 10_000);
+    assert!(does_a_short_absence_cost_a_snapshot(with_setting));
+}
+
+#[test]
+fn damage_that_a_start_has_skipped_costs_a_snapshot_and_stops_no_node() {
+    let mut cluster = Cluster::start_with(3, &["--log-segment-size=4MiB", "--snapshot-rate=0"]);
+    cluster.wait_until_equal();
+    cluster.stop(3);
+    put_mebibytes(&cluster, 64);
+
+    restart_majority(&mut cluster, |cluster, node| {
+        let path = cluster.data_dir(node).join("00000003.log");
+        File::options().write(true).open(path).unwrap().write_all_at(b"rot", 1 << 20).unwrap();
+    });
+
+    cluster.restart(3);
+    cluster.wait_until_equal();
+    assert!(has_installed_a_snapshot(&cluster, 3));
+    assert!([1, 2].iter().any(|node| cluster.latest_log(*node).contains("a failing disk")));
+    assert!(cluster.is_running(1) && cluster.is_running(2));
+}
+
+#[test]
+fn a_long_log_still_rebuilds_a_lost_state() {
+    let mut cluster = Cluster::start_with(1, &["--log-segment-size=4MiB"]);
+    put_mebibytes(&cluster, 64);
+    cluster.stop(1);
+
+    fs::remove_file(cluster.data_dir(1).join(kv_store::MANIFEST_FILE)).unwrap();
+    cluster.restart(1);
+    for number in [0, 10, 63] {
+        assert!(cluster.kv().get(key(number)).unwrap().is_some());
+    }
+}
