@@ -2,16 +2,23 @@
 //!
 //! The settings ask for limits, and the feature level decides whether those apply. A node uses the
 //! level that it has applied, and a level never falls. So a large request reaches neither the log
-//! nor another node before every member can read it.
+//! nor a node that cannot read it. A request that lacks only the level asks the leader to raise it.
 
-use kv_proto::levels::LARGE_REQUESTS_LEVEL;
-use kv_proto::{LimitKind, Limits, Part, RpcError};
+use kv_proto::levels::{LARGE_REQUESTS_LEVEL, wanted_level};
+use kv_proto::{ClusterSettings, LimitKind, Limits, RpcError, SettingsChange};
+
+/// Returns the feature level at which the values of a change are in force.
+pub(crate) fn level_for(change: &SettingsChange) -> u32 {
+    let mut changed = ClusterSettings::default();
+    changed.apply(change);
+    wanted_level(&changed)
+}
 
 /// The limits of a node at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestLimits {
     /// What the settings ask for. Clients are told these limits, so that a request reaches the
-    /// node, which can [explain](Self::explain) a rejection.
+    /// node, which can raise the level or explain a rejection.
     pub configured: Limits,
     pub in_force: Limits,
 }
@@ -23,38 +30,20 @@ impl RequestLimits {
         Self { configured, in_force }
     }
 
-    /// Checks the size of a whole request.
-    #[inline]
-    pub fn check_size(&self, size_bytes: usize) -> Result<(), RpcError> {
-        let size_bytes = size_bytes as u64;
-        let limit_bytes = u64::from(self.in_force.max_request_bytes);
-        if size_bytes > limit_bytes {
-            return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
-        }
-        Ok(())
-    }
-
-    /// Names the cause if a request was rejected only because the feature level is too low.
+    /// Names the cause in the error of a request that lacks only the feature level.
     #[cold]
-    pub fn explain(&self, error: RpcError) -> RpcError {
-        let Limits { max_request_bytes, max_value_bytes, .. } = self.configured;
-        let (actual, limit, configured, unit) = match error {
-            RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes } => {
-                (size_bytes, limit_bytes, u64::from(max_request_bytes), "bytes")
-            }
-            RpcError::TooLarge { part: Part::Value, size_bytes, limit_bytes } => {
-                (size_bytes, limit_bytes, u64::from(max_value_bytes), "bytes")
+    pub(crate) fn explain(error: RpcError) -> RpcError {
+        let (actual, limit, unit) = match error {
+            RpcError::TooLarge { size_bytes, limit_bytes, .. } => {
+                (size_bytes, limit_bytes, "bytes")
             }
             RpcError::LimitExceeded {
                 limit: LimitKind::TxnSteps,
                 actual: Some(steps),
                 maximum,
-            } => (steps, maximum, self.configured.max_txn_steps() as u64, "transaction steps"),
+            } => (steps, maximum, "transaction steps"),
             _ => return error,
         };
-        if actual > configured {
-            return error;
-        }
 
         // Not `LevelMissing`, which a client would retry until its timeout.
         RpcError::invalid(format!(

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
+use kv_proto::levels::DEFAULT_LEVEL;
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Consistency, Forward, Limits, LogCommand,
     MemberCommand, Origin, Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Transaction,
@@ -32,8 +33,11 @@ use kv_store::{Auth, Need};
 use log::debug;
 use raft_core::{Index, NodeId};
 
-use crate::replica::{Call, Denied, Event, Inspection, Inspector, Query, Request, RequestId};
+use crate::replica::{
+    Call, Denied, Event, Inspection, Inspector, LevelCause, Query, Request, RequestId,
+};
 use crate::reply::size as reply_size;
+use crate::request_limits::{RequestLimits, level_for};
 use crate::watches::{Searcher, WatchCall};
 
 /// More than the envelopes of a write take: those of its origin and of its write ID.
@@ -119,6 +123,68 @@ pub fn admit(
     let principal = caller.principal();
     let source = caller.source();
     admit_as(&Context { caller, principal, source, limits, auth, unix_millis }, operation)
+}
+
+/// As [`admit`], for a request of `size_bytes` under the limits of a running node. A request that
+/// lacks only the feature level becomes a call to raise that level, after which its sender retries.
+#[inline]
+pub fn admit_request(
+    caller: Caller,
+    connection: u64,
+    request: RpcRequest<'_>,
+    size_bytes: usize,
+    limits: &RequestLimits,
+    auth: &Auth,
+    unix_millis: &dyn Fn() -> u64,
+) -> Result<Admitted, RpcError> {
+    let admit_under = |limits: &Limits, request| {
+        check_size(size_bytes, limits)?;
+        admit(caller, Operation::Rpc(connection, request), limits, auth, unix_millis)
+    };
+    if limits.in_force == limits.configured {
+        return admit_under(&limits.in_force, request);
+    }
+
+    admit_under(&limits.in_force, request.clone()).or_else(|error| {
+        let admitted = admit_under(&limits.configured, request)?;
+        ask_for_level(admitted, RequestLimits::explain(error), auth)
+    })
+}
+
+#[inline]
+fn check_size(size_bytes: usize, limits: &Limits) -> Result<(), RpcError> {
+    let size_bytes = size_bytes as u64;
+    let limit_bytes = limits.max_request_bytes.into();
+    if size_bytes > limit_bytes {
+        return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+    }
+    Ok(())
+}
+
+/// Replaces a request that only the raised limits admit with a call to raise the feature level.
+#[cold]
+fn ask_for_level(
+    admitted: Admitted,
+    held_back: RpcError,
+    auth: &Auth,
+) -> Result<Admitted, RpcError> {
+    // A request to forward is admitted again on its way to the leader.
+    let Admitted::Request(mut request) = admitted else { return Ok(admitted) };
+
+    // The rise is irreversible, so a request that will be denied must not cause it.
+    let is_permitted = match &request.call {
+        Call::Write(_) | Call::Trace(..) => true,
+        Call::Read(Query::Transaction(bytes)) => {
+            let transaction = Write::decode(bytes)?;
+            auth.authorize(request.waiter.principal, Need::Write(&transaction)).is_ok()
+        }
+        Call::Read(Query::Denied(_)) => false,
+        _ => return Err(held_back),
+    };
+    if is_permitted {
+        request.call = Query::RaiseLevel(LevelCause::Request(held_back)).into_call();
+    }
+    Ok(Admitted::Request(request))
 }
 
 /// A request's sender, and the rules for it.
@@ -485,8 +551,22 @@ fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call,
         }
     }
 
+    // A node proposes its flags at every start, also after an upgrade, so only a client's change
+    // asks for a feature level.
+    let asks_for_level = match &command {
+        ClusterCommand::Settings(change) if context.principal != Principal::Node => {
+            change.check().is_ok() && level_for(change) > DEFAULT_LEVEL
+        }
+        _ => false,
+    };
+
     command.encode(&mut bytes)?;
-    Ok(context.propose(Need::Command(&LogCommand::Cluster(command)), bytes))
+    Ok(match context.propose(Need::Command(&LogCommand::Cluster(command)), bytes) {
+        Call::Write(command) if asks_for_level => {
+            Query::RaiseLevel(LevelCause::Setting(command)).into_call()
+        }
+        call => call,
+    })
 }
 
 /// Anyone may log in, and logins wait in a queue, so they must be small.
@@ -517,11 +597,7 @@ fn admit_forwarded(
     };
 
     let body = forward.request;
-    let size_bytes = body.len() as u64;
-    let limit_bytes = context.limits.max_request_bytes.into();
-    if size_bytes > limit_bytes {
-        return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
-    }
+    check_size(body.len(), context.limits)?;
 
     let request = RpcRequest::new(id, timeout_millis, RpcRequest::decode(body)?.call);
     let is_watch = matches!(request.call, Rpc::Watch(_));

@@ -98,6 +98,7 @@ impl<H: Host> Applier<H> {
             Query::Range(_)
             | Query::Transaction(_)
             | Query::Status(None)
+            | Query::RaiseLevel(_)
             | Query::CaughtUp
             | Query::Leaderless => {
                 return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });

@@ -12,7 +12,9 @@
 //!    anything else. Other clusters get theirs together with [`TIMELINE_LEVEL`]. Only the first
 //!    name counts: [`Store`](kv_store::Store) ignores later ones.
 //! 4. A leader change can lose a command, so it is repeated until the state shows it.
-//! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that.
+//! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that, and only after a
+//!    client has asked for it or this node has bootstrapped the cluster. A member with an older
+//!    release cancels that permission, so an upgrade alone never rules out a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,8 +34,11 @@ pub struct ClusterCommands {
     own: NodeId,
     /// The highest feature level that this node supports.
     own_level: u32,
-    /// The level at which the rise stops.
+    /// The level that the settings need.
     wanted_level: u32,
+    /// The highest level that rule 5 permits. A restart forgets it, and the next request that needs
+    /// the level restores it.
+    permitted_level: u32,
     /// The feature level of the cluster after the last applied entry.
     feature_level: u32,
     /// The feature level that each peer sent last.
@@ -71,6 +76,7 @@ impl ClusterCommands {
             own,
             own_level: FEATURE_LEVEL,
             wanted_level: DEFAULT_LEVEL,
+            permitted_level: DEFAULT_LEVEL,
             feature_level: cluster.feature_level,
             levels: BTreeMap::new(),
             confirmed: BTreeSet::new(),
@@ -94,6 +100,7 @@ impl ClusterCommands {
     /// noticed.
     pub(crate) fn learn_level(&mut self, peer: NodeId, feature_level: u32) {
         self.levels.insert(peer, feature_level);
+        self.permitted_level = feature_level.clamp(DEFAULT_LEVEL, self.permitted_level);
         self.confirmed.clear();
     }
 
@@ -105,10 +112,23 @@ impl ClusterCommands {
         }
     }
 
+    /// Notes that a client has asked for something that needs this level.
+    pub(crate) fn permit_level(&mut self, level: u32, members: &ClusterConfig) {
+        if level > self.permitted_level && !self.is_held_below(level, members) {
+            self.permitted_level = level;
+            self.confirmed.clear();
+        }
+    }
+
+    /// Returns the level at which the rise stops.
+    fn target_level(&self) -> u32 {
+        self.wanted_level.min(self.permitted_level)
+    }
+
     /// Notes that a peer is running, with the level that it sent last.
     #[inline]
     pub(crate) fn confirm(&mut self, peer: NodeId) {
-        if self.feature_level < self.wanted_level {
+        if self.feature_level < self.target_level() {
             self.confirmed.insert(peer);
         }
     }
@@ -127,6 +147,10 @@ impl ClusterCommands {
     /// Notes that this node is about to lead a cluster whose log holds no command.
     pub(crate) fn found(&mut self) {
         self.founds_next = true;
+
+        // A new cluster has no older release to return to, unless an initial member runs one.
+        let lowest = self.levels.values().copied().fold(self.own_level, u32::min);
+        self.permitted_level = lowest.max(DEFAULT_LEVEL);
     }
 
     /// Notes that this node has become the leader. A command of an earlier leader may be lost, so
@@ -158,7 +182,8 @@ impl ClusterCommands {
     /// were returned before it.
     pub(crate) fn due(&mut self, now: Time, members: &ClusterConfig) -> Option<ClusterCommand> {
         // This runs in every iteration of the event loop, almost always with nothing left to do.
-        if self.begin.is_none() && self.name.is_none() && self.feature_level >= self.wanted_level {
+        if self.begin.is_none() && self.name.is_none() && self.feature_level >= self.target_level()
+        {
             return None;
         }
 
@@ -220,12 +245,12 @@ impl ClusterCommands {
 
     fn level_of(&self, id: NodeId) -> u32 {
         if id == self.own {
-            return self.own_level.min(self.wanted_level);
+            return self.own_level.min(self.target_level());
         }
 
         // A later release may support a higher level, but the log must only hold commands that this
         // node can apply.
-        self.levels.get(&id).map_or(0, |level| self.wanted_level.min(*level))
+        self.levels.get(&id).map_or(0, |level| self.target_level().min(*level))
     }
 }
 
@@ -332,6 +357,34 @@ mod tests {
         commands.learn_version(ClusterVersion { feature_level: 3, timeline: None });
         commands.learn_level(node(2), FEATURE_LEVEL);
         assert_eq!(due(&mut commands, 9, &members), [], "an existing cluster waits for node 3");
+    }
+
+    #[test]
+    fn an_upgrade_does_not_pass_the_default_level_whatever_was_asked_before() {
+        let members = ClusterConfig::of_voters([1, 2].map(node));
+        let mut commands = commands(ClusterState::default());
+        commands.learn_version(ClusterVersion { feature_level: DEFAULT_LEVEL, timeline: Some(7) });
+        commands.want_level(FEATURE_LEVEL);
+        let upgrade = |commands: &mut ClusterCommands| {
+            commands.learn_level(node(2), FEATURE_LEVEL);
+            commands.confirm(node(2));
+            due(commands, 0, &members)
+        };
+        assert_eq!(upgrade(&mut commands), [], "nobody has asked");
+
+        commands.permit_level(FEATURE_LEVEL, &members);
+        commands.learn_level(node(2), DEFAULT_LEVEL);
+        assert_eq!(upgrade(&mut commands), [], "node 2 was rolled back after the request");
+
+        commands.learn_level(node(2), DEFAULT_LEVEL);
+        commands.permit_level(FEATURE_LEVEL, &members);
+        assert_eq!(upgrade(&mut commands), [], "the request came before the upgrade");
+
+        commands.permit_level(FEATURE_LEVEL, &members);
+        assert_eq!(due(&mut commands, 0, &members), [], "node 2 may be down by now");
+        commands.confirm(node(2));
+        let raise = ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL);
+        assert_eq!(due(&mut commands, 0, &members), [raise]);
     }
 
     #[test]

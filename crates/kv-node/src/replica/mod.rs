@@ -28,11 +28,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
-use kv_proto::levels::{DEFAULT_LEVEL, FREEZE_LEVEL, PROOF_LEVEL, wanted_level};
+use kv_proto::levels::{DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
-    AlarmCommand, ClusterCommand, ClusterSettings, Compact, Difference, Feature, LeaseCommand,
-    LeaseQuery, LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError,
+    AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
+    LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError,
     SettingsChange, Write, WriteId,
 };
 use kv_store::Clock;
@@ -51,9 +51,13 @@ pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
-pub use request::{BackupHealth, Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
+pub use request::{
+    BackupHealth, Denied, Inspection, Inspector, LevelCause, Query, ReplicaState, RequestId,
+};
 pub use responses::read_error;
 use ticks::Ticks;
+
+use crate::request_limits::level_for;
 
 pub type Replica = raft_node::replica::Replica<KvApplication>;
 pub type Event = raft_node::replica::Event<KvApplication>;
@@ -222,16 +226,14 @@ impl KvApplication {
     }
 
     /// Delays a change of the settings until the cluster has the level that the change needs, so
-    /// that the new values are in force when the client gets its response. If a member holds the
-    /// level back, the change proceeds, and the level follows later.
+    /// that the new values are in force when the client gets its response. If the level may not or
+    /// cannot rise now, the change proceeds without it.
     fn raise_level_for(
         &mut self,
         change: &SettingsChange,
         status: &NodeStatus,
     ) -> Result<(), RpcError> {
-        let mut changed = ClusterSettings::default();
-        changed.apply(change);
-        let needed = wanted_level(&changed);
+        let needed = level_for(change);
         if needed <= self.feature_level.max(DEFAULT_LEVEL) {
             return Ok(());
         }
@@ -241,6 +243,30 @@ impl KvApplication {
             commands.want_level(needed);
         }
         self.await_level(needed, status)
+    }
+
+    /// Lets the level rise for a client. Returns the call to execute for that client.
+    #[cold]
+    fn permit_level(&mut self, cause: &LevelCause, status: &NodeStatus) -> Result<Call, RpcError> {
+        if let Some(commands) = &mut self.commands {
+            commands.permit_level(LARGE_REQUESTS_LEVEL, &status.raft.cluster);
+        }
+
+        match cause {
+            LevelCause::Setting(command) => Ok(Call::Write(command.clone())),
+            // The level has risen since the admission, so the client's retry will be admitted.
+            LevelCause::Request(_) if self.feature_level >= LARGE_REQUESTS_LEVEL => {
+                Err(RpcError::NoLeader)
+            }
+            LevelCause::Request(held_back) => {
+                // Admission may have learned of the raised limits before this thread.
+                if let Some(commands) = &mut self.commands {
+                    commands.want_level(LARGE_REQUESTS_LEVEL);
+                }
+                self.await_level(LARGE_REQUESTS_LEVEL, status)?;
+                Err(held_back.clone())
+            }
+        }
     }
 
     /// Returns the next command that this leader proposes by itself, beginning with `tick`.
@@ -473,6 +499,9 @@ impl Application for KvApplication {
     }
 
     fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
+        if let Call::Local(Query::RaiseLevel(cause)) = call {
+            *call = self.permit_level(cause, &status())?;
+        }
         self.divergence.check(call)?;
 
         match call {
@@ -550,6 +579,7 @@ impl Application for KvApplication {
             | Query::CaughtUp
             | Query::Leaderless
             | Query::Auth(..)
+            | Query::RaiseLevel(_)
             | Query::Denied(_) => {}
             Query::Status(known) => {
                 *known = Some(Box::new(responses::status(&status(), &self.addresses)));

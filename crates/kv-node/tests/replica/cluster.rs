@@ -622,6 +622,7 @@ impl Node {
             | Query::Lease(..)
             | Query::Auth(..)
             | Query::Denied(_)
+            | Query::RaiseLevel(_)
             | Query::Time
             | Query::Digests(_)
             | Query::Admin(_)

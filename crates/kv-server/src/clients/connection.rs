@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
-use kv_node::admission::{Admitted, Forwarded, Operation, admit};
+use kv_node::admission::{Admitted, Forwarded, admit_request};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
@@ -353,10 +353,15 @@ impl Connection {
             }
 
             let size_bytes = body.len().saturating_sub(envelope_bytes(self.caller));
-            let operation = Operation::Rpc(self.id as u64, request);
-            let mut admitted = limits
-                .check_size(size_bytes)
-                .and_then(|()| admit(self.caller, operation, &limits.in_force, auth, &unix_millis));
+            let mut admitted = admit_request(
+                self.caller,
+                self.id as u64,
+                request,
+                size_bytes,
+                &limits,
+                auth,
+                &unix_millis,
+            );
             if self.certified.is_some()
                 && self.caller.principal() == Principal::Anonymous
                 && auth.is_enabled()
@@ -386,7 +391,7 @@ impl Connection {
                 }
                 Err(error) => {
                     self.counters.failed(&error);
-                    self.write(RpcResponse::Failed { id, error: limits.explain(error) });
+                    self.write(RpcResponse::Failed { id, error });
                 }
             }
         }

@@ -17,7 +17,7 @@ use kv_gateway::{
     Report, Responder, WatchCall,
 };
 use kv_node::admission::{Action, inspect};
-use kv_node::admission::{Admitted, Operation, admit};
+use kv_node::admission::{Admitted, Operation, admit, admit_request};
 use kv_node::audit::Client;
 use kv_node::known_timeline::BootstrapKind;
 use kv_node::memory::ResponseMemory;
@@ -68,17 +68,17 @@ impl Node for GatewayEntrance {
     type Request = Request;
 
     fn admit(&self, caller: Caller, request: RpcRequest<'_>) -> Result<Request, RpcError> {
-        let limits = self.shared.settings.request_limits();
-        let explain = |error| limits.explain(error);
-
         // A write may be forwarded, so it must fit into a request of the native protocol.
-        if let Rpc::WriteOnce(_, bytes) | Rpc::Write(bytes) = request.call {
-            limits.check_size(bytes.len() + WRITE_OVERHEAD_BYTES).map_err(explain)?;
-        }
+        let size_bytes = match request.call {
+            Rpc::WriteOnce(_, bytes) | Rpc::Write(bytes) => bytes.len() + WRITE_OVERHEAD_BYTES,
+            _ => 0,
+        };
 
-        let operation = Operation::Rpc(RequestId::GATEWAY, request);
+        let limits = self.shared.settings.request_limits();
         let auth = self.shared.auth.get();
-        match admit(caller, operation, &limits.in_force, &auth, &unix_millis).map_err(explain)? {
+        let connection = RequestId::GATEWAY;
+        match admit_request(caller, connection, request, size_bytes, &limits, &auth, &unix_millis)?
+        {
             Admitted::Request(request) => Ok(request),
             _ => Err(RpcError::invalid("this request needs a dedicated connection")),
         }

@@ -1,15 +1,16 @@
 //! Requests above the default limits, which `max-request-bytes` and `max-txn-ops` allow.
 
+use kv_client::Client;
 use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::{
-    ClientHello, Command, Compare, Outcome, Put, Range, Rpc, RpcReply, RpcRequest, RpcResponse,
-    RpcResult, Setting, Transaction, Watch, WatchEnd, WatchReply,
+    ClientHello, Command, Compare, Outcome, Put, Range, Rpc, RpcError, RpcReply, RpcRequest,
+    RpcResponse, RpcResult, Setting, Transaction, Watch, WatchEnd, WatchReply,
 };
 use kv_testkit::etcd::{PUT, connect, failure};
 use kv_testkit::grpc::Failure;
 use kv_testkit::http::{console_call, post};
 use kv_testkit::native::RawClient;
-use kv_testkit::{Cluster, TIMEOUT, wait_until};
+use kv_testkit::{Cluster, TIMEOUT, users, wait_until};
 use serde_json::json;
 
 const DEFAULT: u64 = 3 << 19;
@@ -117,6 +118,83 @@ fn the_default_limits_hold_until_every_member_has_confirmed_the_level() {
     cluster.restart(stopped);
     wait_until("the level", || cluster.numbers().all(|node| level(&cluster, node) == 7));
     grpc_put(&cluster, leader, 3 << 20).unwrap();
+}
+
+const RAISED_LIMITS: &str = "--set=max-request-bytes=4MiB,max-txn-ops=16384";
+
+/// Returns a cluster whose flags raise the limits only from its second start, as after an upgrade
+/// from a release that has ignored them.
+fn upgraded_cluster(size: usize) -> Cluster {
+    let mut cluster = Cluster::in_process(size);
+    cluster.wait_for_features();
+    for node in cluster.numbers() {
+        cluster.stop(node);
+    }
+    for node in cluster.numbers() {
+        cluster.restart_with(node, &[RAISED_LIMITS]);
+    }
+
+    for node in cluster.numbers() {
+        wait_until("the flags to be stored", || {
+            let [stored, _] = cluster.client_of(node).settings().unwrap().reply;
+            stored.get(Setting::MaxRequestBytes).is_some()
+        });
+    }
+    grpc_put(&cluster, 1, 1_500_000).unwrap();
+    assert_eq!(level(&cluster, cluster.leader()), 6);
+    cluster
+}
+
+fn long_read() -> Transaction<'static> {
+    let reads: Vec<_> = (0..5000).map(|_| Range::key("missing").into()).collect();
+    Transaction::new([], reads)
+}
+
+#[test]
+fn the_first_large_request_after_an_upgrade_raises_the_level_and_succeeds() {
+    let cluster = upgraded_cluster(3);
+    let leader = cluster.leader();
+    grpc_put(&cluster, leader % 3 + 1, 3 << 20).unwrap();
+    assert_eq!(level(&cluster, leader), 7);
+
+    upgraded_cluster(1).kv().put("key", vec![7; 3 << 20]).unwrap();
+    upgraded_cluster(1).kv().transaction(&long_read()).unwrap();
+}
+
+#[test]
+fn setting_a_limit_again_after_an_upgrade_raises_the_level() {
+    let cluster = upgraded_cluster(1);
+    cluster.set(Setting::MaxRequestBytes, 4 << 20);
+    assert_eq!(level(&cluster, 1), 7);
+}
+
+#[test]
+fn a_request_that_is_rejected_anyway_does_not_raise_the_level() {
+    let cluster = upgraded_cluster(1);
+    let too_large = failure(3, "etcdserver: request is too large");
+    assert_eq!(grpc_put(&cluster, 1, (4 << 20) + 1).unwrap_err(), too_large);
+
+    let mut root = users::enable_auth(&cluster);
+    let mut ann = Client::with_config(cluster.endpoints(), users::config("ann")).unwrap();
+    let change = [(Setting::MaxRequestBytes, Some(4 << 20))].into_iter().collect();
+    for error in [
+        ann.put(b"key", &vec![7; 3 << 20]).unwrap_err(),
+        ann.transaction(&long_read()).unwrap_err(),
+        ann.change_settings(change).unwrap_err(),
+    ] {
+        assert_eq!(error.rpc_error(), Some(RpcError::NotPermitted));
+    }
+
+    // A rise would precede this write in the log.
+    root.put(b"key", b"").unwrap();
+    let health = root.health(&cluster.client_address(1)).unwrap();
+    assert_eq!(health.reply.unwrap().feature_level, 6);
+}
+
+#[test]
+fn a_new_cluster_takes_the_level_that_its_flags_need() {
+    let cluster = Cluster::in_process_with(1, &[RAISED_LIMITS]);
+    wait_until("the level", || level(&cluster, 1) == 7);
 }
 
 /// A connection with protocol version 7.
