@@ -4,7 +4,7 @@
 //! installs what it needs. Like the soak, it runs in new namespaces, and leaves no process behind.
 
 use std::collections::BTreeSet;
-use std::path::{self, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs};
@@ -40,10 +40,10 @@ pub(crate) struct Options {
     #[arg(long, default_value = "30s", value_parser = flags::duration)]
     downtime: Duration,
     /// Test the kv-server in this directory, instead of a release build
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = server_in)]
     binaries: Option<PathBuf>,
     /// Upgrade from the kv-server in this directory, instead of a build of the latest release
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = server_in)]
     released_binaries: Option<PathBuf>,
     /// Keep the logs even if the drill passes
     #[arg(long)]
@@ -66,10 +66,7 @@ impl Options {
     /// Returns the binary of a server that the drill has asked for, and builds it if necessary.
     fn server(&self, name: &str) -> Result<PathBuf, Failure> {
         match (name, &self.binaries, &self.released_binaries) {
-            ("quorate", Some(dir), _) | ("previous-quorate", _, Some(dir)) => {
-                let server = dir.join("kv-server");
-                fs::canonicalize(&server).context(|| format!("cannot find {}", server.display()))
-            }
+            ("quorate", Some(given), _) | ("previous-quorate", _, Some(given)) => Ok(given.clone()),
             ("quorate", ..) => Ok(workspace::build_programs(Profile::Release)?.server),
             ("previous-quorate", ..) => releases::optimised_server(),
             ("etcd", ..) => etcd::build_latest_server(),
@@ -77,6 +74,12 @@ impl Options {
             _ => Err(Failure::new(format!("the drill asks for the unknown server {name:?}"))),
         }
     }
+}
+
+/// Finds the server while the flags are parsed, so that a wrong directory costs no build.
+fn server_in(directory: &str) -> Result<PathBuf, Failure> {
+    let server = Path::new(directory).join("kv-server");
+    fs::canonicalize(&server).context(|| format!("cannot find {}", server.display()))
 }
 
 /// Replaces this process with the drill, so that the verdict is the last line of the output.

@@ -64,7 +64,7 @@ type plan struct {
 	store     store
 }
 
-func (p plan) String() string { return p.operation.name + " of " + p.store.name }
+func (p plan) String() string { return p.operation.name + " on " + p.store.name }
 
 func (p plan) initialServer() server {
 	if p.operation.startsOnPrevious {

@@ -50,7 +50,7 @@ func verdict(results []result) (string, error) {
 	case passed == nil:
 		return "nothing was judged, because etcd runs only for comparison", nil
 	default:
-		const summary = "no failed call, lost lock, failover or missed event in the "
+		const summary = "no failed call, lost lock, failover or missed event: "
 		return summary + strings.Join(passed, ", "), nil
 	}
 }
