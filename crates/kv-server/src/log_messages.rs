@@ -113,6 +113,7 @@ fn missing_file(file: &str) -> String {
         "{file} was removed, moved or replaced while this node was running. The node is stopping \
          immediately, because its writes would be lost at the next restart. Put the file back and \
          start the node again or, if all other nodes are running, move the rest of the data \
-         directory aside and start it with --rejoin"
+         directory aside and start it with --rejoin. If most nodes have lost their logs, keep \
+         their directories and run 'kv-server recover' on one"
     )
 }

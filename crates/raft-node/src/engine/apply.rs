@@ -5,8 +5,8 @@
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::backend::Backend;
 use super::reports::Reports;
 use super::snapshots::SnapshotReceiver;
 use crate::problem::{Problem, ProblemHandler};
-use crate::replica::{ApplyWork, Event};
+use crate::replica::{Application, ApplyWork, Event};
 
 /// Programs filter their logs by this name, so it is independent of the module's path.
 const LOG_TARGET: &str = "raft_node::apply";
@@ -39,10 +39,53 @@ const STORED_PAUSE: Duration = Duration::from_millis(500);
 const ROUND_ITEMS: usize = 4096;
 const ROUND_BYTES: u64 = 4 << 20;
 
+/// How long a halt waits for the state: enough for several very slow syncs.
+const LAST_STORE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+enum Work<A: Application> {
+    Apply(ApplyWork<A>),
+    /// Stores the state, signals that, and halts the node.
+    StoreAndHalt(Box<Problem>, Sender<()>),
+}
+
+/// The queue of an apply thread that has not started yet.
+pub(crate) struct ApplyQueue<A: Application> {
+    sender: Arc<Sender<Work<A>>>,
+    receiver: Receiver<Work<A>>,
+}
+
+impl<A: Application> ApplyQueue<A> {
+    pub(crate) fn new() -> Self {
+        let (sender, receiver) = unbounded();
+        Self { sender: Arc::new(sender), receiver }
+    }
+
+    pub(crate) fn last_store(&self) -> LastStore<A> {
+        LastStore(Arc::downgrade(&self.sender))
+    }
+}
+
+/// Lets another thread have the state stored before a halt. It does not keep the queue open.
+pub(crate) struct LastStore<A: Application>(Weak<Sender<Work<A>>>);
+
+impl<A: Application> LastStore<A> {
+    /// Waits for [`Backend::store_before_halt`], after which nothing is applied or acknowledged.
+    pub(crate) fn run(&self, problem: &Problem) {
+        let Some(queue) = self.0.upgrade() else { return };
+        let (done, is_done) = unbounded();
+
+        if queue.send(Work::StoreAndHalt(Box::new(problem.clone()), done)).is_ok() {
+            // A hung state machine must not prevent the halt.
+            let _ = is_done.recv_timeout(LAST_STORE_TIMEOUT);
+        }
+    }
+}
+
 /// A handle to the apply thread.
 #[derive(Debug)]
 pub(crate) struct Applier<B: Backend> {
-    queue: Sender<ApplyWork<B::Application>>,
+    queue: Arc<Sender<Work<B::Application>>>,
     applied_bytes: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
@@ -64,9 +107,13 @@ pub(crate) struct Surroundings<B: Backend> {
 
 impl<B: Backend> Applier<B> {
     /// Starts the thread.
-    pub(crate) fn start(mut backend: B, surroundings: Surroundings<B>) -> io::Result<Self> {
+    pub(crate) fn start(
+        mut backend: B,
+        queue: ApplyQueue<B::Application>,
+        surroundings: Surroundings<B>,
+    ) -> io::Result<Self> {
         let thread = backend.take_thread().map_or_else(crate::ReservedThread::start, Ok)?;
-        let (queue, work) = unbounded();
+        let ApplyQueue { sender: queue, receiver: work } = queue;
         let reports = Reports::new(backend.version());
         let applied_bytes = Arc::new(AtomicU64::new(0));
         let worker = Worker {
@@ -92,7 +139,7 @@ impl<B: Backend> Applier<B> {
     /// in it, and the program its waiting requests.
     pub(crate) fn submit(&self, work: ApplyWork<B::Application>) {
         // An error means that the node has halted.
-        let _ = self.queue.send(work);
+        let _ = self.queue.send(Work::Apply(work));
     }
 
     /// Waits until the thread has handled everything in its queue and has ended.
@@ -119,7 +166,7 @@ struct Worker<B: Backend> {
 }
 
 impl<B: Backend> Worker<B> {
-    fn run(mut self, work: &Receiver<ApplyWork<B::Application>>) {
+    fn run(mut self, work: &Receiver<Work<B::Application>>) {
         let Ok(served) = catch_unwind(AssertUnwindSafe(|| self.serve(work))) else {
             // The state may be half changed, and every later response could be wrong.
             let problem = Problem::StateFailed("the state machine panicked".to_owned());
@@ -137,14 +184,21 @@ impl<B: Backend> Worker<B> {
     }
 
     /// Executes work until the queue is closed, or the node has halted.
-    fn serve(&mut self, work: &Receiver<ApplyWork<B::Application>>) -> Result<(), Problem> {
+    fn serve(&mut self, work: &Receiver<Work<B::Application>>) -> Result<(), Problem> {
         while let Some(first) = self.next(work)? {
             let round_end = self.applied_bytes.load(Ordering::Relaxed) + ROUND_BYTES;
             for next in std::iter::once(first).chain(work.try_iter()).take(ROUND_ITEMS) {
                 if self.surroundings.problems.fatal().is_some() {
                     return Ok(());
                 }
-                self.execute(next)?;
+                match next {
+                    Work::Apply(next) => self.execute(next)?,
+                    Work::StoreAndHalt(problem, done) => {
+                        self.backend.store_before_halt(LAST_STORE_TIMEOUT);
+                        let _ = done.send(());
+                        return Err(*problem);
+                    }
+                }
                 if self.backend.must_flush()
                     || self.applied_bytes.load(Ordering::Relaxed) >= round_end
                 {
@@ -164,8 +218,8 @@ impl<B: Backend> Worker<B> {
     /// notifies the loop when everything is durable.
     fn next(
         &mut self,
-        work: &Receiver<ApplyWork<B::Application>>,
-    ) -> Result<Option<ApplyWork<B::Application>>, Problem> {
+        work: &Receiver<Work<B::Application>>,
+    ) -> Result<Option<Work<B::Application>>, Problem> {
         loop {
             let is_storing = self.backend.is_storing();
             let pause = if is_storing { STORED_PAUSE } else { self.backend.next_check_in() };

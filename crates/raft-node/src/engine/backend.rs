@@ -139,6 +139,11 @@ pub trait Backend: Send + 'static {
         complete: <Self::SnapshotFiles as SnapshotFiles>::Complete,
     ) -> Result<(), Problem>;
 
+    /// Is called before the node halts because a file of its log is missing, and after no other
+    /// problem. The state may now be the only copy of the applied entries, so a backend can make it
+    /// durable, unless its own files are affected too. The node halts after `timeout` in any case.
+    fn store_before_halt(&mut self, _timeout: Duration) {}
+
     /// Stops the backend's threads. No work remains, and all responses have been sent, unless a
     /// fatal problem has halted the node.
     fn stop(self)

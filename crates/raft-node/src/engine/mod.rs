@@ -43,7 +43,7 @@ use raft_net_tcp::{Discovery, Network, Progress, Requests, SnapshotSender, Stats
 use raft_storage::thread::{LogEvent, LogRequest, LogThread};
 use raft_storage::{FileDisk, Log};
 
-use self::apply::{Applier, Surroundings};
+use self::apply::{Applier, ApplyQueue, LastStore, Surroundings};
 use self::backend::Backend;
 use self::clock::Clock;
 use self::event_loop::{EventLoop, EventSenders, Inbox, PeerHint};
@@ -256,7 +256,9 @@ impl<B: Backend> Engine<B> {
             latest: Arc::clone(&sync_times),
             reads: reads.clone(),
         };
-        let log = start_log(log, inside.clone(), problems.clone()).map_err(thread_error)?;
+        let apply_queue = ApplyQueue::new();
+        let log = start_log(log, inside.clone(), apply_queue.last_store(), problems.clone())
+            .map_err(thread_error)?;
 
         // Start the network. A recovering node counts as one with history: it does not vote before
         // it has all entries, so a peer's rejection need not stop it as it stops an empty node.
@@ -300,7 +302,7 @@ impl<B: Backend> Engine<B> {
         };
         let mut backend = backend(network.snapshots(), sync_times).map_err(thread_error)?;
         backend.attach_log(reads.reader(log.requests().clone()));
-        let applier = Applier::start(backend, surroundings).map_err(thread_error)?;
+        let applier = Applier::start(backend, apply_queue, surroundings).map_err(thread_error)?;
 
         // Start the event loop last, because it takes ownership of the other threads.
         let raft_address = network.local_address();
@@ -384,6 +386,7 @@ fn forward_hints<A: Application>(network: &Network, inbox: &Inbox<A>) {
 fn start_log<A: Application>(
     log: TimedLog,
     inside: Sender<Event<A>>,
+    last_store: LastStore<A>,
     problems: ProblemHandler,
 ) -> io::Result<LogThread<TimedLog>> {
     let on_event = move |event| {
@@ -396,6 +399,12 @@ fn start_log<A: Application>(
             LogEvent::Failed(failure) => {
                 let missing = failure.missing_file().map(str::to_owned);
                 let problem = missing.map_or(Problem::LogFailed(failure), Problem::FileMissing);
+
+                // A deleted file says nothing against the disk. After any other failure, such as
+                // that of a sync, no further write can be trusted.
+                if matches!(problem, Problem::FileMissing(_)) {
+                    last_store.run(&problem);
+                }
                 return problems.halt(&problem);
             }
         };

@@ -37,6 +37,7 @@ fn a_node_stops_immediately_after_a_failed_sync_and_can_start_again() {
         assert_eq!(ended.code(), Some(1), "it stops by itself");
         drop(tracer);
         assert!(acknowledged - 5 <= nth, "{acknowledged} acknowledged, sync {nth} failed");
+        assert!(!cluster.log(1).contains("the state is committed"), "it writes nothing more");
 
         cluster.restart(1);
         assert_all_there(&cluster, acknowledged);

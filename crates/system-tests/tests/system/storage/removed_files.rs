@@ -4,8 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use kv_testkit::Cluster;
-use kv_testkit::workload::put_all;
+use kv_testkit::workload::{assert_all_there, put_all};
+use kv_testkit::{Cluster, run};
+
+use crate::backup::recover::recover;
 
 /// Such a node would otherwise acknowledge writes that are lost when its process ends.
 #[test]
@@ -21,6 +23,24 @@ fn a_node_whose_files_are_removed_stops_and_names_the_file() {
             });
         });
     });
+}
+
+#[test]
+fn a_node_whose_log_is_removed_commits_its_state_before_it_stops() {
+    let mut cluster = Cluster::start(1);
+    // The first entries of a cluster are committed promptly, and would take the writes along.
+    put_all(&cluster, 0, 5);
+    cluster.stop(1);
+    cluster.restart(1);
+    put_all(&cluster, 5, 50);
+
+    remove_segments(&cluster.data_dir(1));
+    assert_eq!(cluster.wait_for_exit(1).code(), Some(1));
+
+    let recovered = run(&mut recover(&cluster.data_dir(1), &["--yes"]));
+    assert_eq!(recovered.0, Some(0), "{recovered:?}");
+    cluster.restart(1);
+    assert_all_there(&cluster, 50);
 }
 
 fn remove_segments(dir: &Path) {
