@@ -102,9 +102,10 @@ fn examine_foreign_nodes(
         // One node bootstraps a secure cluster, so an accidental second cluster has one member.
         let (guess, remedy) = if cluster.nodes.len() == 1 {
             (
-                "they may be its original cluster",
-                "if this node has lost its data, stop it, move its data directory aside, and start \
-                 it with --join and a --join-token; otherwise stop those nodes",
+                "they may be its original cluster, a later one, or removed members",
+                "back up both sides and compare their data; to keep this node's data, stop those \
+                 nodes; to keep theirs, stop this node, move its data directory aside, and start \
+                 it with --join and a --join-token",
             )
         } else {
             (
@@ -127,8 +128,8 @@ fn examine_foreign_nodes(
         findings.push(Finding::new(
             Some(id),
             format!("it has met nodes of another cluster or timeline in the last minute: {met}"),
-            "stop them or correct their addresses, and keep their data directories: clients may \
-             have written to them",
+            "keep the data directories of both sides and compare their data, because either may be \
+             the original; then stop the unwanted nodes, or correct their addresses",
         ));
     }
 }

@@ -75,7 +75,7 @@ pub enum Reason {
         /// Its address.
         address: String,
     },
-    /// The node has client data, in another history than that of its cluster.
+    /// The node has client data, in another history than that of the cluster that claims it.
     Suspended,
     /// The node has lost its data directory, and may rejoin only with the operator's confirmation.
     RejoinUnconfirmed,
@@ -168,8 +168,8 @@ impl fmt::Display for Reason {
             Self::SupersededByRecovery => write!(f, "a recovery has replaced its cluster"),
             Self::Suspended => write!(
                 f,
-                "it has writes or members that its cluster lacks: it founded a second cluster \
-                 after losing its data directory, or a leader has contradicted its log"
+                "its history differs from that of the cluster that claims it, and it cannot tell \
+                 which one is the original"
             ),
         }
     }

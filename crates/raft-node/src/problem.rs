@@ -44,10 +44,10 @@ pub enum Problem {
         /// The last node to reject this one.
         peer: NodeId,
     },
-    /// This node lost its data directory and bootstrapped a second cluster with the same id. Its
-    /// directory is [`Superseded`].
+    /// A separately bootstrapped cluster with the same id claims this node. Either cluster may be
+    /// the original. This node's directory is [`Superseded`].
     EarlierFounding {
-        /// A member of the first cluster.
+        /// A member of the other cluster.
         peer: NodeId,
     },
     /// This node was removed from the cluster.
@@ -165,8 +165,9 @@ impl fmt::Display for Problem {
             ),
             Self::EarlierFounding { peer } => write!(
                 f,
-                "{peer} knows this node from an earlier cluster: this node lost its data directory \
-                 and bootstrapped a second cluster. Restart it to rejoin the first one"
+                "{peer} belongs to a second cluster with the same id, which knows this node with \
+                 another data directory. Either cluster may be the original. After a restart, this \
+                 node joins that cluster only if it has no client data"
             ),
             Self::SupersededByRecovery { peer } => {
                 write!(f, "{peer} was recovered as a new cluster, which replaces that of this node")

@@ -42,6 +42,6 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
 }
 
 /// Returns true if the node is suspended, and knows of no other cluster that would be the reason.
-pub(crate) fn was_contradicted(dir: &Path) -> bool {
+fn was_contradicted(dir: &Path) -> bool {
     matches!(Superseded::find(dir), Ok(Some(superseded)) if superseded.contact.is_none())
 }

@@ -15,6 +15,7 @@
 //! 3. `force_flag`, `successor` and `restored_alone` keep a recovery or a restore from leaving two
 //!    clusters.
 //! 4. `waiting` says why a node waits, and `early_ports` tells probes and clients meanwhile.
+//!    `suspension` has the message for a node whose data conflicts with another cluster.
 //! 5. `load` opens the log and the store, if necessary with the help of `damaged_log`.
 //!
 //! `peers` has the network settings, `descriptors` divides the open file limit, and `protection`
@@ -51,6 +52,7 @@ mod sequence;
 mod start_error;
 mod successor;
 mod superseded;
+mod suspension;
 mod takeover;
 mod waiting;
 

@@ -20,8 +20,9 @@ use raft_storage::{FileDisk, META_FILE};
 use super::join::{self, JoinOutcome};
 use super::successor::Successor;
 use super::superseded::{self, OldData, is_of_client};
+use super::suspension::{explain_conflict, explain_recovery};
 use super::takeover::{self, TakeoverOutcome};
-use super::waiting::{Waiting, explain, explain_recovery};
+use super::waiting::{Waiting, explain};
 use super::{EarlyPorts, StartError, force_flag, placement, rejoin, restored_alone};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::data_dir::{self, Unfinished};
@@ -93,7 +94,7 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
         waiting,
         bootstraps_secure,
         began_at: SystemTime::now(),
-        successor: None,
+        suspension: None,
     };
     let (settings, raft_port) = sequence.run()?;
 
@@ -120,8 +121,8 @@ struct Sequence<'a> {
     /// If its directory is empty, the node would bootstrap a secure cluster.
     bootstraps_secure: bool,
     began_at: SystemTime,
-    /// Set while a recovery suspends the node.
-    successor: Option<Successor>,
+    /// The message of a suspended node. It is kept, because it takes a read of the log.
+    suspension: Option<String>,
 }
 
 /// Whether the reason for a wait can go away without the operator.
@@ -266,8 +267,8 @@ impl Sequence<'_> {
         }
 
         self.intent.previous_start = force_flag::previous_start(dir);
-        self.successor = Successor::find(settings)?;
-        if self.successor.is_some() {
+        self.suspension = Successor::find(settings)?.map(|it| explain_recovery(&it, dir));
+        if self.suspension.is_some() {
             return Ok(Contents::SupersededByRecovery);
         }
 
@@ -277,6 +278,10 @@ impl Sequence<'_> {
                     || settings.members.iter().count() > 1
                     || (self.intent.recovers && new_cluster::recover::has_announced_member(dir));
                 Contents::Log { has_peers }
+            }
+            contents @ Contents::Superseded { has_client_data: true } => {
+                self.suspension = Some(explain_conflict(dir)?);
+                contents
             }
             Contents::Empty if takeover::is_due(settings) => Contents::Convertible,
             Contents::Empty
@@ -327,10 +332,7 @@ impl Sequence<'_> {
         obstacle: Obstacle,
         contents: Contents,
     ) -> Result<(), StartError> {
-        let why = match &self.successor {
-            Some(successor) => explain_recovery(successor, &self.settings),
-            None => explain(reason, &self.settings),
-        };
+        let why = self.suspension.clone().unwrap_or_else(|| explain(reason, &self.settings));
 
         // An operator who has typed --rejoin is waiting for the outcome.
         if self.settings.rejoins && contents == Contents::Empty {
@@ -438,7 +440,7 @@ pub(crate) fn restart_if_superseded(dir: &Path, problem: &Problem) {
         warn!("{problem}: restarting");
     } else {
         warn!(
-            "this node was previously a member with a different data directory than {}: restarting",
+            "another cluster knows this node with a different data directory than {}: restarting",
             dir.display()
         );
     }

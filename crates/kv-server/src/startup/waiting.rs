@@ -6,9 +6,7 @@ use log::warn;
 use raft_lifecycle::Reason;
 
 use super::EarlyPorts;
-use super::successor::Successor;
 use crate::config::Settings;
-use crate::offline::resolve::was_contradicted;
 
 /// How long a node waits before it logs why, and between two lines with different reasons.
 const QUIET_TIME: Duration = Duration::from_secs(1);
@@ -71,18 +69,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-/// Explains why a recovery has suspended the node, with the remedies.
-pub(super) fn explain_recovery(successor: &Successor, settings: &Settings) -> String {
-    let dir = settings.data_dir.display();
-    format!(
-        "this node is suspended: {}. {successor}. Nothing was discarded. To join the recovered \
-         cluster and keep this data in a subdirectory, run 'kv-server resolve {dir} --rejoin'. To \
-         keep serving the old cluster instead, run 'kv-server resolve {dir} --separate'",
-        Reason::SupersededByRecovery
-    )
-}
-
-/// Explains why a node waits, with the remedy.
+/// Explains why an empty node waits, with the remedy.
 pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
     let dir = settings.data_dir.display();
     let resolve = |flag| format!("'kv-server resolve {dir} --{flag}'");
@@ -94,7 +81,6 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
     let separate = resolve("separate");
 
     let state = match reason {
-        Reason::Suspended => "is suspended",
         Reason::MembersSilent(_)
         | Reason::NoLeaderWithout
         | Reason::InUse { .. }
@@ -148,14 +134,6 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
              If that node is gone, restart this one"
                 .into()
         }
-        Reason::Suspended if was_contradicted(&settings.data_dir) => format!(
-            "Nothing was discarded. To rejoin the cluster and keep this data in a subdirectory, \
-             {rejoin}. To serve this data instead, stop the other nodes and run 'kv-server recover'"
-        ),
-        Reason::Suspended => format!(
-            "Nothing was discarded. To rejoin the cluster and keep this data in a \
-             subdirectory, {rejoin}. To keep serving this data instead, run {separate}"
-        ),
         _ => return format!("this node {state}: {reason}"),
     };
 

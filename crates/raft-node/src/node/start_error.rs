@@ -49,8 +49,8 @@ pub enum StartError {
     },
     /// The node cannot rejoin after losing its data directory.
     Rejoin(RejoinError),
-    /// The node bootstrapped a second cluster after it lost its data directory, and clients have
-    /// written to that cluster: see [`Superseded`](crate::Superseded).
+    /// The node has client data, in another history than that of the cluster that claims it. Either
+    /// may be the original: see [`Superseded`](crate::Superseded).
     Superseded {
         /// The file that marks the directory.
         marker: PathBuf,
@@ -99,9 +99,10 @@ impl fmt::Display for StartError {
             Self::Rejoin(error) => error.fmt(f),
             Self::Superseded { marker } => write!(
                 f,
-                "this data directory holds writes that the cluster lacks, because it belongs to a \
-                 second cluster with the same id or a leader has contradicted it ({} marks it): \
-                 move it away to rejoin, or keep it with raft_node::resolve",
+                "this data directory conflicts with a second cluster with the same id, or a leader \
+                 has contradicted it ({} marks it). Either history may be the original: back up \
+                 both and compare them. Then keep this one with raft_node::resolve, or move it \
+                 away to rejoin",
                 marker.display()
             ),
             Self::Undecided(why) => write!(f, "this empty node has not started: {why}"),

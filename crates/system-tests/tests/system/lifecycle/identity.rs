@@ -393,6 +393,34 @@ fn a_twin_with_client_data_is_suspended_until_it_is_told_to_rejoin() {
 }
 
 #[test]
+fn a_suspended_original_gives_the_facts_and_can_be_recovered() {
+    let mut cluster = bootstrapped_by_three();
+    (1..=3).for_each(|at| cluster.kill(at));
+    let volume = cluster.data_dir(1).with_extension("real");
+    fs::rename(cluster.data_dir(1), &volume).unwrap();
+
+    // All nodes start without their volumes, and then only the first volume returns.
+    (2..=3).for_each(|at| cluster.wipe(at));
+    (1..=3).for_each(|at| cluster.spawn(at));
+    (1..=3).for_each(|at| assert_follows(&cluster, at));
+    cluster.kill(1);
+    cluster.wipe(1);
+    fs::rename(&volume, cluster.data_dir(1)).unwrap();
+    cluster.spawn(1);
+    assert_waits(&mut cluster, 1, "this node is suspended");
+
+    let (_, said) = get(&cluster.client_address(1), "/readyz");
+    let parts = ["cannot tell", "The node at", "log ends at", "back up", "--separate", "--rejoin"];
+    let positions = parts.map(|part| said.find(part));
+    assert!(positions[0].is_some() && positions.is_sorted(), "{said}");
+
+    (1..=3).for_each(|at| cluster.kill(at));
+    offline("recover", &["--yes", "--data-dir", cluster.data_dir(1).to_str().unwrap()]);
+    cluster.spawn(1);
+    assert!(has_key(&cluster, 1, PRECIOUS));
+}
+
+#[test]
 fn a_twin_that_is_told_to_stay_separate_serves_its_data() {
     let mut cluster = with_suspended_twin();
     resolve(&cluster, 1, "--separate");
