@@ -27,7 +27,7 @@ use crate::reads::LeaderReads;
 use crate::role::{Ballot, Candidate, Leader, OwnDisk, Role, Uncommitted, Votes};
 use crate::types::{NodeId, Position, Term, Time};
 
-/// For how many progress timeouts a leader's disk may lag behind the commit index. A disk with the
+/// For how many of its timeouts a leader's disk may lag behind the commit index. A disk with the
 /// same load as the others may also lag for a while.
 const BEHIND_TIMEOUTS: u32 = 4;
 
@@ -66,6 +66,7 @@ impl Raft {
         let term = self.term();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.commit_time.observe(self.now, self.commit, self.log.last().index);
+        let disk_allowance = leader.commit_time.own_disk_allowance();
         let disk_lag = leader.own_disk.lag(self.now, self.log.durable(), self.commit);
 
         // Check-quorum: the other nodes may have elected another leader by now.
@@ -80,7 +81,7 @@ impl Raft {
         // The followers do not notice a disk that fails to keep up, because heartbeats need no
         // disk. They can commit without it, but the leader's clients wait for it. So the leader
         // steps down by itself, unless there is no other voter to take over.
-        let timeout = self.progress_timeout();
+        let timeout = self.silence_timeout().saturating_add(disk_allowance);
         let is_disk_hung = self.disk_standstill() > timeout;
         let is_disk_behind = disk_lag > timeout.saturating_mul(BEHIND_TIMEOUTS);
         if (is_disk_hung || is_disk_behind) && !self.is_only_voter() {

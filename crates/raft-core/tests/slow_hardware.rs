@@ -147,6 +147,62 @@ fn a_transfer_waits_for_slow_disks() {
     assert_eq!(cluster.outcome(ticket), Some(Outcome::Transferred));
 }
 
+/// Returns a cluster whose last `writes` took `sync_millis` each, and that was then idle for long.
+fn idle_after_slow_writes(writes: u32, sync_millis: u32) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(n(1));
+    cluster.run(SECOND);
+
+    for _ in 0..writes {
+        cluster.propose(n(1), &["a"]);
+        run_with_syncs(&mut cluster, [sync_millis; 3], 3 * sync_millis * MILLISECOND);
+    }
+    cluster.run(Duration::from_mins(10));
+    cluster
+}
+
+#[test]
+fn an_idle_leader_forgets_a_stall() {
+    let cluster = idle_after_slow_writes(1, 5000);
+
+    let timeout = cluster.nodes[&n(1)].raft.as_ref().unwrap().progress_timeout();
+    assert!(timeout < CONFIGURED_MAX + 10 * MILLISECOND, "{timeout:?}");
+}
+
+#[test]
+fn slow_commits_of_long_ago_do_not_excuse_a_hung_disk() {
+    let mut cluster = idle_after_slow_writes(3, 5000);
+
+    cluster.propose(n(1), &["b"]);
+    run_with_syncs(&mut cluster, [u32::MAX, 0, 0], SECOND);
+
+    assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
+}
+
+#[test]
+fn disks_that_are_still_slow_after_an_idle_time_change_no_leader() {
+    for millis in [100, 200, 350, 550, 2000] {
+        let mut cluster = idle_after_slow_writes(3, millis);
+
+        let ticket = cluster.propose(n(1), &["b"])[0];
+        run_with_syncs(&mut cluster, [2 * millis, millis, millis], 10 * SECOND);
+
+        assert!(cluster.is_committed(ticket), "{millis} ms");
+        assert_eq!(cluster.oracle.leaders().len(), 1, "{millis} ms");
+    }
+}
+
+#[test]
+fn a_transfer_waits_for_disks_that_are_still_slow_after_an_idle_time() {
+    let mut cluster = idle_after_slow_writes(2, 1000);
+
+    cluster.propose(n(1), &["b"]);
+    let ticket = cluster.transfer(n(1), n(2));
+    run_with_syncs(&mut cluster, [1000; 3], 5 * SECOND);
+
+    assert_eq!(cluster.outcome(ticket), Some(Outcome::Transferred));
+}
+
 #[test]
 fn the_back_off_lasts_while_it_is_needed_and_then_decays() {
     let mut cluster = backed_off();
