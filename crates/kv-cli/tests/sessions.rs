@@ -128,20 +128,20 @@ fn the_lines_of_a_pasted_value_are_never_commands() {
 }
 
 #[test]
-fn a_password_never_becomes_part_of_a_name() {
+fn a_password_in_a_name_causes_a_warning() {
     let desk = Desk::new();
 
-    for line in [
-        "echo secret | kv user add ann:secret",
-        "echo secret >f; kv user add ann:secret --new-password-file f",
-        "kv user add ann:secret </dev/null",
-        "echo secret >f; echo user add ann:secret --new-password-file f | kv",
+    for (line, code) in [
+        ("echo secret | kv user add a:secret", 0),
+        ("echo secret >f; kv user add b:secret --new-password-file f", 0),
+        ("echo secret >f; echo user add c:secret --new-password-file f | kv", 0),
+        ("kv user add d:secret </dev/null", 2),
     ] {
         let run = desk.sh(line);
-        assert!(run.code == 2 && run.err.contains("NAME:PASSWORD"), "{run:?}");
+        assert!(run.code == code && run.err.contains("NAME:PASSWORD"), "{run:?}");
         assert!(!run.err.contains("secret"), "{run:?}");
     }
-    desk.expect("kv user list", "");
+    desk.expect("kv user list", "a:secret\t\nb:secret\t\nc:secret\t\n");
 }
 
 #[test]

@@ -40,10 +40,8 @@ pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, Strin
     Ok((user.into(), password))
 }
 
-/// As [`new`], but rejects etcdctl's `NAME:PASSWORD`. Splitting that word instead would give a name
-/// such as `system:admin` a password that anybody can guess.
-///
-/// A colon belongs to the name unless the text after the colon is the password.
+/// As [`new`], but warns of etcdctl's `NAME:PASSWORD`. Splitting that word instead would give a
+/// name such as `system:admin` a password that anybody can guess.
 pub(super) fn for_new_user(
     name: &str,
     args: &NewPassword,
@@ -57,9 +55,10 @@ pub(super) fn for_new_user(
 
     let password = new(name, args, input)?;
     if password.expose() == after_colon {
-        let why = "give only the name, not NAME:PASSWORD; if the colon belongs to the name, choose \
-                   a different password";
-        return Err(Failure::Usage(why.into()));
+        output::warn(
+            "the name reveals the password: if you meant NAME:PASSWORD, delete this user, and add \
+             NAME with a new password",
+        );
     }
     Ok(password)
 }
