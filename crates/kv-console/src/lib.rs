@@ -18,6 +18,7 @@
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
 
+mod abbreviations;
 mod authors;
 mod changes;
 mod cluster;

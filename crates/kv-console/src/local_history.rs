@@ -1,12 +1,13 @@
 //! [`LocalHistory`]: lets the planner of an undo read this node's own state, within limits.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_proto::{Event, KeyValue, LeaseId, Range, Revision, Span};
 use kv_undo::{Difference, Events, History, Spans};
 
+use crate::abbreviations::{Abbreviations, Source, abbreviate};
 use crate::failure::{Failure, Result};
 use crate::key;
 use crate::node::Node;
@@ -20,6 +21,7 @@ const MAX_TIME: Duration = Duration::from_secs(10);
 /// The memory that the planner needs for a pair, apart from its key and value.
 const PAIR_OVERHEAD_BYTES: usize = 256;
 
+/// A history whose long values are [abbreviated](crate::abbreviations).
 pub(crate) struct LocalHistory<'a, N> {
     node: &'a N,
     past: &'a Past,
@@ -29,12 +31,29 @@ pub(crate) struct LocalHistory<'a, N> {
     alternative: String,
     deadline: Instant,
     used_bytes: Cell<usize>,
+    abbreviations: RefCell<Abbreviations>,
 }
 
 impl<'a, N: Node> LocalHistory<'a, N> {
     pub(crate) fn new(node: &'a N, past: &'a Past, now: Revision, alternative: String) -> Self {
         let deadline = Instant::now() + MAX_TIME;
-        Self { node, past, now, alternative, deadline, used_bytes: Cell::new(0) }
+        Self {
+            node,
+            past,
+            now,
+            alternative,
+            deadline,
+            used_bytes: Cell::new(0),
+            abbreviations: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn into_abbreviations(self) -> Abbreviations {
+        self.abbreviations.into_inner()
+    }
+
+    pub(crate) fn is_kubernetes_object(&self, step: &Difference) -> bool {
+        self.abbreviations.borrow().is_kubernetes_object(step)
     }
 
     pub(crate) fn check_keys(&self, count: usize) -> Result<()> {
@@ -51,15 +70,21 @@ impl<'a, N: Node> LocalHistory<'a, N> {
         Ok(())
     }
 
-    /// Accounts for a pair that the planner may keep.
-    fn charge(&self, pair: &KeyValue) -> Result<()> {
+    /// Abbreviates a pair that the planner may keep, and accounts for it.
+    fn keep(&self, pair: KeyValue, source: Source) -> Result<KeyValue> {
+        let pair = self.abbreviations.borrow_mut().add(pair, source);
         let bytes = PAIR_OVERHEAD_BYTES + pair.key.len() + pair.value.len();
         self.used_bytes.set(self.used_bytes.get() + bytes);
 
         if self.used_bytes.get() > MAX_BYTES {
             return Err(self.exceeded(&format!("more than {} MiB have changed", MAX_BYTES >> 20)));
         }
-        self.check_time()
+        self.check_time()?;
+        Ok(pair)
+    }
+
+    fn keep_any(&self, pair: Option<KeyValue>, source: Source) -> Result<Option<KeyValue>> {
+        pair.map(|pair| self.keep(pair, source)).transpose()
     }
 
     fn exceeded(&self, limit: &str) -> Failure {
@@ -104,13 +129,15 @@ impl<N: Node> History for LocalHistory<'_, N> {
 
                 let mut event = change.event(None);
                 if events == Events::WithPrevious {
-                    event.prev = self.past.before(id)?;
+                    event.prev = self.keep_any(self.past.before(id)?, Source::ReplacedBy(id))?;
                 }
 
                 // The planner keeps no pairs from the other scans.
-                if matches!(events, Events::Puts | Events::WithPrevious) {
-                    event.prev.iter().chain([&event.kv]).try_for_each(|pair| self.charge(pair))?;
-                }
+                event.kv = if matches!(events, Events::Puts | Events::WithPrevious) {
+                    self.keep(event.kv, Source::PutBy(id))?
+                } else {
+                    abbreviate(event.kv)
+                };
                 visit(event);
                 Ok(())
             },
@@ -142,8 +169,9 @@ impl<N: Node> History for LocalHistory<'_, N> {
             let difference =
                 Difference { before: self.past.before(first)?, after: self.past.after(last)? };
             if !difference.is_empty() {
-                difference.pairs().try_for_each(|pair| self.charge(pair))?;
-                differences.push(difference);
+                let before = self.keep_any(difference.before, Source::ReplacedBy(first))?;
+                let after = self.keep_any(difference.after, Source::PutBy(last))?;
+                differences.push(Difference { before, after });
             }
         }
         Ok(differences)
@@ -151,7 +179,7 @@ impl<N: Node> History for LocalHistory<'_, N> {
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>> {
         self.check_time()?;
-        key::read(self.node, key, None)
+        Ok(key::read(self.node, key, None)?.map(abbreviate))
     }
 
     fn has_lease(&self, id: LeaseId) -> Result<bool> {

@@ -13,6 +13,7 @@ use kv_undo::{Difference, LostMove, Plan, Reason, Request, Revisions, Rewrites, 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::abbreviations::{Abbreviations, abbreviate};
 use crate::changes::{Detail, describe_key};
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
@@ -52,6 +53,13 @@ pub(crate) struct Confirmed {
     seen: Number,
 }
 
+/// A plan whose long values are abbreviated.
+struct Planned {
+    plan: Plan,
+    lost_moves: Vec<LostMove>,
+    abbreviations: Abbreviations,
+}
+
 pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
     // A node that is catching up would plan only a part. A linearizable read reveals the lag.
     let (header, _) = node.retry(&Rpc::Admin(AdminCall::Settings))?;
@@ -61,24 +69,29 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
 
     let past = Past::open(node)?;
     let seen = past.newest();
-    let (plan, lost_moves) = plan(node, &past, choice, seen)?;
+    let Planned { plan, lost_moves, abbreviations } = plan(node, &past, choice, seen)?;
 
     // Deletions come first, so that a later page cannot hide them.
     let mut steps: Vec<_> = plan.steps.iter().collect();
     steps.sort_by_key(|step| (step.before.is_some(), step.key()));
     let keys = steps.iter().enumerate().map(|(position, step)| {
-        let current = value(step.after.as_ref());
-        let restored = value(step.before.as_ref());
-        let detail = if position < COMPARED_KEYS { Detail::WithDiff } else { Detail::KindOnly };
-        describe_key(step.key(), current, restored, detail)
+        if position < COMPARED_KEYS {
+            let after = abbreviations.expand(&past, step.after.as_ref())?;
+            let before = abbreviations.expand(&past, step.before.as_ref())?;
+            return Ok(describe_step(&Difference { before, after }, Detail::WithDiff));
+        }
+
+        let mut described = describe_step(step, Detail::KindOnly);
+        described["isKubernetes"] = abbreviations.is_kubernetes_object(step).into();
+        Ok(described)
     });
 
     let regaining = plan.steps.iter().filter(|step| step.regains_lease()).map(Difference::key);
     let leased = [Reason::LeaseChanged, Reason::LeaseExpired, Reason::Lock];
     Ok(json!({
         "seen": seen.to_string(),
-        "keys": keys.collect::<Vec<_>>(),
-        "transactions": plan.batches(max_operations(node)?, BATCH_BYTES).len(),
+        "keys": keys.collect::<Result<Vec<_>>>()?,
+        "transactions": batches(node, &plan, &abbreviations)?.len(),
         "leased": encode(leased.into_iter().flat_map(|reason| plan.skipped_for(reason))),
         "overwritten": encode(plan.skipped_for(Reason::Overwritten)),
         "excluded": encode(plan.skipped_for(Reason::Excluded)),
@@ -96,7 +109,7 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
         return Err(Failure::Invalid("this node is behind the preview: try again".into()));
     }
 
-    let (plan, lost_moves) = plan(node, &past, choice, seen)?;
+    let Planned { plan, lost_moves, abbreviations } = plan(node, &past, choice, seen)?;
     if let Some(LostMove { revision, .. }) = lost_moves.first() {
         let why = format!("this would discard a value that revision {revision} has moved");
         return Err(Failure::Invalid(why));
@@ -109,8 +122,9 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
     }
 
     let mut done = 0;
-    for batch in plan.batches(max_operations(node)?, BATCH_BYTES) {
-        match write(node, batch, seen) {
+    for batch in batches(node, &plan, &abbreviations)? {
+        let expanded = expand_restored(batch, &past, &abbreviations);
+        match expanded.and_then(|batch| write(node, &batch, seen)) {
             Ok(()) => done += batch.len(),
             Err(Failure::Conflict) => {
                 // The user must learn of the progress even if the keys cannot be named.
@@ -138,23 +152,22 @@ pub(crate) fn lost_move(node: &impl Node, step: &Difference, revision: Revision)
     let past = Past::open(node)?;
     let alternative = format!("kv-cli undo --revision {revision} KEY");
     let history = LocalHistory::new(node, &past, past.newest(), alternative);
+    let step = Difference {
+        before: step.before.clone().map(abbreviate),
+        after: step.after.clone().map(abbreviate),
+    };
 
     let lost = kv_undo::lost_moves(
         &history,
         &[Range::key(step.key())],
         &Revisions::Only(Spans::from_iter([revision])),
-        slice::from_ref(step),
+        slice::from_ref(&step),
         |key| key == step.key(),
     )?;
     Ok(lost.first().map(describe_move).into())
 }
 
-fn plan(
-    node: &impl Node,
-    past: &Past,
-    choice: &Choice,
-    seen: Revision,
-) -> Result<(Plan, Vec<LostMove>)> {
+fn plan(node: &impl Node, past: &Past, choice: &Choice, seen: Revision) -> Result<Planned> {
     let request = request(past, choice, seen)?;
     let prefix = if request.prefix.is_empty() { "\"\"" } else { "PREFIX" };
     let alternative = format!("kv-cli undo --prefix --revision {} {prefix}", request.revisions);
@@ -164,7 +177,7 @@ fn plan(
     history.check_keys(plan.steps.len() + plan.skipped.len())?;
 
     if choice.skips_kubernetes {
-        plan.skip(Reason::Kubernetes, Difference::is_kubernetes_object);
+        plan.skip(Reason::Kubernetes, |step| history.is_kubernetes_object(step));
     }
     // Any leased key may be a lock, and nobody has chosen the changes of a rollback one by one.
     if matches!(choice.action, Action::Rollback { .. }) {
@@ -172,7 +185,7 @@ fn plan(
     }
 
     let lost_moves = plan.lost_moves(&history, &request)?;
-    Ok((plan, lost_moves))
+    Ok(Planned { plan, lost_moves, abbreviations: history.into_abbreviations() })
 }
 
 /// Validates the user's choice.
@@ -209,11 +222,30 @@ fn request(past: &Past, choice: &Choice, seen: Revision) -> Result<Request> {
     })
 }
 
-fn max_operations(node: &impl Node) -> Result<usize> {
+fn batches<'a>(
+    node: &impl Node,
+    plan: &'a Plan,
+    abbreviations: &Abbreviations,
+) -> Result<Vec<&'a [Difference]>> {
     let AdminReply::Settings { in_force, .. } = node.admin(AdminCall::Settings)? else {
         return Err(Failure::unexpected());
     };
-    Ok(usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX))
+
+    let max_operations = usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
+    Ok(plan.batches_by(max_operations, BATCH_BYTES, |pair| abbreviations.value_bytes(pair)))
+}
+
+/// Reads the values that a batch writes. The values that it replaces stay abbreviated.
+fn expand_restored(
+    batch: &[Difference],
+    past: &Past,
+    abbreviations: &Abbreviations,
+) -> Result<Vec<Difference>> {
+    let expand = |step: &Difference| {
+        let before = abbreviations.expand(past, step.before.as_ref())?;
+        Ok(Difference { before, after: step.after.clone() })
+    };
+    batch.iter().map(expand).collect()
 }
 
 /// Returns the keys of these steps that were written after the preview.
@@ -254,6 +286,12 @@ fn write(node: &impl Node, batch: &[Difference], seen: Revision) -> Result<()> {
 fn conflict(done: usize, changed: &BTreeSet<Vec<u8>>) -> Value {
     let changed = encode(changed.iter().map(Vec::as_slice));
     json!({ "done": done, "error": Failure::Conflict.describe().1, "changed": changed })
+}
+
+fn describe_step(step: &Difference, detail: Detail) -> Value {
+    let current = value(step.after.as_ref());
+    let restored = value(step.before.as_ref());
+    describe_key(step.key(), current, restored, detail)
 }
 
 fn describe_move(LostMove { revision, from, to, .. }: &LostMove) -> Value {

@@ -154,7 +154,13 @@ test("the objects of Kubernetes are read-only, and lead to the runbook", async (
 });
 
 test("an undo that would need too much of the node's memory names the command to run", async () => {
-  for (let at = 0; at < 32; at++) await node.put(`large/${at}`, "x".repeat(1 << 20));
+  // A plan abbreviates values, but not keys.
+  for (let batch = 0; batch < 40; batch++) {
+    const success = Array.from({ length: 100 }, (_, at) => ({
+      request_put: { key: base64(`large/${batch}/${at}/${"x".repeat(4000)}`) },
+    }));
+    await node.etcd("kv/txn", { success });
+  }
   const range = { key: base64("large/"), range_end: base64("large0") };
   const { revision } = (await node.etcd("kv/deleterange", range)).header;
 

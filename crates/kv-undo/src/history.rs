@@ -27,6 +27,9 @@ impl Events {
 }
 
 /// The store and its retained changes, as far as the user may read them.
+///
+/// The planner only compares values, and tests whether they are empty. An implementation may
+/// therefore abbreviate them.
 pub trait History {
     type Error;
 

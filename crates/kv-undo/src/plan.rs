@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use kv_proto::{Bytes, Range, Revision};
+use kv_proto::{Bytes, KeyValue, Range, Revision};
 
 use crate::exact::{self, Later};
 use crate::{Difference, History, LostMove, Revisions, Rewrites, is_lock, moves};
@@ -158,6 +158,16 @@ impl Plan {
 
     /// Divides the steps into transactions. A step above `max_bytes` gets its own transaction.
     pub fn batches(&self, max_operations: usize, max_bytes: usize) -> Vec<&[Difference]> {
+        self.batches_by(max_operations, max_bytes, |pair| pair.value.len())
+    }
+
+    /// Like [`batches`](Self::batches), for a [`History`] that abbreviates values.
+    pub fn batches_by(
+        &self,
+        max_operations: usize,
+        max_bytes: usize,
+        value_bytes: impl Fn(&KeyValue) -> usize,
+    ) -> Vec<&[Difference]> {
         let mut batches = Vec::new();
         let mut rest = &self.steps[..];
 
@@ -165,7 +175,7 @@ impl Plan {
             let mut bytes = 0;
             let fitting = rest.iter().take(max_operations).take_while(|step| {
                 // The key is also in the guard.
-                bytes += 2 * step.key().len() + step.before.as_ref().map_or(0, |it| it.value.len());
+                bytes += 2 * step.key().len() + step.before.as_ref().map_or(0, &value_bytes);
                 bytes <= max_bytes
             });
 
@@ -185,8 +195,6 @@ fn has_new_holder(step: &Difference) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::KeyValue;
-
     use super::*;
 
     fn step(key: &str, before: Option<&str>, after: Option<&str>) -> Difference {

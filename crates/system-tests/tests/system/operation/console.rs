@@ -66,3 +66,51 @@ fn a_node_that_is_catching_up_plans_no_put_back() {
     let (status, plan) = console_call(&cluster.client_address(behind), None, "plan", &request);
     assert_ne!(status, 200, "{plan}");
 }
+
+/// Returns values that differ only at their ends.
+fn long_value(number: u8) -> Vec<u8> {
+    [vec![b'x'; 1_000_000], vec![number]].concat()
+}
+
+#[test]
+fn a_plan_puts_back_more_than_it_may_hold_in_memory() {
+    const KEYS: u8 = 34;
+    let key = |number| format!("app/{number}").into_bytes();
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+
+    for number in 0..KEYS {
+        client.put(&key(number), &long_value(number)).unwrap();
+    }
+    let to = client.put(b"mark", b"").unwrap().header.revision.to_string();
+    client.put(&key(0), &long_value(KEYS)).unwrap();
+    for number in 1..KEYS {
+        client.put(&key(number), b"bad").unwrap();
+    }
+
+    let address = cluster.client_address(1);
+    let mut request = json!({ "prefix": "YXBwLw==", "to": to });
+    let (_, plan) = console_call(&address, None, "plan", &request);
+    assert_eq!(plan["transactions"], KEYS, "{}", plan["error"]);
+
+    request["seen"] = plan["seen"].clone();
+    assert_eq!(console_call(&address, None, "put-back", &request).1, json!({ "done": KEYS }));
+    for number in 0..KEYS {
+        let restored = client.get(&key(number)).unwrap().reply.unwrap();
+        assert!(restored.value.iter().eq(&long_value(number)), "key {number}");
+    }
+}
+
+#[test]
+fn a_plan_judges_a_long_value_by_all_of_its_bytes() {
+    let object = |kind| format!(r#"{{{}"apiVersion":"a/v1","kind":"{kind}"}}"#, " ".repeat(5000));
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+
+    client.put(b"/registry/a/b", object("A").as_bytes()).unwrap();
+    let revision = client.put(b"/registry/a/b", object("B").as_bytes()).unwrap().header.revision;
+
+    let request = json!({ "revision": revision.to_string(), "skipsKubernetes": true });
+    let (_, plan) = console_call(&cluster.client_address(1), None, "plan", &request);
+    assert_eq!(plan["kubernetes"].as_array().map(Vec::len), Some(1), "{plan}");
+}
