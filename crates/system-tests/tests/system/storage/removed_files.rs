@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use kv_testkit::workload::{assert_all_there, put_all};
-use kv_testkit::{Cluster, run};
+use kv_testkit::workload::{assert_all_there, key, put_all, short_value};
+use kv_testkit::{Cluster, run, wait_for};
 
 use crate::backup::recover::recover;
 
@@ -28,19 +28,24 @@ fn a_node_whose_files_are_removed_stops_and_names_the_file() {
 #[test]
 fn a_node_whose_log_is_removed_commits_its_state_before_it_stops() {
     let mut cluster = Cluster::start(1);
-    // The first entries of a cluster are committed promptly, and would take the writes along.
     put_all(&cluster, 0, 5);
-    cluster.stop(1);
-    cluster.restart(1);
-    put_all(&cluster, 5, 50);
+    let mut client = cluster.client_with_timeout(Duration::from_secs(2));
 
+    // The writes go on until the end, so that no regular commit has all of them.
     remove_segments(&cluster.data_dir(1));
+    let mut acknowledged = 5;
+    wait_for("the node to exit", || {
+        if client.put(&key(acknowledged), &short_value(acknowledged)).is_ok() {
+            acknowledged += 1;
+        }
+        cluster.exit_status(1)
+    });
     assert_eq!(cluster.wait_for_exit(1).code(), Some(1));
 
     let recovered = run(&mut recover(&cluster.data_dir(1), &["--yes"]));
     assert_eq!(recovered.0, Some(0), "{recovered:?}");
     cluster.restart(1);
-    assert_all_there(&cluster, 50);
+    assert_all_there(&cluster, acknowledged);
 }
 
 fn remove_segments(dir: &Path) {
