@@ -157,12 +157,20 @@ test("an undo that would need too much of the node's memory names the command to
   // A plan abbreviates values, but not keys.
   for (let batch = 0; batch < 40; batch++) {
     const success = Array.from({ length: 100 }, (_, at) => ({
-      request_put: { key: base64(`large/${batch}/${at}/${"x".repeat(4000)}`) },
+      requestPut: { key: base64(`large/${batch}/${at}/${"x".repeat(4000)}`) },
     }));
     await node.etcd("kv/txn", { success });
   }
   const range = { key: base64("large/"), range_end: base64("large0") };
   const { revision } = (await node.etcd("kv/deleterange", range)).header;
+
+  // A large deletion enters the history in the background, and a watch waits for that.
+  const createRequest = { key: base64("marker"), startRevision: revision };
+  await node.put("marker", "");
+  const body = JSON.stringify({ createRequest });
+  for await (const chunk of (await fetch(`${node.url}v3/watch`, { method: "POST", body })).body) {
+    if (Buffer.from(chunk).includes("events")) break;
+  }
 
   const response = await fetch(`${node.url}console/api/plan`, {
     method: "POST",
