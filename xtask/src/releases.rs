@@ -8,7 +8,7 @@ use crate::failure::{Context, Failure};
 use crate::workspace::{self, Profile, succeed};
 
 /// The commit of the latest release. `crates/system-tests/src/released.rs` describes all of them.
-pub const LATEST: &str = "07a055ed";
+pub const LATEST: &str = "231a0418";
 
 /// Returns the directory for the copy of a release that has this `name`.
 pub fn directory(commit: &str, name: &str) -> Result<PathBuf, Failure> {

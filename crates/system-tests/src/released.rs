@@ -4,6 +4,7 @@
 use std::fs;
 use std::process::Command;
 
+use kv_client::kv_proto::levels::DEFAULT_LEVEL;
 use xtask::failure::{Context, Failure};
 use xtask::releases::{self, read_manifest, write_manifest};
 use xtask::workspace::{self, Programs, source_path, succeed};
@@ -23,9 +24,14 @@ pub(crate) struct Release {
 }
 
 impl Release {
+    /// Returns the feature level of its clusters with default settings.
+    pub(crate) fn default_level(&self) -> u32 {
+        self.feature_level.min(DEFAULT_LEVEL)
+    }
+
     /// Returns true for version 0.2.0, whose behaviour `typed_cluster` expects.
     pub(crate) fn has_typed_node(&self) -> bool {
-        self.commit == "07a055ed"
+        self.commit == FOURTH.commit
     }
 }
 
@@ -104,8 +110,8 @@ const THIRD: Release = Release {
 };
 
 /// Version 0.2.0.
-pub(crate) const LATEST: Release = Release {
-    commit: releases::LATEST,
+const FOURTH: Release = Release {
+    commit: "07a055ed",
     feature_level: 6,
     libraries: &[
         "wire",
@@ -128,8 +134,11 @@ pub(crate) const LATEST: Release = Release {
     ..THIRD
 };
 
+/// Version 0.3.0, with larger requests.
+pub(crate) const LATEST: Release = Release { commit: releases::LATEST, feature_level: 7, ..FOURTH };
+
 /// All releases, oldest first.
-pub(crate) const RELEASES: [Release; 4] = [FIRST, SECOND, THIRD, LATEST];
+pub(crate) const RELEASES: [Release; 5] = [FIRST, SECOND, THIRD, FOURTH, LATEST];
 
 /// Builds the binaries of a release, unless an earlier run has done that.
 pub(crate) fn programs(release: &Release) -> Result<Programs, Failure> {

@@ -1,4 +1,4 @@
-//! Raised request limits beside a member of 0.2.0, which could not apply a large request.
+//! Raised request limits beside a released member. Version 0.2.0 cannot apply a large request.
 
 use std::path::Path;
 
@@ -14,37 +14,74 @@ use super::nodes;
 const OLD_NODE: usize = 1;
 const NEW_NODE: usize = 2;
 
-/// More than the release accepts in a frame from a peer.
+/// More than 0.2.0 accepts in a frame from a peer.
 const VALUE_BYTES: usize = 9 << 20;
 
-/// Checks that the old limits hold until the last member is upgraded, and no longer than that.
+/// Checks that the old limits hold until the last member is upgraded, and that the level then
+/// rises for a request, but not for the upgrade.
 pub(super) fn check(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<(), Failure> {
+    raise_beside_release(cluster, old, new)?;
+    expect_held_back(put_many_keys(cluster))?;
+    for leader in [NEW_NODE, OLD_NODE] {
+        nodes::transfer_leadership(cluster, leader)?;
+        expect_held_back(put_value(cluster, VALUE_BYTES))?;
+    }
+    nodes::compare_states(cluster)?;
+    println!("beside the release, the old limits hold, and the errors say why");
+
+    nodes::replace(cluster, OLD_NODE, new);
+    for leader in [NEW_NODE, OLD_NODE] {
+        nodes::transfer_leadership(cluster, leader)?;
+        put_value(cluster, 1)?;
+        nodes::compare_states(cluster)?;
+    }
+    if nodes::has_reached(cluster, NEW_NODE, LARGE_REQUESTS_LEVEL) {
+        return Err(Failure::new("the upgrade alone has ruled out a rollback"));
+    }
+
+    put_value(cluster, VALUE_BYTES)?;
+    nodes::wait_for_level(cluster, LARGE_REQUESTS_LEVEL);
+    put_many_keys(cluster)?;
+    nodes::compare_states(cluster)?;
+    println!("after the upgrade, the first large request raises the level and succeeds");
+
+    check_released_client(cluster, &old.with_file_name("kv-cli"))
+}
+
+/// Checks that large requests work beside a release that supports them, and that a node can still
+/// return to that release.
+pub(super) fn check_supported(
+    cluster: &mut Cluster,
+    old: &Path,
+    new: &Path,
+) -> Result<(), Failure> {
+    raise_beside_release(cluster, old, new)?;
+    nodes::wait_for_level(cluster, LARGE_REQUESTS_LEVEL);
+
+    for leader in [NEW_NODE, OLD_NODE] {
+        nodes::transfer_leadership(cluster, leader)?;
+        put_many_keys(cluster)?;
+        put_value(cluster, VALUE_BYTES)?;
+        nodes::compare_states(cluster)?;
+    }
+
+    nodes::replace(cluster, NEW_NODE, old);
+    nodes::compare_states(cluster)?;
+    println!("large requests work beside the release, and a node can return to it afterwards");
+    Ok(())
+}
+
+fn raise_beside_release(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<(), Failure> {
     for node in 1..=3 {
         nodes::replace(cluster, node, if node == OLD_NODE { old } else { new });
     }
     nodes::transfer_leadership(cluster, NEW_NODE)?;
     cluster.set(Setting::MaxRequestBytes, 10 << 20);
 
-    // The released node would reject this value, even as a follower.
+    // A node of 0.2.0 would reject this value, even as a follower.
     let change = [(Setting::MaxTxnOps, Some(16_384))].into_iter().collect();
     cluster.client_of(NEW_NODE).change_settings(change).context(|| "max-txn-ops".into())?;
-
-    expect_held_back(put_many_keys(cluster))?;
-    for leader in [NEW_NODE, OLD_NODE] {
-        nodes::transfer_leadership(cluster, leader)?;
-        expect_held_back(put_large_value(cluster))?;
-    }
-    nodes::compare_states(cluster)?;
-    println!("beside the release, the old limits hold, and the errors say why");
-
-    nodes::replace(cluster, OLD_NODE, new);
-    nodes::wait_for_level(cluster, LARGE_REQUESTS_LEVEL);
-    put_many_keys(cluster)?;
-    put_large_value(cluster)?;
-    nodes::compare_states(cluster)?;
-    println!("the raised limits apply once the last node is upgraded");
-
-    check_released_client(cluster, &old.with_file_name("kv-cli"))
+    Ok(())
 }
 
 fn check_released_client(cluster: &Cluster, cli: &Path) -> Result<(), Failure> {
@@ -67,11 +104,11 @@ fn check_released_client(cluster: &Cluster, cli: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn put_large_value(cluster: &Cluster) -> Result<(), Failure> {
-    let value = vec![b'v'; VALUE_BYTES].into();
+fn put_value(cluster: &Cluster, value_bytes: usize) -> Result<(), Failure> {
+    let value = vec![b'v'; value_bytes].into();
     let put = PutRequest { key: "large".into(), value, ..PutRequest::default() };
     let response = connect(cluster, NEW_NODE).call::<PutResponse>(PUT, &put);
-    response.map(drop).context(|| "a large value".into())
+    response.map(drop).context(|| format!("a value of {value_bytes} bytes"))
 }
 
 fn put_many_keys(cluster: &Cluster) -> Result<(), Failure> {

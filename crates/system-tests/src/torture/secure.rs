@@ -39,7 +39,7 @@ pub(crate) fn run(programs: &Programs) -> Result<(), Failure> {
     nodes::run_scenario(Cluster::unstarted(3).with_program(old), |cluster| {
         cluster.start_all();
         // Below this level, a write has no ID, and cannot be retried.
-        nodes::wait_for_level(cluster, LATEST.feature_level);
+        nodes::wait_for_level(cluster, LATEST.default_level());
 
         let cli = Cli::new(&programs.cli).with("--timeout", "20s");
         let plain = cli.with("--endpoints", cluster.endpoints().join(","));

@@ -9,13 +9,13 @@
 //! If the default feature level is above that of the release, it must rise after the last node and
 //! no earlier. From then on, the release must refuse to start with the data, with a clear message.
 //! If the levels are equal, a rollback stays possible: a node returns to the release after the
-//! upgrade. Only `raised_limits` then raises the level, which rules out a rollback.
+//! upgrade. Only `raised_limits` then raises the level, which rules out a rollback to 0.2.0.
 
 use std::path::Path;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use kv_client::kv_proto::levels::DEFAULT_LEVEL;
+use kv_client::kv_proto::levels::{DEFAULT_LEVEL, LARGE_REQUESTS_LEVEL};
 use kv_testkit::{Cluster, TIMEOUT, programs};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
@@ -57,8 +57,12 @@ pub(crate) fn run(release: &Release, old: &Path, new: &Path) -> Result<(), Failu
 
     let cluster = Cluster::unstarted(3).with_program(old).with_flags(&CALM_TIMING);
     nodes::run_scenario(cluster, |cluster| {
-        Torture::start(cluster).upgrade(release.feature_level, old, new)?;
+        Torture::start(cluster).upgrade(release.default_level(), old, new)?;
         grow(cluster, new)?;
+
+        if release.feature_level >= LARGE_REQUESTS_LEVEL {
+            return raised_limits::check_supported(cluster, old, new);
+        }
         if release.feature_level == DEFAULT_LEVEL {
             raised_limits::check(cluster, old, new)?;
         }

@@ -16,6 +16,7 @@ use kv_proto::{
 use kv_store::snapshot;
 use kv_testkit::programs::{self, server};
 use kv_testkit::users::PASSWORD;
+use kv_testkit::workload::sized;
 use kv_testkit::{Cluster, Process, TIMEOUT, is_free, rejected, run, wait_for, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -42,15 +43,19 @@ const FORMAT_3: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/form
 /// while `kv-backup` kept an encrypted archive. The same README has the details.
 const FORMAT_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-4.tar.xz");
 
+/// Written by commit 231a0418, with feature level 7: the steps of [`FORMAT_4`], then a raised
+/// request limit and a value of 3 MiB. All nodes were killed.
+const FORMAT_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-5.tar.xz");
+
 /// The directories of three members that version 0.1.2 has taken over from etcd, as described in
 /// the same README.
 const TAKEN_OVER: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-3-from-etcd.tar.gz");
 
-/// The members of formats 2 to 4.
+/// The members of formats 2 to 5.
 const MEMBERS: [usize; 3] = [1, 3, 4];
 
-/// The Raft ports of the clusters of formats 1 to 4. Their logs name them, so they are among the
+/// The Raft ports of the clusters of formats 1 to 5. Their logs name them, so they are among the
 /// [`kv_testkit::RESERVED_PORTS`].
 const PORTS: [u16; 4] = [24_100, 24_101, 24_102, 24_103];
 
@@ -148,7 +153,8 @@ fn pairs_at(client: &mut Client, prefix: &str, revision: u64) -> Vec<KeyValue> {
 fn assert_pairs_and_leases(client: &mut Client, expected: &Value, count: usize) {
     let pairs = etcd_pairs(&expected["pairs"]);
     assert_eq!(pairs.len(), count);
-    assert!(everything(client).kvs == pairs, "the pairs differ");
+    let found = client.list(b"").flat_map(|page| page.unwrap().reply.kvs);
+    assert!(found.eq(pairs), "the pairs differ");
 
     let leases = client.query_leases(LeaseQuery::List { after: None }).unwrap().reply;
     let LeaseReply::Leases { ids, .. } = leases else { panic!("{leases:?}") };
@@ -172,7 +178,7 @@ fn assert_content_of_format_2(client: &mut Client, expected: &Value) {
     assert_eq!(settings.limit(Setting::MaxTxnOps), etcd_number(&expected["max-txn-ops"]));
 }
 
-/// Unpacks a sample of formats 2 to 4, and gives its nodes the flags that created them.
+/// Unpacks a sample of formats 2 to 5, and gives its nodes the flags that created them.
 fn unpack_cluster(sample: &str) -> Cluster {
     let mut cluster = Cluster::unstarted(4);
     unpack(sample, cluster.directory());
@@ -260,7 +266,7 @@ fn log_in(addresses: &[String], user: &str, password: &str) -> Client {
     Client::with_config(addresses, config).unwrap()
 }
 
-/// Compares everything that a backup has with the content of [`FORMAT_3`] or [`FORMAT_4`].
+/// Compares everything that a backup has with the content of [`FORMAT_3`] or a later sample.
 fn assert_content_with_users(addresses: &[String], expected: &Value, pair_count: usize) {
     let mut root = log_in(addresses, ROOT, "sample root");
     assert_pairs_and_leases(&mut root, expected, pair_count);
@@ -289,7 +295,7 @@ fn stored_audit_log(cluster: &Cluster, id: usize) -> Vec<Value> {
     lines.lines().rev().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Checks the data directories and the backup of [`FORMAT_3`] or [`FORMAT_4`].
+/// Checks the data directories and the backup of [`FORMAT_3`] or a later sample.
 fn assert_sample_with_users_opens(sample: &str, pair_count: usize) {
     let _ports = reserve_ports();
     let mut old = unpack_cluster(sample);
@@ -321,19 +327,22 @@ fn assert_sample_with_users_opens(sample: &str, pair_count: usize) {
 }
 
 #[test]
-fn directories_and_a_backup_of_feature_level_5_open_completely() {
-    assert_sample_with_users_opens(FORMAT_3, 214);
+fn directories_and_a_backup_with_users_open_completely_below_feature_level_7() {
+    let newest_first = [(FORMAT_4, 244), (FORMAT_3, 214)];
+    for (sample, pair_count) in sized(&newest_first[..1], &newest_first) {
+        assert_sample_with_users_opens(sample, *pair_count);
+    }
 }
 
 #[test]
-fn directories_and_a_backup_of_feature_level_6_open_completely() {
-    assert_sample_with_users_opens(FORMAT_4, 244);
+fn directories_and_a_backup_of_feature_level_7_open_completely() {
+    assert_sample_with_users_opens(FORMAT_5, 246);
 }
 
-/// Unpacks the archive of [`FORMAT_4`] without the data directories, which are large.
-fn unpack_archive() -> TempDir {
+/// Unpacks the archive of a sample without the data directories, which are large.
+fn unpack_archive(file: &str) -> TempDir {
     let sample = TempDir::new().unwrap();
-    unpack_only(FORMAT_4, sample.path(), &["archive", "sample-identity.txt", "expected.json"]);
+    unpack_only(file, sample.path(), &["archive", "sample-identity.txt", "expected.json"]);
     sample
 }
 
@@ -357,7 +366,7 @@ fn start_from_archive(sample: &Path, moment: &[&str]) -> Cluster {
 
 #[test]
 fn an_encrypted_archive_of_feature_level_6_opens_completely() {
-    let sample = unpack_archive();
+    let sample = unpack_archive(FORMAT_4);
 
     let listed = kv_backup(sample.path(), "list", &[]);
     for fact in ["encrypted", "06:25:29.226", "06:26:16.203", "revisions 387 to 448"] {
@@ -374,7 +383,7 @@ fn an_encrypted_archive_of_feature_level_6_opens_completely() {
 
 #[test]
 fn an_encrypted_archive_of_feature_level_6_restores_earlier_moments() {
-    let sample = unpack_archive();
+    let sample = unpack_archive(FORMAT_4);
 
     // The full backup has revision 387. The log has 60 puts, and then a deletion. According to the
     // audit log, the time lies between two of the puts.
@@ -399,9 +408,27 @@ fn an_encrypted_archive_of_feature_level_6_restores_earlier_moments() {
 }
 
 #[test]
-fn an_encrypted_archive_of_feature_level_6_is_continued() {
+fn an_encrypted_archive_of_feature_level_7_opens_completely() {
+    let sample = unpack_archive(FORMAT_5);
+
+    let verified = kv_backup(sample.path(), "verify", &["--identity=sample-identity.txt"]);
+    assert!(verified.contains("all 60 digests of the cluster match"), "{verified}");
+
+    let newest = start_from_archive(sample.path(), &[]);
+    assert_content_with_users(&newest.endpoints(), &read_expected(sample.path()), 246);
+}
+
+#[test]
+fn an_encrypted_archive_of_a_release_is_continued() {
+    let newest_first = [FORMAT_5, FORMAT_4];
+    for sample in sized(&newest_first[..1], &newest_first) {
+        assert_archive_is_continued(sample);
+    }
+}
+
+fn assert_archive_is_continued(file: &str) {
     let _ports = reserve_ports();
-    let mut cluster = unpack_cluster(FORMAT_4);
+    let mut cluster = unpack_cluster(file);
     verify_and_start(&mut cluster);
     let addresses = MEMBERS.map(|id| cluster.client_address(id));
     let mut root = log_in(&addresses, ROOT, "sample root");

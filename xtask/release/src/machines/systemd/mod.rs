@@ -78,9 +78,9 @@ fn previous_package(work: &Path) -> Result<PathBuf, Failure> {
     if !binaries.exists() {
         releases::unpack(releases::LATEST, "sources")?;
     }
-    releases::build(&copy, &["kv-server", "kv-cli", "kv-backup", "xtask"])?;
+    releases::build(&copy, &["kv-server", "kv-cli", "kv-backup", "xtask-release"])?;
 
-    let mut dist = Command::new(binaries.join("xtask"));
+    let mut dist = Command::new(binaries.join("xtask-release"));
     dist.args(["dist", "--no-etcd-tools", "--binaries"]).arg(&binaries);
     let printed = output_of(dist.arg("--output").arg(work.join("previous")))?;
 

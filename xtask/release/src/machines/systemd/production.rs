@@ -138,12 +138,13 @@ impl<'a> Cluster<'a> {
 
     fn configure(&self, number: usize, more_options: &str) -> Result<(), Failure> {
         let newer_options = match self.package {
-            Package::Current => "auto-rejoin = false\nwait-for-leader = \"forever\"",
-            // Version 0.2.0 does not have this option.
+            Package::Current => "wait-for-leader = \"forever\"",
+            // Version 0.3.0 does not have this option.
             Package::Previous => "",
         };
         let options = format!(
             r#"secure = true
+            auto-rejoin = false
             {newer_options}
             bind = "10.0.0.{number}:8080"
             metrics-bind = "10.0.0.{number}:9081"
