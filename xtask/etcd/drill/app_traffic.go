@@ -9,9 +9,12 @@ import (
 	"context"
 	cryptorand "crypto/rand"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"log"
 	"math/rand/v2"
+	"slices"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -72,20 +75,34 @@ func setUpTraffic(t *trial) {
 }
 
 func fill(t *trial, r resource) {
-	// etcd keeps thousands of log entries in memory, so they must not be large.
-	const putsPerTxn = 10
+	const (
+		// etcd keeps thousands of log entries in memory, so they must not be large.
+		putsPerTxn   = 10
+		txnsInFlight = 16
+	)
 
-	for first := 0; first < r.count; first += putsPerTxn {
+	for batch := 0; batch < r.count; batch += txnsInFlight * putsPerTxn {
 		var puts []clientv3.Op
-		for number := first; number < min(first+putsPerTxn, r.count); number++ {
+		for number := batch; number < min(batch+txnsInFlight*putsPerTxn, r.count); number++ {
 			puts = append(puts, clientv3.OpPut(r.key(number), string(r.newValue())))
 		}
 
+		txns := slices.Collect(slices.Chunk(puts, putsPerTxn))
 		t.waitFor("the initial data", func(ctx context.Context) error {
-			_, err := t.operator.Txn(ctx).Then(puts...).Commit()
-			return err
+			return commitConcurrently(ctx, t.operator, txns)
 		})
 	}
+}
+
+func commitConcurrently(ctx context.Context, client clientv3.KV, txns [][]clientv3.Op) error {
+	var pending sync.WaitGroup
+	errs := make([]error, len(txns))
+	for index, txn := range txns {
+		pending.Go(func() { _, errs[index] = client.Txn(ctx).Then(txn...).Commit() })
+	}
+
+	pending.Wait()
+	return errors.Join(errs...)
 }
 
 // updatePod reads any pod, which a rebooted member does not have in memory, and writes it back.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -78,6 +79,9 @@ func probe(url string) call {
 	}
 }
 
+// A failed health check also lists its many parts that have passed.
+var passedChecks = regexp.MustCompile(`\[\+\].*\n`)
+
 // send returns the body of a successful response. The body of any other becomes the error.
 func send(client *http.Client, request *http.Request) (io.ReadCloser, error) {
 	response, err := client.Do(request)
@@ -90,5 +94,6 @@ func send(client *http.Client, request *http.Request) (io.ReadCloser, error) {
 
 	defer response.Body.Close()
 	reason, _ := io.ReadAll(response.Body)
+	reason = passedChecks.ReplaceAll(reason, nil)
 	return nil, fmt.Errorf("%s: %s: %s", request.URL.Path, response.Status, reason)
 }

@@ -34,8 +34,8 @@ type outcome struct {
 	err     error
 }
 
-// How gRPC reports that the server has closed a connection with a request on it.
-var closedByServer = regexp.MustCompile(
+// The errors of a request whose server is stopping, or has closed the connection.
+var closedByServer = regexp.MustCompile(`etcdserver: server stopped|` +
 	`code = Unavailable desc = .*(error reading from server|transport is closing|is draining)`)
 
 // wasInFlightAt returns whether a shutdown explains a failure. The time alone is no evidence: a
