@@ -44,10 +44,9 @@ func (o outcome) wasInFlightAt(s shutdown) bool {
 	if !o.overlaps(s.period) || o.began.Sub(s.began) > noticeTime {
 		return false
 	}
-	if o.address != "" {
-		return o.address == s.address
-	}
-
 	// An API server does not name the member, but passes on the error of its connection.
+	if o.address != "" && o.address != s.address {
+		return false
+	}
 	return closedByServer.MatchString(o.err.Error())
 }

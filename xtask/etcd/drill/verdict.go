@@ -32,11 +32,15 @@ type row struct {
 // verdict returns the summary of a drill that has passed, or the reasons why it has failed.
 func verdict(results []result) (string, error) {
 	var passed, failed []string
+	inFlight := 0
 	for _, r := range results {
 		if !r.store.isJudged {
 			continue
 		}
 
+		for _, row := range r.rows {
+			inFlight += len(row.inFlight)
+		}
 		if faults := r.faults(); faults != nil {
 			failed = append(failed, fmt.Sprintf("%v: %s", r.plan, strings.Join(faults, ", ")))
 		} else {
@@ -50,8 +54,9 @@ func verdict(results []result) (string, error) {
 	case passed == nil:
 		return "nothing was judged, because etcd runs only for comparison", nil
 	default:
-		const summary = "no failed call, lost lock, failover or missed event: "
-		return summary + strings.Join(passed, ", "), nil
+		const summary = "%s: no lost lock, failover, relist or missed event, " +
+			"and no failed call except %d in flight"
+		return fmt.Sprintf(summary, strings.Join(passed, ", "), inFlight), nil
 	}
 }
 
@@ -69,7 +74,6 @@ func (r result) faults() (faults []string) {
 	return faults
 }
 
-// Pauses and relists cost time, but are no faults unless they make a call fail.
 func (r row) faults() (faults []string) {
 	forbid := func(what string, count int) {
 		if count > 0 {
@@ -80,8 +84,14 @@ func (r row) faults() (faults []string) {
 	forbid("failed calls", len(r.failed))
 	forbid("lost locks", r.lostLocks)
 	forbid("failovers", r.failovers)
+	forbid("relists", r.relists)
 	forbid("missed events", r.missed)
 	forbid("duplicate events", r.duplicates)
+
+	// A watch has no timeout of its own, so its silence fails no call.
+	if r.longestPause > callTimeout {
+		faults = append(faults, fmt.Sprintf("a pause of %.1f s", r.longestPause.Seconds()))
+	}
 
 	// An application that has done nothing cannot have noticed anything.
 	if r.calls == 0 && r.events == 0 {

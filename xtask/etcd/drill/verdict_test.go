@@ -27,7 +27,8 @@ func TestOnlyEvidenceExcusesAFailedCall(t *testing.T) {
 		outcome
 		isExcused bool
 	}{
-		"at the stopping member":   {outcome{seconds(9, 11), "m1", errTimeout}, true},
+		"at the stopping member":   {outcome{seconds(9, 11), "m1", errClosed}, true},
+		"left to time out":         {outcome{seconds(9, 11), "m1", errTimeout}, false},
 		"at another member":        {outcome{seconds(9, 11), "m2", errClosed}, false},
 		"before the signal":        {outcome{seconds(8, 9), "m1", errClosed}, false},
 		"long after the signal":    {outcome{seconds(12, 13), "m1", errClosed}, false},
@@ -88,6 +89,8 @@ func TestEachFaultFailsQuorateButNotEtcd(t *testing.T) {
 		"failovers: 1":        {calls: 1, failovers: 1},
 		"missed events: 1":    {events: 1, missed: 1},
 		"duplicate events: 1": {events: 1, duplicates: 1},
+		"relists: 1":          {events: 1, relists: 1},
+		"a pause of 60.0 s":   {events: 1, longestPause: time.Minute},
 		"no activity":         {},
 	} {
 		_, err := verdict([]result{rebootOf("quorate", faulty)})
@@ -98,14 +101,6 @@ func TestEachFaultFailsQuorateButNotEtcd(t *testing.T) {
 		if _, err := verdict([]result{rebootOf("etcd", faulty)}); err != nil {
 			t.Errorf("%s: etcd's verdict is %v", reason, err)
 		}
-	}
-}
-
-func TestPausesAndRelistsAreOnlyReported(t *testing.T) {
-	slow := row{calls: 1, relists: 1, longestPause: time.Minute}
-
-	if _, err := verdict([]result{rebootOf("quorate", slow)}); err != nil {
-		t.Error(err)
 	}
 }
 
