@@ -13,17 +13,20 @@
 //!    name counts: [`Store`](kv_store::Store) ignores later ones.
 //! 4. A leader change can lose a command, so it is repeated until the state shows it.
 //! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that, and only after a
-//!    client has asked for it or this node has bootstrapped the cluster. A member with an older
-//!    release cancels that permission, so an upgrade alone never rules out a rollback.
+//!    client has asked for it, a member's flags have changed, or this node has bootstrapped the
+//!    cluster. A member with an older release cancels that permission, so an upgrade alone never
+//!    rules out a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_proto::levels::DEFAULT_LEVEL;
-use kv_proto::{ClusterCommand, FEATURE_LEVEL, TIMELINE_LEVEL};
+use kv_proto::{ClusterCommand, FEATURE_LEVEL, SettingsChange, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 use raft_core::{ClusterConfig, NodeId, Time};
 use raft_node::ClusterVersion;
+
+use crate::request_limits::level_for;
 
 /// How long to wait for the effect of a command before it is repeated.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -39,6 +42,9 @@ pub struct ClusterCommands {
     /// The highest level that rule 5 permits. A restart forgets it, and the next request that needs
     /// the level restores it.
     permitted_level: u32,
+    /// A raised limit in a member's flags may be from before an upgrade: this node has such flags
+    /// too, or has met a release that ignores them.
+    may_flags_be_old: bool,
     /// The feature level of the cluster after the last applied entry.
     feature_level: u32,
     /// The feature level that each peer sent last.
@@ -77,6 +83,7 @@ impl ClusterCommands {
             own_level: FEATURE_LEVEL,
             wanted_level: DEFAULT_LEVEL,
             permitted_level: DEFAULT_LEVEL,
+            may_flags_be_old: false,
             feature_level: cluster.feature_level,
             levels: BTreeMap::new(),
             confirmed: BTreeSet::new(),
@@ -101,6 +108,7 @@ impl ClusterCommands {
     pub(crate) fn learn_level(&mut self, peer: NodeId, feature_level: u32) {
         self.levels.insert(peer, feature_level);
         self.permitted_level = feature_level.clamp(DEFAULT_LEVEL, self.permitted_level);
+        self.may_flags_be_old |= feature_level <= DEFAULT_LEVEL;
         self.confirmed.clear();
     }
 
@@ -118,6 +126,18 @@ impl ClusterCommands {
             self.permitted_level = level;
             self.confirmed.clear();
         }
+    }
+
+    /// Notes the settings that this node proposes at every start.
+    #[must_use]
+    pub fn announcing(mut self, own_settings: &SettingsChange) -> Self {
+        self.may_flags_be_old = level_for(own_settings) > DEFAULT_LEVEL;
+        self
+    }
+
+    /// Returns true if a raised limit can only be the operator's recent choice, whoever proposes it.
+    pub(crate) fn is_raised_limit_new(&self) -> bool {
+        !self.may_flags_be_old && self.wanted_level <= DEFAULT_LEVEL
     }
 
     /// Returns the level at which the rise stops.

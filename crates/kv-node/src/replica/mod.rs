@@ -240,6 +240,13 @@ impl KvApplication {
 
         self.require_leadership(status)?;
         if let Some(commands) = &mut self.commands {
+            // An outdated state may lack a limit that was raised long ago.
+            if !self.changes.has_applied(status.raft.term) {
+                return Err(RpcError::NoLeader);
+            }
+            if commands.is_raised_limit_new() {
+                commands.permit_level(needed, &status.raft.cluster);
+            }
             commands.want_level(needed);
         }
         self.await_level(needed, status)

@@ -142,7 +142,8 @@ fn restore_replica(
     let client_address = settings.client_address.to_string();
     let addresses = MemberAddresses::new(&settings.members, settings.node_id, client_address);
     let begin = begin_timeline(settings, store);
-    let commands = ClusterCommands::new(own, store.cluster(), begin);
+    let commands = ClusterCommands::new(own, store.cluster(), begin)
+        .announcing(&settings.announcement.settings);
     let records = Arc::clone(store.member_records());
 
     let mut application = KvApplication::new(own, addresses)

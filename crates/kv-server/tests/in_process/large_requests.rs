@@ -192,6 +192,17 @@ fn a_request_that_is_rejected_anyway_does_not_raise_the_level() {
 }
 
 #[test]
+fn adding_the_flags_in_a_rolling_restart_raises_the_level() {
+    let mut cluster = Cluster::in_process(3);
+    cluster.wait_for_features();
+
+    let follower = cluster.leader() % 3 + 1;
+    cluster.stop(follower);
+    cluster.restart_with(follower, &[RAISED_LIMITS]);
+    wait_until("the level", || level(&cluster, follower) == 7);
+}
+
+#[test]
 fn a_new_cluster_takes_the_level_that_its_flags_need() {
     let cluster = Cluster::in_process_with(1, &[RAISED_LIMITS]);
     wait_until("the level", || level(&cluster, 1) == 7);
