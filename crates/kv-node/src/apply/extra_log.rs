@@ -14,7 +14,7 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The log that is kept beyond `log-keep-entries`.
 #[derive(Debug, Default)]
 pub(super) struct ExtraLog {
-    /// False if the operator has chosen a number of entries.
+    /// False if the operator has chosen a number of entries, or the cluster has no other member.
     pub(super) is_enabled: bool,
     pub(super) bytes: Option<u64>,
 }

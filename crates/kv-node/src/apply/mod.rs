@@ -433,7 +433,9 @@ impl<H: Host> Applier<H> {
         self.notices.send(Notice::LogRetention(self.replay_limit.retention));
 
         let is_count_set = self.store().settings().get(Setting::LogKeepEntries).is_some();
-        self.extra_log.is_enabled = self.upkeep.policy.keeps_extra_log && !is_count_set;
+        let is_alone = self.membership().is_ok_and(|it| it.voters.len() + it.learners.len() == 1);
+        self.extra_log.is_enabled =
+            self.upkeep.policy.keeps_extra_log && !is_count_set && !is_alone;
         self.retain_for_absent_members();
 
         // A follower keeps the last excess until it leads, but the limits may have changed.

@@ -2,10 +2,10 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::thread;
 
 use kv_proto::Setting;
 use kv_testkit::Cluster;
+use kv_testkit::native::{RawClient, write_put};
 use kv_testkit::workload::key;
 
 fn put_mebibytes(cluster: &Cluster, count: u32) {
@@ -34,18 +34,15 @@ fn does_a_short_absence_cost_a_snapshot(mut cluster: Cluster) -> bool {
     put_mebibytes(&cluster, 16);
     cluster.wait_until_equal();
     cluster.stop(3);
-    restart_majority(&mut cluster, |_, _| {});
 
-    thread::scope(|scope| {
-        for _ in 0..40 {
-            scope.spawn(|| {
-                let mut client = cluster.client();
-                for _ in 0..300 {
-                    client.put(b"lease", b"renewed").unwrap();
-                }
-            });
-        }
-    });
+    // Pipelining takes a fraction of the syncs. A leader change rejects some of the writes.
+    let mut frames = Vec::new();
+    (1..=500).for_each(|id| write_put(&mut frames, id, b"lease", b"renewed"));
+    while cluster.applied(1).is_none_or(|(index, _)| index < 12_000) {
+        let mut client = RawClient::greeted(&cluster.client_address(cluster.leader()));
+        client.send(&frames);
+        (1..=500).for_each(|_| drop(client.receive().unwrap()));
+    }
     restart_majority(&mut cluster, |_, _| {});
 
     cluster.restart(3);
@@ -79,11 +76,15 @@ fn damage_that_a_start_has_skipped_costs_a_snapshot_and_stops_no_node() {
         let path = cluster.data_dir(node).join("00000003.log");
         File::options().write(true).open(path).unwrap().write_all_at(b"rot", 1 << 20).unwrap();
     });
+    let has_found_damage = |cluster: &Cluster| {
+        [1, 2].iter().any(|node| cluster.latest_log(*node).contains("a failing disk"))
+    };
+    assert!(!has_found_damage(&cluster), "a start reads only the end of the log");
 
     cluster.restart(3);
     cluster.wait_until_equal();
     assert!(has_installed_a_snapshot(&cluster, 3));
-    assert!([1, 2].iter().any(|node| cluster.latest_log(*node).contains("a failing disk")));
+    assert!(has_found_damage(&cluster));
     assert!(cluster.is_running(1) && cluster.is_running(2));
 }
 
