@@ -209,7 +209,22 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let hidden_ports = details.iter().filter_map(loopback_name);
     let rejoins = details.iter().filter_map(recent_rejoin);
     let backup = backup::warning(details);
-    hidden_ports.chain(rejoins).chain(backup).chain(unprotected_ports(details)).collect()
+    let starts = details.iter().filter_map(catching_up);
+
+    let of_nodes = starts.chain(hidden_ports).chain(rejoins);
+    of_nodes.chain(backup).chain(unprotected_ports(details)).collect()
+}
+
+fn catching_up(node: &Details) -> Option<Finding> {
+    let is_catching_up = node.metrics.as_ref()?.number("kv_catching_up")? > 0.0;
+    is_catching_up.then(|| {
+        Finding::new(
+            Some(node.id),
+            "it has not caught up since its start, and does not serve etcd's clients yet",
+            "restart no other node until its /readyz succeeds; if it has no leader, see \
+             --wait-for-leader",
+        )
+    })
 }
 
 /// Warns of a port that listens on loopback only because the node's host name resolves to that.

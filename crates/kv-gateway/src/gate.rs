@@ -13,19 +13,22 @@
 //! waits briefly for the gate to open. The gate never closes again.
 
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
-use log::info;
 use tokio::io::AsyncReadExt;
 use tokio::sync::SetOnce;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::http2;
+use crate::node::{Node, NodeQueries};
 use crate::socket::Socket;
 
 /// How long a request waits for the gate. Its client needs time to try another endpoint.
-const MAX_WAIT: Duration = Duration::from_millis(500);
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// How often a request asks whether the first election is over.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum number of bytes that are read to find a client's first request.
 const MAX_FIRST_BYTES: usize = 16 << 10;
@@ -37,9 +40,8 @@ pub struct Gate(Arc<State>);
 #[derive(Debug)]
 struct State {
     opened: SetOnce<()>,
-    /// The wait of a request begins no earlier than this.
+    /// Until then, a request also waits for an election.
     elected_by: Instant,
-    explanation: Once,
 }
 
 /// The reason for which a request is rejected.
@@ -48,11 +50,11 @@ struct State {
 pub(crate) struct Closed;
 
 impl Gate {
-    /// Returns a closed gate. During the first `election_time`, it rejects no request, because
-    /// the whole cluster may be starting.
+    /// Returns a closed gate. During the first `election_time`, it rejects no request while there
+    /// is no leader, because the whole cluster may be starting.
     pub fn closed(election_time: Duration) -> Self {
         let elected_by = Instant::now() + election_time;
-        Self(Arc::new(State { opened: SetOnce::new(), elected_by, explanation: Once::new() }))
+        Self(Arc::new(State { opened: SetOnce::new(), elected_by }))
     }
 
     /// Returns a gate that is open from the start.
@@ -63,35 +65,41 @@ impl Gate {
     }
 
     pub fn open(&self) {
-        let was_closed = self.0.opened.set(()).is_ok();
-        if was_closed && self.0.explanation.is_completed() {
-            info!("serving etcd's clients from now on");
-        }
+        // An error means that the gate is open already.
+        let _ = self.0.opened.set(());
     }
 
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.0.opened.initialized()
     }
 
     /// Lets a request pass, if the gate is open or opens soon.
-    pub(crate) async fn pass(&self) -> Result<(), Closed> {
+    pub(crate) async fn pass(&self, node: &NodeQueries<impl Node>) -> Result<(), Closed> {
         // The box keeps the timer out of the future of every later request.
-        if self.is_open() { Ok(()) } else { Box::pin(self.wait()).await }
+        if self.is_open() { Ok(()) } else { Box::pin(self.wait(node)).await }
     }
 
-    async fn wait(&self) -> Result<(), Closed> {
-        let deadline = Instant::now().max(self.0.elected_by) + MAX_WAIT;
-        if timeout_at(deadline, self.0.opened.wait()).await.is_ok() {
+    async fn wait(&self, node: &NodeQueries<impl Node>) -> Result<(), Closed> {
+        while self.awaits_election(node).await {
+            if self.opens_within(POLL_INTERVAL).await {
+                return Ok(());
+            }
+        }
+        if self.opens_within(MAX_WAIT).await {
             return Ok(());
         }
 
-        self.0.explanation.call_once(|| {
-            info!(
-                "not serving etcd's clients until this node has caught up, or has had no leader \
-                 for the time of --wait-for-leader"
-            );
-        });
         Err(Closed)
+    }
+
+    async fn awaits_election(&self, node: &NodeQueries<impl Node>) -> bool {
+        // A node that is too busy to respond is applying entries or a snapshot.
+        Instant::now() < self.0.elected_by
+            && timeout(MAX_WAIT, node.has_leader()).await == Ok(Ok(false))
+    }
+
+    async fn opens_within(&self, limit: Duration) -> bool {
+        timeout(limit, self.0.opened.wait()).await.is_ok()
     }
 
     /// Delays the handshake of an HTTP/2 connection until the gate opens or a request arrives.
@@ -107,9 +115,7 @@ impl Gate {
         while !http2::has_request(input) {
             tokio::select! {
                 biased;
-                passed = self.pass() => if passed.is_ok() {
-                    break;
-                },
+                _ = self.0.opened.wait() => break,
                 count = socket.read_buf(input), if input.len() < MAX_FIRST_BYTES => if count? == 0 {
                     return Err(ErrorKind::UnexpectedEof.into());
                 },

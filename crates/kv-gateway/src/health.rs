@@ -80,7 +80,7 @@ async fn problem<N: Node>(
     if report.raft.leader.is_none() {
         return Some("RAFT NO LEADER".to_owned());
     }
-    if let Err(closed) = gate.pass().await {
+    if let Err(closed) = gate.pass(node).await {
         return Some(closed.to_string());
     }
     node.confirm_read().await.err().map(range_error)
@@ -101,7 +101,7 @@ pub(crate) async fn probe<N: Node>(
     let names = check_names(probe, only, parameters)?;
     let passed = match probe {
         Probe::Live => Ok(()),
-        Probe::Ready => gate.pass().await.map_err(|closed| closed.to_string()),
+        Probe::Ready => gate.pass(node).await.map_err(|closed| closed.to_string()),
     };
     let report = node.report().await.map_err(|why| why.to_string());
 

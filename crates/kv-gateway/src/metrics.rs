@@ -85,6 +85,8 @@ impl Collector for Numbers {
         page.foreign_nodes(&self.report.foreign_nodes)?;
         page.last_rejoin(&self.report)?;
         page.capped_flags(&self.report)?;
+        let help = "Whether the node turns etcd's clients away until it has caught up";
+        page.gauge(&["kv_catching_up"], help, self.report.is_catching_up.into())?;
 
         page.log(log)?;
         page.store(store)?;

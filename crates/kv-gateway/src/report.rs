@@ -29,6 +29,8 @@ pub struct Report {
     pub foreign_nodes: Vec<(u64, String)>,
     /// When the node last rejoined with an empty data directory, in seconds since 1970.
     pub rejoined_at: Option<u64>,
+    /// The [gate](crate::Gate) is closed.
+    pub is_catching_up: bool,
     /// The names of etcd's flags whose values exceed what a node supports.
     pub capped_flags: Vec<&'static str>,
     pub log: LogReport,

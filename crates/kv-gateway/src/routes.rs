@@ -16,7 +16,7 @@ use crate::connections::Accepted;
 use crate::console;
 use crate::drain::GRACE_PERIOD;
 use crate::etcd::{self, Etcd, GrpcCall};
-use crate::gate::Gate;
+use crate::gate::{Closed, Gate};
 use crate::health::{Parameters, Probe, health, probe};
 use crate::http2::{Head, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
@@ -116,6 +116,10 @@ impl<N: Node> Routes<N> {
         &self.etcd.settings().gate
     }
 
+    pub(crate) async fn pass_gate(&self) -> Result<(), Closed> {
+        self.gate().pass(&self.etcd.node).await
+    }
+
     /// Serves an HTTP/2 request that is not a gRPC call, comes from a web page, or has found the
     /// gate closed.
     async fn serve_rare(&self, head: Head, body: StreamHandle) -> Response<Body> {
@@ -123,15 +127,17 @@ impl<N: Node> Routes<N> {
             return self.serve_http(head.into_request(Incoming::Http2(body))).await;
         }
 
-        let token = etcd::grpc_token(&head.fields);
-        let call = GrpcCall::new(head.clone(), body, self.etcd.calls().message_limit());
+        let request = head.clone().into_request(());
         let serve = |_| async move {
-            match self.gate().pass().await {
-                Ok(()) => self.sender(token).await.serve_grpc(call).await,
-                Err(closed) => etcd::grpc_unavailable(closed.to_string()),
+            if let Err(closed) = self.pass_gate().await {
+                return etcd::grpc_unavailable(closed.to_string());
             }
+
+            let token = etcd::grpc_token(&head.fields);
+            let call = GrpcCall::new(head, body, self.etcd.calls().message_limit());
+            self.sender(token).await.serve_grpc(call).await
         };
-        self.for_origin(head.into_request(()), serve).await
+        self.for_origin(request, serve).await
     }
 
     /// Serves any request but a gRPC call, in any version of HTTP.
@@ -216,7 +222,7 @@ impl<N: Node> Routes<N> {
         if head.method == Method::POST
             && let Some(method) = etcd::json_method(path)
         {
-            if let Err(closed) = self.gate().pass().await {
+            if let Err(closed) = self.pass_gate().await {
                 // Closing a socket with unread input could lose the response. The body of a stream
                 // never ends.
                 let _ = timeout(GRACE_PERIOD, body.skip_to_end()).await;

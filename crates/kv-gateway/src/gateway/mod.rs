@@ -188,7 +188,7 @@ async fn serve_connection<N: Node>(
             served.await.map_err(io::Error::other)
         }
         HttpVersion::Http2 => {
-            let gate = routes.gate().clone();
+            let gate = routes.gate();
             if !gate.is_open() {
                 let held =
                     timeout(head_timeout, gate.hold_handshake(&mut socket, &mut first_bytes));
@@ -200,11 +200,11 @@ async fn serve_connection<N: Node>(
 
             // Behind a load balancer, only a new connection takes a client to another node.
             let stop = async {
-                if gate.pass().await.is_ok() {
+                if routes.pass_gate().await.is_ok() {
                     stop.await;
                 }
             };
-            http2::serve(socket, first_bytes, routes, memory, head_timeout, stop).await
+            http2::serve(socket, first_bytes, Arc::clone(&routes), memory, head_timeout, stop).await
         }
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_gateway::{
-    ClientReport, Connections, Durations, LeaseReport, LogReport, PeerReport, RaftReport, Report,
-    RequestReport, StoreReport,
+    ClientReport, Connections, Durations, Gate, LeaseReport, LogReport, PeerReport, RaftReport,
+    Report, RequestReport, StoreReport,
 };
 use kv_node::replica::Inspection;
 use kv_node::watches::Watches;
@@ -34,6 +34,7 @@ pub(crate) struct Reporter {
     pub(crate) clients: Arc<ClientCounters>,
     pub(crate) bounds: Bounds,
     pub(crate) http: Connections,
+    pub(crate) gate: Gate,
     pub(crate) watches: Watches,
     pub(crate) ports: PortProtection,
     pub(crate) capped_flags: Vec<Setting>,
@@ -52,6 +53,7 @@ impl Reporter {
             is_membership_denied: self.meters.network.is_membership_denied(),
             foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
             rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
+            is_catching_up: !self.gate.is_open(),
             capped_flags: self.capped_flags.iter().map(|it| it.name()).collect(),
             log: LogReport {
                 size_bytes: self.log_size_bytes(),

@@ -286,6 +286,7 @@ impl<'a> Wiring<'a> {
             clients: Arc::clone(clients.counters()),
             bounds: self.bounds.clone(),
             http: self.http.clone(),
+            gate: self.gate.clone(),
             watches: watches.clone(),
             ports,
             capped_flags: self.settings.announcement.capped_flags.clone(),

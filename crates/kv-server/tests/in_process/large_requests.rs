@@ -142,6 +142,9 @@ fn upgraded_cluster(size: usize) -> Cluster {
     }
     grpc_put(&cluster, 1, 1_500_000).unwrap();
     assert_eq!(level(&cluster, cluster.leader()), 6);
+
+    // The leader may have responded in place of a follower that lacks the settings.
+    cluster.wait_until_equal();
     cluster
 }
 

@@ -24,11 +24,12 @@ const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// With these, no vote arrives, and neither a request nor a connection times out while a test runs.
-const NO_ELECTION: [&str; 4] = [
+const NO_ELECTION: [&str; 5] = [
     "--network-delay=2m",
     "--heartbeat-interval=10s",
     "--election-timeout-min=10m",
     "--election-timeout-max=20m",
+    "--wait-for-leader=0",
 ];
 
 #[test]

@@ -7,7 +7,7 @@ use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
 use kv_proto::Setting;
 use kv_testkit::grpc::{Client, Failure};
 use kv_testkit::http::{get, post};
-use kv_testkit::{Cluster, TIMEOUT, wait_for_ok, wait_until};
+use kv_testkit::{Cluster, TIMEOUT, programs, run, wait_for_ok, wait_until};
 
 use crate::storage::snapshots::{MANY, SHORT_LOG, put_many};
 
@@ -28,6 +28,12 @@ fn with_outdated_node_3(flags: &[&str]) -> Cluster {
     cluster.stop(3);
     cluster.kv().put("colour", "green").unwrap();
     cluster
+}
+
+fn restart_node_3(cluster: &mut Cluster, wait_for_leader: &str, flags: &[&str]) {
+    let mut command = cluster.command(3);
+    command.env("KV_WAIT_FOR_LEADER", wait_for_leader).args(flags);
+    cluster.restart_as(3, command);
 }
 
 fn assert_only_etcds_clients_are_turned_away(cluster: &Cluster) {
@@ -52,15 +58,18 @@ fn a_node_with_a_leader_waits_for_its_data_beyond_the_wait_for_a_leader() {
     let mut cluster = with_outdated_node_3(&SHORT_LOG);
     cluster.set(Setting::SnapshotRate, 16 << 10);
     put_many(&cluster, 0, MANY);
-    // Only a restart shows that the states are durable, so that the logs are compacted.
+    // A restart commits the state, so that the log is compacted.
     for node in [1, 2] {
         cluster.stop(node);
         cluster.restart(node);
     }
     cluster.kv().put("other", "value").unwrap();
 
-    cluster.restart_with(3, &["--wait-for-leader=3s"]);
+    // A request that waited for this node's election timeout would never get its rejection.
+    restart_node_3(&mut cluster, "3s", &["--election-timeout-max=1h"]);
     assert_only_etcds_clients_are_turned_away(&cluster);
+    let (_, findings, _) = run(programs::cli(&cluster.endpoints()).arg("doctor"));
+    assert!(findings.contains("node 3: it has not caught up since its start"), "{findings}");
     stale_colour(&cluster.client_address(3)).unwrap_err();
 
     cluster.set(Setting::SnapshotRate, 0);
@@ -79,7 +88,7 @@ fn a_node_without_a_leader_serves_stale_reads_unless_it_waits_forever() {
     cluster.stop(3);
 
     // gRPC's libraries send their settings, and use the connection once they have the server's.
-    cluster.restart_with(3, &["--wait-for-leader=forever"]);
+    restart_node_3(&mut cluster, "forever", &[]);
     let begin_handshake = || {
         let mut grpc = TcpStream::connect(&address).unwrap();
         grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
