@@ -115,7 +115,7 @@ impl Gate {
         while !http2::has_request(input) {
             tokio::select! {
                 biased;
-                _ = self.0.opened.wait() => break,
+                () = self.0.opened.wait() => break,
                 count = socket.read_buf(input), if input.len() < MAX_FIRST_BYTES => if count? == 0 {
                     return Err(ErrorKind::UnexpectedEof.into());
                 },

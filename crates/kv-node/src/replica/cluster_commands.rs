@@ -135,7 +135,7 @@ impl ClusterCommands {
         self
     }
 
-    /// Returns true if a raised limit can only be the operator's recent choice, whoever proposes it.
+    /// Returns true if a raised limit must be the operator's recent choice, whoever proposes it.
     pub(crate) fn is_raised_limit_new(&self) -> bool {
         !self.may_flags_be_old && self.wanted_level <= DEFAULT_LEVEL
     }

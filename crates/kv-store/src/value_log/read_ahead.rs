@@ -42,7 +42,7 @@ impl ReadAhead {
                 let Some(file) = file.upgrade() else { break };
                 let piece = &mut buffer[..PIECE_BYTES.min(in_memory(end - offset))];
 
-                // A bad sector may hold only garbage. Otherwise, a real read or the scrub reports it.
+                // A bad sector may hold only garbage. If not, a real read or the scrub reports it.
                 if file.read(piece, offset).is_err() {
                     break;
                 }

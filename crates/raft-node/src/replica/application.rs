@@ -67,8 +67,8 @@ pub trait Application: Debug + Send + 'static {
     }
 
     /// Returns the size up to which the log is retained even if it has more than
-    /// [`LogRetention::entries`]. The size of the state is a good choice, because a longer log costs
-    /// more to send than a snapshot. [`LogRetention::bytes`] and a full disk still limit the log.
+    /// [`LogRetention::entries`]. The size of the state is a good choice, because a longer log
+    /// costs more to send than a snapshot. [`LogRetention::bytes`] and a full disk still apply.
     fn extra_log_bytes(&self) -> Option<u64> {
         None
     }
