@@ -13,9 +13,10 @@
 //! waits briefly for the gate to open. The gate never closes again.
 
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use log::info;
 use tokio::io::AsyncReadExt;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
@@ -42,6 +43,8 @@ struct State {
     opened: SetOnce<()>,
     /// Until then, a request also waits for an election.
     elected_by: Instant,
+    /// Logs the first rejection. A quick start logs nothing.
+    first_rejection: Once,
 }
 
 /// The reason for which a request is rejected.
@@ -54,7 +57,7 @@ impl Gate {
     /// is no leader, because the whole cluster may be starting.
     pub fn closed(election_time: Duration) -> Self {
         let elected_by = Instant::now() + election_time;
-        Self(Arc::new(State { opened: SetOnce::new(), elected_by }))
+        Self(Arc::new(State { opened: SetOnce::new(), elected_by, first_rejection: Once::new() }))
     }
 
     /// Returns a gate that is open from the start.
@@ -65,8 +68,10 @@ impl Gate {
     }
 
     pub fn open(&self) {
-        // An error means that the gate is open already.
-        let _ = self.0.opened.set(());
+        let was_closed = self.0.opened.set(()).is_ok();
+        if was_closed && self.0.first_rejection.is_completed() {
+            info!("serving etcd's clients from now on");
+        }
     }
 
     pub fn is_open(&self) -> bool {
@@ -89,6 +94,9 @@ impl Gate {
             return Ok(());
         }
 
+        self.0.first_rejection.call_once(|| {
+            info!("not serving etcd's clients until this node has caught up with a leader");
+        });
         Err(Closed)
     }
 

@@ -43,6 +43,7 @@ fn assert_only_etcds_clients_are_turned_away(cluster: &Cluster) {
     assert!(failure.code == 14 && failure.message.contains("has not caught up"), "{failure}");
     let (status, json) = post(&address, "/v3/maintenance/status", "{}");
     assert!(status == 503 && json.contains("has not caught up"), "{json}");
+    cluster.wait_for_log(3, "not serving etcd's clients");
     for path in ["/readyz", "/readyz/serializable_read", "/health"] {
         assert_eq!(get(&address, path).0, 503, "{path}");
     }
