@@ -5,7 +5,7 @@
 //! then get the demo's commands, while its own clients could write to the demo.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 use super::NODES;
 
@@ -39,5 +39,17 @@ impl Ports {
 }
 
 fn addresses(listeners: &[TcpListener]) -> io::Result<Vec<String>> {
-    listeners.iter().map(|it| Ok(it.local_addr()?.to_string())).collect()
+    listeners.iter().map(reserve).collect()
+}
+
+/// Returns the address of a listener, and keeps its port free until a node binds it.
+fn reserve(listener: &TcpListener) -> io::Result<String> {
+    let address = listener.local_addr()?;
+
+    // The side that closes first stays in TIME_WAIT for a minute. Meanwhile Linux gives the port to
+    // no process that asks for any port, but a node can bind it by its number.
+    let _client = TcpStream::connect(address)?;
+    drop(listener.accept()?);
+
+    Ok(address.to_string())
 }
