@@ -262,7 +262,7 @@ fn an_empty_key_and_a_large_value_are_refused_in_a_sentence() {
         2,
         "",
         "kv-cli: a value of 1048577 bytes is above the limit of 1048576: split it across several \
-         keys\n",
+         keys, or raise max-request-bytes\n",
     );
 }
 

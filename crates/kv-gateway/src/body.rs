@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use hyper::StatusCode;
 use hyper::body::{Bytes, Frame, SizeHint};
 use tokio::sync::mpsc::Receiver;
 
@@ -24,11 +25,26 @@ pub(crate) enum Streamed {
     Frame(Frame<Bytes>),
     /// Complete messages. Their parts are queued together, so no trailers can come between them.
     Parts(Vec<Bytes>),
+    /// The last line of a JSON stream, and the status of a response that has no other line.
+    Error(StatusCode, Bytes),
 }
 
 impl Body {
     /// A response that consists of its head.
     pub(crate) const EMPTY: Self = Self::Whole(Bytes::new());
+
+    /// Waits for the beginning of a JSON stream, which decides the status of its response.
+    pub(crate) async fn begin(self) -> (StatusCode, Self) {
+        let Self::Stream(mut rest) = self else { return (StatusCode::OK, self) };
+
+        let first = match rest.recv().await.map(|first| *first) {
+            Some(Streamed::Error(status, line)) => return (status, Self::Whole(line)),
+            Some(Streamed::Frame(frame)) => vec![frame.into_data().unwrap_or_default()],
+            Some(Streamed::Parts(parts)) => parts,
+            None => return (StatusCode::OK, Self::EMPTY),
+        };
+        (StatusCode::OK, Self::Parts(first.into_iter(), rest))
+    }
 }
 
 impl hyper::body::Body for Body {
@@ -52,6 +68,7 @@ impl hyper::body::Body for Body {
                 *self = Self::Stream(frames);
                 match std::task::ready!(next) {
                     Some(Streamed::Frame(frame)) => Some(frame),
+                    Some(Streamed::Error(_, line)) => Some(Frame::data(line)),
                     Some(Streamed::Parts(_)) | None => None,
                 }
             }

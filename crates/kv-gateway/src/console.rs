@@ -1,16 +1,21 @@
 //! The HTTP side of the web console. The node has its files, and executes its calls.
 
-use http_body_util::{BodyExt, Limited};
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use serde_json::json;
 
 use crate::body::Body;
-use crate::calls::Calls;
+use crate::etcd::Etcd;
 use crate::incoming::Incoming;
 use crate::node::{Node, Responder};
+use crate::upload::{self, Held, UploadError};
 
 /// The beginning of the path of a call. Its name follows.
 const CALLS: &str = "/console/api/";
+
+/// The maximum number of JSON values in a call, and the memory that each takes when it is parsed.
+const MAX_VALUES: usize = 1 << 17;
+const VALUE_BYTES: usize = 256;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
@@ -48,7 +53,8 @@ pub(crate) fn forbidden(why: String) -> Response<Body> {
 }
 
 /// Responds with a file, or with the result of a call.
-pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn serve<N: Node>(etcd: &Etcd<N>, request: Request<Incoming>) -> Response<Body> {
+    let calls = etcd.calls();
     let (head, body) = request.into_parts();
     let Some(name) = head.uri.path().strip_prefix(CALLS) else {
         body.discard().await;
@@ -72,14 +78,12 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
         return response(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "a call must be JSON\n");
     }
 
-    let max_bytes = calls.message_limit().json_bytes();
-    let Ok(body) = Limited::new(body, max_bytes).collect().await else {
-        let why = "the request is incomplete, or larger than max-request-bytes allows\n";
-        return response(StatusCode::PAYLOAD_TOO_LARGE, TEXT, why);
+    let (body, _held) = match read_call(etcd, body).await {
+        Ok(call) => call,
+        Err((status, why)) => return response(status, JSON, json!({ "error": why }).to_string()),
     };
 
     let name = name.to_owned();
-    let body = body.to_bytes().into();
     match Responder::ask(|responder| calls.node().console_call(calls.caller, name, body, responder))
         .await
     {
@@ -89,6 +93,55 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
         }
         None => response(StatusCode::TOO_MANY_REQUESTS, TEXT, "the console is busy: try again\n"),
     }
+}
+
+/// Reads the JSON of a call, and reserves the memory for parsing it.
+async fn read_call<N: Node>(
+    etcd: &Etcd<N>,
+    body: Incoming,
+) -> Result<(Vec<u8>, Held), (StatusCode, String)> {
+    let rejection = |error: UploadError| match error {
+        UploadError::Busy => (StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+        _ => (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+    };
+
+    let upload = upload::read(etcd.calls(), body).await;
+    if upload::needs_login_first(&upload)
+        && let Err(error) = etcd.require_login().await
+    {
+        let status = if error.is_denial() {
+            StatusCode::UNAUTHORIZED
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        return Err((status, error.to_string()));
+    }
+    let (json, mut held) = upload.map_err(rejection)?;
+
+    let values = count_values(&json);
+    if values > MAX_VALUES {
+        let why = format!("the request exceeds the limit of {MAX_VALUES} JSON values");
+        return Err((StatusCode::PAYLOAD_TOO_LARGE, why));
+    }
+    held.grow(values * VALUE_BYTES).map_err(rejection)?;
+    Ok((json, held))
+}
+
+/// Returns an upper bound for the values inside a JSON text, without parsing it. Each such value
+/// follows a comma or the start of its container.
+pub(crate) fn count_values(json: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' if is_in_string => _ = bytes.next(),
+            b',' | b'[' | b'{' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
 }
 
 fn wrong_method(allowed: &'static str) -> Response<Body> {

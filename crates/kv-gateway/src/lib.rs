@@ -21,9 +21,9 @@
 //! [`Gate`] keeps etcd's clients away.
 //!
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
-//! and must arrive within [`Settings::head_timeout`]. Bodies are read only for etcd's API, up to 2
-//! MiB per message. At most [`MAX_PENDING_QUERIES`] queries about the node are pending at a time,
-//! and `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
+//! and must arrive within [`Settings::head_timeout`]. Bodies are charged to the node's budget for
+//! requests. At most [`MAX_PENDING_QUERIES`] queries about the node are pending at a time, and
+//! `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
 //!
 //! This crate is internal: its API may change in any release.
 
@@ -52,6 +52,7 @@ mod report;
 mod routes;
 mod settings;
 mod socket;
+mod upload;
 mod waiting;
 mod watches;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_node::admission::Action;
 use kv_node::known_timeline::BootstrapKind;
 use kv_node::memory::ResponseMemory;
+use kv_node::request_memory::RequestMemory;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{
     Bytes, Caller, ClusterSettings, Consistency, LeaseId, Principal, RpcError, RpcRequest, Setting,
@@ -118,6 +119,11 @@ pub trait Node: Send + Sync + 'static {
     /// [pinned](kv_proto::Query::is_pinned) reads on this node.
     fn pin(&self) -> Pin {
         Arc::new(())
+    }
+
+    /// Returns the budget for the requests of all protocols.
+    fn request_memory(&self) -> RequestMemory {
+        RequestMemory::default()
     }
 
     /// Returns the memory that large reads on this node wait for.

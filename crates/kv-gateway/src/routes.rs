@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
+use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
 use serde_json::json;
@@ -40,6 +41,11 @@ pub(crate) struct Routes<N: Node> {
 
 impl<N: Node> Service for Routes<N> {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
+        let token = etcd::grpc_token(&head.fields);
+        let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
+        let login = login_of(sender.as_deref());
+        stream.charge_to(self.etcd.calls().request_memory().reserve(login));
+
         if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() || !self.gate().is_open() {
             let routes = Arc::clone(self);
             let body = stream.clone();
@@ -47,10 +53,10 @@ impl<N: Node> Service for Routes<N> {
         }
 
         // The most frequent calls need no task, if the node knows their sender already.
-        let token = etcd::grpc_token(&head.fields);
         let call = GrpcCall::new(head, stream.clone(), self.etcd.calls().message_limit());
-        let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
-        if sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some() {
+        if login == Login::Valid
+            && sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some()
+        {
             return;
         }
 
@@ -58,7 +64,7 @@ impl<N: Node> Service for Routes<N> {
         stream.respond_later(async move {
             let sender = match sender {
                 Some(known) => known,
-                None => Box::pin(routes.sender(token)).await,
+                None => Box::pin(routes.sender_of_call(token, &call)).await,
             };
             sender.serve_grpc(call).await
         });
@@ -112,6 +118,10 @@ impl<N: Node> Routes<N> {
         &self.etcd
     }
 
+    pub(crate) fn login_without_token(&self) -> Login {
+        login_of(self.etcd.for_known_sender(None, self.certified.as_deref()).as_deref())
+    }
+
     pub(crate) fn gate(&self) -> &Gate {
         &self.etcd.settings().gate
     }
@@ -135,7 +145,7 @@ impl<N: Node> Routes<N> {
 
             let token = etcd::grpc_token(&head.fields);
             let call = GrpcCall::new(head, body, self.etcd.calls().message_limit());
-            self.sender(token).await.serve_grpc(call).await
+            self.sender_of_call(token, &call).await.serve_grpc(call).await
         };
         self.for_origin(request, serve).await
     }
@@ -202,6 +212,14 @@ impl<N: Node> Routes<N> {
         self.etcd.for_sender(token.as_ref(), self.certified.as_deref()).await
     }
 
+    /// As [`sender`](Self::sender). The call was charged as one without a login so far.
+    async fn sender_of_call(&self, token: Option<HeaderValue>, call: &GrpcCall) -> Arc<Etcd<N>> {
+        let sender = self.sender(token).await;
+        let calls = sender.calls();
+        call.stream().charge_to(calls.request_memory().reserve(calls.login()));
+        sender
+    }
+
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
         if console::serves(request.uri().path()) {
             // A balancer may check `/` without a host. A browser always sends one.
@@ -213,7 +231,7 @@ impl<N: Node> Routes<N> {
             }
 
             let etcd = self.sender(etcd::token(request.headers())).await;
-            return Box::pin(console::serve(etcd.calls(), request)).await;
+            return Box::pin(console::serve(&etcd, request)).await;
         }
 
         let (head, body) = request.into_parts();
@@ -294,6 +312,10 @@ impl<N: Node> Routes<N> {
             None => not_found(),
         }
     }
+}
+
+fn login_of<N: Node>(known_sender: Option<&Etcd<N>>) -> Login {
+    known_sender.map_or(Login::Missing, |sender| sender.calls().login())
 }
 
 fn method_not_allowed(allowed: &'static str) -> Response<Body> {

@@ -24,6 +24,7 @@
 //! * [`activity`] samples requests, responses, changes and watch events, for `top`.
 //! * [`repair`] runs a node whose state is damaged, until it has another.
 //! * [`snapshots`] offers and verifies snapshots, and [`peers`] tracks whom to connect to.
+//! * [`request_memory`] is the budget that all protocols charge their requests to.
 //! * [`reply`] has the responses and their sizes.
 //! * [`replica`] is the store's part of the event loop: which requests a node rejects, and what a
 //!   leader proposes by itself.
@@ -50,6 +51,7 @@ pub mod repair;
 pub mod replica;
 pub mod reply;
 pub mod request_limits;
+pub mod request_memory;
 pub mod settings;
 pub mod shared;
 pub mod snapshots;

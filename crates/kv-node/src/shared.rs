@@ -13,6 +13,7 @@ use crate::clock::SharedClock;
 use crate::known_timeline::KnownTimeline;
 use crate::maintenance::RunningMembers;
 use crate::memory::ResponseMemory;
+use crate::request_memory::RequestMemory;
 use crate::settings::SettingsInForce;
 
 /// Clones share everything. The apply thread updates the users and the timeline before it sends a
@@ -22,6 +23,7 @@ pub struct SharedState {
     pub clock: SharedClock,
     pub settings: SettingsInForce,
     pub memory: ResponseMemory,
+    pub request_memory: RequestMemory,
     pub timeline: KnownTimeline,
     pub auth: SharedAuth,
     /// While this is false, `auth` may be from any time in the past.
@@ -38,6 +40,7 @@ impl SharedState {
         Self {
             activity: Activity::new(clock.now(), auth.clone()),
             audit: AuditLog::new(Arc::clone(&clock)),
+            request_memory: RequestMemory::new(settings.clone(), None),
             clock,
             settings,
             memory,

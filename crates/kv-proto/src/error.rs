@@ -348,8 +348,8 @@ impl Part {
     fn remedy(self) -> &'static str {
         match self {
             Self::Key | Self::RangeEnd => "use a shorter one",
-            Self::Value => "split it across several keys",
-            Self::Request => "split it into smaller requests",
+            Self::Value => "split it across several keys, or raise max-request-bytes",
+            Self::Request => "split it into smaller requests, or raise max-request-bytes",
             Self::PreviousPairs => "delete a smaller range, or do not request the previous values",
         }
     }

@@ -67,7 +67,8 @@ fn the_largest_key_and_value_pass_and_one_byte_more_does_not() {
     let value_error = check(b"k", &value).expect_err("the value is too large");
     assert_eq!(
         value_error.to_string(),
-        "a value of 1048577 bytes is above the limit of 1048576: split it across several keys"
+        "a value of 1048577 bytes is above the limit of 1048576: split it across several keys, or \
+         raise max-request-bytes"
     );
 }
 

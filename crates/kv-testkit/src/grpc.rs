@@ -166,6 +166,8 @@ pub struct Stream<'c> {
 enum Responses {
     Awaited(ResponseFuture),
     Begun(RecvStream),
+    /// The call has ended with these headers, and without a message.
+    Ended(HeaderMap),
 }
 
 impl Stream<'_> {
@@ -189,6 +191,12 @@ impl Stream<'_> {
         message.map(|message| A::decode(message).map_err(broken)).transpose()
     }
 
+    /// Returns the hint of a unary call that has failed, or an empty text.
+    pub fn hint(&self) -> &str {
+        let Responses::Ended(headers) = &self.responses else { return "" };
+        headers.get("hint").map_or("", |hint| hint.to_str().unwrap())
+    }
+
     /// As [`receive`](Self::receive), but returns `None` if nothing is received within `time`.
     pub fn receive_within<A: Message + Default>(
         &mut self,
@@ -208,7 +216,9 @@ async fn next(responses: &mut Responses, buffer: &mut BytesMut) -> Result<Option
     if let Responses::Awaited(response) = responses {
         let (head, body) = response.await.map(Response::into_parts).map_err(broken)?;
         if head.headers.contains_key("grpc-status") {
-            return status(&head.headers);
+            let status = status(&head.headers);
+            *responses = Responses::Ended(head.headers);
+            return status;
         }
         *responses = Responses::Begun(body);
     }

@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_node::admission::Action;
+use kv_node::request_memory::{Login, RequestMemory};
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
@@ -63,6 +65,8 @@ const MAX_READ_WAIT: Duration = Duration::from_mins(10);
 /// Executes operations on behalf of one caller.
 pub(crate) struct Calls<N: Node> {
     pub(crate) caller: Caller,
+    /// The response will be converted into JSON, which takes another copy of it.
+    pub(crate) is_json: bool,
     shared: Arc<PerThread<N>>,
     first: first_attempt::Slot,
 }
@@ -71,6 +75,7 @@ pub(crate) struct Calls<N: Node> {
 struct PerThread<N: Node> {
     dispatcher: Dispatcher<N>,
     leader: Leader,
+    request_memory: RequestMemory,
     timeout: Duration,
     started_at: Instant,
     state: Mutex<ClientState>,
@@ -183,6 +188,7 @@ impl<N: Node> Calls<N> {
 
     fn with_parts(dispatcher: Dispatcher<N>, timeout: Duration, revisions: Arc<Revisions>) -> Self {
         let shared = PerThread {
+            request_memory: dispatcher.node.request_memory(),
             dispatcher,
             leader: Leader::default(),
             timeout,
@@ -197,11 +203,11 @@ impl<N: Node> Calls<N> {
             known_leader: AsyncMutex::new(Recent(None)),
             revisions,
         };
-        Self { caller: Caller::Local, shared: Arc::new(shared), first: None }
+        Self { caller: Caller::Local, is_json: false, shared: Arc::new(shared), first: None }
     }
 
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
-        Self { caller, shared: Arc::clone(&self.shared), first: None }
+        Self { caller, is_json: self.is_json, shared: Arc::clone(&self.shared), first: None }
     }
 
     /// Returns the calls for steps that the caller has not asked for, and needs no right to.
@@ -396,6 +402,15 @@ impl<N: Node> Calls<N> {
 
         // Clients of etcd know this error as "may have been applied".
         Some(Err(RpcError::LeadershipLost))
+    }
+
+    pub(crate) fn request_memory(&self) -> &RequestMemory {
+        &self.shared.request_memory
+    }
+
+    /// Returns whether the caller has a login, according to what this node has applied so far.
+    pub(crate) fn login(&self) -> Login {
+        Login::of(&self.node().admit_action(self.caller, Action::Observe))
     }
 
     pub(crate) fn message_limit(&self) -> MessageLimit {

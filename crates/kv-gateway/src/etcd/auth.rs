@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use kv_node::admission::Action;
+use kv_node::request_memory::Login;
 use kv_proto::auth::{
     self, AuthCall, AuthCommand as Change, AuthError, AuthReply, CertifiedUser, Credentials, Right,
     Secret,
@@ -146,6 +147,23 @@ impl<N: Node> Etcd<N> {
         }
 
         let name = if action == Action::Observe { "status" } else { "administration" };
+        self.admit_or_audit(action, name).await
+    }
+
+    /// Rejects a caller without a login, before a large request is decoded.
+    pub(crate) async fn require_login(&self) -> std::result::Result<(), RpcError> {
+        match self.calls.login() {
+            Login::Valid => Ok(()),
+            Login::Missing => Box::pin(self.admit_or_audit(Action::Observe, "request")).await,
+        }
+    }
+
+    /// As [`admit`](Self::admit), but catches up before a denial, and records the denial.
+    async fn admit_or_audit(
+        &self,
+        action: Action,
+        name: &'static str,
+    ) -> std::result::Result<(), RpcError> {
         tokio::select! {
             biased;
             result = self.calls.unless_denied((name, None), || self.admit(action)) => result,

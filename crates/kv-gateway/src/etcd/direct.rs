@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::grpc::{self, Call, CallLimits};
 use super::kv::{put, query, range_response};
-use super::messages::{PutRequest, RangeRequest, RangeResponse, TxnRequest};
+use super::messages::{PutRequest, RangeRequest, RangeResponse, RequestOpRequest, TxnRequest};
 use super::meters::Metered;
 use super::paths::{GET, PUT, TXN};
 use super::server::Etcd;
@@ -31,6 +31,9 @@ use crate::node::Node;
 
 /// A shorter deadline needs a timer. A longer one is left to the node and to the client.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A longer transaction needs a task, which charges the memory of its steps.
+const MAX_STEPS: usize = 32;
 
 /// A call whose first attempt is in flight.
 struct Pending<N: Node> {
@@ -59,7 +62,7 @@ impl<N: Node> Etcd<N> {
             let request_bytes = message.len();
             let callback = || {
                 let etcd = Arc::clone(self);
-                let stream = call.messages.stream().clone();
+                let stream = call.stream().clone();
                 let metered = self.meters().start(path);
                 Pending { etcd, stream, path, timeout, request_bytes, metered }
             };
@@ -82,7 +85,7 @@ impl<N: Node> Etcd<N> {
                     self.calls.begin_write((&write, request_bytes), timeout, callback)
                 }
                 _ => {
-                    let request = TxnRequest::decode(message).ok()?;
+                    let request = TxnRequest::decode(message).ok().filter(is_short)?;
                     let write = self.txn_write(&request).ok()?;
                     // A transaction that returns ranges needs a task, which pins its revision.
                     if returns_ranges(&write) {
@@ -140,6 +143,12 @@ impl<N: Node> Pending<N> {
         let etcd = Arc::new(Etcd { calls, ..etcd.for_caller(etcd.calls.caller) });
         stream.respond_later(async move { etcd.serve_metered(call, metered).await });
     }
+}
+
+fn is_short(TxnRequest { compare, success, failure }: &TxnRequest) -> bool {
+    let mut operations = success.iter().chain(failure);
+    compare.len() + success.len() + failure.len() <= MAX_STEPS
+        && !operations.any(|it| matches!(it.request, Some(RequestOpRequest::RequestTxn(_))))
 }
 
 fn is_small(reply: &RangeReply) -> bool {

@@ -9,40 +9,64 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use hyper::body::Bytes;
-use kv_proto::transaction::MAX_DEPTH;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
 use serde_json::value::RawValue;
 
+use super::elements::{MAX_NESTING, max_elements, too_deep};
 use super::grpc::too_large;
 use super::schema::{Field, Kind, Method, SCHEMA};
 use super::status::{Code, Result, Status, TOO_MANY_OPERATIONS};
 use crate::message_limit::MessageLimit;
 
-/// How deep messages may nest: each transaction with its operation, and the innermost request.
-const MAX_NESTING: usize = 2 * MAX_DEPTH + 1;
-
 /// How many characters of an invalid value an error shows.
 const SHOWN_CHARS: usize = 80;
 
+/// The messages of a request, in one buffer: a body can have millions of empty ones.
+#[derive(Debug)]
+pub(super) struct Converted {
+    messages: Bytes,
+    lengths: std::vec::IntoIter<u32>,
+}
+
+impl Iterator for Converted {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let Some(length) = self.lengths.next() else {
+            // A watch outlives its requests.
+            self.lengths = std::vec::IntoIter::default();
+            return None;
+        };
+        Some(self.messages.split_to(length as usize))
+    }
+}
+
 /// Converts the body of a request into messages: one, unless the method takes many.
-pub(super) fn parse(method: &Method, body: &[u8], limit: MessageLimit) -> Result<Vec<Bytes>> {
+pub(super) fn parse(method: &Method, body: &[u8], limit: MessageLimit) -> Result<Converted> {
     // An empty body is a request with all fields at their defaults.
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let name = &method.request.name;
-    if !method.request.is_stream {
-        return Ok(vec![first_message(name, body, limit)?]);
-    }
+    let length = |message: &[u8]| u32::try_from(message.len()).map_err(invalid);
 
-    let objects = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
-    objects
-        .map(|json| first_message(name, json.map_err(invalid)?.get().as_bytes(), limit))
-        .collect()
+    let mut messages = Vec::new();
+    let mut lengths = Vec::new();
+    if method.request.is_stream {
+        for json in serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>() {
+            let message = first_message(name, json.map_err(invalid)?.get().as_bytes(), limit)?;
+            lengths.push(length(&message)?);
+            messages.extend_from_slice(&message);
+        }
+    } else {
+        messages = first_message(name, body, limit)?;
+        lengths.push(length(&messages)?);
+    }
+    Ok(Converted { messages: messages.into(), lengths: lengths.into_iter() })
 }
 
-fn first_message(name: &str, json: &[u8], limit: MessageLimit) -> Result<Bytes> {
+fn first_message(name: &str, json: &[u8], limit: MessageLimit) -> Result<Vec<u8>> {
     let mut parser = serde_json::Deserializer::from_slice(json);
     // The parser's limit allows only 42 nested transactions. `Object` has its own limit, and
     // unknown fields are skipped without recursion.
@@ -52,13 +76,13 @@ fn first_message(name: &str, json: &[u8], limit: MessageLimit) -> Result<Bytes> 
     if message.len() > limit.protobuf_bytes() {
         return Err(too_large(message.len(), limit.protobuf_bytes()));
     }
-    Ok(message.into())
+    Ok(message)
 }
 
 fn invalid(why: impl fmt::Display) -> Status {
     match why.to_string() {
         // Clients compare this text, so it must come without a position.
-        why if why.starts_with(&*TOO_MANY_OPERATIONS.message) => TOO_MANY_OPERATIONS,
+        why if why.starts_with(&*TOO_MANY_OPERATIONS.message) => too_deep(),
         why => Status::with_text(Code::InvalidArgument, why),
     }
 }
@@ -137,7 +161,7 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
         let written = if text == "null" {
             Some(())
         } else if self.field.is_repeated && text.starts_with('[') {
-            let elements: Vec<&RawValue> = serde_json::from_str(text).map_err(de::Error::custom)?;
+            let elements = elements_of(text).map_err(de::Error::custom)?;
             elements
                 .iter()
                 .try_for_each(|element| write_scalar(self.field, element.get(), self.out))
@@ -182,6 +206,18 @@ impl<'de> Visitor<'de> for Value<'_> {
         write_bytes(self.field.number, &message, self.out);
         Ok(())
     }
+}
+
+/// Splits an array, unless it is too long.
+fn elements_of(array: &str) -> serde_json::Result<Vec<&RawValue>> {
+    // These elements have no size, so counting them takes no memory.
+    let count = serde_json::from_str::<Vec<IgnoredAny>>(array)?.len();
+    let max = max_elements();
+    if count > max {
+        let why = format_args!("the request exceeds the limit of {max} elements");
+        return Err(de::Error::custom(why));
+    }
+    serde_json::from_str(array)
 }
 
 /// Returns whether `name` is the name of a field. `range_end` may also be called `rangeEnd`.
@@ -295,7 +331,7 @@ mod tests {
     use crate::seeded;
 
     fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
-        super::parse(method, body, MessageLimit::DEFAULT)
+        super::parse(method, body, MessageLimit::DEFAULT).map(Iterator::collect)
     }
 
     fn parsed<M: Message + Default>(path: &str, body: &str) -> Result<M> {
@@ -386,7 +422,7 @@ mod tests {
     fn endless_nesting_does_not_exhaust_the_stack() {
         let txn = method("/v3/kv/txn").unwrap();
         let nested = r#"{"success":[{"request_txn":"#.repeat(50_000);
-        assert_eq!(parse(txn, nested.as_bytes()), Err(TOO_MANY_OPERATIONS));
+        assert_eq!(parse(txn, nested.as_bytes()), Err(too_deep()));
         for start in ["", r#"{"unknown":"#, r#"{"success":"#, r#"{"compare":[{"key":"#] {
             assert!(parse(txn, [start, &"[".repeat(100_000)].concat().as_bytes()).is_err());
         }

@@ -4,7 +4,7 @@
 //! never compressed, which every client accepts.
 
 use std::fmt::Write;
-use std::io::Read;
+use std::io::{self, Read};
 use std::time::Duration;
 
 use flate2::bufread::GzDecoder;
@@ -20,14 +20,18 @@ use super::status::{Code, Result, Status};
 use crate::body::Body;
 use crate::http2::{Exceeded, Fields, Head, StreamHandle};
 use crate::message_limit::MessageLimit;
+use crate::upload::UploadError;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+const HINT: HeaderName = HeaderName::from_static("hint");
 const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
 /// The bytes before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
+
+const SPLIT: &str = "split the request, or raise max-request-bytes";
 
 const CANCELLED: Status = Status::new(Code::Cancelled, "context canceled");
 
@@ -61,6 +65,10 @@ impl Call {
             limits: timeout.map(|timeout| CallLimits { timeout, needs_leader }),
             messages: Messages::new(body, &fields, limit),
         }
+    }
+
+    pub(crate) fn stream(&self) -> &StreamHandle {
+        &self.messages.body
     }
 
     /// Restores a call whose message was only [peeked at](Messages::peek_only).
@@ -129,10 +137,12 @@ pub(crate) fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
 }
 
 pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M> {
-    M::decode(message).map_err(|why| {
-        let text = format!("grpc: failed to unmarshal the received message: {why}");
-        Status::with_text(Code::Internal, text)
-    })
+    M::decode(message).map_err(malformed)
+}
+
+pub(super) fn malformed(why: impl std::fmt::Display) -> Status {
+    let text = format!("grpc: failed to unmarshal the received message: {why}");
+    Status::with_text(Code::Internal, text)
 }
 
 /// Builds the HTTP response to a unary call.
@@ -189,10 +199,13 @@ pub(crate) fn trailers(result: Result<()>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);
     match result {
         Ok(()) => _ = trailers.insert(GRPC_STATUS, HeaderValue::from_static("0")),
-        Err(Status { code, message }) => {
+        Err(Status { code, message, hint }) => {
             trailers.insert(GRPC_STATUS, HeaderValue::from(code as u16));
             if let Ok(message) = HeaderValue::from_str(&escaped(&message)) {
                 trailers.insert(GRPC_MESSAGE, message);
+            }
+            if let Some(Ok(hint)) = hint.map(|hint| HeaderValue::from_str(&escaped(&hint))) {
+                trailers.insert(HINT, hint);
             }
         }
     }
@@ -253,10 +266,6 @@ impl Messages {
         }
     }
 
-    pub(super) fn stream(&self) -> &StreamHandle {
-        &self.body
-    }
-
     /// Passes the message to `look`, if the request is complete and has exactly one uncompressed
     /// message. The message can still be read afterwards.
     pub(super) fn peek_only<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
@@ -288,10 +297,10 @@ impl Messages {
                 return Ok(Some(message));
             }
 
+            self.buffered.free_taken();
             match self.body.data().await {
                 Some(Ok(data)) => self.buffered.push(data),
-                // The client has closed the connection, so this response is never read.
-                Some(Err(_)) => return Err(CANCELLED),
+                Some(Err(error)) => return Err(read_failure(error)),
                 None if self.buffered.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
             }
@@ -303,11 +312,14 @@ impl Messages {
         let message = decompress(flag, self.encoding, compressed, self.limit.protobuf_bytes())?;
         // The expanded size counts against the memory limit. Otherwise, a few bytes on the wire
         // would hold a thousand times as much memory unnoticed.
-        if !self.body.hold(message.len()) {
-            return Err(CANCELLED);
-        }
-        self.held_bytes += message.len();
+        self.hold(message.len())?;
         Ok(message)
+    }
+
+    /// Charges more memory for the latest message.
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<()> {
+        self.held_bytes += bytes;
+        Ok(self.body.hold(bytes).map_err(UploadError::from)?)
     }
 
     /// Returns the only message. Like etcd, it does not wait for the client to end its stream.
@@ -317,9 +329,17 @@ impl Messages {
         while self.has_content_length
             && let Some(data) = self.body.data().await
         {
-            data.map_err(|_| CANCELLED)?;
+            self.body.release(data.map_err(read_failure)?.len());
         }
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
+    }
+}
+
+fn read_failure(error: io::Error) -> Status {
+    match UploadError::from(error) {
+        // The client has closed the connection, so this response is never read.
+        UploadError::Broken(_) => CANCELLED,
+        error => error.into(),
     }
 }
 
@@ -348,7 +368,7 @@ fn decompress(
     if message.len() > max_bytes {
         let text =
             format!("grpc: received message after decompression larger than max {max_bytes}");
-        return Err(Status::with_text(Code::ResourceExhausted, text));
+        return Err(Status::with_text(Code::ResourceExhausted, text).with_hint(&SPLIT));
     }
     if !compressed.is_empty() {
         return Err(failed(&"there are bytes after its end"));
@@ -361,7 +381,7 @@ fn decompress(
 /// Returns the error for a message above the limit, in the words of Go's gRPC.
 pub(super) fn too_large(length: usize, max_bytes: usize) -> Status {
     let text = format!("grpc: received message larger than max ({length} vs. {max_bytes})");
-    Status::with_text(Code::ResourceExhausted, text)
+    Status::with_text(Code::ResourceExhausted, text).with_hint(&SPLIT)
 }
 
 /// Bytes that have arrived. Most messages arrive whole, and are not copied then.
@@ -371,6 +391,8 @@ pub(crate) struct Buffered {
     first: Bytes,
     /// All pieces, otherwise.
     joined: BytesMut,
+    /// These buffers still share their memory with a message that was taken.
+    has_taken: bool,
 }
 
 impl Buffered {
@@ -385,6 +407,14 @@ impl Buffered {
         }
         self.joined.extend_from_slice(&std::mem::take(&mut self.first));
         self.joined.extend_from_slice(&data);
+    }
+
+    /// Frees the memory of earlier messages, which the budget no longer counts.
+    pub(crate) fn free_taken(&mut self) {
+        if self.has_taken {
+            let rest = [&self.first[..], &self.joined[..]].concat();
+            *self = Self { first: rest.into(), ..Self::default() };
+        }
     }
 
     /// Takes the next message with its compression flag, if all of it is there.
@@ -407,6 +437,7 @@ impl Buffered {
             self.joined.split_to(PREFIX_BYTES + length).freeze()
         };
         message.advance(PREFIX_BYTES);
+        self.has_taken = true;
         Ok(Some((flag, message)))
     }
 }
@@ -435,6 +466,7 @@ mod tests {
         let mut buffered = Buffered::default();
         let mut found = Vec::new();
         let mut take_all = |piece| {
+            buffered.free_taken();
             buffered.push(Bytes::copy_from_slice(piece));
             while let Some((flag, it)) = buffered.take(MAX_MESSAGE_BYTES)? {
                 found.push(if flag == 0 {

@@ -8,16 +8,15 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
 
+use super::elements;
 use super::format::Format;
-use super::from_json::parse;
+use super::from_json::{Converted, parse};
 use super::grpc::{self, CallLimits, PREFIX_BYTES};
-use super::paths::is_stream;
+use super::paths::{LOGIN, is_stream};
 use super::schema::{Method, SCHEMA};
 use super::server::Etcd;
 use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, Status};
@@ -27,6 +26,7 @@ use super::unary::Unary;
 use crate::body::Body;
 use crate::incoming::Incoming;
 use crate::node::Node;
+use crate::upload::{self, Held};
 
 /// The paths below `/v3/`, each with its gRPC service and method.
 const PATHS: &[(&str, &str)] = &[
@@ -101,30 +101,25 @@ impl<N: Node> Etcd<N> {
             let path = method.path.as_str();
             let metered = self.meters().start(path);
 
-            let admitted = async {
-                let limit = self.calls.message_limit();
-                let body = read_body(body, limit.json_bytes()).await?;
-                let limits = limits(headers)?;
-                let messages = parse(method, &body, limit)?.into_iter();
-                if limits.needs_leader && !self.calls.has_leader().await {
-                    return Err(NO_LEADER);
-                }
-                Ok((limits, messages))
-            };
-            let (limits, mut messages) = match admitted.await {
-                Ok(admitted) => admitted,
-                Err(status) => return metered.finish(Err(status)),
-            };
+            let (limits, mut messages, mut held) =
+                match self.admit_json(method, headers, body).await {
+                    Ok(admitted) => admitted,
+                    Err(status) => return metered.finish(Err(status)),
+                };
 
             let format = Format::Json(method);
             if is_stream(path) {
                 let (responder, body) = Responder::new(format, self.meters(), &metered);
-                let requests = Requests::json(messages, self.meters(), &metered);
+                let requests = Requests::json(path, messages, held, self.meters(), &metered);
                 self.spawn_stream(path.to_owned(), requests, responder, limits, metered);
                 return Ok(body);
             }
 
-            let call = pin!(self.call(path, messages.next().unwrap_or_default()));
+            let call = pin!(async {
+                let request = messages.next().unwrap_or_default();
+                held.grow(elements::decoded_bytes(method, &request)?)?;
+                self.for_json().call(path, request).await
+            });
             let response = match limits.timeout {
                 Some(timeout) => {
                     tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))
@@ -142,44 +137,67 @@ impl<N: Node> Etcd<N> {
             self.meters().sent_bytes.inc_by(response.len() as u64);
             metered.finish(Ok(Body::Whole(response.into())))
         };
-        respond(response.await)
+
+        let (status, body) = match response.await {
+            // Clients decide by the status whether to log in again, or to try another member.
+            Ok(body) if is_stream(&method.path) => body.begin().await,
+            Ok(body) => (StatusCode::OK, body),
+            Err(status) => return failure(&status),
+        };
+        respond(status, body)
+    }
+
+    /// Reads a request, and converts it into protobuf.
+    async fn admit_json(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        body: Incoming,
+    ) -> Result<(CallLimits, Converted, Held)> {
+        let upload = upload::read(&self.calls, body).await;
+        if upload::needs_login_first(&upload) && method.path != LOGIN {
+            self.require_login().await?;
+        }
+
+        let (json, held) = upload?;
+        let limits = limits(headers)?;
+        let messages = parse(method, &json, self.calls.message_limit())?;
+        drop(json);
+
+        if limits.needs_leader && !self.calls.has_leader().await {
+            return Err(NO_LEADER);
+        }
+        Ok((limits, messages, held))
+    }
+
+    fn for_json(&self) -> Arc<Self> {
+        let mut etcd = self.for_caller(self.calls.caller);
+        etcd.token.clone_from(&self.token);
+        etcd.calls.is_json = true;
+        Arc::new(etcd)
     }
 }
 
 /// Returns the response to a call that no node can execute, for this reason.
 pub(crate) fn json_unavailable(reason: String) -> Response<Body> {
-    respond(Err(Status::with_text(Code::Unavailable, reason)))
+    failure(&Status::with_text(Code::Unavailable, reason))
 }
 
-fn respond(result: Result<Body>) -> Response<Body> {
-    let (status, body) = match result {
-        Ok(body) => (StatusCode::OK, body),
-        Err(status) => {
-            let Status { code, message } = &status;
-            // Clients of different versions read different fields.
-            let error = json!({ "error": message, "message": message, "code": *code as u16 });
-            (http_status(*code), Body::Whole(error.to_string().into()))
-        }
-    };
+fn failure(Status { code, message, hint }: &Status) -> Response<Body> {
+    // Clients of different versions read different fields.
+    let mut error = json!({ "error": message, "message": message, "code": *code as u16 });
+    if let Some(hint) = hint {
+        error["hint"] = json!(hint);
+    }
+    respond(http_status(*code), Body::Whole(error.to_string().into()))
+}
 
+fn respond(status: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
-}
-
-async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes> {
-    match Limited::new(body, max_bytes).collect().await {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(why) if why.is::<LengthLimitError>() => {
-            let text = format!("the request body exceeds the limit of {max_bytes} bytes");
-            Err(Status::with_text(Code::ResourceExhausted, text))
-        }
-        Err(why) => {
-            Err(Status::with_text(Code::InvalidArgument, format!("cannot read the request: {why}")))
-        }
-    }
 }
 
 /// Reads the headers that etcd's gateway turns into gRPC metadata.

@@ -128,6 +128,7 @@ impl<N: Node> Etcd<N> {
     async fn sorted_stream(&self, request: RangeRequest, responder: &Responder) -> Result<()> {
         let (mut header, mut reply, pages) = self.begin_range(&request).await?;
         if pages.needs_sorting(&reply) {
+            drop(reply);
             let _permit = self.shared.assembly.acquire().await;
             (header, reply) = Box::pin(ranges::read_sorted(&self.calls, query(&request)?)).await?;
         }

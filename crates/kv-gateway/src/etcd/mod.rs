@@ -12,16 +12,17 @@
 //!    `auth`; `locks`; and gRPC's own `health` and `reflection`. `cluster_id` has the cluster id,
 //!    and `unary` the result of a handler.
 //! 3. `server` has `Etcd`, the state that the services share, with its queue of `renewals`.
-//! 4. Large responses. `ranges` and `watch_stream` read from the node, `lists` and `large_revision`
-//!    limit the memory, and `delivery` follows the pace of the client.
+//! 4. Large responses. `ranges` and `watch_stream` read from the node. `lists`, `large_revision`
+//!    and `assembly` limit the memory, and `delivery` follows the pace of the client.
 //! 5. Encodings: `stream`, `watch_events`, `grpc`, `from_json`, `to_json`, `nested` for deep
-//!    transactions, and `convert`.
+//!    transactions, `elements`, and `convert`. [`fuzzing`] checks the decoders among them.
 //! 6. Basics: `status`, `schema`, `paths`, `format`, `meters` and `blocking`.
 //!
 //! Clients compare the texts of errors, and the headers and revisions of responses decide what a
 //! client does next, so both are exactly those of etcd.
 
 mod alarms;
+mod assembly;
 mod auth;
 mod blocking;
 pub(crate) mod cluster;
@@ -29,8 +30,10 @@ mod cluster_id;
 mod convert;
 mod delivery;
 mod direct;
+mod elements;
 mod format;
 mod from_json;
+pub mod fuzzing;
 mod grpc;
 mod health;
 mod json;

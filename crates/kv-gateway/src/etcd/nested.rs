@@ -7,9 +7,10 @@ use kv_proto::transaction::MAX_DEPTH;
 use prost::Message;
 use prost::bytes::Bytes;
 
+use super::elements::too_deep;
 use super::grpc;
 use super::messages::{Compare, RequestOp, RequestOpRequest, TxnRequest};
-use super::status::{Result, TOO_MANY_OPERATIONS};
+use super::status::Result;
 
 /// A [`TxnRequest`] whose operations are still encoded.
 #[derive(Message)]
@@ -37,7 +38,7 @@ pub(super) fn decode(request: Bytes) -> Result<TxnRequest> {
 fn decode_level(request: Bytes, depth: usize) -> Result<TxnRequest> {
     if depth > MAX_DEPTH {
         // etcd fails with this error too: there, the outer levels have used up all operations.
-        return Err(TOO_MANY_OPERATIONS);
+        return Err(too_deep());
     }
 
     let Level { compare, success, failure } = grpc::decode(request)?;
@@ -86,7 +87,7 @@ mod tests {
         assert!(decode(deepest.encode_to_vec().into()) == Ok(deepest));
 
         let deeper = nest(&[false; MAX_DEPTH]).encode_to_vec();
-        assert_eq!(decode(deeper.into()).err(), Some(TOO_MANY_OPERATIONS));
+        assert_eq!(decode(deeper.into()).err(), Some(too_deep()));
 
         // Each byte opens a group in an unknown field.
         assert!(decode(vec![9 << 3 | 3; 1 << 20].into()).is_err());

@@ -5,6 +5,7 @@ use super::schema::SCHEMA;
 pub(super) const GET: &str = "/etcdserverpb.KV/Range";
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(super) const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";

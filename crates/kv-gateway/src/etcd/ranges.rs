@@ -8,6 +8,7 @@ use kv_proto::{
 };
 use prost::Message;
 
+use super::assembly::Assembly;
 use super::blocking::run_blocking;
 use super::convert::key_value;
 use super::grpc;
@@ -27,9 +28,12 @@ pub(super) async fn read<N: Node>(
         return read_sorted(calls, query).await;
     }
 
+    let mut assembly = Assembly::new(calls);
+    assembly.add_pairs(&all.kvs)?;
     pages.advance(&all);
     while pages.continues {
         let (_, page) = pages.next(calls).await?;
+        assembly.add_pairs(&page.kvs)?;
         all.kvs.extend(page.kvs);
         all.more = page.more;
     }
@@ -51,6 +55,8 @@ pub(super) async fn read_sorted<N: Node>(
 
     let mut pages = Pages::new(query);
     let (header, mut all) = pages.next(calls).await?;
+    let mut assembly = Assembly::new(calls);
+    assembly.add_pairs(&all.kvs)?;
 
     // With a limit, only the best pairs so far are kept. One beyond it shows that there are more.
     let limit = asked.limit.map(|limit| limit.saturating_add(1));
@@ -58,8 +64,12 @@ pub(super) async fn read_sorted<N: Node>(
     while pages.continues {
         if limit.is_some_and(|limit| all.kvs.len() / 2 > limit as usize) {
             all = run_blocking(move || sort_and_cut(all, &best)).await?;
+            assembly = Assembly::new(calls);
+            assembly.add_pairs(&all.kvs)?;
         }
+
         let (_, page) = pages.next(calls).await?;
+        assembly.add_pairs(&page.kvs)?;
         all.kvs.extend(page.kvs);
     }
 
@@ -103,6 +113,8 @@ impl Encoded {
         let (header, mut page) = pages.next(calls).await?;
         let locations = Vec::with_capacity(usize::try_from(page.count).unwrap_or_default());
         let mut all = Self { header, count: page.count, pages: Vec::new(), locations };
+        let mut assembly = Assembly::new(calls);
+        assembly.add(all.locations.capacity() * size_of::<PairLocation>())?;
 
         loop {
             let mut bytes = Vec::new();
@@ -121,6 +133,7 @@ impl Encoded {
                     end: bytes.len(),
                 });
             }
+            assembly.add(bytes.len())?;
             all.pages.push(bytes);
 
             if !pages.continues {

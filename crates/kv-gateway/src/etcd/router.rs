@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Bytes;
+use kv_node::request_memory::SMALL_REQUEST_BYTES;
 use kv_proto::Caller;
 use prost::Message;
 
 use super::auth::{self, Freshness};
 use super::format::Format;
-use super::grpc::{self, Call as GrpcCall, CallLimits};
+use super::grpc::{self, Call as GrpcCall, CallLimits, Messages};
 use super::meters::Metered;
-use super::nested;
 use super::paths::{
-    GET, HEALTH, KEEP_ALIVE, OBSERVE, PUT, RANGE_STREAM, SNAPSHOT, TXN, WATCH, is_endless,
+    GET, HEALTH, KEEP_ALIVE, LOGIN, OBSERVE, PUT, RANGE_STREAM, SNAPSHOT, TXN, WATCH, is_endless,
     is_stream,
 };
 use super::schema::SCHEMA;
@@ -26,6 +26,7 @@ use super::server::Etcd;
 use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, STOPPED, Status};
 use super::stream::{Requests, Responder};
 use super::unary::Unary;
+use super::{elements, nested};
 use crate::body::Body;
 use crate::node::Node;
 use crate::report::Report;
@@ -70,12 +71,15 @@ impl<N: Node> Etcd<N> {
 
         if is_stream(path) {
             let (responder, body) = Responder::new(Format::Grpc, self.meters(), &metered);
-            let requests = Requests::grpc(call.messages, self.meters(), &metered);
+            let requests = Requests::grpc(path, call.messages, self.meters(), &metered);
             self.spawn_stream(path.to_owned(), requests, responder, limits, metered);
             return grpc::respond(body);
         }
 
-        let response = pin!(async { self.call(path, call.messages.only().await?).await });
+        let response = pin!(async {
+            let request = self.receive(path, &mut call.messages).await?;
+            self.call(path, request).await
+        });
         let response = match limits.timeout {
             Some(timeout) => {
                 tokio::time::timeout(timeout, response).await.unwrap_or(Err(DEADLINE_EXCEEDED))
@@ -83,6 +87,30 @@ impl<N: Node> Etcd<N> {
             None => response.await,
         };
         self.respond(path, response, metered)
+    }
+
+    /// Reads the request of a unary call, and reserves the memory for decoding it.
+    async fn receive(&self, path: &str, messages: &mut Messages) -> Result<Bytes> {
+        let received = messages.only().await;
+        if self.calls.first_attempt().is_some() {
+            // The request may have been applied, so nothing may reject it now.
+            return received;
+        }
+
+        // Even a busy node must tell a client with an expired token to log in again.
+        let is_large = match &received {
+            Ok(request) => request.len() > SMALL_REQUEST_BYTES,
+            Err(status) => status.is_busy(),
+        };
+        if is_large && path != LOGIN {
+            self.require_login().await?;
+        }
+
+        let request = received?;
+        if let Some(method) = SCHEMA.method(path) {
+            messages.hold(elements::decoded_bytes(method, &request)?)?;
+        }
+        Ok(request)
     }
 
     /// Turns the result of a unary gRPC call into its HTTP response.
@@ -100,7 +128,7 @@ impl<N: Node> Etcd<N> {
             Ok(Unary::Large(large)) => grpc::respond(self.deliver(large, Format::Grpc, metered)),
             // etcd's Go client logs in whenever it resumes a watch. If that fails with a text that
             // it knows, it forgets the code, and gives the watch up instead of retrying.
-            Err(Status { code: Code::Unavailable, message }) if path.ends_with("/Authenticate") => {
+            Err(Status { code: Code::Unavailable, message, .. }) if path == LOGIN => {
                 let message = format!("{message}; retry the login");
                 let status = Status::with_text(Code::Unavailable, message);
                 grpc::unary_response(metered.finish(Err(status)))

@@ -65,8 +65,8 @@ pub(super) struct GlobalState {
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     pub(super) first_compaction: AtomicI64,
     pub(super) memory: ResponseMemory,
-    /// One permit, for the response that is being assembled as a whole. Its size has no limit, and
-    /// it counts against `memory` only when it is complete, or it could wait for itself.
+    /// One permit, for the response that is being assembled as a whole. It may take all free
+    /// memory. It counts against `memory` only when it is complete, or it could wait for itself.
     pub(super) assembly: Semaphore,
     pub(super) snapshots: Semaphore,
     meters: Arc<Meters>,

@@ -8,6 +8,8 @@ use kv_proto::auth::AuthError;
 use kv_proto::{LimitKind, Outcome, RpcError};
 use log::warn;
 
+use crate::upload::UploadError;
+
 /// The codes of gRPC that this API uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
@@ -30,13 +32,15 @@ pub(crate) enum Code {
 pub(crate) struct Status {
     pub(crate) code: Code,
     pub(crate) message: Cow<'static, str>,
+    /// Names the limit and its setting, if `message` must be etcd's text, which names neither.
+    pub(crate) hint: Option<Box<str>>,
 }
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
 
 impl Status {
     pub(crate) const fn new(code: Code, message: &'static str) -> Self {
-        Self { code, message: Cow::Borrowed(message) }
+        Self { code, message: Cow::Borrowed(message), hint: None }
     }
 
     pub(crate) const fn invalid(message: &'static str) -> Self {
@@ -44,7 +48,15 @@ impl Status {
     }
 
     pub(crate) fn with_text(code: Code, message: String) -> Self {
-        Self { code, message: Cow::Owned(message) }
+        Self { code, message: Cow::Owned(message), hint: None }
+    }
+
+    pub(crate) fn with_hint(self, hint: &impl ToString) -> Self {
+        Self { hint: Some(hint.to_string().into()), ..self }
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.message == TOO_MANY_REQUESTS.message
     }
 }
 
@@ -171,6 +183,16 @@ impl From<AuthError> for Status {
     }
 }
 
+impl From<UploadError> for Status {
+    fn from(error: UploadError) -> Self {
+        match error {
+            UploadError::TooLarge(_) => Self::with_text(Code::ResourceExhausted, error.to_string()),
+            UploadError::Busy => TOO_MANY_REQUESTS.with_hint(&error),
+            UploadError::Broken(_) => Self::with_text(Code::InvalidArgument, error.to_string()),
+        }
+    }
+}
+
 impl From<kv_proto::Error> for Status {
     fn from(error: kv_proto::Error) -> Self {
         RpcError::from(error).into()
@@ -181,7 +203,7 @@ impl From<RpcError> for Status {
     fn from(error: RpcError) -> Self {
         match error {
             RpcError::EmptyKey => EMPTY_KEY,
-            RpcError::TooLarge { .. } => TOO_LARGE,
+            RpcError::TooLarge { .. } => TOO_LARGE.with_hint(&error),
             RpcError::FutureRevision { .. } => FUTURE_REVISION,
             RpcError::Compacted { .. } => COMPACTED,
             RpcError::KeyNotFound => KEY_NOT_FOUND,
@@ -200,7 +222,7 @@ impl From<RpcError> for Status {
             RpcError::LimitExceeded {
                 limit: LimitKind::TxnComparisons | LimitKind::TxnOperations,
                 ..
-            } => TOO_MANY_OPERATIONS,
+            } => TOO_MANY_OPERATIONS.with_hint(&error),
             RpcError::NotPermitted => PERMISSION_DENIED,
             RpcError::Auth(error) => error.into(),
             RpcError::InvalidArgument { .. }

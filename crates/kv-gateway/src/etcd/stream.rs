@@ -1,17 +1,21 @@
 //! The two ends of a call with many messages, whether the client speaks gRPC or JSON.
 
 use hyper::body::{Bytes, Frame};
+use kv_node::request_memory::SMALL_REQUEST_BYTES;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::format::Format;
+use super::from_json::Converted;
 use super::grpc::{self, Messages};
 use super::meters::{Metered, Meters};
+use super::schema::{Method, SCHEMA};
 use super::status::{Code, Result, Status};
-use super::to_json;
 use super::watch_events::Batch;
+use super::{elements, to_json};
 use crate::body::{Body, Streamed};
+use crate::upload::{Held, UploadError};
 use crate::watches::Unfetched;
 
 /// The maximum number of messages that wait for a client to take them.
@@ -21,6 +25,7 @@ const MAX_WAITING: usize = 4;
 #[derive(Debug)]
 pub(super) struct Requests {
     source: Source,
+    method: Option<&'static Method>,
     received_bytes: Counter,
     received_messages: Counter,
 }
@@ -29,26 +34,29 @@ pub(super) struct Requests {
 enum Source {
     /// As they arrive.
     Grpc(Messages),
-    /// All objects in the body of a request.
-    Json(std::vec::IntoIter<Bytes>),
+    /// All objects in the body of a request, and their memory until the last one is read.
+    Json(Converted, Option<Held>),
 }
 
 impl Requests {
-    pub(super) fn grpc(messages: Messages, meters: &Meters, call: &Metered) -> Self {
-        Self::new(Source::Grpc(messages), meters, call)
+    pub(super) fn grpc(path: &str, messages: Messages, meters: &Meters, call: &Metered) -> Self {
+        Self::new(path, Source::Grpc(messages), meters, call)
     }
 
     pub(super) fn json(
-        messages: std::vec::IntoIter<Bytes>,
+        path: &str,
+        messages: Converted,
+        held: Held,
         meters: &Meters,
         call: &Metered,
     ) -> Self {
-        Self::new(Source::Json(messages), meters, call)
+        Self::new(path, Source::Json(messages, Some(held)), meters, call)
     }
 
-    fn new(source: Source, meters: &Meters, call: &Metered) -> Self {
+    fn new(path: &str, source: Source, meters: &Meters, call: &Metered) -> Self {
         Self {
             source,
+            method: SCHEMA.method(path),
             received_bytes: meters.received_bytes.clone(),
             received_messages: call.messages().received,
         }
@@ -57,19 +65,36 @@ impl Requests {
     /// Returns the next message, or `None` after the last one. Loses nothing if it is cancelled.
     pub(super) async fn next<M: Message + Default>(&mut self) -> Result<Option<M>> {
         let message = match &mut self.source {
-            Source::Grpc(messages) => messages.next().await?,
-            Source::Json(messages) => messages.next(),
+            Source::Grpc(messages) => messages.next().await.map_err(resumable)?,
+            Source::Json(messages, held) => {
+                let message = messages.next();
+                held.take_if(|_| message.is_none());
+                message
+            }
         };
+        let Some(message) = message else { return Ok(None) };
 
-        self.received_bytes.inc_by(message.as_ref().map_or(0, Bytes::len) as u64);
-        self.received_messages.inc_by(message.is_some().into());
-        message.map(grpc::decode).transpose()
+        self.received_bytes.inc_by(message.len() as u64);
+        self.received_messages.inc();
+
+        if let Some(method) = self.method.filter(|_| message.len() > SMALL_REQUEST_BYTES) {
+            elements::count(method, &message)?;
+        }
+        grpc::decode(message).map(Some)
     }
 
     pub(super) async fn only<M: Message + Default>(&mut self) -> Result<M> {
         let message = self.next().await?;
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
     }
+}
+
+/// etcd's Go client gives a watch up after "too many requests", and resumes it after this code.
+fn resumable(status: Status) -> Status {
+    if status.is_busy() {
+        return Status::with_text(Code::Unavailable, UploadError::Busy.to_string());
+    }
+    status
 }
 
 /// Sends messages to a client, which may have left.
@@ -176,11 +201,13 @@ impl Responder {
     /// Closes the stream with its final status.
     pub(super) async fn end(self, result: Result<()>) {
         let last = match (self.format, result) {
-            (Format::Grpc, result) => Frame::trailers(grpc::trailers(result)),
-            (Format::Json(_), Err(status)) => Frame::data(to_json::error_line(&status)),
+            (Format::Grpc, result) => Streamed::Frame(Frame::trailers(grpc::trailers(result))),
+            (Format::Json(_), Err(status)) => {
+                Streamed::Error(to_json::http_status(status.code), to_json::error_line(&status))
+            }
             (Format::Json(_), Ok(())) => return,
         };
         // The client may have left.
-        let _ = self.queue(Streamed::Frame(last)).await;
+        let _ = self.queue(last).await;
     }
 }

@@ -1,8 +1,8 @@
 //! `Txn`: converts transactions into the native protocol, and their results back.
 
 use kv_proto::{
-    Compare, Header, Operation, OperationReply, Operator, Revision, RpcReply, Setting, Target,
-    Transaction, TransactionReply, Write,
+    Compare, Header, LimitKind, Operation, OperationReply, Operator, Revision, RpcReply, Setting,
+    Target, Transaction, TransactionReply, Write,
 };
 
 use super::convert::{key_value, key_values, lease, revision, signed};
@@ -34,7 +34,12 @@ impl<N: Node> Etcd<N> {
             usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
         let max_operations = if is_new { limit } else { usize::MAX };
 
-        transaction(request, max_operations).map(Write::Transaction)
+        match transaction(request, max_operations) {
+            Err(status) if status == TOO_MANY_OPERATIONS => {
+                Err(LimitKind::TxnOperations.reached(limit as u64).into())
+            }
+            converted => converted.map(Write::Transaction),
+        }
     }
 
     pub(super) fn txn_response(&self, header: &Header, reply: TransactionReply) -> TxnResponse {

@@ -18,6 +18,7 @@ use kv_proto::{
 };
 use tokio::sync::Semaphore;
 
+use super::assembly::Assembly;
 use super::ranges::{is_cut, read, sort_and_cut};
 use super::server::Etcd;
 use crate::calls::{Calls, unexpected};
@@ -45,7 +46,9 @@ impl<N: Node> Etcd<N> {
             return result;
         }
 
-        let assembly = (pin.is_some() || result.is_err()).then_some(&self.shared.assembly);
+        // The node has built the first response to a retried write of single keys, so it is small.
+        let is_small = pin.is_none() && matches!(result, Ok((_, RpcReply::Outcome(_))));
+        let assembly = (!is_small).then_some(&self.shared.assembly);
         Box::pin(complete(&self.calls, write, result, assembly)).await
     }
 }
@@ -109,7 +112,8 @@ async fn complete<N: Node>(
         result => result?,
     };
     let (outline, is_change) = match outline {
-        RpcReply::Transaction(outline) => {
+        RpcReply::Transaction(mut outline) => {
+            drop_pairs(&mut outline);
             let is_change = has_changed(&outline);
             (outline, is_change)
         }
@@ -126,9 +130,14 @@ async fn complete<N: Node>(
     };
     let before = revision_before(&header, is_change);
     let mut history = Replay { calls, before, after: header.revision, written: Written::default() };
-    // The write is applied, so no failure may read as a rejection.
-    let mut reply =
-        history.transaction(&asked, &outline).await.map_err(|_| RpcError::LeadershipLost)?;
+    let mut reply = history.transaction(&asked, &outline).await.map_err(|error| match error {
+        // The response is too large. After a change, no failure may read as a rejection.
+        RpcError::InvalidArgument { .. } if !is_change => error,
+        RpcError::InvalidArgument { reason } => RpcError::Internal {
+            reason: format!("the write was applied at revision {}, but {reason}", header.revision),
+        },
+        _ => RpcError::LeadershipLost,
+    })?;
 
     if let Write::Transaction(_) = write {
         return Ok((header, RpcReply::Transaction(reply)));
@@ -150,6 +159,29 @@ fn leave_out_pairs(transaction: &mut Transaction<'_>) {
             Operation::Transaction(nested) => leave_out_pairs(nested),
             _ => {}
         }
+    }
+}
+
+/// Frees the pairs of a reply. Many replies may have to wait for their turn to be completed.
+fn drop_pairs(reply: &mut TransactionReply) {
+    for reply in &mut reply.replies {
+        match reply {
+            OperationReply::Put(put) => put.prev = None,
+            OperationReply::Delete(delete) => delete.prev = Vec::new(),
+            OperationReply::Range(range) => range.kvs = Vec::new(),
+            OperationReply::Transaction(nested) => drop_pairs(nested),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the pairs of an operation, but not those of a nested transaction.
+fn pairs_of(reply: &OperationReply) -> &[KeyValue] {
+    match reply {
+        OperationReply::Put(put) => put.prev.as_slice(),
+        OperationReply::Delete(delete) => &delete.prev,
+        OperationReply::Range(range) => &range.kvs,
+        _ => &[],
     }
 }
 
@@ -221,6 +253,7 @@ impl<'a, N: Node> Replay<'a, N> {
         let mut asked = asked;
         let mut outline = outline;
         let mut replies = Vec::new();
+        let mut assembly = Assembly::new(self.calls);
 
         loop {
             let at = replies.len();
@@ -254,6 +287,7 @@ impl<'a, N: Node> Replay<'a, N> {
                     OperationReply::Transaction(finished)
                 }
             };
+            assembly.add_pairs(pairs_of(&reply))?;
             replies.push(reply);
         }
     }
@@ -305,6 +339,7 @@ impl<'a, N: Node> Replay<'a, N> {
     ) -> Result<(), RpcError> {
         all.sort_unstable();
         let mut missing: HashMap<_, _> = pairs.iter_mut().map(|it| (it.key.clone(), it)).collect();
+        let mut assembly = Assembly::new(self.calls);
 
         for keys in all.chunks(KEYS_PER_READ) {
             let mut selected = keys.iter().filter(|key| missing.contains_key(*key));
@@ -312,6 +347,7 @@ impl<'a, N: Node> Replay<'a, N> {
             let end = [selected.next_back().unwrap_or(first), &[0][..]].concat();
             for found in self.current(Range::new(first.to_vec(), end)).await? {
                 if let Some(pair) = missing.remove(&found.key) {
+                    assembly.add(found.value.len())?;
                     // A copy, because it may share its buffer with the values around it.
                     pair.value = found.value.to_vec().into();
                 }
@@ -342,8 +378,10 @@ impl<'a, N: Node> Replay<'a, N> {
         // A revision is the same on every node. A round of heartbeats for each of thousands of
         // operations would outlast the request.
         query.range.options.consistency = kv_proto::Consistency::Stale;
-        if let Ok((_, reply)) = read(self.calls, query.clone()).await {
-            return Ok(reply);
+        match read(self.calls, query.clone()).await {
+            Ok((_, reply)) => return Ok(reply),
+            Err(too_large @ RpcError::InvalidArgument { .. }) => return Err(too_large),
+            Err(_) => {}
         }
 
         // This node may not have the revision yet.

@@ -131,7 +131,8 @@ async fn serve<N: Node>(
                 let caller = Caller::Client(peer, Principal::Anonymous);
                 let routes = Arc::new(routes.for_connection(caller, &accepted));
                 let hold = drain.hold();
-                let memory = memory.for_connection();
+                let mut memory = memory.for_connection();
+                memory.set_login(routes.login_without_token());
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(accepted, routes, memory, head_timeout).await
                     {

@@ -1,42 +1,80 @@
-//! [`Memory`]: the bytes that requests and their unsent responses hold.
+//! [`Memory`]: the bytes that open streams and their unsent responses hold.
+//!
+//! The content of requests counts towards the node's `RequestMemory` instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A connection may hold this much whatever the others do: enough for a request of the default
-/// maximum size.
+use kv_node::request_memory::Login;
+
+/// A connection may hold this much whatever the others do: enough for a thousand streams.
 const OWN_BYTES: usize = 4 << 20;
 
-/// Counts the bytes of one connection, and those of all connections together.
-#[derive(Debug, Default)]
+/// The same before any request with a login: enough for a few logins and probes.
+const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
+
+/// Counts the bytes of one connection, and those of all connections together. Connections without a
+/// login have a separate sum, so they cannot make the requests of the others fail.
+#[derive(Debug)]
 pub(crate) struct Memory {
     own_bytes: usize,
-    all_bytes: Arc<AtomicUsize>,
+    login: Login,
+    sums: Arc<Sums>,
+}
+
+#[derive(Debug, Default)]
+struct Sums {
+    with_login: AtomicUsize,
+    without_login: AtomicUsize,
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self { own_bytes: 0, login: Login::Valid, sums: Arc::default() }
+    }
 }
 
 impl Memory {
     pub(crate) fn for_connection(&self) -> Self {
-        Self { own_bytes: 0, all_bytes: Arc::clone(&self.all_bytes) }
+        Self { own_bytes: 0, login: Login::Valid, sums: Arc::clone(&self.sums) }
+    }
+
+    pub(crate) fn set_login(&mut self, login: Login) {
+        if login != self.login {
+            self.sum().fetch_sub(self.own_bytes, Ordering::Relaxed);
+            self.login = login;
+            self.sum().fetch_add(self.own_bytes, Ordering::Relaxed);
+        }
     }
 
     /// Returns true if this connection must not take more. A client that hoards memory does not
     /// make the requests of modest ones fail.
     pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
-        self.own_bytes > OWN_BYTES && self.all_bytes.load(Ordering::Relaxed) > max_bytes
+        let (own_bytes, max_bytes) = match self.login {
+            Login::Valid => (OWN_BYTES, max_bytes),
+            Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),
+        };
+        self.own_bytes > own_bytes && self.all_bytes() > max_bytes
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {
         self.own_bytes += bytes;
-        self.all_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.sum().fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn remove(&mut self, bytes: usize) {
         self.own_bytes -= bytes;
-        self.all_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.sum().fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    #[cfg(test)]
     pub(super) fn all_bytes(&self) -> usize {
-        self.all_bytes.load(Ordering::Relaxed)
+        self.sum().load(Ordering::Relaxed)
+    }
+
+    fn sum(&self) -> &AtomicUsize {
+        match self.login {
+            Login::Valid => &self.sums.with_login,
+            Login::Missing => &self.sums.without_login,
+        }
     }
 }

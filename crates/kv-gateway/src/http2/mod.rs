@@ -7,7 +7,7 @@
 //!   `hpack` and `head` are the formats that it reads and writes.
 //! * [`serve`] moves the bytes, and passes each request to the [`Service`], which may start a task
 //!   for it. All responses that are ready at the same moment leave in one write.
-//! * [`Memory`] limits the bytes that requests and unsent responses hold.
+//! * [`Memory`] limits the bytes that open streams and unsent responses hold.
 //!
 //! Not here: server push, priorities, `CONNECT`, and the upgrade from HTTP/1.1. Trailers of
 //! requests are dropped.
@@ -33,6 +33,7 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes};
 use hyper::{Method, Response};
+use kv_node::request_memory::{Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, timeout};
 
@@ -87,6 +88,7 @@ pub(crate) async fn serve(
         service,
         head_timeout,
         head_timer: None,
+        upload_timer: None,
     };
 
     let served = async {
@@ -136,12 +138,15 @@ struct Connection<S> {
     head_timeout: Duration,
     /// Runs while the handshake, or the head of this stream, is incomplete.
     head_timer: Option<(StreamId, Pin<Box<Sleep>>)>,
+    /// Runs while requests may hold a part of the budget.
+    upload_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: Service> Connection<S> {
     /// Moves bytes in both directions. Is ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let _ = self.poll_flush(context)?;
+        self.poll_upload_timer(context);
 
         let mut session = self.session.lock();
         if session.is_finished() {
@@ -166,6 +171,20 @@ impl<S: Service> Connection<S> {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    fn poll_upload_timer(&mut self, context: &mut Context<'_>) {
+        let mut session = self.session.lock();
+        while session.content_bytes() > SMALL_REQUEST_BYTES {
+            let timer =
+                self.upload_timer.get_or_insert_with(|| Box::pin(sleep(STALL_CHECK_INTERVAL)));
+            if timer.as_mut().poll(context).is_pending() {
+                return;
+            }
+
+            self.upload_timer = None;
+            session.drop_stalled_uploads();
+        }
     }
 
     /// Reads once, and starts the requests that have arrived. Returns the number of new bytes.
@@ -344,8 +363,14 @@ impl StreamHandle {
         poll_fn(|context| self.poll_data(context))
     }
 
-    /// Counts more memory for the request. If none is left, resets the stream and returns false.
-    pub(crate) fn hold(&self, bytes: usize) -> bool {
+    /// Charges the request to this reservation. If that fails, now or later, reading the request
+    /// fails with [`io::ErrorKind::OutOfMemory`].
+    pub(crate) fn charge_to(&self, reservation: Reservation) {
+        self.session.lock().charge_to(self.id, reservation);
+    }
+
+    /// Counts more memory for the request, which must fail after an error.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<(), Exhausted> {
         self.session.lock().hold(self.id, bytes)
     }
 

@@ -7,7 +7,8 @@
 //!
 //! 1. A stream is in `streams` from its head to the end of its response, or to its reset. If the
 //!    server has reset it, later frames are dropped: they may have been in flight (section 5.1).
-//! 2. `memory` has the `request_bytes` and `response_bytes` of all streams.
+//! 2. `memory` has the `head_bytes` and `response_bytes` of all streams, and `content_bytes` is the
+//!    sum of their `content_bytes`.
 //! 3. A stream with unsent bytes and space in its own window is in `sendable`.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +18,7 @@ use std::task::{Context, Poll, Waker};
 
 use hyper::body::{Buf, Bytes};
 use hyper::{HeaderMap, StatusCode};
+use kv_node::request_memory::{Exhausted, Login, Reservation};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
@@ -95,6 +97,7 @@ pub(super) struct Session {
     is_going_away: bool,
     early_resets: usize,
     memory: Memory,
+    content_bytes: usize,
     limits: Limits,
 
     decoder: Decoder,
@@ -141,6 +144,7 @@ struct Block {
 }
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Stream {
     task: Option<AbortHandle>,
 
@@ -152,7 +156,16 @@ struct Stream {
     /// The rest of the content length, if the request has one.
     missing_bytes: Option<u64>,
     reader: Option<Waker>,
-    request_bytes: usize,
+    head_bytes: usize,
+
+    /// The memory of the request: its unread content, and what its task holds.
+    content_bytes: usize,
+    /// Covers `content_bytes`, from the moment when the service knows the sender.
+    reservation: Option<Reservation>,
+    received_bytes: u64,
+    /// Content was dropped for lack of memory. The task learns that only if it reads on, so a
+    /// request that it is executing is not affected.
+    has_lost_content: bool,
 
     has_response: bool,
     unsent: Bytes,
@@ -194,6 +207,7 @@ impl Session {
             is_going_away: false,
             early_resets: 0,
             memory,
+            content_bytes: 0,
             limits,
             decoder: Decoder::new(),
             arrived_bytes: 0,
@@ -305,7 +319,8 @@ impl Session {
 
     fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
-        self.memory.remove(stream.request_bytes + stream.response_bytes);
+        self.memory.remove(stream.head_bytes + stream.response_bytes);
+        self.content_bytes -= stream.content_bytes;
         wake(&mut stream.reader);
         if self.sendable.len() > 2 * self.streams.len() {
             self.sendable.retain(|id| self.streams.contains_key(id));
@@ -447,7 +462,7 @@ impl Session {
             return Ok(());
         }
 
-        let request_bytes = STREAM_BYTES + head.size_bytes;
+        let head_bytes = STREAM_BYTES + head.size_bytes;
         let missing_bytes = head.content_length;
         let Limits { streams, memory_bytes, .. } = self.limits;
         let exceeded = if self.streams.len() >= streams {
@@ -468,11 +483,11 @@ impl Session {
                 let stream = Stream {
                     is_request_complete: is_last,
                     missing_bytes,
-                    request_bytes,
+                    head_bytes,
                     window_bytes,
                     ..Stream::default()
                 };
-                self.memory.add(request_bytes);
+                self.memory.add(head_bytes);
                 self.streams.insert(id, stream);
                 requests.push((id, request));
             }
@@ -541,22 +556,24 @@ impl Session {
         };
 
         stream.arrived_bytes += frame.payload.len();
+        stream.received_bytes += content.len() as u64;
         if stream.is_request_complete {
             self.reset(id, Code::StreamClosed);
         } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
             self.reset(id, Code::FlowControlError);
         } else if !stream.count_content(content.len(), frame.has(frame::END_STREAM)) {
             self.reset(id, Code::ProtocolError);
-        } else if !content.is_empty() && self.memory.is_exhausted(self.limits.memory_bytes) {
-            // Waiting would not help: incomplete requests may hold all of the memory. An empty
-            // frame only ends a request, which may have been executed.
-            self.reset(id, Code::EnhanceYourCalm);
         } else {
-            stream.unread.extend_from_slice(content);
-            stream.request_bytes += content.len();
-            self.memory.add(content.len());
             stream.is_request_complete = frame.has(frame::END_STREAM);
             wake(&mut stream.reader);
+
+            if !stream.has_lost_content {
+                stream.unread.extend_from_slice(content);
+                // Waiting would not help: incomplete requests may hold all of the memory.
+                if self.hold(id, content.len()).is_err() {
+                    self.drop_content(id);
+                }
+            }
         }
         Ok(())
     }
@@ -606,6 +623,63 @@ impl Session {
     }
 }
 
+// The memory of requests.
+impl Session {
+    /// Charges a request to this reservation from now on, with the content that it has already.
+    pub(super) fn charge_to(&mut self, id: StreamId, reservation: Reservation) {
+        // One login is enough: a client logs in again on the same connection, without a token.
+        if reservation.login() == Login::Valid {
+            self.memory.set_login(Login::Valid);
+        }
+
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.reservation = Some(reservation);
+        if stream.resize_reservation(self.content_bytes).is_err() {
+            self.drop_content(id);
+        }
+    }
+
+    /// Counts more memory for a request. After an error, the caller must release it or fail.
+    pub(super) fn hold(&mut self, id: StreamId, bytes: usize) -> Result<(), Exhausted> {
+        let stream = self.streams.get_mut(&id).ok_or(Exhausted)?;
+        stream.content_bytes += bytes;
+        self.content_bytes += bytes;
+        stream.resize_reservation(self.content_bytes)
+    }
+
+    pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.content_bytes -= bytes;
+        self.content_bytes -= bytes;
+
+        // Shrinking cannot fail.
+        let _ = stream.resize_reservation(self.content_bytes);
+    }
+
+    pub(super) fn content_bytes(&self) -> usize {
+        self.content_bytes
+    }
+
+    /// Fails the requests whose client has stopped sending, if others need their memory.
+    pub(super) fn drop_stalled_uploads(&mut self) {
+        let streams = self.streams.iter_mut();
+        let stalled = streams.filter_map(|(id, stream)| stream.is_stalled().then_some(*id));
+        for id in stalled.collect::<Vec<_>>() {
+            self.drop_content(id);
+        }
+    }
+
+    #[cold]
+    fn drop_content(&mut self, id: StreamId) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.has_lost_content = true;
+        wake(&mut stream.reader);
+
+        let dropped_bytes = take(&mut stream.unread).len();
+        self.release(id, dropped_bytes);
+    }
+}
+
 // Calls of the tasks that serve requests.
 impl Session {
     pub(super) fn poll_data(
@@ -616,6 +690,9 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
         };
+        if stream.has_lost_content {
+            return Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())));
+        }
 
         let next = if !stream.unread.is_empty() {
             Poll::Ready(Some(Ok(take(&mut stream.unread).into())))
@@ -634,7 +711,8 @@ impl Session {
 
     /// Returns the content of a complete request, as far as it was not read.
     pub(super) fn whole_content(&mut self, id: StreamId) -> Option<&mut Vec<u8>> {
-        self.streams.get_mut(&id).filter(|it| it.is_request_complete).map(|it| &mut it.unread)
+        let stream = self.streams.get_mut(&id)?;
+        (stream.is_request_complete && !stream.has_lost_content).then_some(&mut stream.unread)
     }
 
     pub(super) fn has_stream(&self, id: StreamId) -> bool {
@@ -658,25 +736,6 @@ impl Session {
         self.put_fields(id, None, [GRPC_OK], EndStream::Yes);
         self.finish(id);
         true
-    }
-
-    pub(super) fn hold(&mut self, id: StreamId, bytes: usize) -> bool {
-        let Some(stream) = self.streams.get_mut(&id) else { return false };
-        if self.memory.is_exhausted(self.limits.memory_bytes) {
-            self.reset(id, Code::EnhanceYourCalm);
-            return false;
-        }
-
-        stream.request_bytes += bytes;
-        self.memory.add(bytes);
-        true
-    }
-
-    pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
-        if let Some(stream) = self.streams.get_mut(&id) {
-            stream.request_bytes -= bytes;
-            self.memory.remove(bytes);
-        }
     }
 
     /// Sends the head of a response, or its trailers, which have no status.
@@ -817,6 +876,23 @@ impl Session {
 }
 
 impl Stream {
+    fn resize_reservation(&mut self, connection_bytes: usize) -> Result<(), Exhausted> {
+        let Some(reservation) = &mut self.reservation else { return Ok(()) };
+
+        // Renewals and watches must not suffer from the uploads on their connection. Only such
+        // streaming calls receive content after the head of their response.
+        if self.has_response {
+            return reservation.resize(self.content_bytes);
+        }
+        reservation.resize_among(self.content_bytes, connection_bytes)
+    }
+
+    fn is_stalled(&mut self) -> bool {
+        let Some(reservation) = &mut self.reservation else { return false };
+        let waits_for_client = self.reader.is_some();
+        reservation.is_stalled(self.received_bytes) && waits_for_client
+    }
+
     /// Returns false if this content contradicts the content length (section 8.1.1).
     fn count_content(&mut self, bytes: usize, is_last: bool) -> bool {
         let Some(missing_bytes) = self.missing_bytes else { return true };

@@ -347,6 +347,25 @@ fn answers_that_are_not_fetched_stay_within_the_limit() {
 }
 
 #[test]
+fn streams_without_a_login_have_a_small_limit_of_their_own() {
+    use kv_node::request_memory::Login;
+
+    let memory = Memory::default();
+    let limits = Limits { streams: 5000, memory_bytes: 8 << 20, ..LIMITS };
+    let opened = frames((1..3000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+
+    let [first, second, user] = [Login::Missing, Login::Missing, Login::Valid].map(|login| {
+        let mut memory = memory.for_connection();
+        memory.set_login(login);
+        let mut requests = Vec::new();
+        Session::new(memory, limits).receive(&opened, &mut requests).unwrap();
+        requests.len()
+    });
+    assert!(first <= 512 && (8..=16).contains(&second), "{first}, {second}");
+    assert_eq!(user, 1500);
+}
+
+#[test]
 fn no_wrong_byte_causes_a_panic_or_leaves_memory_behind() {
     let right = frames([
         (SETTINGS, 0, 0, [0, 4, 0, 0, 0, 9, 0, 1, 0, 0, 0, 0].as_slice()),

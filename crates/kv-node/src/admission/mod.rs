@@ -38,6 +38,7 @@ use crate::replica::{
 };
 use crate::reply::size as reply_size;
 use crate::request_limits::{RequestLimits, level_for};
+use crate::request_memory::SMALL_REQUEST_BYTES;
 use crate::watches::{Searcher, WatchCall};
 
 /// More than the envelopes of a write take: those of its origin and of its write ID.
@@ -348,6 +349,13 @@ fn route(
     };
 
     let call = match call {
+        // Without a login, a large write is neither decoded nor kept.
+        Rpc::Write(bytes) | Rpc::WriteOnce(_, bytes) | Rpc::Trace(bytes)
+            if bytes.len() > SMALL_REQUEST_BYTES
+                && auth.authorize(principal, Need::AnyUser).is_err() =>
+        {
+            Query::Denied(Denied::AnyUser).into_call()
+        }
         Rpc::Write(bytes) => match operator_command(bytes) {
             Some(command) => operator_call(context, command)?,
             None => write(None, bytes)?,
@@ -610,6 +618,13 @@ fn admit_forwarded(
     let operation = Operation::Rpc(connection, request);
     match (admit_as(&Context { principal, source, ..*context }, operation)?, caller) {
         _ if is_watch => Err(unforwardable()),
+        // Such a request must not take the memory for forwarding from callers with a login.
+        (denied @ Admitted::Request(_), _)
+            if body.len() > SMALL_REQUEST_BYTES
+                && context.auth.authorize(principal, Need::AnyUser).is_err() =>
+        {
+            Ok(denied)
+        }
         (Admitted::Request(Request { waiter, timeout, .. }), Caller::Client(..)) => {
             let body = body.to_vec();
             Ok(Admitted::Forward(Box::new(Forwarded { caller, waiter, timeout, body })))

@@ -399,6 +399,7 @@ impl<H: Host> Applier<H> {
 
     fn follow_memory_limit(&mut self, voters: &[u64]) {
         let store = self.state.store_mut();
+        self.shared.request_memory.set_state_bytes(store.memory_bytes());
         let (member, bytes) = self.memory_limit.of_cluster(store, voters, &self.shared.running);
 
         // A follower would otherwise compact for the lower limit when it is elected.

@@ -15,6 +15,7 @@ use kv_node::admission::{Admitted, Forwarded, admit_request};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
+use kv_node::request_memory::{Exhausted, Login};
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::{SharedEvent, SharedReply};
 use kv_node::watches::{WatchCall, WatchUpdate};
@@ -25,21 +26,23 @@ use kv_proto::{
     OLDEST_PROTOCOL_VERSION, Part, Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
     ServerHello, Welcome,
 };
-use kv_store::{Auth, SharedAuth};
+use kv_store::{Auth, Need, SharedAuth};
 use log::{debug, trace};
 use mio::Registry;
 use mio::unix::SourceFd;
 use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
-use super::Reply;
+use super::bounds::FREE_HELD_BYTES;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
 use super::handshakes::Opened;
 use super::oversized::Oversized;
 use super::permits::Permit;
 use super::unread::Share;
+use super::uploads::Uploads;
 use super::watch_responses::{self, WatchResponses};
+use super::{Reply, Services};
 use crate::system::unix_millis;
 
 /// How long a new connection may take to send its hello.
@@ -71,6 +74,7 @@ pub(super) struct Connection {
     stream: Arc<dyn Transport>,
     peer: SocketAddr,
     reader: FrameReader,
+    pub(super) uploads: Uploads,
 
     /// The encoded output.
     unsent: Vec<u8>,
@@ -137,6 +141,8 @@ pub(super) enum Reading {
     /// There may be more input, but the other connections come first.
     More,
     Http(HttpVersion),
+    /// The request that is arriving does not fit into the budget.
+    OutOfMemory,
     Closed,
 }
 
@@ -147,7 +153,7 @@ impl Connection {
         Opened { stream, peer, certified, permit }: Opened,
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
-        timeline: KnownTimeline,
+        services: &Services,
     ) -> Self {
         Self {
             id,
@@ -158,6 +164,7 @@ impl Connection {
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
+            uploads: Uploads::new(services.request_memory.clone()),
             unsent: Vec::new(),
             sent: 0,
             waiting: VecDeque::new(),
@@ -175,7 +182,7 @@ impl Connection {
             stage: Stage::New,
             is_paused: false,
             counters,
-            timeline,
+            timeline: services.timeline.clone(),
             timeline_request: None,
         }
     }
@@ -217,9 +224,18 @@ impl Connection {
                 return Reading::Done;
             }
 
-            match self.reader.fill(&mut &*self.stream) {
+            // The charge precedes the admission of these bytes, so a rejection has no effect.
+            let filled = self.reader.fill(&mut &*self.stream);
+            if self.charge_buffer(auth).is_err() {
+                return Reading::OutOfMemory;
+            }
+
+            match filled {
                 Ok(0) => return self.closed("it closed the connection"),
-                Ok(count) => self.count(&self.counters.received_bytes, count),
+                Ok(count) => {
+                    self.uploads.received_bytes += count as u64;
+                    self.count(&self.counters.received_bytes, count);
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Reading::Done,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return self.closed(&error.to_string()),
@@ -290,7 +306,7 @@ impl Connection {
     fn is_saturated(&self) -> bool {
         let is_at_request_limit = !self.is_new() && self.in_flight >= self.max_in_flight;
         let is_at_byte_limit = self.unfetched_bytes() + self.promised_bytes >= self.max_owed_bytes;
-        is_at_request_limit || is_at_byte_limit || !self.has_space()
+        is_at_request_limit || is_at_byte_limit || !self.has_space() || self.uploads.must_pause()
     }
 
     /// Handles complete frames while no limit is reached. Returns false if the connection must be
@@ -367,6 +383,12 @@ impl Connection {
                 && auth.is_enabled()
             {
                 admitted = admitted.map(denied_after_catching_up);
+            }
+
+            let is_in_flight = matches!(admitted, Ok(Admitted::Request(_) | Admitted::Forward(_)));
+            if is_in_flight && size_bytes > FREE_HELD_BYTES && self.is_client() {
+                let login = login(self.caller, self.certified.as_deref(), auth);
+                self.uploads.charge_request(id, size_bytes, login);
             }
 
             match admitted {
@@ -462,6 +484,7 @@ impl Connection {
         }
 
         self.in_flight = self.in_flight.saturating_sub(1);
+        self.uploads.release(reply.request_id.request);
         self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.max_reply_bytes);
 
         // A successful login changes the user of the connection.
@@ -652,9 +675,21 @@ impl Connection {
             || self.watch_responses.as_ref().is_some_and(|responses| !responses.is_empty())
     }
 
-    /// Returns the memory of an incomplete request.
-    pub(super) fn held_bytes(&self) -> usize {
-        self.reader.held_bytes()
+    /// Charges the memory of an incomplete request.
+    fn charge_buffer(&mut self, auth: &Auth) -> Result<(), Exhausted> {
+        // A member has charged the requests that it forwards to its own budget.
+        if !self.is_client() {
+            return Ok(());
+        }
+
+        let login = || login(self.caller, self.certified.as_deref(), auth);
+        self.uploads.charge_buffer(&self.reader, login)
+    }
+
+    /// Returns true if the client has stopped in the middle of a request whose memory others need.
+    pub(super) fn has_stalled_upload(&mut self) -> bool {
+        let waits_for_node = self.is_paused && self.in_flight > 0;
+        self.uploads.is_stalled() && !waits_for_node
     }
 
     /// Returns true if reading can continue after a limit was reached.
@@ -697,6 +732,12 @@ impl Connection {
         }
         true
     }
+}
+
+fn login(caller: Caller, certified: Option<&CertifiedUser>, auth: &Auth) -> Login {
+    // `caller` has the user of a certificate only after the first complete request.
+    let principal = certified.and_then(|it| auth.certified(it)).unwrap_or(caller.principal());
+    Login::of(&auth.authorize(principal, Need::AnyUser))
 }
 
 /// Returns by how much a frame of this caller may exceed the limit of a request.

@@ -18,10 +18,10 @@
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its responses
 //!   that are expected or unread ([`Bounds::max_owed_bytes`]): the thread stops reading the
 //!   connection until there is space, so the client's sends block.
-//! - Incomplete requests on all connections ([`Setting::MaxRequestMemory`]): the connection that
-//!   exceeds the limit is told "busy" and is closed.
-//! - Responses that clients do not read, on all connections ([`Setting::MaxAnswerMemory`]): large
-//!   reads wait, and connections that have stopped reading are closed (`unread`).
+//! - The memory of requests, on all connections (`uploads`): a connection with large requests in
+//!   flight is paused, and one whose incomplete request does not fit is told "busy" and is closed.
+//! - Responses that clients do not read, on all connections (`unread`): large reads wait, and
+//!   connections that have stopped reading are closed.
 //! - The queue to the event loop: a thread blocks, and with it all of its clients.
 //! - Events of watches that a client does not fetch: `kv_node::watches` reads them again later.
 //! - Time until a connection sends its hello (`HELLO_TIMEOUT`): the connection is closed.
@@ -45,6 +45,7 @@ mod slow_requests;
 mod socket_options;
 mod thread;
 mod unread;
+mod uploads;
 mod watch_responses;
 
 use std::io;
@@ -60,8 +61,9 @@ use kv_gateway::{AfterDrain, Connections, NO_ADDRESS};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::Event;
 use kv_node::reply::{Replies, Reply};
+use kv_node::request_memory::RequestMemory;
 use kv_node::watches::Watches;
-use kv_proto::{Setting, Welcome};
+use kv_proto::Welcome;
 use kv_store::SharedAuth;
 use log::error;
 use mio::{Poll, Waker};
@@ -77,7 +79,6 @@ pub(crate) use handshakes::{REQUIRES_TLS, plaintext_rejection};
 pub use listener::Listener;
 
 use crate::config::ClientPortTls;
-use bounds::RequestMemory;
 use mailboxes::Mailboxes;
 use nodes::{Entrance, NodeConnections};
 use permits::Permit;
@@ -107,6 +108,7 @@ pub struct Services {
     pub http: Connections,
     pub watches: Watches,
     pub auth: SharedAuth,
+    pub request_memory: RequestMemory,
     /// Clients learn the timeline before their first response.
     pub timeline: KnownTimeline,
     /// With this, new clients go to a thread for their handshakes.
@@ -182,7 +184,6 @@ impl Clients {
         let (mailboxes, queues) =
             mailboxes::queues(wakers, services.http.clone(), Arc::clone(&counters));
         let common = CommonParts {
-            held: RequestMemory::up_to(Setting::MaxRequestMemory, &bounds.settings),
             unread: Unread::new(services.http.response_memory(), &bounds.settings),
             handshake_warnings: handshakes::Warnings::new(),
             closing: Arc::default(),

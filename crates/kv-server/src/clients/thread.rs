@@ -18,15 +18,16 @@ use kv_gateway::{HttpVersion, NO_ADDRESS};
 use kv_node::admission::Forwarded;
 use kv_node::replica::{Event, RequestId};
 use kv_node::reply::{Reply, ReplySink};
+use kv_node::request_memory::STALL_CHECK_INTERVAL;
 use kv_node::watches::ClientId;
-use kv_proto::{Caller, LimitKind, Principal, RpcError, ServerHello, Welcome};
+use kv_proto::{Caller, Principal, RpcError, ServerHello, Welcome};
 use log::debug;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use pacing::LogThrottle;
 use wire::transport::Transport;
 
-use super::bounds::{Bounds, MIN_CLIENTS, RequestMemory};
+use super::bounds::{Bounds, MIN_CLIENTS};
 use super::connection::{Connection, HELLO_TIMEOUT, Incoming, Reading};
 use super::handshakes::{self, Handshakes, Opened};
 use super::mailboxes::{Mailboxes, ReplyQueue};
@@ -65,7 +66,6 @@ pub(super) struct CommonParts {
     pub(super) counters: Arc<ClientCounters>,
     pub(super) reply_delay: Duration,
     pub(super) bounds: Bounds,
-    pub(super) held: RequestMemory,
     pub(super) unread: Unread,
     pub(super) handshake_warnings: handshakes::Warnings,
     pub(super) closing: Arc<Closing>,
@@ -130,8 +130,8 @@ pub(super) struct ClientThread {
 
     // Limits.
     bounds: Bounds,
-    /// The memory of incomplete requests.
-    held: RequestMemory,
+    /// When to look for stalled uploads. `None` while no large request is incomplete.
+    check_uploads_at: Option<Instant>,
     /// The memory of responses that clients have not read.
     unread: Unread,
     warnings: LogThrottle,
@@ -185,7 +185,7 @@ impl ClientThread {
             delayed: VecDeque::new(),
             reply_delay: common.reply_delay,
             bounds: common.bounds.clone(),
-            held: common.held.clone(),
+            check_uploads_at: None,
             unread: common.unread.for_thread(),
             warnings: LogThrottle::new(WARNING_PAUSE),
             incoming: Incoming::default(),
@@ -240,6 +240,9 @@ impl ClientThread {
             if self.unread.is_check_due() {
                 self.close_stalled();
             }
+            if self.check_uploads_at.is_some_and(|at| at <= Instant::now()) {
+                self.close_stalled_uploads();
+            }
 
             if self.closing.drains.load(Ordering::Acquire) {
                 self.advance_drain();
@@ -284,7 +287,7 @@ impl ClientThread {
             for id in std::mem::take(&mut self.readable) {
                 match self.connections.get_mut(&id).map(Connection::linger) {
                     Some(Reading::More) => self.readable.push(id),
-                    Some(Reading::Closed) => self.close(id),
+                    Some(Reading::Closed | Reading::OutOfMemory) => self.close(id),
                     Some(Reading::Done | Reading::Http(_)) | None => {}
                 }
             }
@@ -366,6 +369,7 @@ impl ClientThread {
             self.accept_at.map(until),
             self.drain_by.map(|_| FIRST_BYTES_POLL_INTERVAL),
             self.unread.check_at.map(until),
+            self.check_uploads_at.map(until),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -491,10 +495,9 @@ impl ClientThread {
         }
 
         let counters = Arc::clone(&self.counters);
-        let timeline = self.services.timeline.clone();
         let max_owed_bytes = self.bounds.max_owed_bytes;
-        let connection = Connection::new(id, caller, opened, max_owed_bytes, counters, timeline);
-        self.held.change(0, connection.held_bytes());
+        let connection =
+            Connection::new(id, caller, opened, max_owed_bytes, counters, &self.services);
         self.connections.insert(id, connection);
 
         if matches!(caller, Caller::Client(..)) {
@@ -544,7 +547,6 @@ impl ClientThread {
             self.nodes.remove(id);
         }
 
-        self.held.change(connection.held_bytes(), 0);
         self.unread.update(&mut connection.unread, 0);
         if connection.has_watches() {
             self.services.watches.close(ClientId::Connection(id as u64));
@@ -638,15 +640,24 @@ impl ClientThread {
         self.close(id);
     }
 
-    /// Closes a connection whose incomplete request exceeds the common limit.
+    #[cold]
+    fn close_stalled_uploads(&mut self) {
+        let connections = self.connections.iter_mut();
+        let stalled = connections.filter_map(|(id, it)| it.has_stalled_upload().then_some(*id));
+        for id in stalled.collect::<Vec<_>>() {
+            self.close_for_requests(id);
+        }
+
+        let has_uploads = self.connections.values().any(|it| it.uploads.has_large_buffer());
+        self.check_uploads_at = has_uploads.then(|| Instant::now() + STALL_CHECK_INTERVAL);
+    }
+
+    /// Closes a connection to free the memory of its incomplete request. The client retries.
     fn close_for_requests(&mut self, id: usize) {
-        let why = self.held.exceeded(LimitKind::RequestMemory);
-        self.warn(&format_args!("disconnecting a client: {why}"));
+        self.warn(&"disconnecting a client: large requests have used up max-request-memory");
 
         let Some(mut connection) = self.remove(id) else { return };
-        // Clients try again after "busy", which helps only if the request fits by itself.
-        let fits_later = self.held.fits(connection.held_bytes());
-        connection.say_goodbye(if fits_later { RpcError::Busy } else { why });
+        connection.say_goodbye(RpcError::Busy);
         connection.send();
     }
 
@@ -660,13 +671,10 @@ impl ClientThread {
                 continue;
             }
 
-            let before = connection.held_bytes();
             let reading =
                 connection.read(&self.welcome, &self.bounds.settings, &auth, &mut self.incoming);
-            let has_space = self.held.change(before, connection.held_bytes());
-            if !has_space && reading != Reading::Closed {
-                self.close_for_requests(id);
-                continue;
+            if connection.uploads.has_large_buffer() {
+                self.check_uploads_at.get_or_insert_with(|| Instant::now() + STALL_CHECK_INTERVAL);
             }
 
             match reading {
@@ -674,6 +682,10 @@ impl ClientThread {
                 Reading::More => self.readable.push(id),
                 Reading::Http(version) => {
                     self.hand_over(id, version);
+                    continue;
+                }
+                Reading::OutOfMemory => {
+                    self.close_for_requests(id);
                     continue;
                 }
                 Reading::Closed => {

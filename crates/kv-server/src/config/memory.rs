@@ -54,7 +54,7 @@ pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
         (Setting::KeepMemory, fraction(8).max(MIN_KEEP_BYTES)),
         (Setting::CacheSize, fraction(64).min(MAX_CACHE_BYTES)),
         in_flight(Setting::MaxAnswerMemory, fraction(8)),
-        in_flight(Setting::MaxRequestMemory, fraction(16)),
+        in_flight(Setting::MaxRequestMemory, fraction(8)),
     ];
     defaults.into_iter().collect()
 }
@@ -167,8 +167,8 @@ mod tests {
     fn the_defaults_grow_with_the_memory_and_are_valid() {
         for (memory, expected) in [
             (4, [64, 1, 32, 32]),
-            (512, [64, 8, 64, 32]),
-            (2000, [250, 31, 250, 125]),
+            (512, [64, 8, 64, 64]),
+            (2000, [250, 31, 250, 250]),
             (65_536, [8192, 128, 1024, 256]),
         ] {
             let defaults = memory_defaults(Some(memory * MIB));

@@ -23,6 +23,7 @@ use kv_node::known_timeline::BootstrapKind;
 use kv_node::memory::ResponseMemory;
 use kv_node::replica::{Event, Request, RequestId};
 use kv_node::reply::Reply;
+use kv_node::request_memory::RequestMemory;
 use kv_node::shared::SharedState;
 use kv_node::watches::{ClientId, Outlet};
 use kv_proto::{
@@ -259,6 +260,10 @@ impl Node for GatewayEntrance {
 
     fn pin(&self) -> Pin {
         Arc::new(self.pins.pin())
+    }
+
+    fn request_memory(&self) -> RequestMemory {
+        self.shared.request_memory.clone()
     }
 
     fn response_memory(&self) -> ResponseMemory {

@@ -18,6 +18,7 @@ use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
 use kv_node::replica::{Event, KvApplication, Notice, RequestId};
 use kv_node::reply::{Replies, Reply};
+use kv_node::request_memory::RequestMemory;
 use kv_node::settings::SettingsInForce;
 use kv_node::shared::SharedState;
 use kv_node::watches::Watches;
@@ -132,6 +133,7 @@ impl<'a> Wiring<'a> {
         let clock = Arc::new(SystemClock(node.clock));
         let shared = SharedState {
             tokens: Tokens::with_max_age(settings.token_max_age),
+            request_memory: RequestMemory::new(in_force.clone(), settings.memory_bytes),
             ..SharedState::new(clock, in_force, http.response_memory().clone())
         };
 
@@ -173,6 +175,7 @@ impl<'a> Wiring<'a> {
             http: self.http.clone(),
             watches: watches.clone(),
             auth: self.shared.auth.clone(),
+            request_memory: self.shared.request_memory.clone(),
             timeline: self.shared.timeline.clone(),
             tls,
         };

@@ -14,6 +14,7 @@ use handoff::Parker;
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Event, Request};
 use kv_node::reply::Reply;
+use kv_node::request_memory::RequestMemory;
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::Watches;
 use kv_proto::{
@@ -43,6 +44,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         http,
         watches: Watches::none(),
         auth: SharedAuth::default(),
+        request_memory: RequestMemory::new(bounds.settings.clone(), None),
         timeline: KnownTimeline::default(),
         tls: None,
     };

@@ -81,3 +81,16 @@ fn a_message_has_the_same_size_limit_as_with_grpc() {
     let (status, error) = post(&served.cluster.client_address(1), "/v3/kv/put", &body);
     assert!(status == 429 && error.contains("larger than max"), "{error}");
 }
+
+#[test]
+fn a_stream_that_fails_before_its_first_result_has_the_status_of_its_error() {
+    let mut served = Served::in_process(1);
+    served.grant(7, 600);
+    kv_testkit::users::enable_auth(&served.cluster);
+
+    let address = served.cluster.client_address(1);
+    for path in ["/v3/lease/keepalive", "/v3/maintenance/snapshot"] {
+        let (status, error) = post_with(&address, path, "Authorization: old\r\n", r#"{"ID":7}"#);
+        assert!(status == 401 && error.contains("invalid auth token"), "{status} {error}");
+    }
+}

@@ -8,6 +8,8 @@ mod limits;
 mod linearizability;
 mod many_futures;
 mod recipes;
+#[cfg(target_os = "linux")]
+mod requests;
 mod retries;
 mod semantics;
 mod unknown_outcomes;

@@ -1,0 +1,32 @@
+//! Responses that the node must build as a whole.
+
+use kv_proto::{Operation, Put, Range, Transaction};
+
+use super::protocols::Protocol;
+use super::{MIB, capped_node, peak_mib};
+
+#[test]
+fn a_transaction_returns_what_fits_the_node_and_never_denies_an_applied_write() {
+    let cluster = capped_node(256);
+    let address = cluster.client_address(1);
+    let mut client = cluster.client();
+    for number in 0..8 {
+        client.put(format!("app/{number}").as_bytes(), &vec![number; MIB]).unwrap();
+    }
+
+    let lists = |count| vec![Operation::from(Range::new("app/".into(), "app0".into())); count];
+    assert_eq!(Protocol::Grpc.send(&address, &Transaction::new([], lists(9))), Ok(()));
+
+    for protocol in Protocol::OF_ETCD {
+        let error = protocol.send(&address, &Transaction::new([], lists(128))).unwrap_err();
+        assert!(error.contains("--memory") && !error.contains("applied"), "{error}");
+
+        let mut operations = lists(127);
+        operations.push(Put::new(b"written", b"").into());
+        let error = protocol.send(&address, &Transaction::new([], operations)).unwrap_err();
+        let revision = client.get(b"written").unwrap().reply.unwrap().mod_revision;
+        assert!(error.contains(&format!("applied at revision {revision}")), "{error}");
+    }
+
+    assert!(peak_mib(&cluster) < 256, "{} MiB", peak_mib(&cluster));
+}
