@@ -1,13 +1,4 @@
-//! What nodes send each other compressed: see `crates/raft-net-tcp/tests/fuzz/compressed.rs`. From
-//! the top of the repository, with a corpus to begin with:
-//!
-//! ```text
-//! mkdir -p fuzz/corpus/compressed
-//! cp crates/raft-net-tcp/tests/corpus-compressed/* fuzz/corpus/compressed
-//! cargo +nightly fuzz run compressed --sanitizer none -- -max_len=4096
-//! ```
-//!
-//! What it finds goes into the corpus of the crate, where an ordinary test tries it every time.
+//! Compressed frames between nodes.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,12 +1,4 @@
-//! What clients and servers send each other: see `crates/kv-proto/tests/fuzz/target.rs`. From the
-//! top of the repository, with a corpus to begin with:
-//!
-//! ```text
-//! mkdir -p fuzz/corpus/frames && cp crates/kv-proto/tests/corpus/* fuzz/corpus/frames
-//! cargo +nightly fuzz run frames --sanitizer none -- -max_len=4096
-//! ```
-//!
-//! What it finds goes into the corpus of the crate, where an ordinary test tries it every time.
+//! The frames of the native client protocol.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

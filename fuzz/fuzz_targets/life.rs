@@ -1,12 +1,4 @@
-//! The life of one node, read from bytes: see `crates/raft-core/tests/fuzz/life.rs`. From the top
-//! of the repository, with a corpus to begin with:
-//!
-//! ```text
-//! mkdir -p fuzz/corpus/life && cp crates/raft-core/tests/corpus/* fuzz/corpus/life
-//! cargo +nightly fuzz run life --sanitizer none -- -max_len=1200
-//! ```
-//!
-//! What it finds becomes a test with its story in `crates/raft-core/tests/regressions.rs`.
+//! The entire sequence of inputs of one Raft node.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

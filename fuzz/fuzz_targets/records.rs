@@ -1,12 +1,4 @@
-//! Records of the log: see `crates/raft-storage/tests/fuzz/target.rs`. From the
-//! top of the repository, with a corpus to begin with:
-//!
-//! ```text
-//! mkdir -p fuzz/corpus/records && cp crates/raft-storage/tests/corpus/* fuzz/corpus/records
-//! cargo +nightly fuzz run records --sanitizer none -- -max_len=4096
-//! ```
-//!
-//! What it finds goes into the corpus of the crate, where an ordinary test tries it every time.
+//! The records of the log.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -32,7 +32,11 @@ pub(super) type Row = (Stage, &'static str, &'static str);
 /// All jobs. Those of one stage start in this order.
 pub(super) const JOBS: &[Row] = &[
     (Tests, "tests", "cargo test --locked --no-fail-fast"),
-    (Compiler, "clippy", "cargo clippy --locked --workspace --all-targets -- -Dwarnings"),
+    (
+        Compiler,
+        "clippy",
+        "cargo clippy --locked --workspace --all-targets -F raft-fuzz/targets -- -Dwarnings",
+    ),
     // `--all-targets` omits a target with `test = false`.
     (Compiler, "clippy (system tests)", "cargo clippy --workspace --test system -- -Dwarnings"),
     (

@@ -159,6 +159,19 @@ const ARROWS: &[(&str, &[&str])] = &[
     // The product may use the kit only as a dev-dependency.
     ("kv-testkit", &["wire", "kv-proto", "kv-client", "kv-gateway", "kv-server"]),
     ("system-tests", &["xtask", "kv-testkit", "kv-client", "kv-gateway", "flags"]),
+    (
+        "raft-fuzz",
+        &[
+            "wire",
+            "raft-core",
+            "raft-storage",
+            "raft-net-tcp",
+            "raft-node-sim",
+            "kv-proto",
+            "kv-store",
+            "kv-gateway",
+        ],
+    ),
     ("xtask", &[]),
     ("xtask-bench", &["xtask", "kv-testkit", "kv-client", "flags"]),
     ("xtask-cluster", &["xtask", "kv-testkit", "flags"]),
