@@ -17,6 +17,7 @@ mod keyring;
 mod kv;
 mod lease;
 mod memory;
+mod overlay;
 mod transaction;
 
 use kv_proto::levels::{LARGE_REQUESTS_LEVEL, PROOF_LEVEL};

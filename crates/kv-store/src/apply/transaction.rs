@@ -19,6 +19,7 @@ use kv_proto::{
 };
 
 use super::kv::{read_old, successor};
+use super::overlay::Overlay;
 use crate::error::{Failure, StoreError};
 use crate::mvcc::key::Key;
 use crate::mvcc::keys::KeyHint;
@@ -117,6 +118,8 @@ struct Plan<'s, 't> {
     modified: Revision,
     /// One change for each key: [`Transaction::validate`] has rejected a second one.
     changes: BTreeMap<Key, Change<'t>>,
+    /// Indexes `changes` from the first read on. Most transactions never need it.
+    overlay: Option<Overlay>,
     /// The deletions whose keys are not in `changes`, in their order.
     large: Vec<LargeDeletion<'t>>,
     /// The number of changes of both kinds.
@@ -152,6 +155,7 @@ impl<'s, 't> Plan<'s, 't> {
             store,
             modified: store.replicated.revision.next(),
             changes: BTreeMap::new(),
+            overlay: None,
             large: Vec::new(),
             next_sub: 0,
             hint,
@@ -341,9 +345,17 @@ impl<'s, 't> Plan<'s, 't> {
 
     fn change(&mut self, key: &[u8], put: Option<PlannedPut<'t>>) {
         let hint = self.hint.filter(|_| put.is_some());
-        self.changes.insert(key.into(), Change { sub: self.next_sub, hint, put });
+        self.insert(key, Change { sub: self.next_sub, hint, put });
         // There are fewer changes than visited keys and operations.
         self.next_sub += 1;
+    }
+
+    #[inline]
+    fn insert(&mut self, key: &[u8], change: Change<'t>) {
+        if let Some(overlay) = &mut self.overlay {
+            change.add_to(overlay, key, self.store);
+        }
+        self.changes.insert(key.into(), change);
     }
 
     /// Replaces the large deletions that overlap `span` by a change for each of their keys.
@@ -352,9 +364,9 @@ impl<'s, 't> Plan<'s, 't> {
         let overlaps = |large: &mut LargeDeletion<'t>| {
             large.span.contains(first(span)) || span.contains(first(large.span))
         };
-        for large in self.large.extract_if(.., overlaps) {
+        for large in self.large.extract_if(.., overlaps).collect::<Vec<_>>() {
             for (sub, found) in (large.sub..).zip(self.store.index.live(large.span)) {
-                self.changes.insert(found.key.into(), Change { sub, hint: None, put: None });
+                self.insert(found.key, Change { sub, hint: None, put: None });
             }
         }
     }
@@ -366,15 +378,20 @@ impl<'s, 't> Plan<'s, 't> {
         }
 
         self.plan_singly(query.range.span()?);
-        let Self { store, modified, changes, budget, .. } = self;
+        let Self { store, modified, changes, overlay, budget, .. } = self;
         let Query { range, filters, .. } = query;
         let options = &range.options;
         let span = range.span()?;
 
-        let changed = || changes.range::<[u8], _>(span.bounds());
-        let created = changed().filter(|(_, change)| change.creates(*modified)).count();
-        let deleted = changed().filter(|(_, change)| change.put.is_none()).count();
-        let count = (store.index.count(span) + created - deleted) as u64;
+        let overlay = &*overlay.get_or_insert_with(|| {
+            let mut overlay = Overlay::default();
+            for (key, change) in &*changes {
+                change.add_to(&mut overlay, key.as_slice(), store);
+            }
+            overlay
+        });
+
+        let count = overlay.count(span, &store.index) as u64;
         let mut reply = RangeReply { count, ..RangeReply::default() };
         if options.count_only {
             return Ok(reply);
@@ -386,9 +403,11 @@ impl<'s, 't> Plan<'s, 't> {
             keys_only: options.keys_only,
         };
         let max_pairs = limits.max_pairs.min(budget.reply_pairs);
-        let stored = store.index.live(span);
+        let stored = overlay.remaining(span, |span| store.index.live(span));
+        let planned = |key| changes.get::<Key>(key)?.put.as_ref();
+        let puts = overlay.puts(span).filter_map(|key| Some((key.as_slice(), planned(key)?)));
         let mut pairs = Vec::new();
-        for pair in merged(stored, changed(), *modified) {
+        for pair in merged(stored, puts, *modified) {
             budget.visit()?;
             if filters.admit(pair.live.created, pair.modified) {
                 pairs.push(pair);
@@ -450,9 +469,12 @@ impl<'s, 't> Plan<'s, 't> {
 }
 
 impl Change<'_> {
-    /// Returns whether this change, made at `modified`, creates its key.
-    fn creates(&self, modified: Revision) -> bool {
-        self.put.as_ref().is_some_and(|put| put.live.created == modified)
+    /// Adds this change of `key` to the overlay. `store` is the one before the transaction.
+    fn add_to(&self, overlay: &mut Overlay, key: &[u8], store: &Store) {
+        match &self.put {
+            Some(put) => overlay.put(key, put.live.created == store.replicated.revision.next()),
+            None => overlay.delete(key, &store.index),
+        }
     }
 }
 
@@ -481,34 +503,27 @@ impl Visible<'_> {
     }
 }
 
-/// Returns the pairs that exist after these changes, in the order of their keys, like `stored` and
-/// `changed`.
+/// Returns the pairs that exist after these puts, in key order, like `stored` and `puts`.
 fn merged<'p>(
     stored: impl Iterator<Item = LiveKey<'p>>,
-    changed: impl Iterator<Item = (&'p Key, &'p Change<'p>)>,
+    puts: impl Iterator<Item = (&'p [u8], &'p PlannedPut<'p>)>,
     modified: Revision,
 ) -> impl Iterator<Item = Visible<'p>> {
     let mut stored = stored.peekable();
-    let mut changed = changed.peekable();
+    let mut puts = puts.peekable();
 
     iter::from_fn(move || {
-        loop {
-            let next_stored = stored.peek().map(|found| found.key);
-            let change =
-                changed.next_if(|(key, _)| next_stored.is_none_or(|next| key.as_slice() <= next));
-            let Some((key, change)) = change else {
-                let found = stored.next()?;
-                let LiveKey { key, modified, live, .. } = found;
-                return Some(Visible { key, modified, live, value: Value::Stored(found) });
-            };
+        let next_stored = stored.peek().map(|found| found.key);
+        let put = puts.next_if(|(key, _)| next_stored.is_none_or(|next| *key <= next));
+        let Some((key, PlannedPut { live, value })) = put else {
+            let found = stored.next()?;
+            let LiveKey { key, modified, live, .. } = found;
+            return Some(Visible { key, modified, live, value: Value::Stored(found) });
+        };
 
-            let key = key.as_slice();
-            // The change takes the place of the stored pair.
-            stored.next_if(|found| found.key == key);
-            if let Some(PlannedPut { live, value }) = &change.put {
-                return Some(Visible { key, modified, live, value: Value::Planned(value) });
-            }
-        }
+        // The put takes the place of the stored pair.
+        stored.next_if(|found| found.key == key);
+        Some(Visible { key, modified, live, value: Value::Planned(value) })
     })
 }
 
