@@ -11,7 +11,7 @@
 //!
 //! A *link* leads from a record to the previous record of the same key (`mvcc::links`).
 
-use kv_proto::LeaseId;
+use kv_proto::{LeaseId, Span};
 
 use crate::changed_keys::LISTED_PER_REVISION;
 use crate::changes::{DIGESTED_CHANGES, digest_record};
@@ -193,6 +193,12 @@ impl Store {
         let keys = self.leased_keys.of(lease, after);
         let are_exact = self.are_keys_exact(lease);
         keys.filter(move |key| are_exact || self.index.lease_of(key) == Some(lease))
+    }
+
+    /// Returns the lowest key of a lease at or above `start`.
+    pub(crate) fn first_key_of_lease(&self, lease: LeaseId, start: &[u8]) -> Option<&[u8]> {
+        let at_start = self.index.live(Span::One(start)).find(|it| it.live.lease == Some(lease));
+        at_start.map(|it| it.key).or_else(|| self.keys_of_lease(lease, start).next())
     }
 
     /// Returns the number of keys of a lease, after it has dropped those that are deleted.

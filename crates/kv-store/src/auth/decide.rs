@@ -4,6 +4,9 @@
 //! The node that receives a write runs it too, so that most denied writes never enter the log.
 //! Whatever this code does not know is denied.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use kv_proto::audit::AuditFilter;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, ROOT};
 use kv_proto::keyring::KeyringCall;
@@ -13,7 +16,7 @@ use kv_proto::{
 };
 
 use super::ranges::Ranges;
-use super::{Auth, Rights};
+use super::{Auth, PermittedKeys};
 use crate::store::Store;
 
 /// What a principal needs permission for.
@@ -110,7 +113,15 @@ impl Auth {
         let is_permitted = if rights.is_root {
             !is_for_nodes(need)
         } else {
-            PermissionCheck { auth: self, id, rights, store }.permits(need)
+            let check = PermissionCheck {
+                auth: self,
+                id,
+                name: &rights.name,
+                rights: self.permitted_keys(rights),
+                store,
+                writable_leases: RefCell::default(),
+            };
+            check.permits(need)
         };
         if is_permitted { Ok(()) } else { Err(RpcError::NotPermitted) }
     }
@@ -164,14 +175,18 @@ fn is_for_nodes(need: Need<'_>) -> bool {
 struct PermissionCheck<'a> {
     auth: &'a Auth,
     id: u32,
-    rights: &'a Rights,
+    name: &'a str,
+    rights: &'a PermittedKeys,
     /// The store with the leases. Without it, every check of a lease passes.
     store: Option<&'a Store>,
+    /// The leases that have passed. One request may name the same lease thousands of times.
+    writable_leases: RefCell<BTreeSet<LeaseId>>,
 }
 
 impl PermissionCheck<'_> {
     fn permits(&self, need: Need<'_>) -> bool {
-        let Rights { name, read, .. } = self.rights;
+        let name = self.name;
+        let read = &self.rights.read;
         match need {
             Need::AnyUser
             | Need::Command(LogCommand::Outcome(_))
@@ -219,9 +234,7 @@ impl PermissionCheck<'_> {
     fn put(&self, put: &Put<'_>) -> bool {
         let may_attach = match put.lease {
             // Its granter could no longer renew a lease that has a stranger's key.
-            LeaseChange::Attach(lease) => {
-                self.is_granter(lease) && self.covers_keys_of(&self.rights.write, lease)
-            }
+            LeaseChange::Attach(lease) => self.is_granter(lease) && self.may_write_keys_of(lease),
             LeaseChange::Detach | LeaseChange::Keep => true,
         };
         may_attach && self.change(put.key, b"", put.prev)
@@ -253,11 +266,7 @@ impl PermissionCheck<'_> {
     /// Returns whether the user may renew and revoke a lease.
     fn controls(&self, lease: LeaseId) -> bool {
         let has_keys = self.store.is_some_and(|it| it.keys_of_lease(lease, b"").next().is_some());
-        if has_keys {
-            self.covers_keys_of(&self.rights.write, lease)
-        } else {
-            self.is_granter(lease)
-        }
+        if has_keys { self.may_write_keys_of(lease) } else { self.is_granter(lease) }
     }
 
     /// Returns true if the lease belongs to this user. A lease that was granted without
@@ -268,13 +277,22 @@ impl PermissionCheck<'_> {
             .is_none_or(|id| *id == self.id)
     }
 
+    fn may_write_keys_of(&self, lease: LeaseId) -> bool {
+        let mut writable = self.writable_leases.borrow_mut();
+        let may_write = writable.contains(&lease) || self.covers_keys_of(&self.rights.write, lease);
+        if may_write {
+            writable.insert(lease);
+        }
+        may_write
+    }
+
     fn covers_keys_of(&self, ranges: &Ranges, lease: LeaseId) -> bool {
         let Some(store) = self.store else { return true };
         let Some((first, last)) = store.leased_keys.ends(lease) else { return true };
 
         // Most leases lie within one permission, however many keys they have.
         ranges.cover(Span::Between(first, last)) && ranges.cover(Span::One(last))
-            || store.keys_of_lease(lease, b"").all(|key| ranges.cover(Span::One(key)))
+            || ranges.cover_all(|start| store.first_key_of_lease(lease, start))
     }
 }
 

@@ -12,7 +12,7 @@ mod ranges;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use kv_proto::auth::{AuthCommand, AuthError, CertifiedUser, Permission, ROOT, Right, Secret};
 use kv_proto::keyring::{Authority, Keyring};
@@ -55,6 +55,13 @@ struct Rights {
     name: String,
     generation: u32,
     is_root: bool,
+    /// Merged on first use, and shared by all users with the same roles. Otherwise, each change
+    /// would take time and memory for the product of users and permissions.
+    keys: Arc<OnceLock<PermittedKeys>>,
+}
+
+#[derive(Debug)]
+struct PermittedKeys {
     read: Ranges,
     write: Ranges,
 }
@@ -66,15 +73,13 @@ impl Auth {
         keyring: Keyring,
         certificates: Certificates,
     ) -> Self {
+        let mut keys_by_roles = BTreeMap::new();
         let rights = table.users.iter().map(|(name, user)| {
-            let permissions = user.roles.iter().filter_map(|role| table.roles.get(role)).flatten();
-            let except = |right| permissions.clone().filter(|it| it.right != right).collect();
             let rights = Rights {
                 name: name.clone(),
                 generation: user.generation,
                 is_root: user.roles.contains(ROOT),
-                read: except(Right::Write),
-                write: except(Right::Read),
+                keys: Arc::clone(keys_by_roles.entry(&user.roles).or_default()),
             };
             (user.id, rights)
         });
@@ -194,7 +199,16 @@ impl Auth {
 
     /// Returns the keys that the permissions of a user let it read.
     pub(crate) fn readable(&self, principal: Principal) -> Option<&Ranges> {
-        self.rights_of(principal).map(|rights| &rights.read)
+        self.rights_of(principal).map(|rights| &self.permitted_keys(rights).read)
+    }
+
+    fn permitted_keys<'a>(&self, rights: &'a Rights) -> &'a PermittedKeys {
+        rights.keys.get_or_init(|| {
+            let roles = self.table.users.get(&rights.name).into_iter().flat_map(|it| &it.roles);
+            let permissions = roles.filter_map(|role| self.table.roles.get(role)).flatten();
+            let except = |right| permissions.clone().filter(|it| it.right != right).collect();
+            PermittedKeys { read: except(Right::Write), write: except(Right::Read) }
+        })
     }
 
     /// Returns the rights of a user, unless its credentials are no longer valid.

@@ -61,6 +61,24 @@ impl Ranges {
         })
     }
 
+    /// Returns whether every key of a set is covered. `first_from` returns the set's lowest key at
+    /// or above its argument. Visits one key for each range, however many keys that range has.
+    pub(super) fn cover_all<'k>(
+        &self,
+        mut first_from: impl FnMut(&[u8]) -> Option<&'k [u8]>,
+    ) -> bool {
+        let mut unchecked: &[u8] = b"";
+        while let Some(key) = first_from(unchecked) {
+            let before = self.0.partition_point(|(start, _)| **start <= *key);
+            match self.0[..before].last() {
+                Some((_, End::Unbounded)) => break,
+                Some((_, End::Before(end))) if *key < **end => unchecked = end,
+                _ => return false,
+            }
+        }
+        true
+    }
+
     /// Returns whether every key of the span is covered. An empty span counts as its first key.
     pub(super) fn cover(&self, span: Span<'_>) -> bool {
         let (Span::One(first) | Span::Between(first, _) | Span::From(first)) = span;
@@ -70,6 +88,30 @@ impl Ranges {
             (Some((_, End::Before(end))), Span::One(_)) => *first < **end,
             (Some((_, End::Before(end))), Span::Between(_, to)) => *first < **end && *to <= **end,
             (None, _) | (_, Span::From(_)) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::auth::Right;
+
+    use super::*;
+
+    #[test]
+    fn a_set_of_keys_is_checked_with_one_lookup_for_each_range() {
+        let ranges = Ranges::from_iter(&[b"a", b"c"].map(|it| Permission::prefix(Right::Read, it)));
+
+        for (extra, expected) in [("c", (true, 3)), ("b", (false, 2)), ("d", (false, 3))] {
+            let keys = (0..100).flat_map(|number| [format!("a{number}"), format!("c{number}")]);
+            let keys: Vec<_> = keys.chain([extra.into()]).collect();
+
+            let mut lookups = 0;
+            let is_covered = ranges.cover_all(|start| {
+                lookups += 1;
+                keys.iter().map(String::as_bytes).filter(|key| *key >= start).min()
+            });
+            assert_eq!((is_covered, lookups), expected, "{extra}");
         }
     }
 }
