@@ -7,11 +7,12 @@ use kv_node::watches::{
     ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner, WatchUpdate,
 };
 use kv_node::watches::{SharedEvent, SharedReply};
+use kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
 use kv_proto::{
-    Command, Compact, Delete, Header, Principal, Put, Revision, Setting, Transaction, Watch,
-    WatchEnd, Write,
+    ClusterCommand, Command, Compact, Delete, FEATURE_LEVEL, Header, Principal, Put, Revision,
+    Setting, Transaction, Watch, WatchEnd, Write,
 };
-use kv_store::{Options, Pins, Position, Retention, Store};
+use kv_store::{Need, Options, Pins, Position, Retention, Store};
 use raft_core::Time;
 use tempfile::TempDir;
 
@@ -373,4 +374,92 @@ fn the_progress_interval_of_streams_leaves_native_watches_alone() {
         });
         assert_eq!(reports, [expected, 11]);
     }
+}
+
+/// Creates `count` watches of one client, and lets most of them stall at the same event. Each has
+/// its own range, so that it allocates whenever it joins a scan.
+fn stalled_watches(node: &mut Node, count: u64) -> Receiver<WatchUpdate> {
+    let (outlet, updates) = channel();
+    for id in 0..count {
+        let watch = Watch::new("a", format!("b{id}"));
+        let call = WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default());
+        let outlet = outlet.clone();
+        let outlet = Box::new(move |it| _ = outlet.send(it));
+        node.hub.watches().call(ClientId::Connection(1), id, call, outlet);
+    }
+    node.settle();
+
+    node.put("a", 1000);
+    node.settle();
+    updates
+}
+
+#[test]
+fn an_event_for_many_watches_of_a_slow_client_takes_linear_work() {
+    let [few, many] = [40, 400].map(|count| {
+        let mut node = Node::new();
+        let updates = stalled_watches(&mut node, count);
+        let fetch = || assert_eq!(node.revisions(&updates).len() as u64, count);
+        allocation_counter::measure(fetch).count_total
+    });
+    assert!(many < 15 * few, "{few} and {many} allocations");
+}
+
+#[test]
+fn stalled_watches_resume_even_if_those_before_them_are_cancelled() {
+    let mut node = Node::new();
+    let updates = stalled_watches(&mut node, 40);
+
+    // In one step, the hub resumes the next watches and cancels them.
+    updates.try_iter().for_each(drop);
+    for id in 0..30 {
+        node.hub.watches().call(ClientId::Connection(1), id, WatchCall::Cancel, Box::new(drop));
+    }
+    node.settle();
+
+    assert!(updates.try_iter().take(30).all(|it| matches!(it.reply, SharedReply::Ended(_))));
+    assert_eq!(node.revisions(&updates).len(), 10);
+}
+
+/// After a change of rights, the hub authorizes the user of every watch again.
+#[test]
+fn a_change_of_a_shared_role_takes_work_for_the_sum_of_its_users_and_permissions() {
+    fn change(node: &mut Node, command: &ClusterCommand) {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes).unwrap();
+        node.apply_bytes(&bytes);
+    }
+
+    let [few, many] = [8, 80].map(|count| {
+        let names: Vec<_> = (0..count).map(|number| format!("{number:02}/")).collect();
+        let mut commands = vec![
+            AuthCommand::AddUser { name: ROOT.into(), hash: None },
+            AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() },
+            AuthCommand::AddRole { name: "shared".into() },
+        ];
+        for name in &names {
+            let permission = Permission::prefix(Right::ReadWrite, name.as_bytes());
+            commands.extend([
+                AuthCommand::AddUser { name: name.clone(), hash: None },
+                AuthCommand::GrantRole { user: name.clone(), role: "shared".into() },
+                AuthCommand::GrantPermission { role: "shared".into(), permission },
+            ]);
+        }
+
+        let mut node = Node::new();
+        change(&mut node, &ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL));
+        for command in commands {
+            change(&mut node, &ClusterCommand::Auth(command));
+        }
+
+        let change_and_authorize = || {
+            change(&mut node, &ClusterCommand::Auth(AuthCommand::Enable));
+            for name in &names {
+                let (user, _) = node.store.auth().user(name).unwrap();
+                node.store.authorize(user, Need::Read(b"00/key", b"")).unwrap();
+            }
+        };
+        allocation_counter::measure(change_and_authorize).count_total
+    });
+    assert!(many < 15 * few, "{few} and {many} allocations");
 }

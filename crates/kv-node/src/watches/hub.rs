@@ -4,13 +4,14 @@
 //!
 //! * *unplaced*: it has a position in the store's changes, and joins a scan in the next step;
 //! * in a [`Scan`], which reads the changes once for all of its watches;
-//! * *stalled*: its client's [`Window`] is full. It becomes unplaced when the client has read.
+//! * *stalled*: its client's [`Window`] is full. It becomes unplaced when the client has read, and
+//!   the watches that stalled earlier have had their turn.
 //!
 //! A scan that catches up is dissolved, and its watches join a *live* scan, which follows the end
 //! of the changes. Work that needs the disk or the store's index goes to another thread, and its
 //! result returns as a [`Message`].
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -111,8 +112,8 @@ struct Client {
     window: Arc<Window>,
     /// By the client's numbers.
     watches: HashMap<u64, WatchId>,
-    /// Watches that have events, and wait until the client has space for them.
-    stalled: Vec<WatchId>,
+    /// Watches that wait until the client has space, each with the size of its next event.
+    stalled: VecDeque<(WatchId, usize)>,
 }
 
 struct ActiveWatch {
@@ -129,6 +130,9 @@ struct ActiveWatch {
     route: Option<Arc<Route>>,
     /// The last reported revision, if some of its events may be missing.
     incomplete: Option<Revision>,
+    /// It is the last watch that [`Hub::resume`] chose. Its next reply, or its removal, lets the
+    /// client's other stalled watches follow.
+    resumes_others: bool,
     wants_progress: bool,
     /// Whether it has reported nothing since the last regular progress.
     is_quiet: bool,
@@ -209,10 +213,7 @@ impl Hub {
             }
             Message::Close(client) => self.close(client),
             Message::HasSpace(client) => {
-                if let Some(client) = self.clients.get_mut(&client) {
-                    self.stalled -= client.stalled.len();
-                    self.unplaced.append(&mut client.stalled);
-                }
+                self.resume(client);
             }
             Message::Replaced(feed) => {
                 self.feed = Arc::new(feed);
@@ -269,6 +270,26 @@ impl Hub {
         has_more || !self.unplaced.is_empty()
     }
 
+    /// Resumes as many stalled watches of a client as fill its window. Any others would only stall
+    /// again, so that one event for each watch would take quadratic time.
+    fn resume(&mut self, client: ClientId) {
+        let client = self.clients.get_mut(&client).filter(|client| client.window.has_space());
+        let Some(client) = client else { return };
+
+        let mut left_bytes = client.window.size_bytes();
+        while left_bytes > 0
+            && let Some((id, event_bytes)) = client.stalled.pop_front()
+        {
+            self.stalled -= 1;
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
+            self.unplaced.push(id);
+
+            left_bytes = left_bytes.saturating_sub(event_bytes);
+            // A fast client's window may never fill, and then sends no message.
+            watch.resumes_others = left_bytes == 0 && !client.stalled.is_empty();
+        }
+    }
+
     fn census(&self) -> Report {
         let step = self.watches.len().div_ceil(CENSUS_WATCHES).max(1);
         let rows = self.watches.values().step_by(step).filter_map(|it| {
@@ -289,7 +310,7 @@ impl Hub {
 
     /// Lets time pass for the history that is kept for slow clients. Call it every five seconds.
     pub(super) fn review_history(&mut self) {
-        let stalled = self.clients.values().flat_map(|client| &client.stalled);
+        let stalled = self.clients.values().flat_map(|client| &client.stalled).map(|(id, _)| id);
         self.stalled_at = stalled.filter_map(|id| Some(self.watches.get(id)?.at.revision)).min();
         self.kept.tick(self.feed.compacted());
         self.cache.evict_before(self.feed.oldest_changes());
@@ -361,7 +382,7 @@ impl Hub {
             outlet,
             window: Arc::new(Window::new(client_id, Arc::clone(all_bytes), messages.clone())),
             watches: HashMap::new(),
-            stalled: Vec::new(),
+            stalled: VecDeque::new(),
         });
 
         let admitted = match &self.rejection {
@@ -417,6 +438,7 @@ impl Hub {
             scan: None,
             route: None,
             incomplete: None,
+            resumes_others: false,
             wants_progress: watch.options.progress,
             is_quiet: false,
             asked: None,
@@ -521,6 +543,9 @@ impl Hub {
         let Some(watch) = self.watches.remove(&id) else { return Revision::ZERO };
         if self.watches.is_empty() {
             self.signal.set_watched(false);
+        }
+        if watch.resumes_others {
+            let _ = self.messages.send(Message::HasSpace(watch.client));
         }
 
         let Some(scan) = watch.scan.and_then(|scan| self.scans.get_mut(&scan)) else {
@@ -831,8 +856,11 @@ impl Hub {
                 scan.keys.remove(&watch.keys, id);
                 self.stalled += 1;
                 self.stalled_at = self.stalled_at.into_iter().chain([watch.at.revision]).min();
-                client.stalled.push(id);
+                client.stalled.push_back((id, selection.event_of(next).size_bytes()));
                 return;
+            }
+            if std::mem::take(&mut watch.resumes_others) {
+                let _ = self.messages.send(Message::HasSpace(watch.client));
             }
 
             let max_bytes = REPLY_BYTES.min(client.window.size_bytes());
@@ -927,8 +955,7 @@ fn next_events<'a>(
             last_begins = found.position();
         }
 
-        let with_previous = found.with_previous().filter(|_| selection.wants_previous(last));
-        let event = with_previous.unwrap_or(&found.event);
+        let event = selection.event_of(found);
         bytes += event.size_bytes();
         events.push(event.clone());
     }
@@ -956,6 +983,11 @@ impl Client {
 impl Selection {
     fn wants_previous(&self, revision: Revision) -> bool {
         self.with_previous && revision > self.previous_after
+    }
+
+    fn event_of<'a>(&self, found: &'a Found) -> &'a SharedEvent {
+        let with_previous = found.with_previous().filter(|_| self.wants_previous(found.revision()));
+        with_previous.unwrap_or(&found.event)
     }
 
     fn takes(&self, found: &Found) -> bool {

@@ -5,6 +5,7 @@
 //! that start after it. So it visits a logarithmic number of nodes for each range that it finds.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use kv_proto::{Bytes, Span};
 
@@ -106,7 +107,7 @@ const RIGHT: usize = 1;
 struct TreeNode {
     keys: Keys,
     /// The watches of exactly these keys, in the order of their numbers. Never empty.
-    watches: Vec<WatchId>,
+    watches: BTreeSet<WatchId>,
     /// The highest end in this subtree.
     max_end: End,
     height: u8,
@@ -143,7 +144,7 @@ impl Tree {
         let node = self.0.get_or_insert_with(|| {
             Box::new(TreeNode {
                 keys: keys.clone(),
-                watches: Vec::with_capacity(1),
+                watches: BTreeSet::new(),
                 max_end: keys.end.clone(),
                 height: 1,
                 children: Default::default(),
@@ -153,10 +154,7 @@ impl Tree {
         match keys.cmp(&node.keys) {
             Ordering::Less => node.children[LEFT].insert(keys, watch),
             Ordering::Greater => node.children[RIGHT].insert(keys, watch),
-            Ordering::Equal => {
-                let at = node.watches.partition_point(|other| *other < watch);
-                node.watches.insert(at, watch);
-            }
+            Ordering::Equal => _ = node.watches.insert(watch),
         }
         self.rebalance();
     }
@@ -166,11 +164,7 @@ impl Tree {
         match keys.cmp(&node.keys) {
             Ordering::Less => node.children[LEFT].remove(keys, watch),
             Ordering::Greater => node.children[RIGHT].remove(keys, watch),
-            Ordering::Equal => {
-                if let Ok(at) = node.watches.binary_search(&watch) {
-                    node.watches.remove(at);
-                }
-            }
+            Ordering::Equal => _ = node.watches.remove(&watch),
         }
 
         if node.watches.is_empty() {
