@@ -249,7 +249,7 @@ impl<N: Node> Etcd<N> {
         let mut all: Vec<(LeaseId, u64)> = Vec::new();
         loop {
             let after = all.last().map(|(id, _)| *id);
-            let (header, reply) = self.ask_lease(LeaseQuery::Expiries { after }).await?;
+            let (header, reply) = self.page_of_leases(LeaseQuery::Expiries { after }).await?;
             let LeaseReply::Expiries { leases, more } = reply else { return Err(unexpected()) };
 
             let is_last = !more || leases.is_empty();
@@ -266,7 +266,7 @@ impl<N: Node> Etcd<N> {
         let mut all = Vec::new();
         loop {
             let after = all.last().copied();
-            let (header, reply) = self.ask_lease(LeaseQuery::List { after }).await?;
+            let (header, reply) = self.page_of_leases(LeaseQuery::List { after }).await?;
             let LeaseReply::Leases { ids, more } = reply else { return Err(unexpected()) };
 
             let is_last = !more || ids.is_empty();
@@ -275,6 +275,24 @@ impl<N: Node> Etcd<N> {
                 return Ok((header, all));
             }
         }
+    }
+
+    /// Reads a page of the list of leases. To authorize any page, the node checks the keys of all
+    /// leases. So only the first and the last page are read with the caller's rights.
+    async fn page_of_leases(
+        &self,
+        query: LeaseQuery,
+    ) -> std::result::Result<(Header, LeaseReply), RpcError> {
+        if let LeaseQuery::List { after: Some(_) } | LeaseQuery::Expiries { after: Some(_) } = query
+        {
+            let (header, page) = lease_reply(self.calls.as_node().call(&Rpc::Lease(query)).await)?;
+            if let LeaseReply::Leases { more: true, .. } | LeaseReply::Expiries { more: true, .. } =
+                page
+            {
+                return Ok((header, page));
+            }
+        }
+        self.ask_lease(query).await
     }
 
     pub(super) async fn ask_lease(
@@ -384,6 +402,8 @@ mod tests {
             election_timeout: never,
             head_timeout: never,
             max_concurrent_streams: None,
+            keepalive: None,
+            serves_json: true,
             gate: crate::Gate::opened(),
         };
         let node = Arc::new(Syncing(Notify::new()));

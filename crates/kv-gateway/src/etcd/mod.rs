@@ -13,7 +13,8 @@
 //!    and `unary` the result of a handler.
 //! 3. `server` has `Etcd`, the state that the services share, with its queue of `renewals`.
 //! 4. Large responses. `ranges` and `watch_stream` read from the node. `lists`, `large_revision`
-//!    and `assembly` limit the memory, and `delivery` follows the pace of the client.
+//!    and `assembly` limit the memory, and `delivery` follows the pace of the client. `read_ahead`
+//!    and `written` help to assemble the response to a large transaction.
 //! 5. Encodings: `stream`, `watch_events`, `grpc`, `from_json`, `to_json`, `nested` for deep
 //!    transactions, `elements`, and `convert`. [`fuzzing`] checks the decoders among them.
 //! 6. Basics: `status`, `schema`, `paths`, `format`, `meters` and `blocking`.
@@ -47,6 +48,7 @@ mod meters;
 mod nested;
 mod paths;
 mod ranges;
+mod read_ahead;
 mod reconfiguration;
 mod reflection;
 mod renewals;
@@ -63,6 +65,7 @@ mod watch;
 mod watch_events;
 mod watch_stream;
 mod writes;
+mod written;
 
 pub use etcd_messages as messages;
 

@@ -8,19 +8,21 @@
 //! What this does not do: it cannot tell the branches of nested transactions whose first response
 //! was lost. The client then learns that the outcome is unknown.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Command, Delete, DeleteReply, Filters, Header, KeyValue, Operation, OperationReply,
-    Part, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, RpcResult, SortBy,
+    Part, Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, RpcResult, SortBy,
     Transaction, TransactionReply, Write, WriteOutcome,
 };
 use tokio::sync::Semaphore;
 
 use super::assembly::Assembly;
 use super::ranges::{is_cut, read, sort_and_cut};
+use super::read_ahead::ReadAhead;
 use super::server::Etcd;
+use super::written::Written;
 use crate::calls::{Calls, unexpected};
 use crate::node::Node;
 
@@ -129,7 +131,7 @@ async fn complete<N: Node>(
         None => None,
     };
     let before = revision_before(&header, is_change);
-    let mut history = Replay { calls, before, after: header.revision, written: Written::default() };
+    let mut history = Replay::new(calls, before, header.revision);
     let mut reply = history.transaction(&asked, &outline).await.map_err(|error| match error {
         // The response is too large. After a change, no failure may read as a rejection.
         RpcError::InvalidArgument { .. } if !is_change => error,
@@ -215,39 +217,73 @@ struct Replay<'a, N: Node> {
     /// The keys of the puts and deletes so far. No key changes twice, so these are as at `after`,
     /// and all others as at `before`.
     written: Written<'a>,
+    ahead: ReadAhead,
 }
 
-/// A set of keys. Single keys are hashed, because a transaction may write thousands of them.
-#[derive(Default)]
-struct Written<'a> {
-    keys: HashSet<&'a [u8]>,
-    ranges: Vec<Span<'a>>,
+/// Returns the delete that has the same previous pair as a put.
+fn replaced_by<'a>(put: &Put<'a>) -> Delete<'a> {
+    Delete { key: put.key, range_end: &[], prev: put.prev }
 }
 
-impl<'a> Written<'a> {
-    fn insert(&mut self, span: Span<'a>) {
-        match span {
-            Span::One(key) => _ = self.keys.insert(key),
-            range => self.ranges.push(range),
-        }
-    }
-
-    fn contains(&self, key: &[u8]) -> bool {
-        self.keys.contains(key) || self.ranges.iter().any(|range| range.contains(key))
-    }
-
-    fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.ranges.is_empty()
-    }
+fn deleted_range(delete: &Delete<'_>) -> Range {
+    let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
+    range.options.keys_only = !delete.prev;
+    range
 }
 
 impl<'a, N: Node> Replay<'a, N> {
+    fn new(calls: &'a Calls<N>, before: Revision, after: Revision) -> Self {
+        Self { calls, before, after, written: Written::default(), ahead: ReadAhead::default() }
+    }
+
+    /// Announces the read of each operation that needs exactly one.
+    fn expect_reads(
+        &mut self,
+        asked: &'a Transaction<'a>,
+        outline: &TransactionReply,
+        written: &mut Written<'a>,
+    ) -> Result<(), RpcError> {
+        for (at, operation) in branch(asked, outline.succeeded).iter().enumerate() {
+            match (operation, outline.replies.get(at)) {
+                (Operation::Put(put), _) => {
+                    self.ahead.expect(self.before, deleted_range(&replaced_by(put)).into());
+                    written.insert(Span::One(put.key));
+                }
+                (Operation::Delete(delete), _) => {
+                    self.ahead.expect(self.before, deleted_range(delete).into());
+                    written.insert(Span::parse(delete.key, delete.range_end)?);
+                }
+                (Operation::Range(query), _) => {
+                    if let Some(revision) = self.revision_of(&query.range, written) {
+                        self.ahead.expect(revision, query.clone());
+                    }
+                }
+                (Operation::Transaction(nested), Some(OperationReply::Transaction(reply))) => {
+                    self.expect_reads(nested, reply, written)?;
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the revision that a read sees after these writes, unless it may see parts of two.
+    fn revision_of(&self, range: &Range, written: &Written<'_>) -> Option<Revision> {
+        range.options.revision.or_else(|| match range.span().ok()? {
+            span if !written.overlaps(span) => Some(self.before),
+            Span::One(_) => Some(self.after),
+            _ => None,
+        })
+    }
+
     /// `outline` says which branches were taken.
     async fn transaction(
         &mut self,
         asked: &'a Transaction<'a>,
         outline: &TransactionReply,
     ) -> Result<TransactionReply, RpcError> {
+        self.expect_reads(asked, outline, &mut Written::default())?;
+
         // No recursion: polling a hundred nested futures can overflow the stack.
         let mut outer = Vec::new();
         let mut asked = asked;
@@ -259,8 +295,7 @@ impl<'a, N: Node> Replay<'a, N> {
             let at = replies.len();
             let reply = match (branch(asked, outline.succeeded).get(at), outline.replies.get(at)) {
                 (Some(Operation::Put(put)), _) => {
-                    // The previous pair of a put is the one that a delete of its key would return.
-                    let replaced = Delete { key: put.key, range_end: &[], prev: put.prev };
+                    let replaced = replaced_by(put);
                     OperationReply::Put(PutReply { prev: self.delete(replaced).await?.prev.pop() })
                 }
                 (Some(Operation::Delete(delete)), _) => {
@@ -293,20 +328,16 @@ impl<'a, N: Node> Replay<'a, N> {
     }
 
     async fn delete(&mut self, delete: Delete<'a>) -> Result<DeleteReply, RpcError> {
-        let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
-        range.options.keys_only = !delete.prev;
-        let pairs = self.unwritten(range).await?;
+        let pairs = self.unwritten(deleted_range(&delete)).await?;
         self.written.insert(Span::parse(delete.key, delete.range_end)?);
         let deleted = pairs.len() as u64;
         Ok(DeleteReply { deleted, prev: if delete.prev { pairs } else { Vec::new() } })
     }
 
-    async fn range(&self, query: &Query) -> Result<RangeReply, RpcError> {
+    async fn range(&mut self, query: &Query) -> Result<RangeReply, RpcError> {
         let Query { range, filters, .. } = query;
-        if range.options.revision.is_some() || self.written.is_empty() {
-            return self
-                .read_at(range.options.revision.unwrap_or(self.before), query.clone())
-                .await;
+        if let Some(revision) = self.revision_of(range, &self.written) {
+            return self.read_at(revision, query.clone()).await;
         }
 
         let options = &range.options;
@@ -333,7 +364,7 @@ impl<'a, N: Node> Replay<'a, N> {
 
     /// Reads the values of `pairs`, which are a selection from the keys `all`.
     async fn fill_values(
-        &self,
+        &mut self,
         pairs: &mut [KeyValue],
         mut all: Vec<Bytes>,
     ) -> Result<(), RpcError> {
@@ -357,7 +388,7 @@ impl<'a, N: Node> Replay<'a, N> {
     }
 
     /// Returns the pairs as they are after the operations so far, in no order.
-    async fn current(&self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
+    async fn current(&mut self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
         let mut pairs = self.read_at(self.after, range.clone().into()).await?.kvs;
         pairs.retain(|pair| self.written.contains(&pair.key));
         pairs.extend(self.unwritten(range).await?);
@@ -365,14 +396,21 @@ impl<'a, N: Node> Replay<'a, N> {
     }
 
     /// Returns the pairs that no operation has changed so far.
-    async fn unwritten(&self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
+    async fn unwritten(&mut self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
         let mut pairs = self.read_at(self.before, range.into()).await?.kvs;
         pairs.retain(|pair| !self.written.contains(&pair.key));
         Ok(pairs)
     }
 
-    async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, RpcError> {
+    async fn read_at(
+        &mut self,
+        revision: Revision,
+        mut query: Query,
+    ) -> Result<RangeReply, RpcError> {
         query.range.options.revision = Some(revision);
+        if let Some(reply) = self.ahead.take(self.calls, &query).await {
+            return Ok(reply);
+        }
         query.is_pinned = true;
 
         // A revision is the same on every node. A round of heartbeats for each of thousands of

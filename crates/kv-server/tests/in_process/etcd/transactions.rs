@@ -5,8 +5,8 @@ use kv_gateway::etcd::messages::{
     DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, RequestOpRequest,
     ResponseOpResponse, TxnRequest, TxnResponse,
 };
-use kv_testkit::etcd::{LONG_BYTES, Served, connect, failure, keys, put, range};
-use kv_testkit::http::post;
+use kv_testkit::etcd::{LONG_BYTES, Served, connect, failure, keys, numbered_key, put, range};
+use kv_testkit::http::{metrics, post};
 
 fn operation(request: RequestOpRequest) -> RequestOp {
     RequestOp { request: Some(request) }
@@ -215,6 +215,61 @@ fn answers_to_writes_have_no_limit() {
     let sizes: Vec<_> = done.prev_kvs.iter().map(|pair| pair.value.len()).collect();
     assert_eq!(sizes, [LONG_BYTES, LONG_BYTES, LONG_BYTES, 0]);
     assert_eq!((done.deleted, done.header.unwrap().revision), (4, 7));
+}
+
+/// Returns operations of every kind on the first 200 numbered keys. The deletes overlap.
+fn mixed_operations() -> Vec<RequestOp> {
+    let key = |number| numbered_key(number).into();
+    let get = |number| RangeRequest { key: key(number), ..RangeRequest::default() };
+    let delete = |start, end| {
+        let request = DeleteRangeRequest { key: key(start), range_end: key(end), prev_kv: true };
+        RequestOpRequest::RequestDeleteRange(request)
+    };
+
+    let groups = (0..200).step_by(10).map(|first| {
+        let replace = PutRequest { key: key(first), prev_kv: true, ..put("", "new") };
+        let unwritten = RangeRequest { range_end: key(first + 10), limit: 1, ..get(first + 7) };
+        let operations = [
+            RequestOpRequest::RequestRange(get(first)),
+            RequestOpRequest::RequestPut(replace),
+            RequestOpRequest::RequestRange(get(first)),
+            delete(first + 2, first + 3),
+            delete(first + 1, first + 6),
+            delete(first + 3, first + 4),
+            delete(first + 4, first + 7),
+            delete(first + 8, first + 8),
+            RequestOpRequest::RequestRange(get(first + 5)),
+            RequestOpRequest::RequestRange(unwritten),
+        ];
+        let nested =
+            TxnRequest { success: operations.map(operation).into(), ..TxnRequest::default() };
+        operation(RequestOpRequest::RequestTxn(nested))
+    });
+    groups.collect()
+}
+
+#[test]
+fn an_oversized_response_is_read_in_batches_and_equals_that_of_the_node() {
+    let [(direct, _), (assembled, single_reads)] = ["b", "d"].map(|end_of_long_values| {
+        let mut served = Served::in_process(1);
+        served.put_long_values();
+        served.put_leased_keys(1, 200);
+
+        let mut success = mixed_operations();
+        let partly_written = RangeRequest { limit: 5, ..range("key/", "key0") };
+        for read in [partly_written, range("a", end_of_long_values)] {
+            success.push(operation(RequestOpRequest::RequestRange(read)));
+        }
+        let mut response = served.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
+        response.responses.pop();
+
+        let page = metrics(&served.cluster.client_address(1));
+        (response.responses, page.value("etcd_mvcc_range_total"))
+    });
+
+    assert_eq!(assembled, direct);
+    // The batch with the long values is too large, so its reads are single.
+    assert!(single_reads < 100.0, "{single_reads} reads for 202 operations");
 }
 
 /// A follower decodes, converts and forwards it, and every node applies it.
