@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::str::FromStr;
 
+use crate::password::hide_password;
+
 /// `HOST:PORT`, with a name or an IP address for the host.
 ///
 /// A leading `http://` is accepted and removed, because the clients of other stores require it.
@@ -67,12 +69,16 @@ impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        parse(text.trim()).map_err(|reason| AddressError { text: text.to_owned(), reason })
+        parse(text.trim()).map_err(|reason| AddressError { text: hide_password(text), reason })
     }
 }
 
 /// Parses an address. The error becomes [`AddressError::reason`].
 fn parse(text: &str) -> Result<Address, &'static str> {
+    if hide_password(text).contains(":***@") {
+        return Err("it cannot contain a user or a password; use HOST:PORT");
+    }
+
     let text = match text.split_once("://") {
         None => text,
         Some(("http", rest)) => rest.strip_suffix('/').unwrap_or(rest),

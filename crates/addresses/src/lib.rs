@@ -8,7 +8,9 @@
 mod address;
 mod look_up;
 mod members;
+mod password;
 
 pub use address::{Address, AddressError};
 pub use look_up::{look_up, resolve};
 pub use members::{MembersError, members};
+pub use password::hide_password;

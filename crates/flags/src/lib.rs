@@ -36,7 +36,7 @@ pub use directory::directory;
 pub use duration::{duration, duration_text, time_text};
 pub use generate::Generated;
 pub use setting::{UNLIMITED, setting_text};
-pub use shell::shell_word;
+pub use shell::{shell_path, shell_word};
 pub use size::Size;
 pub use unhelpful::unhelpful;
 pub use whole::whole;

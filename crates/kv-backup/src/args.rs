@@ -248,8 +248,11 @@ fn variables() -> impl Iterator<Item = (OsString, OsString)> {
 
 /// Finds the options. Returns `None` if they only asked for output about the binary itself.
 pub(crate) fn load() -> Result<Option<Args>, Failure> {
-    let found = Configuration::load(command(), "KV_BACKUP_CONFIG", env::args_os(), variables());
-    let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
+    let found = kv_connect::load(variables(), |variables| {
+        Configuration::load(command(), "KV_BACKUP_CONFIG", env::args_os(), variables)
+    });
+    let found =
+        found.and_then(|(found, connect)| Ok((Args { connect, ..found.options()? }, found)));
     let (mut args, found) = found.map_err(|error| match error {
         ConfigurationError::Flags(error) => error.exit(),
         ConfigurationError::VariableOrFile(why) => Failure::usage(why),
@@ -258,7 +261,6 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
     for warning in &found.warnings {
         let _ = writeln!(io::stderr(), "kv-backup: {warning}");
     }
-    args.connect.apply_origins(&found);
 
     let out = &mut io::stdout();
     let printed = match args.configuration {

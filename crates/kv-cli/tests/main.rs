@@ -22,6 +22,7 @@ mod progress;
 mod prompt;
 mod recipes;
 mod runs;
+mod secrets;
 mod sessions;
 mod snapshots;
 mod takeover;

@@ -28,7 +28,7 @@ pub(crate) struct Person {
     /// Output that [`sees`](Self::sees) has not consumed yet.
     unseen: Vec<u8>,
     program: Child,
-    _state: TempDir,
+    pub(crate) state: TempDir,
 }
 
 impl Person {
@@ -74,7 +74,7 @@ impl Person {
             {}
         });
 
-        Self { keyboard, screen, unseen: Vec::new(), program, _state: state }
+        Self { keyboard, screen, unseen: Vec::new(), program, state }
     }
 
     pub(crate) fn id(&self) -> i32 {

@@ -35,6 +35,11 @@ impl Client {
 
     /// Returns a token that can replace this client's password, also in etcd's API. Any user may.
     pub fn token(&mut self) -> Result<Secret, Error> {
+        // Whether a saved token may be sent depends on the cluster that responds.
+        if self.connector().config.token_timeline.is_some() && self.timeline().is_none() {
+            self.auth_status()?;
+        }
+
         let login = self.config().login().ok_or(RpcError::Auth(AuthError::NoCredentials))?;
         let response = self.call(&login, |reply| match auth(reply)? {
             AuthReply::LoggedIn { token, .. } => Some(token),

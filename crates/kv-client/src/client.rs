@@ -61,6 +61,11 @@ impl Client {
         self.connector().config.with_timeout(self.options().timeout)
     }
 
+    /// Returns the ID that tells this client's cluster from all others, once a node has named it.
+    pub fn timeline(&self) -> Option<u64> {
+        self.connector().pin.timeline()
+    }
+
     /// Returns the options.
     pub fn options(&self) -> &Options {
         &self.session.options

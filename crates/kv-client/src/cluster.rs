@@ -66,13 +66,29 @@ impl NodeRow {
 }
 
 impl Client {
-    /// Returns the status of the node at `address`, even if it belongs to another cluster.
+    /// Returns the status of the node at `address`, even if it belongs to another cluster. A node
+    /// of a cluster other than the one that this client has reached gets no password or token.
     ///
     /// # Errors
     ///
     /// [`Error::Unavailable`], or [`Error::Server`] if the node rejects the request.
     pub fn status(&self, address: &str) -> Result<Answer<StatusReply>, Error> {
         self.at_node(address, Duration::MAX, status)
+    }
+
+    /// Returns whether the node at `address` belongs to another cluster or timeline. Needs no
+    /// login. A client that has not reached a cluster yet adopts that of the node.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`status`](Self::status).
+    pub fn is_other_cluster(&self, address: &str) -> Result<bool, Error> {
+        let deadline = Deadline::after(self.options().timeout);
+        let greeted = self.connector().greet(address, &deadline);
+        let node = greeted.map_err(|error| error.at(address, deadline.allowed()))?;
+
+        let admitted = self.connector().pin.admit(node.welcome().cluster_id, node.timeline());
+        Ok(matches!(admitted, Err(Mismatch::OtherCluster | Mismatch::OtherTimeline)))
     }
 
     /// Returns the state digests of the node at `address`.
@@ -196,15 +212,16 @@ impl Client {
     ) -> Result<T, Error> {
         let deadline = Deadline::after(self.options().timeout.min(max_timeout));
         self.connector()
-            .open(address, &deadline)
-            .and_then(|mut connection| call(&mut connection, &deadline))
+            .greet(address, &deadline)
+            .and_then(|connection| self.connector().visit(connection, &deadline, call))
             .map_err(|error| error.at(address, deadline.allowed()))
     }
 
     /// Returns the status of every configured node. Queries all known addresses in parallel, then
     /// any newly discovered ones, so that unreachable nodes add little delay.
     ///
-    /// Nodes of a different timeline have no status. A client without one adopts the most common.
+    /// Nodes of another cluster or timeline have no status, and get no password or token. A client
+    /// that has not reached a cluster yet adopts the most common one.
     ///
     /// # Errors
     ///
@@ -218,12 +235,7 @@ impl Client {
         for _ in 0..2 {
             let new = self.endpoints().all()[asked..].to_vec();
             asked += new.len();
-            let reports = ask_all(self.connector(), &new, &deadline);
-            survey.choose_timeline(&self.connector().pin, &reports);
-
-            for (address, report) in new.iter().zip(reports) {
-                survey.record(address, report);
-            }
+            survey.ask_all(self.connector(), &new, &deadline);
 
             for address in survey.members.values().filter_map(|m| m.client_address.as_ref()) {
                 self.session.endpoints.learn(address);
@@ -251,35 +263,70 @@ struct Survey {
 }
 
 impl Survey {
-    /// Decides which timeline the result describes, unless an earlier round has done so.
-    fn choose_timeline(
-        &mut self,
-        pin: &ClusterPin,
-        reports: &[Result<NodeReport, ConnectionError>],
-    ) {
-        let mut ids = reports.iter().flatten().map(|report| report.status.header.cluster_id);
-        let Some(cluster_id) = self.cluster_id.or_else(|| ids.next()) else { return };
+    /// Asks the nodes at these addresses. All handshakes come first, because they decide which
+    /// nodes may get the credentials.
+    fn ask_all(&mut self, connector: &Connector, addresses: &[String], deadline: &Deadline) {
+        let for_handshakes = deadline.with_max_silence(NODE_TIMEOUT);
+        let greeted = in_parallel(addresses, |address| connector.greet(address, &for_handshakes));
+        self.choose_cluster(&connector.pin, &greeted);
 
-        let timelines: Vec<u64> = reports
-            .iter()
-            .flatten()
-            .filter(|report| report.status.header.cluster_id == cluster_id)
-            .filter_map(|report| report.timeline)
-            .collect();
-        let count = |id: &u64| timelines.iter().filter(|other| *other == id).count();
-        // In a tie the first timeline wins: `max_by_key` returns the last maximum.
-        let most_common = timelines.iter().copied().rev().max_by_key(count);
+        let mut asked = Vec::new();
+        let mut connections = Vec::new();
+        for (address, connection) in addresses.iter().zip(greeted) {
+            if let Some(mismatch) = connection.as_ref().ok().and_then(|node| self.mismatch(node)) {
+                self.silent.insert(address.clone(), mismatch.to_string());
+            } else {
+                asked.push(address);
+                connections.push(connection);
+            }
+        }
 
+        // A silent node may have used up the deadline, which must not fail those that responded.
+        let for_requests = Deadline::after(deadline.allowed()).with_max_silence(NODE_TIMEOUT);
+        let reports = in_parallel(connections, |node| connector.visit(node?, &for_requests, ask));
+        for (address, report) in asked.into_iter().zip(reports) {
+            self.record(address, report);
+        }
+    }
+
+    /// Decides which cluster and timeline the result describes, unless an earlier round has.
+    fn choose_cluster(&mut self, pin: &ClusterPin, nodes: &[Result<Connection, ConnectionError>]) {
+        let nodes = nodes.iter().flatten();
+        let ids: Vec<u64> = nodes.clone().map(|node| node.welcome().cluster_id).collect();
+        let pinned = pin.cluster_id().filter(|id| ids.contains(id));
+        self.cluster_id = self.cluster_id.or(pinned).or(most_common(&ids));
+        let Some(cluster_id) = self.cluster_id else { return };
+
+        let own = nodes.filter(|node| node.welcome().cluster_id == cluster_id);
+        let timelines: Vec<u64> = own.filter_map(Connection::timeline).collect();
         let pinned = pin.timeline().filter(|_| pin.cluster_id() == Some(cluster_id));
-        self.timeline = self.timeline.or(pinned).or(most_common);
+        self.timeline = self.timeline.or(pinned).or(most_common(&timelines));
+
         if self.timeline.is_some() {
             // The status of a cluster with another id is reported too, and changes no pin.
             let _ = pin.admit(cluster_id, self.timeline);
         }
     }
 
+    /// Returns why a node is left out of the result, and warns of another cluster ID.
+    fn mismatch(&self, node: &Connection) -> Option<Mismatch> {
+        let expected = self.cluster_id?;
+        let found = node.welcome().cluster_id;
+        if found != expected {
+            warn!(
+                "ignoring the node at {}: it belongs to cluster {found:x}, but the others belong \
+                 to {expected:x}",
+                node.address()
+            );
+            return Some(Mismatch::OtherCluster);
+        }
+
+        let timeline = node.timeline()?;
+        (Some(timeline) != self.timeline).then_some(Mismatch::OtherTimeline)
+    }
+
     fn record(&mut self, address: &str, report: Result<NodeReport, ConnectionError>) {
-        let NodeReport { status: Answer { header, reply }, difference, timeline } = match report {
+        let NodeReport { reply, difference } = match report {
             Ok(report) => report,
             Err(error) => {
                 self.silent.insert(address.into(), error.to_string());
@@ -291,21 +338,6 @@ impl Survey {
                 return;
             }
         };
-
-        let cluster_id = *self.cluster_id.get_or_insert(header.cluster_id);
-        if cluster_id != header.cluster_id {
-            warn!(
-                "ignoring the node at {address}: it belongs to cluster {:x}, but the others belong \
-                 to {cluster_id:x}",
-                header.cluster_id
-            );
-            self.silent.insert(address.into(), Mismatch::OtherCluster.to_string());
-            return;
-        }
-        if timeline.is_some() && timeline != self.timeline {
-            self.silent.insert(address.into(), Mismatch::OtherTimeline.to_string());
-            return;
-        }
 
         let applied = reply.node.applied_index;
         if self.latest.as_ref().is_none_or(|(latest, _)| applied > *latest) {
@@ -358,20 +390,24 @@ impl Survey {
     }
 }
 
-/// Asks all addresses in parallel. [`Endpoints`] limits their number.
+/// Returns the most common ID, or the first one in a tie.
+fn most_common(ids: &[u64]) -> Option<u64> {
+    let count = |id: &u64| ids.iter().filter(|other| *other == id).count();
+    // `max_by_key` returns the last maximum.
+    ids.iter().copied().rev().max_by_key(count)
+}
+
+/// Runs `call` with a thread for each node. [`Endpoints`] limits their number.
 ///
 /// [`Endpoints`]: crate::endpoints::Endpoints
-fn ask_all(
-    connector: &Connector,
-    addresses: &[String],
-    deadline: &Deadline,
-) -> Vec<Result<NodeReport, ConnectionError>> {
-    let node_deadline = deadline.with_max_silence(NODE_TIMEOUT);
+fn in_parallel<N: Send, T: Send>(
+    nodes: impl IntoIterator<Item = N>,
+    call: impl Fn(N) -> Result<T, ConnectionError> + Sync,
+) -> Vec<Result<T, ConnectionError>> {
+    let call = &call;
     thread::scope(|scope| {
-        let threads: Vec<_> = addresses
-            .iter()
-            .map(|address| scope.spawn(move || ask(connector, address, &node_deadline)))
-            .collect();
+        let threads: Vec<_> =
+            nodes.into_iter().map(|node| scope.spawn(move || call(node))).collect();
 
         let panicked = |_| Err(ConnectionError::Lost("the thread panicked".into()));
         threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked)).collect()
@@ -380,25 +416,19 @@ fn ask_all(
 
 /// What a node says about itself.
 struct NodeReport {
-    status: Answer<StatusReply>,
+    reply: StatusReply,
     /// The difference to the state of other nodes.
     difference: Option<Difference>,
-    timeline: Option<u64>,
 }
 
-fn ask(
-    connector: &Connector,
-    address: &str,
-    deadline: &Deadline,
-) -> Result<NodeReport, ConnectionError> {
-    let mut connection = connector.open(address, deadline)?;
-    let status = status(&mut connection, deadline)?;
+fn ask(connection: &mut Connection, deadline: &Deadline) -> Result<NodeReport, ConnectionError> {
+    let reply = status(connection, deadline)?.reply;
 
     // A node with an older protocol version does not compare states.
     let difference = if connection.welcome().version < DIGESTS_SINCE_VERSION {
         None
     } else {
-        match digests(&mut connection, deadline) {
+        match digests(connection, deadline) {
             Ok(response) => response.reply.difference,
             // Only root may read the digests, but other users still get the status.
             Err(ConnectionError::Refused(error))
@@ -410,7 +440,7 @@ fn ask(
         }
     };
 
-    Ok(NodeReport { status, difference, timeline: connection.timeline() })
+    Ok(NodeReport { reply, difference })
 }
 
 fn digests(

@@ -6,6 +6,12 @@ use std::time::Duration;
 use kv_proto::auth::{AuthCall, AuthReply, Credentials, Secret};
 use kv_proto::{AdminReply, Rpc, RpcReply};
 
+use crate::pin::ClusterPin;
+
+/// Replaces a token for another cluster. A node treats it as it would treat that token, whereas
+/// without a login it would act as the user of the client certificate.
+const WITHHELD_TOKEN: &str = "none";
+
 /// Client configuration. Start with the default and set the fields that you need.
 ///
 /// ```
@@ -43,6 +49,10 @@ pub struct Config {
     #[cfg(feature = "tls")]
     pub tls: Option<wire_tls::ClientTls>,
     pub(crate) renewed: TokenCache,
+    /// The pin that all clients with this configuration share. Otherwise each has its own.
+    pub(crate) pin: Option<ClusterPin>,
+    /// The only timeline whose nodes may get the token.
+    pub(crate) token_timeline: Option<u64>,
 }
 
 /// The latest renewal of the token. The clones of a configuration share it.
@@ -72,6 +82,23 @@ impl Config {
         Self { timeout, ..self.clone() }
     }
 
+    /// Returns a configuration whose clones all keep to the first cluster that any of them reaches.
+    ///
+    /// Each client keeps to one cluster anyway. Use this if you open further clients or connections
+    /// at the members' addresses, where a node of another cluster must not get the credentials.
+    #[must_use]
+    pub fn for_one_cluster(&self) -> Self {
+        Self { pin: Some(ClusterPin::default()), ..self.clone() }
+    }
+
+    /// Like [`for_one_cluster`](Self::for_one_cluster), with a saved token. Only the cluster with
+    /// this [`timeline`](crate::Client::timeline) gets the token, if the timeline is known.
+    #[must_use]
+    pub fn with_saved_token(&self, token: Secret, timeline: Option<u64>) -> Self {
+        let credentials = Some(Credentials::Token(token));
+        Self { credentials, token_timeline: timeline, ..self.for_one_cluster() }
+    }
+
     /// Removes the scheme `https`, but only with TLS, so that it can never mean plaintext.
     pub(crate) fn address_of(&self, endpoint: String) -> String {
         #[cfg(feature = "tls")]
@@ -86,9 +113,16 @@ impl Config {
 
     /// Returns the request that logs a connection in.
     pub(crate) fn login(&self) -> Option<Rpc<'static>> {
-        let credentials = match self.renewed_token() {
-            Some(token) => Credentials::Token(token),
-            None => self.credentials.clone()?,
+        let reached = self.pin.as_ref().and_then(ClusterPin::timeline);
+        self.login_at(reached)
+    }
+
+    /// As [`login`](Self::login), for a node with this timeline.
+    pub(crate) fn login_at(&self, timeline: Option<u64>) -> Option<Rpc<'static>> {
+        let is_foreign = self.token_timeline.is_some() && self.token_timeline != timeline;
+        let credentials = match self.credentials.clone()? {
+            Credentials::Token(_) if is_foreign => Credentials::Token(WITHHELD_TOKEN.into()),
+            given => self.renewed_token().map_or(given, Credentials::Token),
         };
         Some(Rpc::Auth(Box::new(AuthCall::Login(credentials))))
     }
@@ -153,6 +187,8 @@ impl From<Options> for Config {
             #[cfg(feature = "tls")]
             tls: None,
             renewed: TokenCache::default(),
+            pin: None,
+            token_timeline: None,
         }
     }
 }

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use kv_proto::auth::AuthError;
 use kv_proto::{
-    AdminCall, ClientHello, FrameReader, HEADER_BYTES, MAX_HELLO_BYTES, Part, Rpc, RpcError,
-    RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
+    AdminCall, ClientHello, ExitCode, FrameReader, HEADER_BYTES, MAX_HELLO_BYTES, Part, Rpc,
+    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
 use socket2::{SockRef, TcpKeepalive};
 use wire::transport::Transport;
@@ -30,7 +30,7 @@ use crate::config::Config;
 use crate::deadline::Deadline;
 pub use crate::error::ConnectionError;
 use crate::error::{plain, waiting, waiting_reason};
-use crate::pin::{AwaitedTimeline, ClusterPin, OpenError, TIMELINE_REQUEST};
+use crate::pin::{AwaitedTimeline, ClusterPin, Mismatch, OpenError, TIMELINE_REQUEST};
 use crate::version::expect_version;
 
 /// Opens every connection of one client, with its configuration. Clones share the pin.
@@ -42,16 +42,40 @@ pub(crate) struct Connector {
 
 impl Connector {
     pub(crate) fn new(config: Config) -> Self {
-        Self { config, pin: ClusterPin::default() }
+        let pin = config.pin.clone().unwrap_or_default();
+        Self { config, pin }
     }
 
-    /// Connects to a node of any cluster.
-    pub(crate) fn open(
+    /// Connects to a node of any cluster, without logging in.
+    pub(crate) fn greet(
         &self,
         address: &str,
         deadline: &Deadline,
     ) -> Result<Connection, ConnectionError> {
-        Connection::open_with(address, &self.config, deadline)
+        Connection::connect(address, &self.config, deadline)
+    }
+
+    /// Runs `call` on a connection from [`greet`](Self::greet). Logs in only if the node matches
+    /// the pin.
+    pub(crate) fn visit<T>(
+        &self,
+        mut connection: Connection,
+        deadline: &Deadline,
+        call: impl FnOnce(&mut Connection, &Deadline) -> Result<T, ConnectionError>,
+    ) -> Result<T, ConnectionError> {
+        let Err(mismatch) = self.pin.check(connection.welcome.cluster_id, connection.timeline)
+        else {
+            connection.log_in(&self.config, deadline)?;
+            return call(&mut connection, deadline);
+        };
+
+        call(&mut connection, deadline).map_err(|error| match error {
+            // Advice to log in would mislead.
+            ConnectionError::Refused(why) if ExitCode::of(&why) == ExitCode::NotPermitted => {
+                OpenError::Mismatch(mismatch).flatten()
+            }
+            error => error,
+        })
     }
 
     /// Connects to a node whose handshake matches the pinned cluster.
@@ -60,7 +84,7 @@ impl Connector {
         address: &str,
         deadline: &Deadline,
     ) -> Result<Connection, OpenError> {
-        let mut connection = Connection::connect(address, &self.config, deadline)?;
+        let mut connection = self.greet(address, deadline)?;
         let cluster_id = connection.welcome.cluster_id;
         self.pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
 
@@ -128,12 +152,19 @@ impl Connection {
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
         let mut connection = Self::connect(address, config, deadline)?;
-        connection.log_in(config, deadline)?;
+
+        let pin = config.pin.clone().unwrap_or_default();
+        match pin.admit(connection.welcome.cluster_id, connection.timeline) {
+            Ok(()) => connection.log_in(config, deadline)?,
+            // This may be a member that is catching up. It has no users yet.
+            Err(Mismatch::NoTimeline) => {}
+            Err(mismatch) => return Err(OpenError::Mismatch(mismatch).flatten()),
+        }
         Ok(connection)
     }
 
     fn log_in(&mut self, config: &Config, deadline: &Deadline) -> Result<(), ConnectionError> {
-        let Some(login) = config.login() else { return Ok(()) };
+        let Some(login) = config.login_at(self.timeline) else { return Ok(()) };
         if expect_version(&login, self.welcome.version).is_err() {
             // The server's protocol version predates users.
             return Ok(());

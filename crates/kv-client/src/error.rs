@@ -34,7 +34,7 @@ pub enum Error {
         reason: String,
     },
     /// An address is invalid.
-    #[error("{address:?} is not a valid server address: {reason}")]
+    #[error("{:?} is not a valid server address: {reason}", addresses::hide_password(.address))]
     BadEndpoint {
         /// The address, as it was given.
         address: String,

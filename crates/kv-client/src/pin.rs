@@ -6,6 +6,7 @@
 //!    about to bootstrap another cluster.
 //! 3. A node that has no timeline at the handshake is asked for it. It responds ahead of the first
 //!    result from a state with a timeline, so the client has no such result without the timeline.
+//! 4. A password or a token goes only to a node that matches the pin.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,10 +18,10 @@ use crate::error::ConnectionError;
 pub(crate) const TIMELINE_REQUEST: u64 = u64::MAX;
 
 /// The identity of a cluster, as far as it is known. Clones share it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterPin(Arc<Identity>);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Identity {
     cluster_id: OnceLock<u64>,
     timeline: OnceLock<u64>,
@@ -55,6 +56,12 @@ impl ClusterPin {
             return Err(Mismatch::OtherCluster);
         }
         self.admit_timeline(timeline)
+    }
+
+    /// Like [`admit`](Self::admit), but fixes nothing.
+    pub(crate) fn check(&self, cluster_id: u64, timeline: Option<u64>) -> Result<(), Mismatch> {
+        let copy = Self(Arc::new(Identity::clone(&self.0)));
+        copy.admit(cluster_id, timeline)
     }
 
     fn admit_timeline(&self, timeline: Option<u64>) -> Result<(), Mismatch> {

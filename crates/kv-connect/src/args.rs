@@ -3,18 +3,16 @@
 //! The first of these sources that names a cluster is used:
 //!
 //! 1. `--cluster`, `--endpoints`, `--context` or `--credentials`, from a flag, a variable or a file
-//! 2. the context in use
-//! 3. `ETCDCTL_ENDPOINTS`
-//! 4. the default endpoint
+//! 2. what `lock`, `elect` or `watch --exec` has handed down
+//! 3. the context in use
+//! 4. `ETCDCTL_ENDPOINTS`
+//! 5. the default endpoint
 
-use std::env;
-use std::ffi::OsString;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use flags::{Configuration, Origin, whole};
-use kv_client::{Config, Credentials};
+use kv_client::Config;
 
 use crate::context::{self, Context, SavedContexts};
 use crate::password::LoginArgs;
@@ -69,6 +67,14 @@ pub struct ConnectArgs {
     /// The file in the directory of `--credentials`, if the addresses come from there.
     #[arg(skip)]
     pub endpoints_file: Option<PathBuf>,
+
+    /// The options that were handed down, but do not apply. A child process must not get them.
+    #[arg(skip)]
+    pub(crate) replaced: Vec<&'static str>,
+
+    /// The options that the user's own variables or file set beside `--credentials`.
+    #[arg(skip)]
+    pub(crate) beside_credentials: Vec<&'static str>,
 }
 
 /// The sources that may complete options which name no cluster.
@@ -97,11 +103,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 impl ConnectArgs {
     /// Notes what names the cluster. Drops the credentials from variables and files if `--context`
     /// was typed.
-    pub fn apply_origins(&mut self, found: &Configuration) {
+    pub(crate) fn apply_origins(&mut self, found: &Configuration) {
         let naming = ["cluster", "endpoints", "context", "credentials"];
         self.named_by = naming.iter().find_map(|name| found.origin(name)).cloned();
 
-        // `kv-cli lock` exports the credentials of its own cluster, which another one must not get.
+        // They may be those of another cluster, which this one must not get.
         if found.origin("context") == Some(&Origin::Flag) {
             let is_inherited = |name| found.origin(name) != Some(&Origin::Flag);
             let Self { tls, login, .. } = self;
@@ -243,11 +249,13 @@ impl ConnectArgs {
             context: Some(name.to_owned()),
             client_port_offset: self.client_port_offset,
             timeout: self.timeout,
-            login: LoginArgs::default(),
+            login: LoginArgs { user: None, password_file: None, ..self.login },
             tls: TlsArgs::default(),
             named_by: None,
             ignored: Vec::new(),
             endpoints_file: None,
+            replaced: self.replaced.clone(),
+            beside_credentials: Vec::new(),
         };
 
         switched.open_context(Fallbacks::ALL)?;
@@ -297,6 +305,9 @@ impl ConnectArgs {
     pub fn endpoints(&self) -> Result<Vec<String>, String> {
         // The address parser rejects `https://`. That scheme enables TLS in `config` instead.
         let list = self.address_list().replace("https://", "http://");
+        // A password may contain the separators of the list, so it is hidden before the split.
+        let list = addresses::hide_password(&list);
+
         match (&self.cluster, &self.endpoints) {
             (Some(_), _) => endpoints::of_cluster(&list, self.client_port_offset),
             (None, Some(_)) => endpoints::of_endpoints(&list),
@@ -304,7 +315,7 @@ impl ConnectArgs {
         }
     }
 
-    fn address_list(&self) -> &str {
+    pub(crate) fn address_list(&self) -> &str {
         self.cluster.as_deref().or(self.endpoints.as_deref()).unwrap_or_default()
     }
 
@@ -315,70 +326,18 @@ impl ConnectArgs {
         Ok(config)
     }
 
-    /// Returns the credentials that the options name, or else those of an earlier `kv-cli login`.
-    pub fn credentials(&self) -> Result<Option<Credentials>, String> {
+    /// Adds the credentials that the options name, or else those of an earlier `kv-cli login`.
+    pub fn with_credentials(&self, mut config: Config) -> Result<Config, String> {
         if let Some(user) = &self.login.user {
-            return self.login.given_or_asked(user).map(Some);
+            config.credentials = Some(self.login.given_or_asked(user)?);
+            return Ok(config);
         }
 
         let tls = self.tls.is_used(self.address_list())?.then_some(&self.tls);
-        Ok(logins::find(&self.endpoints()?, tls).map(Credentials::Token))
-    }
-
-    /// Returns the variables that point a `kv-cli` in a child process to the same cluster, as the
-    /// same user.
-    pub fn environment(&self) -> Result<Environment, String> {
-        let mut set = Vec::new();
-        let mut removed = Vec::new();
-
-        // The two ways to name a cluster conflict, so only one may be left. Scripts may read an
-        // inherited KV_CLUSTER themselves, so that stays.
-        let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
-        if is_inherited {
-            set.push(("KV_CLIENT_PORT_OFFSET", self.client_port_offset.to_string().into()));
-            removed.push(ENDPOINTS);
-        } else {
-            set.push((ENDPOINTS, self.urls()?.into()));
-            removed.push(CLUSTER);
-        }
-        removed.push("KV_CONTEXT");
-
-        set.extend(self.tls.variables());
-        set.extend(self.login.variables());
-
-        // Inherited credentials may belong to another cluster than the context's.
-        if self.context.is_some() && self.tls.credentials.is_none() {
-            removed.extend(CREDENTIALS);
-        }
-        Ok(Environment { set, removed })
-    }
-}
-
-const CLUSTER: &str = "KV_CLUSTER";
-const ENDPOINTS: &str = "KV_ENDPOINTS";
-const CREDENTIALS: [&str; 7] = [
-    "KV_CREDENTIALS",
-    "KV_CACERT",
-    "KV_CERT",
-    "KV_CERT_KEY",
-    "KV_INSECURE_SKIP_TLS_VERIFY",
-    "KV_USER",
-    "KV_PASSWORD_FILE",
-];
-
-/// What a child process needs in its environment to reach the cluster.
-#[derive(Debug)]
-pub struct Environment {
-    set: Vec<(&'static str, OsString)>,
-    removed: Vec<&'static str>,
-}
-
-impl Environment {
-    pub fn apply(&self, child: &mut Command) {
-        for name in &self.removed {
-            child.env_remove(name);
-        }
-        child.envs(self.set.iter().cloned());
+        Ok(match logins::find(&self.endpoints()?, tls) {
+            Some((token, timeline)) => config.with_saved_token(token, timeline),
+            None => config,
+        })
     }
 }
 

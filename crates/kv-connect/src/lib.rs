@@ -6,12 +6,16 @@
 //! tokens of `kv-cli login`. [`time`] parses the times that both tools accept. Every error is a
 //! message that includes its remedy.
 //!
+//! [`Environment`] hands the options down to a child process, where [`load`] decides which apply.
+//!
 //! This crate is internal: its API may change in any release.
 
 mod args;
 pub mod context;
 mod endpoints;
+mod environment;
 mod etcdctl;
+mod inherited;
 pub mod logins;
 pub mod password;
 mod state_file;
@@ -21,7 +25,9 @@ pub mod tls;
 use std::env;
 use std::path::PathBuf;
 
-pub use args::{ConnectArgs, Environment, Fallbacks, duration};
+pub use args::{ConnectArgs, Fallbacks, duration};
+pub use environment::Environment;
+pub use inherited::load;
 
 /// The heading of these options in a help text.
 pub const COMMON: &str = "Global options";

@@ -1,11 +1,13 @@
 //! The tokens that `login` has saved, in a file that only its owner can read.
 //!
-//! A token is used only with the addresses of its own cluster: any server that receives it could
-//! act as the user. For the same reason, it never travels with less protection than it came with.
+//! A token is used only with the addresses and the timeline of its own cluster: any server that
+//! receives it could act as the user. So it also never travels with less protection than it came
+//! with.
 
 use std::fs;
 use std::path::{self, Path, PathBuf};
 
+use kv_client::Client;
 use kv_client::kv_proto::auth::Secret;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +18,8 @@ use crate::{state_directory, state_file};
 struct Login {
     endpoints: Vec<String>,
     token: Secret,
+    /// Absent from the logins of version 0.3.0 and earlier.
+    timeline: Option<u64>,
     protection: Protection,
     /// The client certificate that the login was made with.
     certificate: Option<PathBuf>,
@@ -40,8 +44,9 @@ impl Protection {
     }
 }
 
-/// Returns the token for a cluster that has all of these addresses. `tls` is `None` for plaintext.
-pub fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret> {
+/// Returns the token and the timeline of a cluster that has all of these addresses.
+/// `tls` is `None` for plaintext.
+pub fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<(Secret, Option<u64>)> {
     let mut logins = read(&path()?).into_iter();
     let login =
         logins.find(|login| endpoints.iter().all(|address| login.endpoints.contains(address)))?;
@@ -61,23 +66,25 @@ pub fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret> {
         );
         return None;
     }
-    Some(login.token)
+    Some((login.token, login.timeline))
 }
 
-/// Forgets the tokens for any of these addresses, and saves a new one.
+/// Forgets the tokens for any address of this client, and saves a new one.
 pub fn replace(
-    endpoints: &[String],
+    client: &Client,
     token: Option<&Secret>,
     tls: Option<&TlsArgs>,
 ) -> Result<(), String> {
     let path = path().ok_or("cannot save a login: set HOME or XDG_STATE_HOME")?;
     let mut logins = read(&path);
 
+    let endpoints = client.endpoints().all();
     logins.retain(|login| !endpoints.iter().any(|address| login.endpoints.contains(address)));
     if let Some(token) = token {
         logins.push(Login {
             endpoints: endpoints.to_vec(),
             token: token.clone(),
+            timeline: client.timeline(),
             protection: Protection::of(tls),
             certificate: tls.and_then(|tls| path::absolute(tls.cert.as_ref()?).ok()),
         });

@@ -26,12 +26,18 @@ pub struct LoginArgs {
     /// Read the password for --user or 'login' from the first line of this file
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
     pub password_file: Option<PathBuf>,
+
+    /// Whether `KV_PASSWORD` was handed down for another cluster.
+    #[arg(skip)]
+    pub(crate) has_foreign_password: bool,
 }
 
 impl LoginArgs {
     /// Returns the credentials of `user`, if an option or a variable has the password.
     pub fn given(&self, user: &str) -> Result<Option<Credentials>, String> {
         let variable = env::var("KV_PASSWORD").ok().filter(|value| !value.is_empty());
+        let variable = variable.filter(|_| !self.has_foreign_password);
+
         Ok(match (&self.password_file, user.split_once(':')) {
             (Some(file), _) => Some(Credentials::password(user, from_file(file)?)),
             // The form that etcdctl takes.
@@ -47,20 +53,25 @@ impl LoginArgs {
         }
 
         let question = format!("Password for {}: ", user.escape_debug());
-        Ok(Credentials::password(user, prompt(&question, "--password-file or KV_PASSWORD")?))
+        let instead = if self.has_foreign_password {
+            "--password-file, because the inherited KV_PASSWORD is that of another cluster"
+        } else {
+            "--password-file or KV_PASSWORD"
+        };
+        Ok(Credentials::password(user, prompt(&question, instead)?))
     }
 
-    /// Returns these options as variables for a child process, which may change its directory.
+    /// Returns these options by name, for a child process, which may change its directory.
     pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
         let Some(user) = &self.user else { return Vec::new() };
-        let mut variables = vec![("KV_USER", user.into())];
+        let mut variables = vec![("user", user.into())];
 
         // Only a regular file can be read again by the child: a pipe is already drained.
         if let Some(file) = &self.password_file
             && file.is_file()
             && let Ok(file) = path::absolute(file)
         {
-            variables.push(("KV_PASSWORD_FILE", file.into()));
+            variables.push(("password-file", file.into()));
         }
         variables
     }

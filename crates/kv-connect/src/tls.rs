@@ -61,6 +61,7 @@ impl TlsArgs {
         let is_used = is_given || list.contains("https://");
 
         if is_used && list.contains("http://") {
+            let list = addresses::hide_password(list);
             return Err(format!(
                 "{list} has an http:// address, but TLS is requested: write https://, or remove \
                  the TLS options"
@@ -93,10 +94,9 @@ impl TlsArgs {
         ClientTls::load(options).map(Some).map_err(|why| why.to_string())
     }
 
-    /// Returns these options as variables for a child process, which may change its directory.
+    /// Returns these options by name, for a child process, which may change its directory.
     pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
-        let files =
-            [("KV_CACERT", &self.cacert), ("KV_CERT", &self.cert), ("KV_CERT_KEY", &self.cert_key)];
+        let files = [("cacert", &self.cacert), ("cert", &self.cert), ("cert-key", &self.cert_key)];
 
         let mut variables = Vec::new();
         for (name, file) in files {
@@ -107,7 +107,7 @@ impl TlsArgs {
             }
         }
         if self.insecure_skip_tls_verify {
-            variables.push(("KV_INSECURE_SKIP_TLS_VERIFY", "true".into()));
+            variables.push(("insecure-skip-tls-verify", "true".into()));
         }
         variables
     }

@@ -47,6 +47,8 @@ pub struct Survey {
     pub endpoints: Vec<Endpoint>,
     /// The addresses of the nodes that have not started, each with the reason why it waits.
     pub waiting: Vec<(String, String)>,
+    /// The addresses of nodes of another cluster, which report nothing without a login.
+    pub foreign: Vec<String>,
 }
 
 impl Survey {
@@ -113,9 +115,10 @@ impl Survey {
             let timeline = timeline.map(|it| format!(", timeline {it:016x}")).unwrap_or_default();
             format!("{} (cluster {id:016x}{timeline})", nodes.join(", "))
         });
-        let described = described.collect::<Vec<_>>().join(" and ");
+        let foreign = self.foreign.iter().map(|at| format!("the node at {at} (another cluster)"));
+        let described = described.chain(foreign).collect::<Vec<_>>().join(" and ");
 
-        (clusters.len() > 1).then(|| {
+        (clusters.len() > 1 || !self.foreign.is_empty()).then(|| {
             Finding::new(
                 None,
                 format!("the endpoints belong to different clusters: {described}"),

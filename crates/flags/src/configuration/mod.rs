@@ -21,7 +21,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use clap::error::ErrorKind;
+use addresses::hide_password;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use strsim::{damerau_levenshtein, jaro_winkler};
@@ -98,6 +99,10 @@ pub enum ConfigurationError {
 #[derive(Clone, Debug)]
 pub struct Configuration {
     program: Command,
+    /// The command line.
+    arguments: Vec<OsString>,
+    /// The arguments that stand for values from elsewhere, each with the name of its option.
+    added: Vec<(String, OsString)>,
     matches: ArgMatches,
     /// The origin of each option that does not have its default, by the name of its flag.
     origins: BTreeMap<String, Origin>,
@@ -122,7 +127,7 @@ impl Configuration {
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigurationError> {
         program.build();
-        let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+        let arguments: Vec<OsString> = arguments.into_iter().collect();
 
         // The command line is parsed twice. This first pass only finds out which flags were typed.
         // It also handles `--help`, which must work even if the file is invalid.
@@ -132,7 +137,7 @@ impl Configuration {
             .try_get_matches_from(&arguments)
             .map_err(ConfigurationError::Flags)?;
         let options = settable(&program, typed.subcommand_name());
-        let mut origins: BTreeMap<String, Origin> = options
+        let origins: BTreeMap<String, Origin> = options
             .iter()
             .filter(|option| is_typed(&typed, option))
             .map(|option| (flag_name(option).to_owned(), Origin::Flag))
@@ -149,41 +154,74 @@ impl Configuration {
             None => Vec::new(),
         };
 
-        // Turn their values into arguments, in the order of precedence.
-        let mut added = Vec::new();
-        for layer in [from_variables, from_file] {
-            let overriding = origins.clone();
-            for ExternalValue { name, value, origin } in layer {
-                let Some(option) = options.iter().find(|option| flag_name(option) == name) else {
-                    continue;
-                };
-
-                // An invalid value is an error even if it is overridden.
-                let argument = to_argument(&program, option, value, &origin)
-                    .map_err(ConfigurationError::VariableOrFile)?;
-                if overriding.keys().any(|other| excludes(&program, option, other)) {
-                    continue;
-                }
-
-                added.extend(argument);
-                origins.insert(name, origin);
-            }
-        }
-
         // The second pass parses all options together.
-        let at = insertion_index(&arguments, &options, typed.subcommand_name());
-        arguments.splice(at..at, added);
-        let matches = program
-            .clone()
-            .try_get_matches_from(arguments)
-            .map_err(|error| attribute_error(error, &origins))?;
+        let mut configuration =
+            Self { program, arguments, added: Vec::new(), matches: typed, origins, warnings };
+        configuration.add_layer(from_variables)?;
+        configuration.add_layer(from_file)?;
+        configuration.parse()?;
 
-        let mut configuration = Self { program, matches, origins, warnings };
         for option in settable(&configuration.program, None) {
             let warning = configuration.bare_number_warning(&option);
             configuration.warnings.extend(warning);
         }
         Ok(configuration)
+    }
+
+    /// Adds variables `KV_...` that every other source overrides.
+    pub fn add_fallbacks(
+        &mut self,
+        variables: Vec<(OsString, OsString)>,
+    ) -> Result<(), ConfigurationError> {
+        let (values, _) = read_variables(&self.program, variables, "");
+        self.add_layer(values)?;
+        self.parse()
+    }
+
+    /// Discards the values that the file at `path` has for these options.
+    pub fn discard(&mut self, path: &Path, names: &[&str]) -> Result<(), ConfigurationError> {
+        self.origins.retain(|name, origin| {
+            let is_in_file = matches!(origin, Origin::File { path: file, .. } if file == path);
+            !(is_in_file && names.contains(&name.as_str()))
+        });
+        self.added.retain(|(name, _)| self.origins.contains_key(name));
+        self.parse()
+    }
+
+    /// Turns values into arguments, unless an earlier source overrides them.
+    fn add_layer(&mut self, layer: Vec<ExternalValue>) -> Result<(), ConfigurationError> {
+        let options = settable(&self.program, self.matches.subcommand_name());
+        let overriding = self.origins.clone();
+
+        for ExternalValue { name, value, origin } in layer {
+            let Some(option) = options.iter().find(|option| flag_name(option) == name) else {
+                continue;
+            };
+
+            // An invalid value is an error even if it is overridden.
+            let argument = to_argument(&self.program, option, value, &origin)
+                .map_err(ConfigurationError::VariableOrFile)?;
+            if overriding.keys().any(|other| excludes(&self.program, option, other)) {
+                continue;
+            }
+
+            self.added.extend(argument.map(|argument| (name.clone(), argument)));
+            self.origins.insert(name, origin);
+        }
+        Ok(())
+    }
+
+    /// Parses the command line together with the added arguments.
+    fn parse(&mut self) -> Result<(), ConfigurationError> {
+        let subcommand = self.matches.subcommand_name();
+        let at = insertion_index(&self.arguments, &settable(&self.program, subcommand), subcommand);
+        let mut arguments = self.arguments.clone();
+        arguments.splice(at..at, self.added.iter().map(|(_, argument)| argument.clone()));
+
+        let parsed = self.program.clone().try_get_matches_from(arguments);
+        self.matches =
+            parsed.map_err(|error| attribute_error(without_password(error), &self.origins))?;
+        Ok(())
     }
 
     /// Returns the options as the type from which `program` was derived.
@@ -282,6 +320,17 @@ fn insertion_index(arguments: &[OsString], options: &[Arg], subcommand: Option<&
     at.map_or(1, |at| at + 1).min(arguments.len())
 }
 
+/// Hides the password of an address that a parser error quotes.
+fn without_password(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand]
+    {
+        if let Some(ContextValue::String(text)) = error.get(kind) {
+            error.insert(kind, ContextValue::String(hide_password(text)));
+        }
+    }
+    error
+}
+
 /// Blames a variable or the file for a parser error that names a flag which the user did not type.
 fn attribute_error(error: clap::Error, origins: &BTreeMap<String, Origin>) -> ConfigurationError {
     let message = one_line(&error);
@@ -346,11 +395,15 @@ fn settable(program: &Command, subcommand: Option<&str>) -> Vec<Arg> {
     subcommand.get_arguments().filter(is_settable).filter(is_shared).cloned().collect()
 }
 
-/// Returns true for a token, and for a user that is written as `NAME:PASSWORD`.
+/// Returns true for a token, and for a user or an address that includes a password.
 fn is_secret(option: &Arg, values: &[&OsStr]) -> bool {
-    let has_password = values.iter().any(|value| value.as_encoded_bytes().contains(&b':'));
-    let is_token = option.get_value_names().is_some_and(|names| names == ["TOKEN"]);
-    is_token || (flag_name(option) == "user" && has_password)
+    let mut texts = values.iter().map(|value| value.to_string_lossy());
+    match flag_name(option) {
+        "user" => texts.any(|text| text.contains(':')),
+        // Other addresses were rejected when they were parsed.
+        "endpoints" | "cluster" => texts.any(|text| hide_password(&text) != text),
+        _ => option.get_value_names().is_some_and(|names| names == ["TOKEN"]),
+    }
 }
 
 fn flag_name(option: &Arg) -> &str {
@@ -508,7 +561,7 @@ fn to_argument(
         Err(error)
             if matches!(error.kind(), ErrorKind::InvalidValue | ErrorKind::ValueValidation) =>
         {
-            Err(format!("{origin}: {}", one_line(&error)))
+            Err(format!("{origin}: {}", one_line(&without_password(error))))
         }
         // Whatever else is wrong concerns several options, which are parsed together later.
         _ => Ok(Some(argument)),

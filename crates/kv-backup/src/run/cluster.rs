@@ -232,7 +232,7 @@ impl Cluster {
 
     /// Keeps a saved login alive, as each command of `kv-cli` does.
     pub(super) fn renew_login(&self, address: &str, connection: &mut Connection) {
-        let Some(Credentials::Token(old)) = self.login.config().credentials else { return };
+        let Some(old) = self.login.saved_token(connection.timeline()) else { return };
         let call = Rpc::Auth(Box::new(AuthCall::Login(Credentials::Token(old.clone()))));
 
         // The login fails while authentication is disabled. Any other cause of a failure also

@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::ExitCode;
+use kv_client::kv_proto::auth::Secret;
 use kv_client::{Config, Credentials};
 use kv_connect::{ConnectArgs, logins};
 
@@ -33,8 +34,7 @@ struct Denial {
 
 impl Login {
     pub(super) fn new(args: ConnectArgs, connect_timeout: Duration) -> Result<Self, String> {
-        let mut config = args.config()?;
-        config.credentials = args.credentials()?;
+        let mut config = args.with_credentials(args.config()?)?;
         config.connect_timeout = Some(connect_timeout.max(config.timeout / 3));
         Ok(Self { args, config, denied: Mutex::default() })
     }
@@ -44,21 +44,31 @@ impl Login {
     }
 
     pub(super) fn anonymous(&self) -> Config {
-        let mut config = self.config.clone();
+        // The archiver follows a restored cluster, so it shares no pin between its connections.
+        let mut config = self.config.for_one_cluster();
         config.credentials = None;
         config
     }
 
     /// Returns the configuration with the current credentials.
     pub(super) fn config(&self) -> Config {
-        let mut config = self.config.clone();
+        let mut config = self.config.for_one_cluster();
 
         // A password from a prompt or a pipe cannot be read again.
         let login = &self.args.login;
         if login.user.is_none() || login.password_file.as_ref().is_some_and(|it| it.is_file()) {
-            config.credentials = self.args.credentials().unwrap_or(config.credentials);
+            config = self.args.with_credentials(self.anonymous()).unwrap_or(config);
         }
         config
+    }
+
+    /// Returns the token of the saved login, unless it is not for a node with this timeline.
+    pub(super) fn saved_token(&self, timeline: Option<u64>) -> Option<Secret> {
+        let Some(Credentials::Token(token)) = self.config().credentials else { return None };
+
+        let tls = self.config.tls.is_some().then_some(&self.args.tls);
+        let (_, issuer) = logins::find(&self.args.endpoints().ok()?, tls)?;
+        (issuer.is_none() || issuer == timeline).then_some(token)
     }
 
     /// Calls `log_in`, unless the same credentials were denied a moment ago.

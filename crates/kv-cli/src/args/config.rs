@@ -46,7 +46,6 @@ pub(crate) fn load() -> Result<Args, Failure> {
     {
         args.connect.tls.cert_key = None;
     }
-    args.connect.apply_origins(&configuration);
 
     if args.configuration.print_config {
         print_config(&mut args, &configuration).map_err(Failure::Output)?;
@@ -66,9 +65,10 @@ pub(crate) fn load() -> Result<Args, Failure> {
 
 /// Returns the options, and the record of where each one comes from.
 fn parse(words: &[OsString]) -> Result<(Args, Configuration), ConfigurationError> {
-    let configuration =
-        Configuration::load(Args::command(), FILE_VARIABLE, words.to_vec(), env::vars_os())?;
-    let args = configuration.options()?;
+    let (configuration, connect) = kv_connect::load(env::vars_os(), |variables| {
+        Configuration::load(Args::command(), FILE_VARIABLE, words.to_vec(), variables)
+    })?;
+    let args = Args { connect, ..configuration.options()? };
     Ok((args, configuration))
 }
 

@@ -32,7 +32,8 @@ pub(crate) fn login(
     input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let mut config = client.config();
+    // A restore needs a new login, which must not be bound to the previous timeline.
+    let mut config = client.config().for_one_cluster();
     config.credentials = Some(password::for_user(user, args, input)?);
     let tls = config.tls.is_some().then_some(tls);
 
@@ -41,7 +42,7 @@ pub(crate) fn login(
     let user = logged_in.auth_status()?.user.unwrap_or_default();
 
     // By now the client knows every node, so that the login counts whichever of them is named.
-    logins::replace(logged_in.endpoints().all(), Some(&token), tls).map_err(Failure::Usage)?;
+    logins::replace(&logged_in, Some(&token), tls).map_err(Failure::Usage)?;
     *client = logged_in;
 
     output::result(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
@@ -62,7 +63,7 @@ pub(crate) fn logout(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    logins::replace(client.endpoints().all(), None, None).map_err(Failure::Usage)?;
+    logins::replace(client, None, None).map_err(Failure::Usage)?;
 
     let mut config = client.config();
     config.credentials = None;

@@ -136,7 +136,8 @@ fn ask_endpoints(addresses: &[&String], cluster_id: u64, config: &Config) -> Sur
 
         for (address, result) in threads.into_iter().filter_map(|thread| thread.join().ok()) {
             match result {
-                Ok(endpoint) => survey.endpoints.push(endpoint),
+                Ok(Some(endpoint)) => survey.endpoints.push(endpoint),
+                Ok(None) => survey.foreign.push(address.clone()),
                 Err(error) => {
                     if let Some(reason) = error.waiting_reason() {
                         survey.waiting.push((address.clone(), reason.to_owned()));
@@ -148,17 +149,20 @@ fn ask_endpoints(addresses: &[&String], cluster_id: u64, config: &Config) -> Sur
     survey
 }
 
-fn ask_endpoint(address: &str, config: &Config) -> Result<Endpoint, Error> {
+/// Returns `None` for a node of another cluster that needs a login.
+fn ask_endpoint(address: &str, config: &Config) -> Result<Option<Endpoint>, Error> {
     let client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT))?;
-    let status = client.status(address)?;
-    let health = client.health(address)?.reply;
+    let is_foreign = client.is_other_cluster(address)?;
 
-    Ok(Endpoint {
-        address: address.to_owned(),
-        cluster_id: status.header.cluster_id,
-        status: status.reply.node,
-        health,
-    })
+    let endpoint = client.status(address).and_then(|status| {
+        Ok(Endpoint {
+            address: address.to_owned(),
+            cluster_id: status.header.cluster_id,
+            status: status.reply.node,
+            health: client.health(address)?.reply,
+        })
+    });
+    if is_foreign { Ok(endpoint.ok()) } else { endpoint.map(Some) }
 }
 
 /// Fetches the metrics of the node at this client address.

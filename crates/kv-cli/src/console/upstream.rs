@@ -8,7 +8,7 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Bytes;
 use kv_client::kv_proto::auth::{AuthError, Secret};
 use kv_client::kv_proto::{ExitCode, RpcError};
-use kv_client::{Client, Config, Credentials};
+use kv_client::{Client, Config};
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
@@ -59,7 +59,6 @@ impl Upstream {
         let config = client.config();
         let identity = match &config.credentials {
             None => Identity::Implicit,
-            Some(Credentials::Token(token)) => Identity::Token(token.clone()),
             Some(_) => Identity::Token(PLACEHOLDER.into()),
         };
 
@@ -219,7 +218,19 @@ fn needs_login() -> Failure {
 }
 
 async fn open(address: String, config: Config) -> io::Result<Connection> {
-    let dial = spawn_blocking(move || http2::dial(&address, config.tls.as_ref(), config.timeout));
+    let dial = spawn_blocking(move || {
+        // HTTP has no handshake that names the cluster, and the first request has the token.
+        if config.credentials.is_some() {
+            let client = Client::with_config([&address], config.clone());
+            if client
+                .and_then(|client| client.is_other_cluster(&address))
+                .map_err(io::Error::other)?
+            {
+                return Err(io::Error::other("the node belongs to another cluster"));
+            }
+        }
+        http2::dial(&address, config.tls.as_ref(), config.timeout)
+    });
     Connection::start(dial.await??).await
 }
 

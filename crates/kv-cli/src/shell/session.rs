@@ -74,26 +74,29 @@ impl Session {
 
         // `login` and `logout` must neither prompt here nor fail for a login that has expired.
         if !is_offline && !matches!(args.action, Some(Action::Login { .. } | Action::Logout)) {
-            config.credentials = connect.credentials().map_err(Failure::Usage)?;
+            config = connect.with_credentials(config).map_err(Failure::Usage)?;
         }
 
-        let mut session = Self::with_config(connect, config, args.output, args.invocation.clone())?;
+        let mut session =
+            Self::with_config(connect, &config, args.output, args.invocation.clone())?;
         session.is_offline = is_offline || matches!(args.action, Some(Action::Logout));
         Ok(session)
     }
 
     fn with_config(
         connect: &ConnectArgs,
-        config: Config,
+        config: &Config,
         format: Format,
         invocation: Invocation,
     ) -> Result<Self, Failure> {
+        // Commands derive further clients from this one, for addresses that the nodes report.
+        let config = config.for_one_cluster();
         let client = Client::with_config(connect.endpoints().map_err(Failure::Usage)?, config)?;
         Ok(Self {
             client,
             login: connect.login.clone(),
             format,
-            environment: connect.environment().map_err(Failure::Usage)?,
+            environment: Environment::new(connect).map_err(Failure::Usage)?,
             tls: connect.tls.clone(),
             connect: connect.clone(),
             cluster_name: Some(connect.cluster_name().map_err(Failure::Usage)?),
@@ -113,9 +116,9 @@ impl Session {
         if let Some(name) = &name {
             let connect = self.connect.switched_to(name).map_err(Failure::Usage)?;
             let mut config = connect.config().map_err(Failure::Usage)?;
-            config.credentials = connect.credentials().map_err(Failure::Usage)?;
+            config = connect.with_credentials(config).map_err(Failure::Usage)?;
             let invocation = self.invocation.switched_to(name);
-            *self = Self::with_config(&connect, config, self.format, invocation)?;
+            *self = Self::with_config(&connect, &config, self.format, invocation)?;
         }
 
         context::run(ContextAction::Use { name }, &self.connect, format, &mut io::stdout())

@@ -1,0 +1,153 @@
+//! [`Environment`]: the connection options that `lock`, `elect` and `watch --exec` hand down.
+//!
+//! They travel in the ordinary variables, which scripts may read. A [`Record`] in one more variable
+//! lets a nested command tell them from the variables that the script has set itself.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+use serde::{Deserialize, Serialize};
+
+use crate::args::ConnectArgs;
+
+/// The variable with the [`Record`].
+pub(crate) const RECORD: &str = "KV_INHERITED";
+
+/// The options that name a cluster.
+pub(crate) const ADDRESSES: [&str; 3] = ["endpoints", "cluster", "context"];
+
+/// The options that say whom to trust, and who the user is.
+pub(crate) const CREDENTIALS: [&str; 7] = [
+    "credentials",
+    "cacert",
+    "insecure-skip-tls-verify",
+    "cert",
+    "cert-key",
+    "user",
+    "password-file",
+];
+
+/// Returns the names of all options that are handed down. Only a variable can set `password`.
+pub(crate) fn options() -> impl Iterator<Item = &'static str> {
+    ADDRESSES.into_iter().chain(CREDENTIALS).chain(["password"])
+}
+
+/// Returns the name of an option's variable.
+pub(crate) fn variable(option: &str) -> String {
+    format!("KV_{}", option.to_ascii_uppercase().replace('-', "_"))
+}
+
+/// What a parent process has handed down.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The [`fingerprint`] of each variable, by the name of its option.
+    pub(crate) values: BTreeMap<String, String>,
+    /// The client addresses of the cluster, as a value for `--endpoints`.
+    pub(crate) urls: String,
+    /// Whether the password of the parent's user is the one in `KV_PASSWORD`.
+    pub(crate) uses_password: bool,
+    /// The parent's `--credentials`, as a [`real_path`].
+    pub(crate) credentials: Option<String>,
+    /// The options that the user's own variables or file have set beside those credentials.
+    pub(crate) beside_credentials: Vec<String>,
+    /// The parent's `KV_CLI_CONFIG`.
+    pub(crate) config_file: Option<String>,
+}
+
+/// Returns a text that changes with the value. A script may unset a password to hide it from a
+/// program, so a password leaves only a checksum that is too short to identify it.
+pub(crate) fn fingerprint(option: &str, value: &OsStr) -> String {
+    let value = value.to_string_lossy();
+    let (public, secret) = match (option, value.split_once(':')) {
+        ("password", _) => ("", &*value),
+        ("user", Some(parts)) => parts,
+        _ => return value.into_owned(),
+    };
+
+    let add = |sum: u16, byte: u8| sum.wrapping_mul(263).wrapping_add(byte.into());
+    format!("{public}:{}", secret.bytes().fold(0, add))
+}
+
+/// Returns a name for a directory that does not depend on the working directory.
+pub(crate) fn real_path(dir: &Path) -> Option<String> {
+    Some(fs::canonicalize(dir).ok()?.to_string_lossy().into_owned())
+}
+
+/// What a child process needs in its environment to reach the cluster.
+#[derive(Debug)]
+pub struct Environment {
+    /// The values, by the name of their option. The variables of other [`options`] are removed.
+    values: BTreeMap<&'static str, OsString>,
+    record: String,
+}
+
+impl Environment {
+    /// Returns the variables that point a `kv-cli` in a child process to the same cluster, as the
+    /// same user.
+    pub fn new(args: &ConnectArgs) -> Result<Self, String> {
+        let values = values(args)?;
+
+        // Without a user, a password file is not part of the identity. A nested `--user` needs it.
+        let user = args.login.user.as_ref();
+        let recorded =
+            values.iter().filter(|(name, _)| **name != "password-file" || user.is_some());
+        let record = Record {
+            values: recorded
+                .map(|(name, value)| ((*name).into(), fingerprint(name, value)))
+                .collect(),
+            urls: args.urls()?,
+            uses_password: user.is_some_and(|user| !user.contains(':'))
+                && args.login.password_file.is_none(),
+            credentials: args.tls.credentials.as_deref().and_then(real_path),
+            beside_credentials: args.beside_credentials.iter().map(|&name| name.into()).collect(),
+            config_file: env::var("KV_CLI_CONFIG").ok(),
+        };
+
+        let record = serde_json::to_string(&record).map_err(|why| why.to_string())?;
+        Ok(Self { values, record })
+    }
+
+    pub fn apply(&self, child: &mut Command) {
+        for name in options() {
+            child.env_remove(variable(name));
+        }
+        child.envs(self.values.iter().map(|(name, value)| (variable(name), value)));
+        child.env(RECORD, &self.record);
+    }
+}
+
+/// Returns the variables of this process that still apply, overridden by the options in force.
+fn values(args: &ConnectArgs) -> Result<BTreeMap<&'static str, OsString>, String> {
+    let names = options().filter(|name| !args.replaced.contains(name));
+    let mut values: BTreeMap<_, _> =
+        names.filter_map(|name| Some((name, env::var_os(variable(name))?))).collect();
+
+    // The ways to name a cluster conflict, so only one may be left. Scripts may read an inherited
+    // KV_CLUSTER themselves, so that stays.
+    let cluster = args.cluster.as_ref().map(OsString::from);
+    if cluster.is_some() && cluster.as_ref() == values.get("cluster") {
+        values.insert("client-port-offset", args.client_port_offset.to_string().into());
+        values.remove("endpoints");
+    } else {
+        values.insert("endpoints", args.urls()?.into());
+        values.remove("cluster");
+    }
+    values.remove("context");
+
+    // Credentials that a context or a flag has overridden may belong to another cluster.
+    if args.context.is_some() && args.tls.credentials.is_none() {
+        values.retain(|name, _| !CREDENTIALS.contains(name));
+    }
+    let in_variable = values.get("credentials").and_then(|dir| real_path(dir.as_ref()));
+    if in_variable != args.tls.credentials.as_deref().and_then(real_path) {
+        values.remove("credentials");
+    }
+
+    values.extend(args.tls.variables());
+    values.extend(args.login.variables());
+    Ok(values)
+}

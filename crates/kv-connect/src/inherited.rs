@@ -1,0 +1,216 @@
+//! Decides which inherited options apply to a command under `lock`, `elect` or `watch --exec`.
+//!
+//! The command's own options are read first, as if nothing had been handed down. They are its
+//! flags, its file, and the variables that differ from the parent's [`Record`]. Then:
+//!
+//! 1. A context or a directory of credentials replaces everything.
+//! 2. A user or a certificate replaces the identity, and keeps the cluster and its CA.
+//! 3. Addresses keep the identity only if they belong to the inherited cluster.
+//! 4. The inherited password goes to no other cluster, whoever the user is.
+//!
+//! This prevents mistakes. It does not confine the command, which can read all the variables.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
+use kv_client::Client;
+
+use crate::args::{ConnectArgs, Fallbacks};
+use crate::environment::{self, ADDRESSES, RECORD, Record, fingerprint, real_path, variable};
+use crate::tls::{ENDPOINTS_FILE, TlsArgs};
+
+type Variables = Vec<(OsString, OsString)>;
+
+/// Finds the options of a program, and returns those for the connection separately. `read` loads
+/// the configuration with the variables that it is given.
+pub fn load(
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+    read: impl FnOnce(Variables) -> Result<Configuration, ConfigurationError>,
+) -> Result<(Configuration, ConnectArgs), ConfigurationError> {
+    let mut variables: BTreeMap<_, _> = variables.into_iter().collect();
+    let inherited = Inherited::take(&mut variables)?;
+    let mut found = read(variables.into_iter().collect())?;
+    inherited.discard_file(&mut found)?;
+
+    let own: ConnectArgs = found.options()?;
+    let (kept, replaced) = inherited.split(&own);
+    let is_users_own = |name: &&str| match found.origin(name) {
+        Some(origin) => *origin != Origin::Flag && own.tls.credentials.is_some(),
+        None => kept.contains(name) && inherited.was_beside_credentials(name),
+    };
+    let beside_credentials = environment::options().filter(is_users_own).collect();
+
+    if !kept.is_empty() {
+        let with_value = |name: &&str| (variable(name).into(), inherited.values[name].clone());
+        found.add_fallbacks(kept.iter().map(with_value).collect())?;
+    }
+
+    let mut args: ConnectArgs = found.options()?;
+    args.apply_origins(&found);
+    args.login.has_foreign_password = replaced.contains(&"password");
+    args.replaced = replaced;
+    args.beside_credentials = beside_credentials;
+    Ok((found, args))
+}
+
+/// What was handed down. It is empty for a command that is not nested.
+#[derive(Default)]
+struct Inherited {
+    record: Record,
+    /// The variables that the script has not changed, by the name of their option.
+    values: BTreeMap<&'static str, OsString>,
+    /// The options whose variables the script has set.
+    changed: Vec<&'static str>,
+}
+
+impl Inherited {
+    /// Removes what was handed down from `variables`.
+    fn take(variables: &mut BTreeMap<OsString, OsString>) -> Result<Self, ConfigurationError> {
+        let record = variables.remove(&OsString::from(RECORD)).filter(|text| !text.is_empty());
+        let Some(record) = record else { return Ok(Self::default()) };
+        let record = serde_json::from_slice(record.as_encoded_bytes()).map_err(|why| {
+            ConfigurationError::VariableOrFile(format!(
+                "{RECORD} is invalid ({why}): pass it on unchanged, or unset all variables KV_..."
+            ))
+        })?;
+
+        let mut inherited = Self { record, ..Self::default() };
+        for name in environment::options() {
+            let key = OsString::from(variable(name));
+            let Some(value) = variables.get(&key).filter(|value| !value.is_empty()) else {
+                continue;
+            };
+
+            if inherited.record.values.get(name) == Some(&fingerprint(name, value)) {
+                inherited.values.insert(name, value.clone());
+                variables.remove(&key);
+            } else {
+                inherited.changed.push(name);
+            }
+        }
+        Ok(inherited)
+    }
+
+    /// Discards the connection options of the parent's file. The variables have those in force.
+    fn discard_file(&self, found: &mut Configuration) -> Result<(), ConfigurationError> {
+        let Some(file) = &self.record.config_file else { return Ok(()) };
+
+        // A script chooses the file by naming it, or by unsetting the addresses.
+        let is_set = |name| self.values.contains_key(name) || self.changed.contains(name);
+        if found.options::<ConfigurationFlags>()?.config.is_some() || !ADDRESSES.iter().any(is_set)
+        {
+            return Ok(());
+        }
+
+        let has_user = self.record.values.contains_key("user");
+        let names = environment::options().filter(|name| *name != "password-file" || has_user);
+        found.discard(file.as_ref(), &names.collect::<Vec<_>>())
+    }
+
+    /// Returns the inherited options that apply beside `own`, and those that do not.
+    fn split(&self, own: &ConnectArgs) -> (Vec<&'static str>, Vec<&'static str>) {
+        // The check may ask the nodes, so it runs only if an option depends on it.
+        let is_same = LazyCell::new(|| self.is_same_cluster(own));
+        let has_certificate = own.tls.cert.is_some();
+        let has_user = own.login.user.is_some();
+
+        self.values.keys().copied().partition(|&name| match name {
+            "endpoints" | "cluster" => self.keeps_addresses(own),
+            "password" => !self.record.uses_password || *is_same,
+            _ if own.context.is_some() => false,
+            "user" if self.is_user_repeated(own) => true,
+            _ if own.tls.credentials.is_some() => {
+                let dir = own.tls.credentials.as_deref().and_then(real_path);
+                self.was_beside_credentials(name) && dir == self.record.credentials && *is_same
+            }
+            // A CA is no identity, and clusters may share one. It must not turn TLS on, though.
+            "cacert" => own.address_list().contains("https://") || *is_same,
+            // A new user keeps the certificate, which the port may require. The login overrides it.
+            "credentials" | "cert" | "cert-key" | "user" => !has_certificate && *is_same,
+            "password-file" => {
+                let has_password = self.changed.contains(&"password");
+                let is_other_user = own.login.user.as_ref() != self.record.values.get("user");
+                let is_replaced = if has_user { is_other_user } else { has_certificate };
+                !has_password && !is_replaced && *is_same
+            }
+            _ => *is_same,
+        })
+    }
+
+    /// Returns true if the command has a password of its own. Its script may then have set
+    /// `KV_USER` to the inherited name, which cannot be told from leaving it alone.
+    fn is_user_repeated(&self, own: &ConnectArgs) -> bool {
+        let is_only_name = self.record.values.get("user").is_some_and(|user| !user.contains(':'));
+        is_only_name && (own.login.password_file.is_some() || self.changed.contains(&"password"))
+    }
+
+    fn was_beside_credentials(&self, name: &str) -> bool {
+        self.record.beside_credentials.iter().any(|other| other == name)
+    }
+
+    /// Returns true if the command goes to the inherited addresses.
+    fn keeps_addresses(&self, own: &ConnectArgs) -> bool {
+        if own.context.is_some() || own.endpoints.is_some() || own.cluster.is_some() {
+            return false;
+        }
+
+        let Some(dir) = &own.tls.credentials else { return true };
+        let is_users_own = ADDRESSES.iter().any(|name| self.was_beside_credentials(name));
+        is_users_own || !dir.join(ENDPOINTS_FILE).exists()
+    }
+
+    /// Returns true if the command goes to the inherited cluster.
+    fn is_same_cluster(&self, own: &ConnectArgs) -> bool {
+        let naming = ["endpoints", "cluster", "credentials"];
+        if self.keeps_addresses(own) && naming.iter().any(|name| self.values.contains_key(name)) {
+            return true;
+        }
+
+        // An error in the options is reported when the command completes them.
+        let mut own = own.clone();
+        if own.open_context(Fallbacks::ALL).is_err() {
+            return false;
+        }
+        own.open_credentials();
+        self.has_nodes(&own).unwrap_or(false)
+    }
+
+    /// Returns whether the addresses of `own` lead to the inherited cluster. For another member or
+    /// another name of a node, only the handshakes can tell.
+    fn has_nodes(&self, own: &ConnectArgs) -> Option<bool> {
+        let parent = self.parent_options(own);
+        let known = parent.endpoints().ok()?;
+        let named = own.endpoints().ok()?;
+        if named.iter().all(|address| known.contains(address)) {
+            return Some(true);
+        }
+
+        // This client has no password or token. It adopts the cluster of the first response.
+        let client = Client::with_config(&known, parent.config().ok()?).ok()?;
+        known.iter().find_map(|address| client.is_other_cluster(address).ok())?;
+
+        let verdicts = named.iter().filter_map(|address| client.is_other_cluster(address).ok());
+        verdicts.map(|is_other| !is_other).reduce(|all, is_same| all && is_same)
+    }
+
+    /// Returns `own` with the addresses and the TLS options of the parent.
+    fn parent_options(&self, own: &ConnectArgs) -> ConnectArgs {
+        let file = |name| self.record.values.get(name).map(PathBuf::from);
+        let skips_verification = self.record.values.get("insecure-skip-tls-verify");
+
+        let mut parent = own.clone();
+        parent.cluster = None;
+        parent.endpoints = Some(self.record.urls.clone());
+        parent.tls = TlsArgs {
+            credentials: None,
+            cacert: file("cacert"),
+            cert: file("cert"),
+            cert_key: file("cert-key"),
+            insecure_skip_tls_verify: skips_verification.is_some_and(|value| value == "true"),
+        };
+        parent
+    }
+}

@@ -1,0 +1,185 @@
+//! A command under `lock`, `elect` or `watch --exec` acts on the cluster and as the user it names.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use kv_testkit::{Cluster, Process, programs, run};
+use tempfile::TempDir;
+
+use super::secure;
+
+/// The ways for the outer command to name production, and its user there. `@` is the binary.
+const OUTER: [(&str, &str); 11] = [
+    ("@ --credentials prod", "root"),
+    ("KV_CREDENTIALS=prod @", "root"),
+    ("KV_CREDENTIALS=staging @ --credentials prod", "root"),
+    ("@ --context prod", "root"),
+    ("KV_CONTEXT=prod @", "root"),
+    ("@ --config prod.toml", "root"),
+    ("KV_CLI_CONFIG=prod.toml @", "root"),
+    ("@ --cluster $PROD --client-port-offset 0 --cacert both.crt --cert prod/client.pem", "root"),
+    ("KV_ENDPOINTS=$PROD KV_CACERT=both.crt KV_CERT=prod/client.pem @", "root"),
+    ("ETCDCTL_ENDPOINTS=$PROD ETCDCTL_CACERT=both.crt ETCDCTL_CERT=prod/client.pem @", "root"),
+    ("KV_PASSWORD=of-prod @ --endpoints $PROD --cacert both.crt --user bob", "bob"),
+];
+
+/// The nested commands, each with its cluster, and its user unless that is inherited.
+const INNER: [(&str, &str, Option<&str>); 14] = [
+    ("@", "prod", None),
+    ("@ --credentials staging", "staging", Some("root")),
+    ("KV_CREDENTIALS=staging @", "staging", Some("root")),
+    ("@ --context staging", "staging", Some("root")),
+    ("KV_CONTEXT=staging @", "staging", Some("root")),
+    ("@ --config staging.toml", "staging", Some("root")),
+    ("@ --credentials prod-ann", "prod", Some("ann")),
+    ("@ --cert prod-ann/client.pem", "prod", Some("ann")),
+    ("@ --user bob:of-prod", "prod", Some("bob")),
+    ("@ --endpoints $PROD", "prod", None),
+    ("@ --endpoints localhost:${PROD#*:}", "prod", None),
+    ("@ --endpoints $STAGING --cacert both.crt", "staging", Some("not logged in")),
+    ("KV_ENDPOINTS=$STAGING @ --credentials moved", "staging", Some("root")),
+    (
+        "KV_ENDPOINTS=$STAGING KV_CACERT=staging/ca.crt KV_USER=bob KV_PASSWORD=of-staging @",
+        "staging",
+        Some("bob"),
+    ),
+];
+
+/// Two secure clusters, and a directory with every kind of credentials for them.
+struct Site {
+    prod: Cluster,
+    staging: Cluster,
+    home: TempDir,
+}
+
+impl Site {
+    fn new() -> Self {
+        let site = Self {
+            prod: secure::bootstrap(1),
+            staging: secure::bootstrap(1),
+            home: TempDir::new().unwrap(),
+        };
+
+        for (name, cluster) in [("prod", &site.prod), ("staging", &site.staging)] {
+            let mut root = secure::root(cluster, 1);
+            root.add_user("ann", None).unwrap();
+            root.add_user("bob", Some(format!("of-{name}").as_str().into())).unwrap();
+
+            let dir = site.home.path().join(name);
+            symlink(secure::credentials(cluster, 1), &dir).unwrap();
+            let address = cluster.client_address(1);
+            let file = format!("endpoints = '{address}'\ncredentials = '{name}'");
+            fs::write(dir.with_extension("toml"), file).unwrap();
+            site.output(&format!("@ --credentials {name} context add {name}"));
+        }
+
+        site.output(
+            "@ --context prod cert client ann --out prod-ann
+             @ --context prod user grant-role bob root
+             cat prod/ca.crt staging/ca.crt > both.crt
+             cp -RL staging moved
+             echo $PROD > moved/endpoints",
+        );
+        site
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut shell = programs::command("sh");
+        shell.args(["-ec", &script.replace('@', "\"$CLI\"")]).current_dir(&self.home);
+        shell.env("CLI", programs::path("kv-cli")).env("BACKUP", programs::path("kv-backup"));
+        shell.env("PROD", self.prod.client_address(1));
+        shell.env("STAGING", self.staging.client_address(1));
+        shell.env("XDG_STATE_HOME", self.home.path()).env("KV_TIMEOUT", "30s");
+        shell
+    }
+
+    #[track_caller]
+    fn output(&self, script: &str) -> String {
+        let (code, out, err) = run(&mut self.shell(script));
+        assert_eq!(code, Some(0), "{script}: {out}{err}");
+        out
+    }
+
+    /// Asserts where the commands of a `kv-cli` go, and as whom.
+    #[track_caller]
+    fn expect(&self, command: &str, cluster: &str, user: &str) {
+        let out = self.output(&format!("printf 'context show\nauth status' | ({command})"));
+
+        let address = if cluster == "prod" { &self.prod } else { &self.staging }.client_address(1);
+        let (_, port) = address.split_once(':').unwrap();
+        assert!(out.contains(&format!(":{port}")), "{command}: {out}");
+        assert!(out.ends_with(&format!("you are {user}\n")), "{command}: {out}");
+    }
+
+    /// Returns the connection options that are in force for a command.
+    fn options(&self, command: &str) -> Vec<String> {
+        let printed = self.output(&format!("{command} --print-config"));
+        let lines =
+            printed.lines().filter(|line| !line.starts_with('#') || line.contains("<secret>"));
+        lines.map(str::to_owned).collect()
+    }
+}
+
+#[test]
+fn every_pair_of_sources_leads_to_the_cluster_and_the_user_that_were_named() {
+    let site = Site::new();
+
+    for (number, (outer, outer_user)) in OUTER.iter().enumerate() {
+        site.output(&format!("{outer} lock job -- sh -c 'export -p' > outer-{number}"));
+
+        for (inner, cluster, user) in INNER {
+            let nested = format!(". ./outer-{number}; {inner}");
+            site.expect(&nested, cluster, user.unwrap_or(outer_user));
+
+            let backup = nested.replace('@', "\"$BACKUP\"");
+            assert_eq!(site.options(&backup), site.options(&nested), "{outer}: {inner}");
+        }
+    }
+}
+
+#[test]
+fn the_rules_hold_for_every_parent_and_at_every_depth() {
+    let site = Site::new();
+    let as_bob = "KV_PASSWORD=of-prod @ --credentials prod --user bob";
+
+    site.expect("@ --context prod elect e v -- @ --credentials staging", "staging", "root");
+    site.expect(
+        &format!("{as_bob} lock a -- @ --credentials staging lock b -- @"),
+        "staging",
+        "root",
+    );
+    site.expect(
+        "KV_CREDENTIALS=prod @ lock a -- @ lock b -- @ --credentials staging",
+        "staging",
+        "root",
+    );
+
+    // The user's own variables beside the credentials mean the same inside and outside.
+    site.expect("KV_ENDPOINTS=$STAGING @ --credentials moved", "staging", "root");
+    site.expect(
+        "KV_ENDPOINTS=$STAGING @ --credentials moved lock a -- @ --credentials moved",
+        "staging",
+        "root",
+    );
+    site.expect(
+        "KV_USER=bob KV_PASSWORD=of-prod @ --credentials prod lock a -- @ --credentials prod",
+        "prod",
+        "bob",
+    );
+
+    let variables = site.output(&format!("{as_bob} lock a -- @ --context staging lock b -- env"));
+    assert!(!variables.contains("of-prod"));
+
+    site.output("@ --context prod put flag on");
+    let watch =
+        "exec @ --context prod watch flag --current --exec @ --credentials prod-ann auth status";
+    let log = Process::spawn(&mut site.shell(watch)).wait_for_log("you are");
+    assert!(log.contains("you are ann"), "{log}");
+
+    // An archiver announces itself to the cluster that it follows.
+    site.output("@ --context prod lock a -- sh -c 'export -p' > outer");
+    let backup = ". ./outer; exec \"$BACKUP\" run archive --credentials staging";
+    Process::spawn(&mut site.shell(backup)).wait_for_log("set backup-max-age");
+    assert!(site.output("@ --context staging config get backup-max-age").contains("10m"));
+}
