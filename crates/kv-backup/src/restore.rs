@@ -99,12 +99,13 @@ fn next_step(format: FileFormat, file: &str, moment: Moment, latest: Moment) -> 
         )
     };
 
+    let file = flags::shell_path(file);
     match format {
         FileFormat::Jsonl => {
-            format!("to write these keys, replacing their current values: kv-cli import {file:?}")
+            format!("to write these keys, replacing their current values: kv-cli import {file}")
         }
         FileFormat::Quorate => on_each_member(
-            format!("kv-server restore --snapshot {file:?}"),
+            format!("kv-server restore --snapshot {file}"),
             "the member's own flags, or its --config, or etcd's --config-file",
         ),
         FileFormat::Etcd => {
@@ -112,9 +113,7 @@ fn next_step(format: FileFormat, file: &str, moment: Moment, latest: Moment) -> 
             let since = now_millis().saturating_sub(latest.millis).saturating_mul(1000);
             let bump = latest.revision.saturating_sub(moment.revision) + since + 1_000_000_000;
             on_each_member(
-                format!(
-                    "etcdutl snapshot restore {file:?} --bump-revision {bump} --mark-compacted"
-                ),
+                format!("etcdutl snapshot restore {file} --bump-revision {bump} --mark-compacted"),
                 "--name, --data-dir, --initial-advertise-peer-urls and --initial-cluster",
             )
         }

@@ -108,9 +108,13 @@ pub(crate) fn has_known_host<B>(request: &Request<B>, origins: &Origins) -> bool
 /// Logs that a request is denied for its `Origin`, and returns the text of the response.
 pub(crate) fn deny_origin<B>(request: &Request<B>) -> String {
     let origin = shown(request.headers().get(ORIGIN).map_or(b"", HeaderValue::as_bytes));
+
+    // Anyone can choose this text, and an operator may paste the flag into a shell.
+    let is_plain = origin.chars().all(|c| c.is_ascii_alphanumeric() || ":/.-_[]".contains(c));
+    let value = if is_plain { &origin } else { "ORIGIN" };
     report(format!(
         "cross-origin request denied: if {origin} is your proxy or your own page, start the nodes \
-         with --allow-origin {origin}"
+         with --allow-origin {value}"
     ))
 }
 

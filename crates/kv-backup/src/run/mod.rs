@@ -257,8 +257,8 @@ impl<'a> Archiver<'a> {
                 "--keep means {wanted}, but the archive keeps {recorded}, which stays in force. \
                  Correct --keep if that is a mistake: a month is 1month. To delete the older \
                  backups and confirm the value, run this, and then again without --dry-run: \
-                 kv-backup prune {:?} --series {id} --keep {} --dry-run",
-                self.archive.storage.url(),
+                 kv-backup prune {} --series {id} --keep {} --dry-run",
+                flags::shell_path(self.archive.storage.url()),
                 wanted.to_string().replace(' ', ""),
             );
         } else if self.keep < recorded && self.has_rival {

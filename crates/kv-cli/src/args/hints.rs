@@ -50,8 +50,7 @@ const ALTERNATIVES: [(&str, &str); 27] = [
     ("--recurse", FOR_PREFIX),
     (
         "defrag",
-        "a compaction frees the disk space by itself; to erase compacted values from the files \
-         at once, run 'etcdctl defrag'",
+        "a compaction frees the disk space by itself; to free it sooner, run 'etcdctl defrag'",
     ),
     ("alarm", "'status' shows alarms, and 'etcdctl alarm disarm' ends one"),
     ("endpoint", "'status' and 'doctor' check all nodes, and compare their states"),

@@ -81,13 +81,14 @@ pub(super) fn issue(
     if is_new && rustix::process::geteuid().is_root() {
         output::warn(&format!(
             "only root can read the files; if another user needs them, run: sudo chown -R USER: {}",
-            dir.display()
+            flags::shell_path(dir)
         ));
     }
 
     let serial = serial_text(issued.serial);
+    let word = flags::shell_path(dir);
     let dir = dir.display().to_string();
-    let text = format!("issued the certificate {serial}; use it with: kv-cli --credentials {dir}");
+    let text = format!("issued the certificate {serial}; use it with: kv-cli --credentials {word}");
     Ok(Report { text, json: json!({ "user": user, "serial": serial, "directory": dir }) })
 }
 

@@ -2,6 +2,7 @@
 //! [`prompt`]. All of them go through [`session`].
 
 mod completion;
+mod history;
 pub(crate) mod prompt;
 pub(crate) mod script;
 pub(crate) mod session;

@@ -1,9 +1,7 @@
 //! The interactive prompt.
 
-use std::fs;
 use std::io;
 use std::mem;
-use std::path::PathBuf;
 
 use log::warn;
 use rustix::termios::{QueueSelector, tcflush};
@@ -18,6 +16,7 @@ use crate::input::statements::{self, Hazard, Statement};
 use crate::input::words;
 use crate::interrupt;
 use crate::shell::completion::Completion;
+use crate::shell::history::HistoryFile;
 use crate::shell::script::{self, Next};
 use crate::shell::session::Session;
 
@@ -25,15 +24,10 @@ type PromptEditor = Editor<Completion, DefaultHistory>;
 
 /// Reads and runs commands until the user leaves.
 pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
-    let mut editor = new_editor(DefaultHistory::new())?;
+    let mut history = HistoryFile::new();
+    let mut editor = new_editor(history.load())?;
     // Suggested commands are typed at this prompt, so they do not begin with `kv-cli`.
     session.invocation = Invocation::default();
-
-    let mut history = kv_connect::state_directory().map(|state| state.join("history"));
-    if let Some(path) = &history {
-        // The file does not exist the first time.
-        let _ = editor.load_history(path);
-    }
 
     println!("Quorate prompt. Type 'help' for a list of commands, or 'quit' to exit.");
 
@@ -49,7 +43,7 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
             Ok(line) => {
                 // Saved before the command runs, so that closing the terminal meanwhile loses
                 // nothing.
-                remember(&mut editor, &line, &mut history);
+                history.remember(editor.history_mut(), &line);
                 match execute(session, &line) {
                     Ok(Next::Continue(_)) => {}
                     Ok(Next::Quit) => break,
@@ -142,46 +136,4 @@ fn new_editor(history: DefaultHistory) -> Result<PromptEditor, Failure> {
     let config = rustyline::Config::builder().auto_add_history(false).build();
     PromptEditor::with_history(config, history)
         .map_err(|error| Failure::Usage(format!("cannot use the terminal: {error}")))
-}
-
-/// Returns whether a line may have the form `login NAME:PASSWORD` or `user add NAME:PASSWORD`.
-fn may_have_password(line: &str) -> bool {
-    // A line from a manual starts with the name of a program.
-    let mut start = line.split_ascii_whitespace().take(2);
-    line.contains(':') && start.any(|word| matches!(word, "login" | "user"))
-}
-
-/// Adds a line to the history and to its file. Warns only once if the file cannot be written.
-fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>) {
-    if line.lines().any(may_have_password) {
-        return;
-    }
-
-    let added = editor.add_history_entry(line);
-    let Some(path) = history else { return };
-
-    let created = path.parent().map_or(Ok(()), fs::create_dir_all).map_err(ReadlineError::from);
-    let saved = added.and(created).and_then(|()| editor.append_history(path));
-    if let Err(error) = saved {
-        warn!("cannot save the command history to {}: {error}", path.display());
-        *history = None;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_stays_out_of_the_history() {
-        let mut editor = new_editor(DefaultHistory::new()).unwrap();
-
-        for line in
-            ["user add a:pw", "kv-cli user add a:pw", "get a\n login ann:secret", "get user:1"]
-        {
-            remember(&mut editor, line, &mut None);
-        }
-
-        assert_eq!(editor.history().iter().collect::<Vec<_>>(), ["get user:1"]);
-    }
 }

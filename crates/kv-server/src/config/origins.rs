@@ -25,6 +25,7 @@ fn parse_origin(text: &str) -> Result<String, String> {
     if is_origin {
         Ok(origin.to_owned())
     } else {
+        let text = addresses::hide_password(text);
         Err(format!("{text:?} is not a valid origin: use https://HOST or https://HOST:PORT"))
     }
 }

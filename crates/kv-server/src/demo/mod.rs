@@ -156,7 +156,7 @@ fn add_console_user(client: &mut Client, credentials: &Path) -> Result<(), Box<d
          Your browser will warn of its certificate: the demo is its own authority\n\
          At the prompt you are root, with --credentials {}\n\
          Try: cert status, cert rotate, user list",
-        credentials.display()
+        flags::shell_path(credentials)
     ));
     Ok(())
 }
@@ -194,7 +194,7 @@ fn greeting(
     credentials: Option<&Path>,
 ) -> String {
     let scheme = if credentials.is_some() { "https" } else { "http" };
-    let tls = credentials.map(Path::display).map(|dir| {
+    let tls = credentials.map(flags::shell_path).map(|dir| {
         format!(" --cacert {dir}/ca.crt --cert {dir}/client.pem --key {dir}/client.pem")
     });
     let tls = tls.unwrap_or_default();

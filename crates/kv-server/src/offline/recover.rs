@@ -62,7 +62,7 @@ pub fn run(
          Its usual flags work too. Never start the other members on their old data: {joining}",
         new.identity.cluster_id,
         new.recovered.last,
-        dir.display(),
+        flags::shell_path(dir),
     )?;
     Ok(())
 }

@@ -67,7 +67,7 @@ pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
         out,
         "replaced the authorities; connect with: kv-cli --credentials {}\n\
          Every other client needs new credentials from 'kv-cli cert client'.",
-        dir.join(CREDENTIALS).display()
+        flags::shell_path(dir.join(CREDENTIALS))
     )?)
 }
 

@@ -147,7 +147,7 @@ fn reject_incomplete_list(
          instead. For a smaller cluster, restore with only --data-dir and --node-id={node_id} \
          --cluster={members} instead of etcd's flags, and start the member with its usual flags",
         old_list.len(),
-        old_list.join(",")
+        flags::shell_word(&old_list.join(","))
     )))
 }
 

@@ -28,7 +28,7 @@ impl Warnings {
                  to {}: check the clocks, or run 'kv-server reset-authority {}'",
                 flags::time_text(validity.start),
                 flags::time_text(validity.end),
-                data_dir.display()
+                flags::shell_path(data_dir)
             );
         } else if validity.end - now_unix_seconds < ROTATION_WARNING_SECONDS {
             let end = flags::time_text(validity.end);

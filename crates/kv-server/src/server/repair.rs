@@ -99,7 +99,7 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<RepairOutc
          accepts entries, but serves no client. This needs a running member with an intact state, \
          of version 0.2.0 or later, and disk space for a second state. If no such member is left, \
          restore a backup, or stop this node and run 'kv-server recover --skip-damaged {}'",
-        settings.data_dir.display()
+        flags::shell_path(&settings.data_dir)
     );
     warn!("{why}");
 

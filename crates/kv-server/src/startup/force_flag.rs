@@ -69,6 +69,6 @@ pub(super) fn warn_of_leftover(dir: &Path) {
         "ignoring --force-new-cluster as a leftover of an earlier start, because the cluster has \
          other members: remove the flag. If the quorum is lost again, stop this node and run \
          'kv-server recover --data-dir {}', or start it once without the flag and then with it",
-        dir.display()
+        flags::shell_path(dir)
     );
 }

@@ -56,5 +56,5 @@ fn with_choices(facts: &str, keep: &str, dir: &Path) -> String {
 }
 
 fn resolve(dir: &Path, flag: &str) -> String {
-    format!("run 'kv-server resolve {} --{flag}'", dir.display())
+    format!("run 'kv-server resolve {} --{flag}'", flags::shell_path(dir))
 }
