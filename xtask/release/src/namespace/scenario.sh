@@ -77,11 +77,18 @@ set_conversion() {
     kubectl patch crd teas.example.com --type merge --patch "spec: {conversion: {$1}}"
 }
 
+# Applies a ConfigMap with this data, as a tool with its own field manager does.
+deploy() {
+    printf 'apiVersion: v1\nkind: ConfigMap\nmetadata: {name: release}\ndata: {%s}\n' "$1" |
+        shop apply --server-side --field-manager deployer --filename -
+}
+
 create_shop() {
     kubectl apply --filename "$fixtures/cluster.yaml"
     kubectl create namespace shop
     kubectl label namespace shop team=tea
     eventually shop apply --filename "$fixtures/shop.yaml"
+    deploy 'version: first, debug: verbose'
     eventually has_web_pods
     eventually shop wait job/finished --for condition=Complete
     eventually shop wait pvc/orders --for 'jsonpath={.status.phase}=Bound'
@@ -133,6 +140,7 @@ recover_shop() {
 
     kubectl patch pv retained --patch '{"spec": {"claimRef": {"uid": null}}}'
     kubectl apply --server-side --filename recovered
+    quorate-recover-namespace --restore-owners recovered
 }
 
 check_shop() {
@@ -150,6 +158,11 @@ check_shop() {
     [ "$(shop get jobs --output name)" = job.batch/pending ]
     [ "$(jq --raw-output '.items[].metadata.name' recovered/3-pod.json)" = bare ]
     fails grep -E '"kind": "(ReplicaSet|Endpoints|EndpointSlice|Event)"' recovered/*.json
+
+    # The next release changes one field and removes another. A retry does not take them back.
+    deploy 'version: second'
+    quorate-recover-namespace --restore-owners recovered 2>&1
+    [ "$(shop get configmap release --output 'jsonpath={.data}')" = '{"version":"second"}' ]
 }
 
 check_mistakes() {
