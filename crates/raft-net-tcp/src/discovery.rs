@@ -278,6 +278,11 @@ impl Discoverer {
         }
     }
 
+    /// Returns true if `member` has announced this name.
+    pub(crate) fn is_name_of(&self, member: NodeId, name: &str) -> bool {
+        lock(&self.state).names.get(&member).is_some_and(|announced| announced == name)
+    }
+
     /// Returns the hash of the cluster's token, if it has one.
     pub(crate) fn token(&self) -> Option<u64> {
         lock(&self.state).marks.lineage.token

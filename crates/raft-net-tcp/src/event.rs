@@ -79,6 +79,9 @@ pub enum RefusalCode {
     /// 8: the accepting node cannot admit the connecting node now, and does not know which of the
     /// two is at fault.
     Undecided,
+    /// 9: the connecting node is rejoining with a certificate that the application
+    /// [rejects](crate::Requests::check_rejoins).
+    Certificate,
     /// A reason that this release does not know.
     Other(u32),
 }
@@ -94,6 +97,7 @@ impl From<u32> for RefusalCode {
             6 => Self::Directory,
             7 => Self::NotNoted,
             8 => Self::Undecided,
+            9 => Self::Certificate,
             other => Self::Other(other),
         }
     }
@@ -110,6 +114,7 @@ impl From<RefusalCode> for u32 {
             RefusalCode::Directory => 6,
             RefusalCode::NotNoted => 7,
             RefusalCode::Undecided => 8,
+            RefusalCode::Certificate => 9,
             RefusalCode::Other(other) => other,
         }
     }
@@ -121,7 +126,7 @@ mod tests {
 
     #[test]
     fn codes_come_back_from_their_numbers() {
-        for number in 0..10 {
+        for number in 0..11 {
             assert_eq!(u32::from(RefusalCode::from(number)), number);
         }
     }

@@ -19,9 +19,10 @@ use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, PeerProcess};
 use crate::network_state::NetworkState;
+use crate::peer_names::Direction;
 use crate::problem::Problem;
 use crate::read_progress::{ReadProgress, Received};
-use crate::security::MAX_TLS_TIMEOUT;
+use crate::security::{MAX_TLS_TIMEOUT, Secured};
 use crate::sync::lock;
 use crate::{inquiry, requests, snapshot};
 
@@ -106,7 +107,7 @@ fn run_reader(
     remote: SocketAddr,
 ) {
     match shared.security.accept(socket, MAX_TLS_TIMEOUT) {
-        Ok(stream) => serve(shared, connection_id, &stream, remote),
+        Ok(connection) => serve(shared, connection_id, &connection, remote),
         #[cfg(feature = "tls")]
         Err(HandshakeError::Diverted) => {}
         // Two clusters with their own CAs can learn nothing but each other's IP addresses.
@@ -136,10 +137,10 @@ fn report_surplus(shared: &NetworkState) {
 fn serve(
     shared: &Arc<NetworkState>,
     connection_id: ConnectionId,
-    connection: &Arc<dyn Transport>,
+    connection: &Secured,
     remote: SocketAddr,
 ) {
-    let stream = &**connection;
+    let stream = &*connection.stream;
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let (protocol, hello) = match read_hello(shared, stream, &mut frames) {
         Ok((protocol, Ok(hello))) => (protocol, hello),
@@ -155,7 +156,7 @@ fn serve(
             return accept_requests(shared, protocol, connection, remote, &hello);
         }
         Purpose::Messages | Purpose::Snapshot => {
-            accept_caller(shared, connection_id, protocol, stream, remote, &hello)
+            accept_caller(shared, connection_id, protocol, connection, remote, &hello)
         }
     };
     drop(hello);
@@ -217,7 +218,7 @@ fn read_hello(
 fn accept_requests(
     shared: &NetworkState,
     protocol: Protocol,
-    stream: &Arc<dyn Transport>,
+    connection: &Secured,
     remote: SocketAddr,
     hello: &Hello,
 ) {
@@ -227,6 +228,10 @@ fn accept_requests(
     let checked = requests::check(shared, hello, member).and_then(|()| {
         let Some(peer) = member else { return Ok(()) };
         shared.me.check_caller(hello)?;
+        if let Some(link) = &claimed {
+            let name = connection.name.as_deref();
+            shared.check_rejoin(link, hello.claim, Direction::Incoming, name)?;
+        }
         shared
             .known_peers
             .admit(shared.me.node_id, peer, claimed.as_deref(), hello.credentials())
@@ -234,12 +239,12 @@ fn accept_requests(
     });
     if let Err(refusal) = checked {
         let claimed = claimed.map(|link| link.peer);
-        return refuse(shared, claimed, protocol, &**stream, remote, &refusal);
+        return refuse(shared, claimed, protocol, &*connection.stream, remote, &refusal);
     }
 
     let details = member.and_then(|peer| shared.details(peer));
     let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile(), details);
-    if let Err(error) = requests::hand_over(shared, member, stream, &acceptance) {
+    if let Err(error) = requests::hand_over(shared, member, connection, &acceptance) {
         log::debug!("could not accept a request connection from {remote}: {error}");
     }
 }
@@ -249,10 +254,12 @@ fn accept_caller(
     shared: &Arc<NetworkState>,
     connection_id: ConnectionId,
     protocol: Protocol,
-    mut stream: &dyn Transport,
+    connection: &Secured,
     remote: SocketAddr,
     hello: &Hello,
 ) -> Option<Arc<Link>> {
+    let mut stream = &*connection.stream;
+    let name = connection.name.as_deref();
     let peer = NodeId::new(hello.from);
     let checked = shared.me.check_caller(hello);
     if let (Some(discoverer), Ok(())) = (&shared.discoverer, &checked) {
@@ -263,6 +270,7 @@ fn accept_caller(
     let admitted = checked.and_then(|()| {
         if let Some(link) = &claimed {
             check_not_duplicate(link, hello)?;
+            shared.check_rejoin(link, hello.claim, Direction::Incoming, name)?;
         }
         shared.known_peers.admit(shared.me.node_id, peer, claimed.as_deref(), hello.credentials())
     });
@@ -293,6 +301,7 @@ fn accept_caller(
 
     shared.introduce(peer);
     let link = claimed?;
+    lock(&link.names).note(Direction::Incoming, name);
     if let Some(Profile { run, .. }) = hello.profile {
         report_duplicate(shared, peer, run, remote, &hello.client_address);
         link.reconnect_if_restarted(run);

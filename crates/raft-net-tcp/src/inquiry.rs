@@ -283,7 +283,7 @@ pub(crate) fn exchange_at(
     socket_shutdown: &SocketShutdown,
 ) -> Result<(Arc<dyn Transport>, Vec<u8>), HandshakeError> {
     let socket = dial::connect(resolved, timeout, socket_shutdown)?;
-    let stream = security.connect(socket, address, timeout)?;
+    let stream = security.connect(socket, address, timeout)?.stream;
     (&*stream).write_all(hello)?;
 
     let mut frames = FrameReader::new(MAX_ROSTER_BYTES);

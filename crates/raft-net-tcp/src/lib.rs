@@ -116,6 +116,7 @@ mod network;
 mod network_state;
 mod outbox;
 mod outgoing;
+mod peer_names;
 pub mod peers_file;
 mod pings;
 mod platform;

@@ -9,6 +9,7 @@ use raft_lifecycle::Routes;
 use crate::discovery::Guest;
 use crate::handshake::Details;
 use crate::outbox::Outbox;
+use crate::peer_names::PeerNames;
 use crate::pings::Distance;
 use crate::resolver::Resolver;
 use crate::snapshot::{InboundSnapshot, OutboundSnapshot};
@@ -25,6 +26,7 @@ pub(crate) struct Link {
     pub(crate) recorded: Mutex<String>,
     /// The process that this node has last connected to.
     pub(crate) process: Mutex<Option<PeerProcess>>,
+    pub(crate) names: Mutex<PeerNames>,
     /// `None` if the application has made the node a peer.
     pub(crate) guest: Mutex<Option<Guest>>,
     /// The latest handshake of the peer had no details.
@@ -77,6 +79,7 @@ impl Link {
             routes: Mutex::new(routes),
             recorded: Mutex::default(),
             process: Mutex::default(),
+            names: Mutex::default(),
             guest: Mutex::new(guest),
             runs_earlier_release: AtomicBool::new(false),
             refuses: AtomicBool::new(false),

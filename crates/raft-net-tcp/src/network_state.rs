@@ -14,15 +14,16 @@ use crate::config::{Config, Limits, Snapshots, Timing};
 use crate::directory::Claim;
 use crate::discovery::Discoverer;
 use crate::duplicates::Duplicates;
-use crate::event::NetEvent;
+use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::handshake::{Details, Identity};
 use crate::inbound_connections::InboundConnections;
 use crate::introduction::Introduction;
 use crate::known_peers::KnownPeers;
 use crate::link::Link;
 use crate::links::Links;
+use crate::peer_names::Direction;
 use crate::problem::{LOG_INTERVAL, Problem};
-use crate::requests::Acceptor;
+use crate::requests::{Acceptor, RejoinCheck};
 use crate::security::Security;
 use crate::snapshot::SnapshotReceiver;
 use crate::stats::Counter;
@@ -50,6 +51,7 @@ pub(crate) struct NetworkState {
     pub(crate) on_arriving: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
     /// Takes the connections for requests, once the application has set it.
     pub(crate) acceptor: OnceLock<Box<Acceptor>>,
+    pub(crate) rejoin_check: OnceLock<Box<RejoinCheck>>,
 
     pub(crate) discoverer: Option<Discoverer>,
     pub(crate) links: Links,
@@ -99,6 +101,7 @@ impl NetworkState {
             on_dead_peer: OnceLock::new(),
             on_arriving: OnceLock::new(),
             acceptor: OnceLock::new(),
+            rejoin_check: OnceLock::new(),
             discoverer,
             links: Links::default(),
             threads: Mutex::default(),
@@ -204,6 +207,35 @@ impl NetworkState {
         if let Some(discoverer) = &self.discoverer {
             discoverer.stop();
         }
+    }
+
+    /// Returns true if a member has announced this name, or a peer's certificate has it.
+    pub(crate) fn is_familiar(&self, name: &str) -> bool {
+        let is_name_of = |id| self.discoverer.as_ref().is_some_and(|it| it.is_name_of(id, name));
+        let links = self.links.all();
+        let mut peers = links.iter().filter(|link| !link.is_guest());
+
+        is_name_of(self.me.node_id)
+            || peers.any(|link| is_name_of(link.peer) || lock(&link.names).contains(name))
+    }
+
+    /// Lets the application reject a node that rejoins with somebody else's certificate. This must
+    /// precede the admission, which would lock out the peer's own data directory.
+    pub(crate) fn check_rejoin(
+        &self,
+        link: &Link,
+        claim: Claim,
+        direction: Direction,
+        name: Option<&str>,
+    ) -> Result<(), Refusal> {
+        let Some((check, name)) = self.rejoin_check.get().zip(name) else { return Ok(()) };
+
+        // Unless this node has seen the peer's certificate, any name may be the peer's own.
+        let is_known = lock(&link.names).is_known(direction);
+        if !claim.rejoins || !is_known || self.is_familiar(name) {
+            return Ok(());
+        }
+        check(name).map_err(|sentence| Refusal { code: RefusalCode::Certificate, sentence })
     }
 }
 

@@ -24,9 +24,10 @@ use crate::handshake::{
 use crate::link::{Link, PeerProcess};
 use crate::network_state::NetworkState;
 use crate::outbox::Woken;
+use crate::peer_names::Direction;
 use crate::pings::{Due, Pings};
 use crate::problem::Problem;
-use crate::security::MAX_TLS_TIMEOUT;
+use crate::security::{MAX_TLS_TIMEOUT, Secured};
 use crate::sync::{SocketShutdown, lock};
 
 /// The maximum size of the body of a pong.
@@ -232,15 +233,21 @@ fn open_at(
     loop {
         let socket =
             dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
-        let stream = shared.security.connect(socket, host_port, tls_timeout)?;
+        let Secured { stream, name } = shared.security.connect(socket, host_port, tls_timeout)?;
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
 
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
             Reply::Acceptance(Acceptance { client_address, claim, profile, details }) => {
+                let name = name.as_deref();
+                shared
+                    .check_rejoin(link, claim, Direction::Outgoing, name)
+                    .map_err(ConnectError::NotAdmitted)?;
+
                 let credentials = Credentials { claim, profile, details: details.as_ref() };
                 let admitted =
                     shared.known_peers.admit(shared.me.node_id, link.peer, Some(link), credentials);
                 drop(admitted.map_err(ConnectError::NotAdmitted)?);
+                lock(&link.names).note(Direction::Outgoing, name);
                 link.resolver.confirm(host_port, address);
                 link.note_release(details.as_ref());
 

@@ -138,7 +138,7 @@ fn accept(state: &Arc<ReceptionState>, listener: &TcpListener) {
 fn serve(state: &ReceptionState, stream: TcpStream, remote: IpAddr) -> Result<(), HandshakeError> {
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    let stream = state.security.accept(Arc::new(stream), TIMEOUT)?;
+    let stream = state.security.accept(Arc::new(stream), TIMEOUT)?.stream;
 
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let body = match handshake::read_frame(&*stream, &mut frames, TIMEOUT) {

@@ -13,11 +13,15 @@ use crate::handshake::{self, Hello, Protocol, Purpose, Reply};
 use crate::inquiry::{self, RequestsError};
 use crate::network_state::NetworkState;
 use crate::outgoing::{ConnectError, open_connection};
-use crate::security::Security;
+use crate::security::{Secured, Security};
 use crate::sync::SocketShutdown;
 
-/// Takes a connection, with the id of its caller if that is a member.
-pub(crate) type Acceptor = dyn Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync;
+/// Takes a connection, with the id of its caller if that is a member, and otherwise with the
+/// [unfamiliar name](crate::peer_names) in its certificate.
+pub(crate) type Acceptor = dyn Fn(Option<NodeId>, Option<String>, Arc<dyn Transport>) + Send + Sync;
+
+/// Takes the unfamiliar name in the certificate of a node that rejoins, and may reject the node.
+pub(crate) type RejoinCheck = dyn Fn(&str) -> Result<(), String> + Send + Sync;
 
 /// Opens and accepts connections for the application's own node-to-node protocol, such as forwarded
 /// requests. They use the same handshake as Raft connections, so each end knows that the other is
@@ -58,8 +62,29 @@ impl Requests {
         &self,
         acceptor: impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static,
     ) {
+        self.accept_named(move |member, _, stream| acceptor(member, stream));
+    }
+
+    /// Like [`accept`](Self::accept). For a node that wants to join, the handler is also passed the
+    /// Common Name in its verified certificate, unless a member has announced that name, or a peer
+    /// has presented it.
+    pub fn accept_named<F>(&self, handler: F)
+    where
+        F: Fn(Option<NodeId>, Option<String>, Arc<dyn Transport>) + Send + Sync + 'static,
+    {
         // A second handler is dropped.
-        let _ = self.0.acceptor.set(Box::new(acceptor));
+        let _ = self.0.acceptor.set(Box::new(handler));
+    }
+
+    /// Sets the check for a node that replaces a peer's lost data directory under such a name,
+    /// although that peer has presented another one since this network started. An error rejects
+    /// the node, and is sent to it as the reason, so it must not exceed 512 bytes. Only the first
+    /// call has an effect.
+    pub fn check_rejoins(
+        &self,
+        check: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
+    ) {
+        let _ = self.0.rejoin_check.set(Box::new(check));
     }
 
     /// Returns whether `peer` is still a peer. The network cannot close the connections that it
@@ -125,12 +150,13 @@ pub(crate) fn check(
 pub(crate) fn hand_over(
     shared: &NetworkState,
     member: Option<NodeId>,
-    stream: &Arc<dyn Transport>,
+    Secured { stream, name }: &Secured,
     acceptance: &[u8],
 ) -> io::Result<()> {
     (&**stream).write_all(acceptance)?;
     if let Some(acceptor) = shared.acceptor.get() {
-        acceptor(member, detach(Arc::clone(stream))?);
+        let name = name.clone().filter(|name| member.is_none() && !shared.is_familiar(name));
+        acceptor(member, name, detach(Arc::clone(stream))?);
     }
     Ok(())
 }

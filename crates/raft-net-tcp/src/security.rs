@@ -24,6 +24,24 @@ pub struct Security {
     diversion: Option<Arc<Diversion>>,
 }
 
+/// A connection that is ready for the Raft handshake.
+pub(crate) struct Secured {
+    pub(crate) stream: Arc<dyn Transport>,
+    /// The Common Name in the other side's certificate, if that was verified.
+    pub(crate) name: Option<String>,
+}
+
+impl Secured {
+    fn plaintext(socket: Arc<TcpStream>) -> Self {
+        Self { stream: socket, name: None }
+    }
+
+    #[cfg(feature = "tls")]
+    fn tls(stream: Arc<wire_tls::Stream>) -> Self {
+        Self { name: stream.peer_common_name(), stream }
+    }
+}
+
 /// The first bytes of the connections that the application serves, and its handler.
 #[cfg(feature = "tls")]
 struct Diversion {
@@ -54,16 +72,16 @@ impl Security {
         socket: Arc<TcpStream>,
         _address: &str,
         _timeout: Duration,
-    ) -> Result<Arc<dyn Transport>, HandshakeError> {
-        Ok(socket)
+    ) -> Result<Secured, HandshakeError> {
+        Ok(Secured::plaintext(socket))
     }
 
     pub(crate) fn accept(
         &self,
         socket: Arc<TcpStream>,
         _timeout: Duration,
-    ) -> Result<Arc<dyn Transport>, HandshakeError> {
-        Ok(socket)
+    ) -> Result<Secured, HandshakeError> {
+        Ok(Secured::plaintext(socket))
     }
 }
 
@@ -110,12 +128,12 @@ impl Security {
         socket: Arc<TcpStream>,
         address: &str,
         timeout: Duration,
-    ) -> Result<Arc<dyn Transport>, HandshakeError> {
+    ) -> Result<Secured, HandshakeError> {
         match &self.tls {
             Some((tls, _)) if self.dials_tls() => {
-                Ok(tls.client().connect(socket, address, timeout)?)
+                Ok(Secured::tls(tls.client().connect(socket, address, timeout)?))
             }
-            _ => Ok(socket),
+            _ => Ok(Secured::plaintext(socket)),
         }
     }
 
@@ -124,8 +142,8 @@ impl Security {
         &self,
         socket: Arc<TcpStream>,
         timeout: Duration,
-    ) -> Result<Arc<dyn Transport>, HandshakeError> {
-        let Some((tls, step)) = &self.tls else { return Ok(socket) };
+    ) -> Result<Secured, HandshakeError> {
+        let Some((tls, step)) = &self.tls else { return Ok(Secured::plaintext(socket)) };
         let began = std::time::Instant::now();
         let left = || timeout.saturating_sub(began.elapsed());
         socket.set_nodelay(true)?;
@@ -150,7 +168,7 @@ impl Security {
         if wire_tls::begins_handshake(&first) {
             let mut handshake = tls.server().accept(socket)?;
             return match handshake.finish(left()).map_err(HandshakeError::from) {
-                Ok(()) => Ok(handshake.into_stream()?),
+                Ok(()) => Ok(Secured::tls(handshake.into_stream()?)),
                 // Only nodes ask for the server name with which this node connects itself. So the
                 // caller is probably a node with a certificate problem, and not a stray client.
                 Err(HandshakeError::Tls(why)) if handshake.asks_for_own_name() => {
@@ -168,7 +186,7 @@ impl Security {
         }
 
         if *step != Step::Require {
-            return Ok(socket);
+            return Ok(Secured::plaintext(socket));
         }
         crate::handshake::refuse_plaintext(&*socket, left());
         Err(HandshakeError::Tls("it does not use TLS: give it a peer certificate".into()))
