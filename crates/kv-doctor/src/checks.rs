@@ -210,9 +210,10 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let rejoins = details.iter().filter_map(recent_rejoin);
     let backup = backup::warning(details);
     let starts = details.iter().filter_map(catching_up);
+    let joins = details.iter().filter_map(unprotected_joins);
 
     let of_nodes = starts.chain(hidden_ports).chain(rejoins);
-    of_nodes.chain(backup).chain(unprotected_ports(details)).collect()
+    of_nodes.chain(backup).chain(unprotected_ports(details)).chain(joins).collect()
 }
 
 fn catching_up(node: &Details) -> Option<Finding> {
@@ -282,6 +283,18 @@ fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn unprotected_joins(node: &Details) -> Option<Finding> {
+    let is_unprotected = node.metrics.as_ref()?.number("kv_join_unprotected")? > 0.0;
+    is_unprotected.then(|| {
+        Finding::new(
+            Some(node.id),
+            "warning: authentication is enabled, but a server can join without root's consent",
+            "set --open-join=false, or protect the Raft port with --secure, a separate peer CA or \
+             --peer-cert-allowed-cn",
+        )
+    })
 }
 
 fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {

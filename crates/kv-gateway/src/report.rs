@@ -43,6 +43,8 @@ pub struct Report {
     pub leases: LeaseReport,
     /// The protection of the client port and the Raft port.
     pub ports: Vec<PortReport>,
+    /// Authentication is enabled, but a server can join without root's consent.
+    pub has_unprotected_joins: bool,
     /// If the cluster issues certificates: when its CA expires, in seconds since 1970.
     pub authority_expires_at: Option<u64>,
     /// When the next unrenewed user certificate expires, in Unix seconds.

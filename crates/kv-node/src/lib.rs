@@ -28,6 +28,7 @@
 //! * [`reply`] has the responses and their sizes.
 //! * [`replica`] is the store's part of the event loop: which requests a node rejects, and what a
 //!   leader proposes by itself.
+//! * [`joins`] decides whether a server may become a member.
 //! * [`clock`], [`known_timeline`], [`members`], [`memory`] and [`settings`] are plain values.
 //!
 //! This crate is internal: its API may change in any release. It does not implement the rules of
@@ -40,6 +41,7 @@ pub mod audit;
 pub mod auth;
 mod client_source;
 pub mod clock;
+pub mod joins;
 pub mod known_timeline;
 pub mod maintenance;
 pub mod members;

@@ -1,9 +1,9 @@
 //! [`SharedState`]: the state that all threads of a node can read.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use kv_proto::{Principal, Setting};
+use kv_proto::{MemberRecords, Principal, Setting};
 use kv_store::SharedAuth;
 
 use crate::activity::Activity;
@@ -16,8 +16,8 @@ use crate::memory::ResponseMemory;
 use crate::request_memory::RequestMemory;
 use crate::settings::SettingsInForce;
 
-/// Clones share everything. The apply thread updates the users and the timeline before it sends a
-/// response from a state that has them.
+/// Clones share everything. The apply thread updates the users, the members and the timeline before
+/// it sends a response from a state that has them.
 #[derive(Clone, Debug)]
 pub struct SharedState {
     pub clock: SharedClock,
@@ -32,6 +32,7 @@ pub struct SharedState {
     pub audit: AuditLog,
     pub activity: Activity,
     pub running: RunningMembers,
+    pub member_records: SharedMemberRecords,
 }
 
 impl SharedState {
@@ -49,6 +50,7 @@ impl SharedState {
             has_complete_state: Arc::default(),
             tokens: Tokens::default(),
             running: RunningMembers::default(),
+            member_records: SharedMemberRecords::default(),
         }
     }
 
@@ -56,5 +58,19 @@ impl SharedState {
     pub fn identify(&self, token: &[u8]) -> Option<Principal> {
         let ttl_millis = self.settings.get(Setting::AuthTokenTtl);
         self.tokens.identify(&self.auth.get(), token, self.clock.unix_millis(), ttl_millis)
+    }
+}
+
+/// The records of the members after the last applied entry.
+#[derive(Clone, Debug, Default)]
+pub struct SharedMemberRecords(Arc<Mutex<Arc<MemberRecords>>>);
+
+impl SharedMemberRecords {
+    pub fn get(&self) -> Arc<MemberRecords> {
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set(&self, records: Arc<MemberRecords>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = records;
     }
 }

@@ -304,7 +304,7 @@ fn access(operation: &Operation<'_>) -> Access {
 
 /// Decodes a change of the members, settings, users or alarms. Only a leader may propose the other
 /// cluster commands: from a caller, they fail to decode as a [`Write`].
-fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
+pub fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
     use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Settings};
 
     // Ordinary writes have no envelope, and need not be decoded twice.

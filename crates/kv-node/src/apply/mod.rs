@@ -27,7 +27,7 @@ use std::time::Duration;
 use handoff::Sender;
 use kv_proto::admin::Membership;
 use kv_proto::levels::wanted_level;
-use kv_proto::{Header, RpcError, Setting};
+use kv_proto::{Header, MemberRecords, RpcError, Setting};
 use kv_store::{Auth, Store, StoreError, snapshot};
 use log::error;
 use raft_core::{ClusterConfig, Entries, Index, NodeId, SendSnapshot, Snapshot, Time};
@@ -116,6 +116,7 @@ pub struct Applier<H> {
     shared: SharedState,
     /// The users and roles that `shared` has.
     published_auth: Arc<Auth>,
+    published_records: Arc<MemberRecords>,
     notices: Notices,
     watches: Watches,
     peers: Peers,
@@ -151,6 +152,7 @@ impl<H: Host> Applier<H> {
             completeness: parts.completeness,
             thresholds,
             published_auth: Arc::default(),
+            published_records: Arc::default(),
             notices: Notices::new(parts.events),
             watches: parts.watches,
             peers: parts.peers,
@@ -352,12 +354,18 @@ impl<H: Host> Applier<H> {
         self.shared.has_complete_state.store(self.completeness.is_complete(), Ordering::Release);
     }
 
-    /// Publishes the timeline, the feature level and the users to the other threads. Must be called
-    /// whenever the state has changed, before any response from it is sent.
+    /// Publishes the timeline, the feature level, the alarm, the members and the users. Must be
+    /// called whenever the state has changed, before any response from it is sent.
     fn publish(&mut self) {
         let store = self.state.store();
         self.shared.timeline.follow(store.cluster(), store.revision());
         self.shared.settings.follow_level(store.cluster().feature_level);
+        self.notices.report_alarm(store);
+
+        if !Arc::ptr_eq(&self.published_records, store.member_records()) {
+            self.published_records = Arc::clone(store.member_records());
+            self.shared.member_records.set(Arc::clone(store.member_records()));
+        }
 
         if !Arc::ptr_eq(&self.published_auth, store.auth()) {
             let before = std::mem::replace(&mut self.published_auth, Arc::clone(store.auth()));

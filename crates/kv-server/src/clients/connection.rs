@@ -43,6 +43,7 @@ use super::unread::Share;
 use super::uploads::Uploads;
 use super::watch_responses::{self, WatchResponses};
 use super::{Reply, Services};
+use crate::cluster::join_guard::JoinGuard;
 use crate::system::unix_millis;
 
 /// How long a new connection may take to send its hello.
@@ -70,6 +71,7 @@ pub(super) struct Connection {
     was_certified: bool,
     /// `None` for another node.
     pub(super) permit: Option<Permit>,
+    joins: Option<Arc<JoinGuard>>,
 
     stream: Arc<dyn Transport>,
     peer: SocketAddr,
@@ -160,6 +162,7 @@ impl Connection {
             caller,
             certified,
             was_certified: false,
+            joins: services.joins.clone(),
             permit,
             stream,
             peer,
@@ -366,6 +369,16 @@ impl Connection {
                 if is_login {
                     self.certified = None;
                 }
+            }
+
+            let user = self.certified.as_deref();
+            if let Some(joins) = &self.joins
+                && let Err(error) =
+                    joins.check_call(&request.call, self.caller, user, &*self.stream)
+            {
+                self.counters.failed(&error);
+                self.write(RpcResponse::Failed { id, error });
+                continue;
             }
 
             let size_bytes = body.len().saturating_sub(envelope_bytes(self.caller));

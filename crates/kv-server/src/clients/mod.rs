@@ -64,6 +64,7 @@ use kv_node::reply::{Replies, Reply};
 use kv_node::request_memory::RequestMemory;
 use kv_node::watches::Watches;
 use kv_proto::Welcome;
+use kv_proto::auth::CertifiedUser;
 use kv_store::SharedAuth;
 use log::error;
 use mio::{Poll, Waker};
@@ -78,6 +79,7 @@ pub(crate) use first_bytes::{Protocol, protocol};
 pub(crate) use handshakes::{REQUIRES_TLS, plaintext_rejection};
 pub use listener::Listener;
 
+use crate::cluster::join_guard::JoinGuard;
 use crate::config::ClientPortTls;
 use mailboxes::Mailboxes;
 use nodes::{Entrance, NodeConnections};
@@ -113,6 +115,8 @@ pub struct Services {
     pub timeline: KnownTimeline,
     /// With this, new clients go to a thread for their handshakes.
     pub tls: Option<ClientPortTls>,
+    /// `None` in tests without a node.
+    pub joins: Option<Arc<JoinGuard>>,
 }
 
 /// A new client connection, on its way from the accepting thread to the one that will serve it.
@@ -233,11 +237,13 @@ impl Clients {
     }
 
     /// Returns the function that takes the connections of other nodes, each with the id of its
-    /// caller if that is a member. A member is served as long as `is_member` is true for it.
+    /// caller if that is a member, or else with the user that its certificate may belong to. A
+    /// member is served as long as `is_member` is true for it.
     pub fn serve_nodes<F: Fn(NodeId) -> bool + Send + Sync + 'static>(
         &self,
         is_member: F,
-    ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + use<F> {
+    ) -> impl Fn(Option<NodeId>, Option<CertifiedUser>, Arc<dyn Transport>) + Send + Sync + use<F>
+    {
         self.entrance.clone().open(is_member, self.mailboxes.clone())
     }
 

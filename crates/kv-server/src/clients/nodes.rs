@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use kv_proto::Caller;
+use kv_proto::auth::CertifiedUser;
 use log::debug;
 use raft_core::NodeId;
 use wire::transport::Transport;
@@ -24,12 +25,15 @@ const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + kv_gateway::MAX_THREADS;
 /// The maximum number of connections that wait for a thread.
 const MAX_ARRIVALS: usize = 4 * MAX_MEMBER_CONNECTIONS;
 
+/// A connection, with the user that the certificate of a joining node may belong to.
+type Arrival = (Caller, Option<Arc<CertifiedUser>>, Arc<dyn Transport>);
+
 /// Tells whether a node is still a member.
 type IsMember = Arc<OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>>;
 
 /// The connections of other nodes that one client thread serves.
 pub(super) struct NodeConnections {
-    arrivals: Receiver<(Caller, Arc<dyn Transport>)>,
+    arrivals: Receiver<Arrival>,
     is_member: IsMember,
     /// The ids of the open connections, oldest first.
     open: Vec<(usize, Caller)>,
@@ -38,7 +42,7 @@ pub(super) struct NodeConnections {
 /// Passes connections from the Raft port to the client threads.
 #[derive(Clone, Default)]
 pub(super) struct Entrance {
-    arrivals: Vec<Sender<(Caller, Arc<dyn Transport>)>>,
+    arrivals: Vec<Sender<Arrival>>,
     is_member: IsMember,
 }
 
@@ -51,7 +55,7 @@ impl NodeConnections {
     }
 
     /// Returns the next connection that waits for the thread.
-    pub(super) fn next_arrival(&self) -> Option<(Caller, Arc<dyn Transport>)> {
+    pub(super) fn next_arrival(&self) -> Option<Arrival> {
         self.arrivals.try_recv().ok()
     }
 
@@ -82,15 +86,16 @@ impl Entrance {
         self,
         is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
         mailboxes: Mailboxes,
-    ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static {
+    ) -> impl Fn(Option<NodeId>, Option<CertifiedUser>, Arc<dyn Transport>) + Send + Sync + 'static
+    {
         let Self { arrivals, is_member: slot } = self;
         // A node has one network, so a second function would be the same.
         let _ = slot.set(Box::new(is_member));
 
-        move |member, stream| {
+        move |member, user, stream| {
             let caller = member.map_or(Caller::Joining, |id| Caller::Member(id.get()));
             let thread = mailboxes.thread_of(member.map_or(0, NodeId::get));
-            match arrivals[thread].try_send((caller, stream)) {
+            match arrivals[thread].try_send((caller, user.map(Arc::new), stream)) {
                 Ok(()) => mailboxes.wake(thread),
                 Err(_) => {
                     debug!("disconnecting {caller:?}: this node is busy or shutting down");

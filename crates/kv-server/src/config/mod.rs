@@ -38,4 +38,4 @@ pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub(crate) use timing::{Timing, TimingMode};
 pub(crate) use tls::ClientPortTls;
-pub(crate) use tls::{Automatic, NODE_HOST, automatic_files};
+pub(crate) use tls::{Automatic, NODE_HOST, TlsSettings, automatic_files};

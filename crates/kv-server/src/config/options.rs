@@ -104,6 +104,11 @@ pub struct NodeOptions {
     #[arg(long, switch(true))]
     pub auto_rejoin: bool,
 
+    /// With 'false', a new member needs 'etcdctl member add' or a join token. Set it on every
+    /// member, because the leader decides [default: true]
+    #[arg(long, switch(true))]
+    pub open_join: bool,
+
     /// After a start, etcd's clients are served once the node has caught up, or has had no leader
     /// for this long. With 'forever', as in etcd, a node that is cut off attracts no clients
     /// [default: --election-timeout-max, and at least 1s]
@@ -148,6 +153,10 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub etcd: EtcdOptions,
 
+    /// Where a takeover finds etcd's log, if not in the data directory
+    #[arg(long, value_name = "DIR", hide = true, requires = "etcd_layout")]
+    pub etcd_wal_dir: Option<PathBuf>,
+
     /// The certificates.
     #[command(flatten)]
     pub tls: TlsOptions,
@@ -171,6 +180,10 @@ pub struct NodeOptions {
     /// Format of log messages
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t, help_heading = "Logging")]
     pub log_format: LogFormat,
+
+    /// Allow core dumps, as far as the system's limit does. A dump contains values and private keys
+    #[arg(long, help_heading = "Logging")]
+    pub core_dumps: bool,
 }
 
 /// The flags for behaviour that etcd's tools and installers expect.
@@ -200,6 +213,23 @@ pub struct EtcdOptions {
     /// Tell HTTP/2 clients to queue their calls beyond this number on one connection
     #[arg(long, value_name = "N", value_parser = whole(1..=u32::MAX), hide = true)]
     pub(crate) max_concurrent_streams: Option<u32>,
+
+    /// Ping an HTTP/2 client after this much silence
+    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    #[arg(requires = "grpc_keepalive_timeout")]
+    pub(crate) grpc_keepalive_interval: Option<Duration>,
+
+    /// Disconnect an HTTP/2 client that is silent for this long after a ping
+    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    pub(crate) grpc_keepalive_timeout: Option<Duration>,
+
+    /// Serve etcd's API only as gRPC
+    #[arg(long, hide = true)]
+    pub(crate) no_json_api: bool,
+
+    /// Reject the addition of a learner through etcd's API beyond this number
+    #[arg(long, value_name = "N", hide = true)]
+    pub(crate) max_learners: Option<usize>,
 
     /// Report the progress of idle watches of etcd's API this often
     #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]

@@ -28,12 +28,17 @@ impl Settings {
         intent.is_cluster_id_derived = !self.is_cluster_id_given || has_etcd_flags;
         intent.address = (!is_anywhere(&own)).then(|| own.to_string());
         intent.name = profile.map(|profile| profile.name.clone());
-        intent.token = self.cluster_token.as_deref().map(cluster_id_of);
+        // After `member add`, a node may have any token, and must still recognize its cluster.
+        intent.token = self.token_hash().filter(|_| self.contacts.is_empty());
         intent.bootstrap = self.bootstrap;
         intent.can_join = true;
         intent.joins = !self.contacts.is_empty();
         intent.recovers = self.etcd.force_new_cluster;
         intent
+    }
+
+    pub(crate) fn token_hash(&self) -> Option<u64> {
+        self.cluster_token.as_deref().map(cluster_id_of)
     }
 
     /// Returns the intent of a node whose ids are certain, and that gets its state from the others.

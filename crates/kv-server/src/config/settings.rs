@@ -43,6 +43,8 @@ pub struct Settings {
     pub(crate) is_id_of_host: bool,
     pub(crate) is_cluster_id_given: bool,
     pub(crate) cluster_token: Option<String>,
+    /// A server may join without `member add` or a join token.
+    pub(crate) has_open_joins: bool,
     /// The other addresses in etcd's `--initial-cluster`, after the first start.
     pub(crate) initial_peers: Vec<Address>,
     /// The distance of the client port from the Raft port, at members before version 0.1.2.
@@ -71,6 +73,8 @@ pub struct Settings {
     pub(crate) announcement: Announcement,
     /// The behaviour that etcd's tools and installers expect.
     pub(crate) etcd: EtcdOptions,
+    /// etcd's `--wal-dir`.
+    pub(crate) etcd_wal_dir: Option<PathBuf>,
     pub(crate) tls: TlsSettings,
     /// Other origins whose web pages may use this node.
     pub allowed_origins: Vec<String>,
@@ -287,6 +291,7 @@ impl Settings {
             metrics_tls_bind: resolve_metrics(&options.metrics_tls_bind)?,
             announcement: options.announcement.into(),
             etcd: options.etcd,
+            etcd_wal_dir: options.etcd_wal_dir.clone(),
             tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
@@ -305,6 +310,7 @@ impl Settings {
             is_id_of_host,
             is_cluster_id_given: options.cluster_id.is_some(),
             cluster_token: options.cluster_token,
+            has_open_joins: options.open_join,
             initial_peers: options.initial_peers,
             client_port_offset: options.client_port_offset,
             halt: Halt::default(),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
+use addresses::Address;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
 use durable_fs::AtomicWrite;
@@ -12,6 +13,7 @@ use kv_proto::certificates::IssuedCertificate;
 use raft_net_tcp::Security;
 use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Version};
 
+use super::is_anywhere;
 use crate::data_dir::names::{FIXTURES, TLS};
 
 /// The files in [`TLS`].
@@ -186,7 +188,9 @@ pub(crate) struct TlsSettings {
     names_users: bool,
     pub(crate) peers: Option<PeerTls>,
     /// Any certificate from the peers' authority is accepted, whatever its name.
-    pub(crate) admits_any_peer_name: bool,
+    admits_any_peer_name: bool,
+    /// The certificates that the operator has given this node for the Raft port.
+    peer_identities: Vec<KeyFiles>,
     pub(crate) step: Step,
 }
 
@@ -246,13 +250,46 @@ impl TlsOptions {
 
         let admits_any_peer_name =
             self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty();
+        let peer_identities = [
+            key_files(self.peer_cert_file.as_ref(), self.peer_key_file.as_ref()),
+            key_files(self.peer_client_cert_file.as_ref(), self.peer_client_key_file.as_ref()),
+        ];
         Ok(TlsSettings {
             clients,
             names_users: self.client_cert_auth,
             peers,
             admits_any_peer_name,
+            peer_identities: peer_identities.into_iter().flatten().collect(),
             step: self.tls.unwrap_or_default(),
         })
+    }
+
+    /// Returns why others may reject certificates that [`load`](Self::load) accepts. It assumes
+    /// that the other nodes trust the same CAs as this one.
+    pub(crate) fn problems(&self, client_address: &Address, peer_address: &Address) -> Vec<String> {
+        let inspect = |cert: &Option<PathBuf>, key: &Option<PathBuf>, ca, at: &Address| {
+            let host = (!is_anywhere(at)).then(|| at.host());
+            wire_tls::inspect(cert.as_ref()?, key.as_deref(), ca, host).ok()
+        };
+
+        // --trusted-ca-file says whom the node trusts, and not whom its clients trust.
+        let serving = inspect(&self.cert_file, &self.key_file, None, client_address);
+        let ca = self.peer_trusted_ca_file.as_deref();
+        let accepting = inspect(&self.peer_cert_file, &self.peer_key_file, ca, peer_address);
+        let dialing =
+            inspect(&self.peer_client_cert_file, &self.peer_client_key_file, ca, peer_address)
+                .or_else(|| accepting.clone());
+
+        let mut problems = vec![
+            ("clients", serving.and_then(|it| it.server_problem)),
+            ("other nodes", accepting.and_then(|it| it.server_problem)),
+            ("other nodes", dialing.and_then(|it| it.client_problem)),
+        ];
+        problems.dedup();
+        problems
+            .into_iter()
+            .filter_map(|(who, why)| Some(format!("{who} may reject this node: {}", why?)))
+            .collect()
     }
 
     pub(crate) fn is_secure(&self) -> bool {
@@ -312,6 +349,7 @@ impl TlsOptions {
             names_users: true,
             peers: Some(PeerTls::load(peers).map_err(failed)?),
             admits_any_peer_name: true,
+            peer_identities: Vec::new(),
             step,
         };
         self.loaded = Arc::new(Ok(settings).into());
@@ -395,6 +433,22 @@ impl TlsSettings {
     pub(crate) fn security(&self) -> Security {
         let peers = self.peers.clone();
         peers.map_or_else(Security::default, |tls| Security::moving_to_tls(tls, self.step))
+    }
+
+    /// Returns true if the Raft port accepts the certificates of these clients.
+    pub(crate) fn admits_as_peers(&self, clients: &ClientPortTls) -> bool {
+        let shares_authority =
+            |peers: &PeerTls| clients.server.shares_authority_with(peers.server());
+        self.admits_any_peer_name && self.peers.as_ref().is_some_and(shares_authority)
+    }
+
+    /// Returns true if one of this node's peer certificates has this Common Name. Reads the files,
+    /// because they may have been replaced.
+    pub(crate) fn is_own_peer_name(&self, name: &str) -> bool {
+        self.peer_identities.iter().any(|files| {
+            let inspection = wire_tls::inspect(&files.cert_file, Some(&files.key_file), None, None);
+            inspection.is_ok_and(|it| it.common_name.as_deref() == Some(name))
+        })
     }
 
     pub(crate) fn serves_clients(&self) -> bool {

@@ -19,14 +19,15 @@ use Fate::{Ignored, Rejected, Tls, Translated};
 const FLAGS: &[(Fate, &str)] = &[
     (
         Translated,
-        "name data-dir config-file listen-client-urls listen-client-http-urls \
+        "name data-dir wal-dir config-file listen-client-urls listen-client-http-urls \
          advertise-client-urls listen-peer-urls initial-advertise-peer-urls listen-metrics-urls \
          initial-cluster initial-cluster-state force-new-cluster? heartbeat-interval \
          election-timeout auto-compaction-mode auto-compaction-retention quota-backend-bytes \
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
          initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config? \
-         watch-progress-notify-interval snapshot-catchup-entries wait-for-leader",
+         grpc-keepalive-interval grpc-keepalive-timeout enable-grpc-gateway? max-learners \
+         watch-progress-notify-interval snapshot-catchup-entries wait-for-leader open-join?",
     ),
     (
         Tls("listen-client-urls"),
@@ -47,32 +48,52 @@ const FLAGS: &[(Fate, &str)] = &[
     ),
     (Ignored("every write is synced"), "unsafe-no-fsync?"),
     (Ignored("the check is always on"), "pre-vote? corrupt-check-time compact-hash-check-time"),
-    (Ignored("JSON is always served"), "enable-grpc-gateway?"),
     (Ignored("passwords are hashed with cost 10"), "bcrypt-cost"),
     (
         Ignored("the log goes to standard error"),
         "logger log-output log-outputs log-package-levels enable-log-rotation? \
-         log-rotation-config-json warning-apply-duration warning-unary-request-duration",
+         log-rotation-config-json",
     ),
     (
-        Ignored("there is nothing to configure"),
-        "feature-gates metrics enable-pprof? initial-election-tick-advance? max-learners \
-         grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout \
-         socket-reuse-port? socket-reuse-address? raft-read-timeout raft-write-timeout \
-         self-signed-cert-validity downgrade-check-time v2-deprecation \
-         enable-distributed-tracing? distributed-tracing-address distributed-tracing-service-name \
-         distributed-tracing-instance-id distributed-tracing-sampling-rate discovery-fallback \
-         discovery-proxy discovery-srv-name discovery-dial-timeout discovery-request-timeout \
-         discovery-keepalive-time discovery-keepalive-timeout discovery-insecure-transport? \
-         discovery-insecure-skip-tls-verify? discovery-cert discovery-key discovery-cacert \
-         discovery-user discovery-password proxy-failure-wait proxy-refresh-interval \
-         proxy-dial-timeout proxy-write-timeout proxy-read-timeout",
+        Ignored("the node has its own rules for slow requests"),
+        "warning-apply-duration warning-unary-request-duration",
+    ),
+    (Ignored("the gates select parts of etcd's implementation"), "feature-gates"),
+    (Ignored("all metrics are always served"), "metrics"),
+    (Ignored("there is no Go runtime to profile"), "enable-pprof?"),
+    (
+        Ignored("a starting node campaigns early, and deposes no leader"),
+        "initial-election-tick-advance?",
+    ),
+    (Ignored("clients may ping at any rate"), "grpc-keepalive-min-time"),
+    (
+        Ignored("a restarted node can always bind its ports, and never shares them"),
+        "socket-reuse-port? socket-reuse-address?",
+    ),
+    (Ignored("peers detect a dead connection with pings"), "raft-read-timeout raft-write-timeout"),
+    (Ignored("self-signed certificates do not expire"), "self-signed-cert-validity"),
+    (Ignored("etcd's storage versions do not apply"), "downgrade-check-time"),
+    (
+        Ignored("no traces are exported"),
+        "enable-distributed-tracing? distributed-tracing-address distributed-tracing-service-name \
+         distributed-tracing-instance-id distributed-tracing-sampling-rate",
+    ),
+    (
+        Ignored("discovery is not supported"),
+        "discovery-fallback discovery-proxy discovery-srv-name discovery-dial-timeout \
+         discovery-request-timeout discovery-keepalive-time discovery-keepalive-timeout \
+         discovery-insecure-transport? discovery-insecure-skip-tls-verify? discovery-cert \
+         discovery-key discovery-cacert discovery-user discovery-password",
+    ),
+    (
+        Ignored("etcd's API v2 is not supported"),
+        "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout \
+         proxy-write-timeout proxy-read-timeout",
     ),
     (
         Rejected("discovery is not supported; list the members in --initial-cluster"),
         "discovery discovery-srv discovery-token discovery-endpoints",
     ),
-    (Rejected("the log is always in the data directory"), "wal-dir"),
     (Rejected("etcd's API v2 is not supported"), "enable-v2? proxy"),
     (Rejected("the Host header is not checked; require TLS instead"), "host-whitelist"),
 ];
@@ -102,7 +123,7 @@ pub(super) fn find(name: &str) -> Option<Flag> {
 }
 
 /// Lists the wanted flags on indented lines.
-fn list(is_wanted: fn(Fate) -> bool) -> String {
+fn list(is_wanted: impl Fn(Fate) -> bool) -> String {
     const WIDTH: usize = 96;
 
     let mut text = String::new();
@@ -119,14 +140,23 @@ fn list(is_wanted: fn(Fate) -> bool) -> String {
     text
 }
 
+/// Lists the ignored flags in one paragraph for each reason.
+fn list_ignored() -> String {
+    let paragraph = |&(fate, _): &(Fate, &str)| {
+        let Ignored(why) = fate else { return None };
+        Some(format!("\n\nIgnored, because {why}:{}", list(|other| other == fate)))
+    };
+    FLAGS.iter().filter_map(paragraph).collect()
+}
+
 pub(super) fn help() -> String {
     format!(
         "Run a node of Quorate with the flags, ETCD_* variables and configuration file of etcd\n\n\
          Usage: kv-server etcd [FLAGS], or etcd [FLAGS] through a link with that name\n\n\
          --print-config shows the native options that they stand for.\n\n\
-         Supported:{}\n\nRejected:{}\n\n\
-         etcd's other flags are accepted, and the log says that they have no effect.",
+         Supported:{}\n\nRejected:{}{}",
         list(|fate| matches!(fate, Translated | Tls(_))),
         list(|fate| matches!(fate, Rejected(_))),
+        list_ignored(),
     )
 }

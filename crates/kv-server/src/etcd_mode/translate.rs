@@ -10,7 +10,7 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
-use addresses::Address;
+use addresses::{Address, hide_password};
 use flags::Size;
 use kv_node::members::Members;
 use kv_proto::Setting;
@@ -59,12 +59,16 @@ pub(super) fn translate(given: &EtcdFlags, stored: &Stored) -> Result<Translatio
 
     translator.by_fate()?;
     translator.actions();
+    translator.wal_dir();
     translator.timing()?;
     translator.history()?;
     translator.limits()?;
     translator.streams()?;
     translator.catch_up()?;
     translator.watch_progress();
+    translator.keepalive();
+    translator.json_api();
+    translator.learners();
     translator.tokens()?;
     translator.logging()?;
 
@@ -96,7 +100,7 @@ struct Url {
 
 impl Url {
     fn parse(flag: &str, text: &str) -> Result<Self, String> {
-        let wrong = |why: &dyn Display| format!("--{flag} has {text:?}: {why}");
+        let wrong = |why: &dyn Display| format!("--{flag} has {:?}: {why}", hide_password(text));
         let (is_tls, address) = match text.split_once("://") {
             Some(("http", address)) => (false, address),
             Some(("https", address)) => (true, address),
@@ -362,7 +366,8 @@ impl<'a> Translator<'a> {
     fn initial_cluster(&self) -> Result<BTreeMap<String, Vec<Url>>, String> {
         let mut members = BTreeMap::<_, Vec<_>>::new();
         for item in items(self.given.get("initial-cluster").unwrap_or_default()) {
-            let wrong = || format!("--initial-cluster has {item:?}: expected NAME=URL");
+            let wrong =
+                || format!("--initial-cluster has {:?}: expected NAME=URL", hide_password(item));
             let (name, url) = item.split_once('=').ok_or_else(wrong)?;
             members.entry(name.to_owned()).or_default().push(Url::parse("initial-cluster", url)?);
         }
@@ -447,6 +452,12 @@ impl<'a> Translator<'a> {
             "existing" if members.len() > 1 => {
                 let others = members.iter().filter(|(other, _)| *other != name);
                 self.flag("join", joined(others.map(|(_, urls)| &urls[0].address)));
+
+                // Sample configurations spell out the default, so it names no particular cluster.
+                let token = self.given.get("initial-cluster-token");
+                if let Some(token) = token.filter(|token| *token != DEFAULT_TOKEN) {
+                    self.flag("cluster-token", token);
+                }
                 Ok(())
             }
             "existing" => Err("--initial-cluster-state is existing, and the data directory is \
@@ -531,7 +542,9 @@ impl<'a> Translator<'a> {
             }
         }
 
-        for name in ["tls-min-version", "tls-max-version", "cipher-suites", "auto-rejoin"] {
+        let same_as_native =
+            ["tls-min-version", "tls-max-version", "cipher-suites", "auto-rejoin", "open-join"];
+        for name in same_as_native {
             if let Some(value) = self.given.get(name) {
                 self.flag(name, joined(items(value)));
             }
@@ -544,6 +557,13 @@ impl<'a> Translator<'a> {
             if self.given.is_on(name) {
                 self.switch(name);
             }
+        }
+    }
+
+    fn wal_dir(&mut self) {
+        if let Some(dir) = self.given.get("wal-dir") {
+            self.flag("etcd-wal-dir", dir);
+            self.note("wal-dir", "is only read by a takeover: the node's log is in --data-dir");
         }
     }
 
@@ -651,16 +671,56 @@ impl<'a> Translator<'a> {
         self.set(FLAG, Setting::MaxStreams, count.max(default))
     }
 
-    fn watch_progress(&mut self) {
-        const FLAG: &str = "watch-progress-notify-interval";
-        let Some(text) = self.given.get(FLAG) else { return };
+    /// Returns a duration. A negative one turns its feature off in etcd, as zero does.
+    fn duration(&mut self, flag: &str) -> Option<Duration> {
+        let text = self.given.get(flag)?;
+        if text.starts_with('-') {
+            return Some(Duration::ZERO);
+        }
 
         // A configuration file has durations in nanoseconds.
         let nanos = whole_number(text).map(Duration::from_nanos);
-        match nanos.map_or_else(|| flags::duration(text), Ok) {
-            Ok(Duration::ZERO) => {}
-            Ok(interval) => self.flag(FLAG, flags::duration_text(interval)),
-            Err(why) => self.note(FLAG, &format!("has no effect: {why}")),
+        let parsed = nanos.map_or_else(|| flags::duration(text), Ok);
+        parsed.inspect_err(|why| self.note(flag, &format!("has no effect: {why}"))).ok()
+    }
+
+    fn watch_progress(&mut self) {
+        const FLAG: &str = "watch-progress-notify-interval";
+        if let Some(interval) = self.duration(FLAG).filter(|it| !it.is_zero()) {
+            self.flag(FLAG, flags::duration_text(interval));
+        }
+    }
+
+    fn keepalive(&mut self) {
+        const INTERVAL: &str = "grpc-keepalive-interval";
+        const TIMEOUT: &str = "grpc-keepalive-timeout";
+
+        let interval = self.duration(INTERVAL);
+        let timeout = self.duration(TIMEOUT);
+        if interval.or(timeout).is_none() || [interval, timeout].contains(&Some(Duration::ZERO)) {
+            return;
+        }
+
+        // These are etcd's defaults, and the minimum of its gRPC library.
+        let interval = interval.unwrap_or(Duration::from_hours(2)).max(Duration::from_secs(1));
+        let timeout = timeout.unwrap_or(Duration::from_secs(20));
+        self.flag(INTERVAL, flags::duration_text(interval));
+        self.flag(TIMEOUT, flags::duration_text(timeout));
+    }
+
+    fn json_api(&mut self) {
+        if self.given.get("enable-grpc-gateway") == Some("false") {
+            self.switch("no-json-api");
+        }
+    }
+
+    fn learners(&mut self) {
+        const FLAG: &str = "max-learners";
+        let Some(text) = self.given.get(FLAG) else { return };
+
+        match whole_number(text) {
+            Some(count) => self.flag(FLAG, count),
+            None => self.note(FLAG, "has no effect: expected a number"),
         }
     }
 

@@ -20,6 +20,7 @@ use raft_node::{Histogram, Meters};
 use raft_storage::{Disk, FileDisk};
 
 use crate::clients::{Bounds, ClientCounters};
+use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;
 use crate::secure;
@@ -37,6 +38,7 @@ pub(crate) struct Reporter {
     pub(crate) gate: Gate,
     pub(crate) watches: Watches,
     pub(crate) ports: PortProtection,
+    pub(crate) joins: Arc<JoinGuard>,
     pub(crate) capped_flags: Vec<Setting>,
 }
 
@@ -69,6 +71,7 @@ impl Reporter {
             clients: self.clients(),
             watches: self.watches.report(),
             ports: self.ports.report(),
+            has_unprotected_joins: self.joins.is_unprotected(),
             ..Report::default()
         }
     }

@@ -21,6 +21,7 @@ mod connections;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
@@ -42,6 +43,7 @@ use self::announce::Announcer;
 use self::connections::Connections;
 use crate::cluster::changed_flags::ChangedFlags;
 use crate::cluster::given_urls::GivenUrls;
+use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
 use crate::config::Announcement;
@@ -62,6 +64,7 @@ pub(crate) struct Maintenance {
     /// The queue of the event loop, for inspecting this node's state.
     pub(crate) events: handoff::Sender<Event>,
     pub(crate) shared: SharedState,
+    pub(crate) joins: Arc<JoinGuard>,
     /// The artificial delay of responses to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
@@ -135,6 +138,9 @@ impl Maintenance {
         let mut connections = Connections::new(self.calls.clone(), self.timeout());
 
         while stop.recv_timeout(self.interval()) == Err(RecvTimeoutError::Timeout) {
+            // A node may learn only after its start that authentication is enabled.
+            self.joins.warn_of_bypass(&self.shared.auth.get());
+
             if let Some(flags) = flags.try_iter().last() {
                 self.news.changed_flags = ChangedFlags::find(&self.data_dir, &flags);
             }

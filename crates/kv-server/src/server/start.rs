@@ -39,7 +39,8 @@ impl Server {
         start_read_ahead(settings, &node.store)?;
 
         // 3. Create the queues and the shared values that connect the threads.
-        let (wiring, queues, gateway_queues) = Wiring::new(settings, &node, &open_files);
+        let (wiring, queues, gateway_queues) =
+            Wiring::new(settings, &node, &open_files, tls.as_ref());
         listeners.metrics.pass_to(&wiring.http, tls.as_ref());
 
         // 4. Start the threads of the watches and the clients, to which the core sends results.

@@ -37,6 +37,7 @@ use raft_storage::{FileDisk, Log};
 
 use crate::clients::{Bounds, Clients, HELLO_TIMEOUT, Listener, Services};
 use crate::cluster::changed_flags::ChangedFlags;
+use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::round_trips::RoundTrips;
 use crate::config::{ClientPortTls, Settings, memory_defaults};
@@ -62,6 +63,7 @@ pub(super) struct Wiring<'a> {
     /// The ids of the cluster and the node, as responses carry them.
     identity: Header,
     pub(super) shared: SharedState,
+    joins: Arc<JoinGuard>,
     bounds: Bounds,
     /// Passes HTTP connections to the gateway.
     pub(super) http: kv_gateway::Connections,
@@ -112,6 +114,7 @@ impl<'a> Wiring<'a> {
         settings: &'a Settings,
         node: &LoadedNode,
         open_files: &descriptors::Shares,
+        tls: Option<&ClientPortTls>,
     ) -> (Self, CoreQueues, GatewayQueues) {
         let (senders, inbox, steps) = loop_queues(settings);
         let (report_sender, report_receiver) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
@@ -137,11 +140,14 @@ impl<'a> Wiring<'a> {
             ..SharedState::new(clock, in_force, http.response_memory().clone())
         };
 
+        let joins = Arc::new(JoinGuard::new(settings, tls, shared.clone()));
+        joins.warn_of_bypass(node.store.auth());
+
         let identity =
             Header { cluster_id: node.cluster_id, node_id: settings.node_id, ..Header::default() };
         let events = senders.inside.clone();
         (
-            Self { settings, identity, shared, bounds, http, gate, events },
+            Self { settings, identity, shared, joins, bounds, http, gate, events },
             CoreQueues { reports: report_sender, inbox, senders },
             GatewayQueues { inboxes, reports: report_receiver, steps },
         )
@@ -178,6 +184,7 @@ impl<'a> Wiring<'a> {
             request_memory: self.shared.request_memory.clone(),
             timeline: self.shared.timeline.clone(),
             tls,
+            joins: Some(Arc::clone(&self.joins)),
         };
 
         // A node that cannot serve its clients shuts down.
@@ -261,7 +268,14 @@ impl<'a> Wiring<'a> {
     fn connect_nodes(&self, engine: &Engine<KvBackend>, clients: &Clients) -> NodeCalls {
         let network = engine.requests();
         let members = engine.requests();
-        network.accept(clients.serve_nodes(move |id| members.is_member(id)));
+        let serve = clients.serve_nodes(move |id| members.is_member(id));
+
+        let joins = Arc::clone(&self.joins);
+        network.accept_named(move |member, name, stream| {
+            serve(member, name.and_then(|name| joins.user_named(&name)), stream);
+        });
+        let joins = Arc::clone(&self.joins);
+        network.check_rejoins(move |name| joins.check_rejoin(name));
 
         NodeCalls {
             node_id: self.identity.node_id,
@@ -292,6 +306,7 @@ impl<'a> Wiring<'a> {
             gate: self.gate.clone(),
             watches: watches.clone(),
             ports,
+            joins: Arc::clone(&self.joins),
             capped_flags: self.settings.announcement.capped_flags.clone(),
         })
     }
@@ -365,6 +380,7 @@ impl<'a> Wiring<'a> {
             announcement: settings.announcement.clone(),
             events: events.clone(),
             given: None,
+            joins: Arc::clone(&self.joins),
             news,
             halt: settings.halt.clone(),
         };
@@ -372,6 +388,7 @@ impl<'a> Wiring<'a> {
         let on_difference = difference_handler(settings.node_id, watches.clone(), events.clone());
 
         let etcd_dir = etcd_dir(settings);
+        let etcd_wal_dir = settings.etcd_wal_dir.clone();
         let events = events.clone();
         let await_quorum = move || {
             let profiles = inspect_now(&events, Consistency::Linearizable, |node| {
@@ -379,7 +396,7 @@ impl<'a> Wiring<'a> {
             })?;
             // The read shows that a quorum has the state, so etcd's files are outdated.
             if let Some(dir) = &etcd_dir {
-                layout::retire(dir);
+                layout::retire(dir, etcd_wal_dir.as_deref());
             }
             Some(profiles)
         };
@@ -500,6 +517,7 @@ fn policy(settings: &Settings) -> Policy {
 }
 
 fn gateway_settings(settings: &Settings, cluster_id: u64, gate: Gate) -> kv_gateway::Settings {
+    let keepalive = settings.etcd.grpc_keepalive_interval.zip(settings.etcd.grpc_keepalive_timeout);
     kv_gateway::Settings {
         names: host_names(settings),
         allowed_origins: settings.allowed_origins.clone(),
@@ -508,12 +526,15 @@ fn gateway_settings(settings: &Settings, cluster_id: u64, gate: Gate) -> kv_gate
         member_rules: kv_gateway::MemberRules {
             keeps_removed_urls: settings.etcd.etcd_layout,
             checks_quorum: settings.etcd.strict_reconfig_check,
+            max_learners: settings.etcd.max_learners,
         },
         cluster_id,
         node_id: settings.node_id,
         response_timeout: request_timeout(&settings.timing),
         election_timeout: settings.timing.election_timeout_min,
         max_concurrent_streams: settings.etcd.max_concurrent_streams,
+        keepalive: keepalive.map(|(interval, timeout)| kv_gateway::Keepalive { interval, timeout }),
+        serves_json: !settings.etcd.no_json_api,
         head_timeout: HELLO_TIMEOUT,
         gate,
     }

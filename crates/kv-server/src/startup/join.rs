@@ -14,6 +14,7 @@ use std::io;
 
 use addresses::Address;
 use kv_client::ConnectionError;
+use kv_node::joins::{self, Applicant, JoinRules, Seat};
 use kv_node::members::Members;
 use kv_proto::{Member, MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
@@ -86,7 +87,7 @@ fn explain_claim(claim: &Claim, contacts: &[Address], settings: &Settings) -> Op
         _ => ("does not respond there", "start it"),
     };
 
-    let dir = settings.data_dir.display();
+    let dir = flags::shell_path(&settings.data_dir);
     Some(format!(
         "this node was a member of a cluster at {address}, which {what}: {remedy} or, if it is \
          gone or was restored, run 'kv-server resolve {dir} --separate'"
@@ -272,6 +273,17 @@ fn requested_id(markers: &Markers, view: &ClusterView) -> io::Result<Option<u64>
     Ok(markers.joined_as()?.filter(|_| is_same_cluster))
 }
 
+/// Rejects this node if its flags name another cluster. The leader applies the other rules.
+fn check_token(settings: &Settings, view: &ClusterView, id: u64) -> Result<(), String> {
+    let is_announced = view.records.get(&id).is_some_and(MemberRecord::is_announced);
+    let seat = if is_announced { Seat::Invited } else { Seat::Uninvited };
+    let applicant = Applicant { seat, cluster_token: settings.token_hash(), limited_user: None };
+
+    let cluster_token = view.roster.as_ref().and_then(|roster| roster.lineage.token);
+    let rules = JoinRules { cluster_token, ..JoinRules::default() };
+    joins::decide(applicant, rules).map_err(|why| why.to_string())
+}
+
 /// Has the cluster record the new member `id`.
 fn add(
     mut view: ClusterView,
@@ -285,6 +297,8 @@ fn add(
     if let Err(why) = view.check_is_of_leader() {
         return Ok(JoinOutcome::NotYet(why));
     }
+
+    check_token(settings, &view, id)?;
 
     // An interrupted rejoin concerned a member that has been removed since.
     Rejoin::abandon(&settings.data_dir)?;

@@ -89,10 +89,7 @@ impl PortProtection {
             warnings.push(format!("other nodes may reject this node: {why}"));
         }
 
-        if let Some((clients, peers)) = clients.zip(peers)
-            && settings.tls.admits_any_peer_name
-            && clients.server.shares_authority_with(peers)
-        {
+        if clients.is_some_and(|clients| settings.tls.admits_as_peers(clients)) {
             warnings.push(
                 "clients and nodes share an authority, so any client certificate can act as a \
                  node: use separate authorities, or add --peer-cert-allowed-cn"

@@ -9,6 +9,7 @@ use addresses::Address;
 use kv_store::StoreError;
 use raft_core::BootError;
 use raft_lifecycle::Reason;
+use raft_net_tcp::RefusalCode;
 use raft_net_tcp::StartError as NetworkError;
 use raft_node::RejoinError;
 use raft_storage::{Damage, OpenError, RepairError};
@@ -47,14 +48,16 @@ pub enum StartError {
     #[error(
         "{damage}. Writes that this node acknowledged may be lost, and the cluster has no \
          other voter to get them from, so the node cannot start. No data was removed. \
-         Examine the log with 'kv-server log inspect {dir}'. Then restore a backup, or \
-         keep what precedes the damage with 'kv-server recover --data-dir {dir}'"
+         Examine the log with 'kv-server log inspect {word}'. Then restore a backup, or \
+         keep what precedes the damage with 'kv-server recover --data-dir {word}'",
+        word = flags::shell_path(.dir)
     )]
     Damaged { damage: Damage, dir: String },
     /// A recovery of the data directory was interrupted.
     #[error(
         "the recovery of {dir} was interrupted, so the node cannot start: finish it with \
-         'kv-server recover --data-dir {dir}'"
+         'kv-server recover --data-dir {word}'",
+        word = flags::shell_path(.dir)
     )]
     UnfinishedRecovery { dir: String },
     /// A restore into the data directory was interrupted.
@@ -116,7 +119,13 @@ pub enum StartError {
 impl StartError {
     /// Returns true if the cause is another node, which may respond at the next attempt.
     pub(super) fn is_temporary(&self) -> bool {
-        matches!(self, Self::Rejoin(_) | Self::NoMemberList { .. })
+        match self {
+            Self::Rejoin(RejoinError::Refused { refusal, .. }) => {
+                refusal.code != RefusalCode::Certificate
+            }
+            Self::Rejoin(_) | Self::NoMemberList { .. } => true,
+            _ => false,
+        }
     }
 }
 

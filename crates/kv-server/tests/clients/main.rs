@@ -47,6 +47,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         request_memory: RequestMemory::new(bounds.settings.clone(), None),
         timeline: KnownTimeline::default(),
         tls: None,
+        joins: None,
     };
 
     let clients = Clients::start(

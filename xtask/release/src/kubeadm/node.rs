@@ -68,8 +68,8 @@ impl Node {
         let path = env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}/..:{path}", self.dir.display())).env("HOME", &self.dir);
         command.env("NO_PROXY", "*").env("no_proxy", "*").stdin(Stdio::null());
-        // The guide sets this in `extraEnvs`, and it changes what kubeadm's checks see.
-        command.env("KV_WAIT_FOR_LEADER", "forever");
+        // The guide sets these in `extraEnvs`, and they change what kubeadm's checks see.
+        command.env("KV_WAIT_FOR_LEADER", "forever").env("KV_OPEN_JOIN", "false");
         command
     }
 

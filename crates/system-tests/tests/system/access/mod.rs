@@ -3,6 +3,9 @@
 mod audit;
 mod certificates;
 mod credentials;
+mod joins;
+mod nested;
 pub(crate) mod secure;
+mod side_files;
 mod tls;
 mod users;

@@ -25,6 +25,42 @@ fn remove(etcd: &AsEtcd, id: u64) -> Result<(), String> {
 }
 
 #[test]
+fn without_open_joins_a_new_member_needs_member_add_and_an_emptied_one_does_not() {
+    let mut etcd = AsEtcd::new();
+    let mut first = etcd.command('a', "ab");
+    first.env("KV_OPEN_JOIN", "false");
+    etcd.spawn_as('a', first);
+    etcd.start("b", "ab", &["--open-join=false"]);
+
+    assert!(etcd.rejected('c', "abc", &EXISTING).contains("--open-join=false"));
+    assert_eq!(etcd.members('a').len(), 2);
+    wait_for_ok("the announcement", || add(&etcd, etcd.peer_url('c')));
+    etcd.start("c", "abc", &EXISTING);
+
+    etcd.kill("c");
+    fs::remove_dir_all(etcd.data_dir('c')).unwrap();
+    etcd.start("c", "abc", &EXISTING);
+}
+
+#[test]
+fn a_server_with_another_cluster_token_joins_only_after_member_add() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &["--initial-cluster-token=production"]);
+    etcd.start("b", "ab", &[EXISTING[0], "--initial-cluster-token=etcd-cluster"]);
+
+    // The contact has joined with the default token, and has learned the cluster's.
+    let of_staging = [EXISTING[0], "--initial-cluster-token=staging"];
+    assert!(etcd.rejected('c', "bc", &of_staging).contains("--initial-cluster-token is not"));
+    assert_eq!(etcd.members('a').len(), 2);
+    wait_for_ok("the announcement", || add(&etcd, etcd.peer_url('c')));
+    etcd.start("c", "abc", &of_staging);
+
+    etcd.kill("c");
+    fs::remove_dir_all(etcd.data_dir('c')).unwrap();
+    etcd.start("c", "abc", &of_staging);
+}
+
+#[test]
 fn a_removed_member_returns_only_after_member_add() {
     let mut etcd = AsEtcd::new();
     etcd.start("ab", "ab", &[]);

@@ -1,0 +1,168 @@
+//! [`JoinGuard`]: gathers a member's evidence about a server that joins, for [`decide`].
+
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, Once, PoisonError};
+use std::time::{Duration, Instant};
+
+use kv_node::admission::operator_command;
+use kv_node::joins::{Applicant, JoinRejection, JoinRules, Seat, decide};
+use kv_node::shared::SharedState;
+use kv_proto::auth::CertifiedUser;
+use kv_proto::{Caller, ClusterCommand, MemberCommand, MemberRecord, Rpc, RpcError};
+use kv_store::{Auth, Need};
+use log::warn;
+use pacing::LogThrottle;
+use wire::transport::Transport;
+use wire_tls::{PeerTls, ServerTls, Step};
+
+use crate::config::{ClientPortTls, Settings, TlsSettings};
+
+/// A rejected server exits, and its supervisor may start it again and again.
+const WARNING_PAUSE: Duration = Duration::from_mins(1);
+
+/// Checks the servers that ask this node for a place in the cluster.
+#[derive(Debug)]
+pub struct JoinGuard {
+    rules: JoinRules,
+    tls: TlsSettings,
+    client_tls: Option<ClientPortTls>,
+    shared: SharedState,
+    rejections: Mutex<LogThrottle>,
+    open_join_warning: Once,
+}
+
+impl JoinGuard {
+    pub(crate) fn new(
+        settings: &Settings,
+        client_tls: Option<&ClientPortTls>,
+        shared: SharedState,
+    ) -> Self {
+        Self {
+            rules: JoinRules { needs_invitation: !settings.has_open_joins, cluster_token: None },
+            tls: settings.tls.clone(),
+            client_tls: client_tls.cloned(),
+            shared,
+            rejections: Mutex::new(LogThrottle::new(WARNING_PAUSE)),
+            open_join_warning: Once::new(),
+        }
+    }
+
+    /// Returns the user that an unfamiliar name in a peer certificate stands for, if the client
+    /// port would take it for one. Reads this node's certificate files.
+    pub(crate) fn user_named(&self, name: &str) -> Option<CertifiedUser> {
+        let names_users = self.client_tls.as_ref().is_some_and(|tls| tls.names_users);
+        let may_be_user = names_users && self.admits_clients() && !self.tls.is_own_peer_name(name);
+        may_be_user.then(|| CertifiedUser::new(name.to_owned(), None))
+    }
+
+    /// Checks a call if it is one with which a server adds itself, on either port.
+    #[inline]
+    pub(crate) fn check_call(
+        &self,
+        call: &Rpc<'_>,
+        caller: Caller,
+        user: Option<&CertifiedUser>,
+        stream: &dyn Transport,
+    ) -> Result<(), RpcError> {
+        let may_be_rejected = caller == Caller::Joining || self.rules.needs_invitation;
+        if may_be_rejected
+            && let Rpc::Write(bytes) = call
+            && let Some(ClusterCommand::Members(change)) = operator_command(bytes)
+        {
+            return self.check_change(&change, caller, user, stream);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn check_change(
+        &self,
+        change: &MemberCommand,
+        caller: Caller,
+        user: Option<&CertifiedUser>,
+        stream: &dyn Transport,
+    ) -> Result<(), RpcError> {
+        let MemberCommand::Add { id, raft_address, client_address, .. } = change else {
+            return Ok(());
+        };
+
+        // An outdated state may lack the announcement, or the user.
+        let needs_state = self.rules.needs_invitation || user.is_some();
+        if needs_state && !self.shared.has_complete_state.load(Ordering::Acquire) {
+            return Err(RpcError::Busy);
+        }
+
+        let is_authorized = match caller {
+            // In a secure cluster, only a join token yields a certificate for the Raft port.
+            Caller::Joining => self.is_secure() && stream.is_encrypted(),
+            // Either this is the announcement itself, or admission demands the role root.
+            Caller::Client(..) => client_address.is_empty() || self.shared.auth.get().is_enabled(),
+            Caller::Member(_) | Caller::Local => true,
+        };
+        let records = self.shared.member_records.get();
+        let record = records.0.get(id).filter(|record| record.raft_address == *raft_address);
+        let is_announced = record.is_some_and(MemberRecord::is_announced);
+        let seat = if is_authorized || is_announced { Seat::Invited } else { Seat::Uninvited };
+
+        self.check(seat, user).map_err(|why| {
+            let mut rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
+            if rejections.is_due((), Instant::now()) {
+                warn!("rejected a new member at {}: {why}", raft_address.escape_debug());
+            }
+            RpcError::invalid(why.to_string())
+        })
+    }
+
+    /// Checks a server that rejoins with an unfamiliar name in its certificate.
+    pub(crate) fn check_rejoin(&self, name: &str) -> Result<(), String> {
+        self.check(Seat::OfMember, self.user_named(name).as_ref()).map_err(|why| why.to_string())
+    }
+
+    fn check<'a>(
+        &self,
+        seat: Seat,
+        user: Option<&'a CertifiedUser>,
+    ) -> Result<(), JoinRejection<'a>> {
+        let auth = self.shared.auth.get();
+        let lacks_root = |principal| auth.authorize(principal, Need::Root).is_err();
+        let limited = user.filter(|user| auth.certified(user).is_some_and(lacks_root));
+
+        let limited_user = limited.map(|user| user.name.as_str());
+        decide(Applicant { seat, cluster_token: None, limited_user }, self.rules)
+    }
+
+    /// Returns true if a server can get the data by joining, although clients must log in.
+    pub(crate) fn is_unprotected(&self) -> bool {
+        self.bypasses(&self.shared.auth.get())
+    }
+
+    fn bypasses(&self, auth: &Auth) -> bool {
+        let peers = self.tls.peers.as_ref().map(PeerTls::server);
+        let verifies_peers =
+            self.tls.step == Step::Require && peers.is_some_and(ServerTls::requires_certificates);
+        let is_protected = verifies_peers && !self.admits_clients();
+
+        auth.is_enabled() && !self.rules.needs_invitation && !is_protected
+    }
+
+    /// Warns once if open joins bypass authentication.
+    pub(crate) fn warn_of_bypass(&self, auth: &Auth) {
+        if self.bypasses(auth) {
+            self.open_join_warning.call_once(|| {
+                warn!(
+                    "authentication is enabled, but a server can join without root's consent, and \
+                     gets all data: set --open-join=false, or protect the Raft port with --secure, \
+                     a separate peer CA or --peer-cert-allowed-cn"
+                );
+            });
+        }
+    }
+
+    fn is_secure(&self) -> bool {
+        self.client_tls.as_ref().is_some_and(|tls| tls.is_automatic)
+    }
+
+    fn admits_clients(&self) -> bool {
+        self.client_tls.as_ref().is_some_and(|tls| self.tls.admits_as_peers(tls))
+    }
+}
