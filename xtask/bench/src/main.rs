@@ -35,6 +35,8 @@ enum Bench {
     Instructions(instructions::Options),
     /// Benchmark the write-ahead log against raw disk writes, and the store
     Storage(storage::Options),
+    /// Measure how a node's CPU time grows with the size of a request, as root and a limited user
+    Growth(cluster::growth::Options),
     /// Benchmark three nodes with a million leases
     Leases,
     /// Measure the memory of a member with a million keys (needs Go)
@@ -58,6 +60,7 @@ fn main() -> ExitCode {
         Some(Bench::Core(options)) => core::run(&options),
         Some(Bench::Instructions(options)) => instructions::run(options),
         Some(Bench::Storage(options)) => storage::run(&options),
+        Some(Bench::Growth(options)) => cluster::growth::run(&options),
         Some(Bench::Leases) => cluster::leases::run(),
         Some(Bench::Memory(options)) => cluster::memory::run(&options),
         Some(Bench::Quiet(options)) => cluster::quiet::run(&options),

@@ -4,6 +4,7 @@
 //! start reading.
 
 pub(crate) mod bad_days;
+pub(crate) mod growth;
 pub(crate) mod leases;
 pub(crate) mod memory;
 pub(crate) mod quiet;

@@ -1,6 +1,9 @@
 //! Resource usage of processes, from `/proc`.
 
-use std::fs;
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::time::Duration;
+use std::{fs, thread};
 
 use rustix::param::clock_ticks_per_second;
 use xtask::failure::{Context, Failure};
@@ -37,6 +40,44 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
 
     let usage = parse(&stat, &status, clock_ticks_per_second());
     usage.ok_or_else(|| Failure::new(format!("/proc/{pid} does not look as Linux has it")))
+}
+
+/// The CPU time of each thread of a process in nanoseconds, for work of less than a clock tick.
+pub(super) struct ThreadTimes(HashMap<OsString, u64>);
+
+impl ThreadTimes {
+    /// Waits until the process has finished its background work, and returns its times.
+    pub(super) fn when_idle(pid: u32) -> Result<Self, Failure> {
+        const INTERVAL: Duration = Duration::from_millis(40);
+
+        let mut before = Self::of(pid)?;
+        for _ in 0..1000 {
+            thread::sleep(INTERVAL);
+            let now = Self::of(pid)?;
+            if now.since(&before) < INTERVAL / 50 {
+                return Ok(now);
+            }
+            before = now;
+        }
+        Err(Failure::new(format!("process {pid} does not become idle")))
+    }
+
+    fn of(pid: u32) -> Result<Self, Failure> {
+        let path = format!("/proc/{pid}/task");
+        let threads = fs::read_dir(&path).context(|| format!("cannot read {path}"))?;
+
+        // A thread may exit meanwhile.
+        let times = threads.flatten().filter_map(|thread| {
+            let fields = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            Some((thread.file_name(), fields.split(' ').next()?.parse().ok()?))
+        });
+        Ok(Self(times.collect()))
+    }
+
+    pub(super) fn since(&self, before: &Self) -> Duration {
+        let nanos = self.0.iter().map(|(id, now)| now - before.0.get(id).unwrap_or(&0));
+        Duration::from_nanos(nanos.sum())
+    }
 }
 
 /// Returns the user and system time of a process together, in clock ticks.
