@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use handoff::Sender;
+use kv_proto::admin::Alarm;
 use kv_store::{Clock, Store};
+use raft_core::Index;
 
 use crate::replica::{Event, Notice};
 
@@ -15,11 +17,18 @@ pub(super) struct Notices {
     member_changes: Option<u64>,
     term: u64,
     clock: Clock,
+    has_corrupt_alarm: bool,
 }
 
 impl Notices {
     pub(super) fn new(events: Sender<Event>) -> Self {
-        Self { events, member_changes: None, term: 0, clock: Clock::default() }
+        Self {
+            events,
+            member_changes: None,
+            term: 0,
+            clock: Clock::default(),
+            has_corrupt_alarm: false,
+        }
     }
 
     pub(super) fn send(&self, notice: Notice) {
@@ -42,6 +51,16 @@ impl Notices {
             self.send(Notice::Members(Arc::clone(store.member_records())));
         }
         have_changed
+    }
+
+    /// Reports a change of the `CORRUPT` alarm. Must precede every report of how far the state is.
+    pub(super) fn report_alarm(&mut self, store: &Store) {
+        let is_raised = store.alarms().has(Alarm::Corrupt);
+        if self.has_corrupt_alarm != is_raised {
+            self.has_corrupt_alarm = is_raised;
+            let applied = Index::new(store.applied_index());
+            self.send(Notice::CorruptAlarm { is_raised, applied });
+        }
     }
 
     /// Reports a new term, and the store's clock. Must follow the reports of what the state calls

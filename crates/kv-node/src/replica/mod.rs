@@ -9,9 +9,11 @@
 //! `cluster_commands` raises the feature level; `members` changes the members, and
 //! `member_addresses` knows where they are; `ticks` counts the time that ends leases,
 //! `pending_renewals` limits it, and `lease_commands` completes their grants; `full_disk` says
-//! which commands a full disk accepts, and `flows` which writes share a turn.
+//! which commands a full disk accepts, and `flows` which writes share a turn;
+//! `corrupt_alarm` keeps the keys unchanged behind that alarm.
 
 mod cluster_commands;
+mod corrupt_alarm;
 mod divergence;
 mod flows;
 mod full_disk;
@@ -27,6 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_proto::admin::Alarm;
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
 use kv_proto::levels::{DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL};
 use kv_proto::write_id::WRITE_ID_LEVEL;
@@ -44,6 +47,7 @@ use raft_node::replica::{LogRetention, NodeStatus, Stage};
 use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 
 pub use cluster_commands::ClusterCommands;
+use corrupt_alarm::CorruptAlarm;
 use divergence::Divergence;
 pub use flows::{FlowKind, flow};
 use lease_commands::LeaseCommands;
@@ -99,6 +103,7 @@ pub struct KvApplication {
     token_key: Option<Secret>,
     /// The change of the alarms that the quota calls for.
     alarm: Option<AlarmCommand>,
+    corrupt_alarm: CorruptAlarm,
     next_transfer_at: Time,
     /// The latest request for a leadership transfer was one for this node's removal.
     transfers_to_leave: bool,
@@ -130,6 +135,8 @@ pub enum Notice {
     TokenKey(Option<Secret>),
     /// The change of the alarms that the quota calls for, if any. The leader proposes it.
     Alarm(Option<AlarmCommand>),
+    /// The `CORRUPT` alarm has changed in the state, which includes the log up to `applied`.
+    CorruptAlarm { is_raised: bool, applied: Index },
     /// How much of the log stays for nodes that are behind.
     LogRetention(LogRetention),
     /// The size up to which the log stays, however many entries it has.
@@ -158,6 +165,7 @@ impl KvApplication {
             excess: None,
             token_key: None,
             alarm: None,
+            corrupt_alarm: CorruptAlarm::default(),
             next_transfer_at: Time::ZERO,
             transfers_to_leave: false,
             log_retention: None,
@@ -310,7 +318,8 @@ impl KvApplication {
             command.encode(&mut bytes).ok()?;
         } else {
             // If this command is lost, the store will report the excess again.
-            let compact = Compact::Revision(self.excess.take()?);
+            let oldest = self.excess.take().filter(|_| self.may_remove_data())?;
+            let compact = Compact::Revision(oldest);
             node.enclose(&mut bytes);
             kv_proto::Command::Compact(compact).encode(&mut bytes).ok()?;
         }
@@ -409,6 +418,14 @@ impl KvApplication {
             }
             Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) if self.feature_level < AUTH_LEVEL => {
                 Feature::Users
+            }
+            Ok(LogCommand::Cluster(ClusterCommand::Alarm(AlarmCommand::Raise {
+                kind: Alarm::Corrupt,
+                ..
+            }))) => {
+                self.require_leadership(&status())?;
+                self.corrupt_alarm.note_accepted();
+                Feature::Other
             }
             Ok(LogCommand::Cluster(
                 ClusterCommand::Auth(_)
@@ -510,6 +527,11 @@ impl Application for KvApplication {
             *call = self.permit_level(cause, &status())?;
         }
         self.divergence.check(call)?;
+        if let Call::Write(command) | Call::Trace(command, _) = call
+            && !self.may_remove_data()
+        {
+            self.check_alarm(command, status)?;
+        }
 
         match call {
             Call::Write(command) => {
@@ -634,11 +656,17 @@ impl Application for KvApplication {
                 self.changes.note_records();
             }
             Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
-            Notice::AppliedIndex(index) => self.changes.learn_applied_index(index),
+            Notice::AppliedIndex(index) => {
+                self.changes.learn_applied_index(index);
+                self.corrupt_alarm.learn_applied_index(index);
+            }
             Notice::Clock(clock) => self.ticks.learn(clock),
             Notice::ExcessHistory(oldest) => self.excess = oldest,
             Notice::TokenKey(key) => self.token_key = key,
             Notice::Alarm(command) => self.alarm = command,
+            Notice::CorruptAlarm { is_raised, applied } => {
+                self.corrupt_alarm.learn(is_raised, applied);
+            }
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
             Notice::ExtraLog(bytes) => self.extra_log_bytes = bytes,
             Notice::Archived(index) => self.archived = index,
@@ -685,6 +713,7 @@ impl Application for KvApplication {
 
     fn role_changed(&mut self, change: RoleChange) {
         self.changes.learn_term(change.term);
+        self.corrupt_alarm.learn_role(change.role == RoleKind::Leader);
     }
 
     fn leads(&mut self) {
@@ -698,7 +727,13 @@ impl Application for KvApplication {
     fn due_command(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
         self.commands.as_ref()?;
 
-        let mut tick = self.ticks.due(now);
+        let mut tick = if self.may_remove_data() {
+            self.ticks.due(now)
+        } else {
+            self.ticks.skip(now);
+            None
+        };
+
         // A thaw needs a current state: on an outdated one, a later freeze could pass for thawed.
         if tick.is_none() && self.changes.is_current() {
             tick = self.ticks.thaw(now);
@@ -724,7 +759,7 @@ impl Application for KvApplication {
     }
 
     fn command_before_transfer(&mut self, now: Time) -> Option<Command> {
-        let tick = self.ticks.flush(now)?;
+        let tick = self.may_remove_data().then(|| self.ticks.flush(now)).flatten()?;
         let mut bytes = Vec::new();
         tick.encode(&mut bytes).ok()?;
         Some(bytes.into())
@@ -733,6 +768,8 @@ impl Application for KvApplication {
     fn writes_proposed(&mut self, last: Index, stored: Index) {
         self.last_index = last.get();
         self.changes.follow_log(last, stored);
+        self.corrupt_alarm.follow_log(last);
+        self.corrupt_alarm.learn_applied_index(stored);
     }
 
     fn writes_committed(&mut self, last: Index, has_queued_writes: bool) {

@@ -214,6 +214,16 @@ impl Ticks {
         None
     }
 
+    /// Replaces [`due`](Self::due) while no lease may expire. Drops the counted time, which a later
+    /// tick would charge to the leases that are renewed meanwhile.
+    pub(super) fn skip(&mut self, now: Time) {
+        self.last_iteration = Some(now);
+        self.counted = Duration::ZERO;
+        if std::mem::take(&mut self.starts_lease) {
+            self.add_renewal();
+        }
+    }
+
     /// Returns whether a tick of `millis` is due even without a write (rules 2 to 4).
     fn is_due_by_time(&self, millis: u64) -> bool {
         let time = self.clock.now.saturating_add(millis);

@@ -9,6 +9,7 @@ use kv_node::replica::{
     ApplyWork, Call, ClusterCommands, Effect, Event, KvApplication, MemberAddresses, Notice,
     PendingQuery, Query, Replica, Request, RequestId,
 };
+use kv_proto::admin::Alarm;
 use kv_proto::{
     BackupPiece, ClusterCommand, Command, Consistency, Difference, FEATURE_LEVEL, Header,
     LeaseCommand, Limits, MemberCommand, MemberRecords, Put, Range, RpcError, RpcReply, Write,
@@ -483,10 +484,16 @@ impl Cluster {
 
                 Effect::Apply(work) => {
                     let before = node.store.clock();
+                    let was_raised = node.store.alarms().has(Alarm::Corrupt);
                     node.apply(work);
 
                     let clock = node.store.clock();
                     let term = node.store.position().term;
+                    let is_raised = node.store.alarms().has(Alarm::Corrupt);
+                    let applied = Index::new(node.store.applied_index());
+                    if is_raised != was_raised {
+                        self.event(id, Event::Notice(Notice::CorruptAlarm { is_raised, applied }));
+                    }
                     self.event(id, Event::Notice(Notice::AppliedTerm(term)));
                     if clock != before {
                         self.event(id, Event::Notice(Notice::Clock(clock)));

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod commit_record;
+mod corrupt_alarm;
 mod disk;
 mod freeing;
 mod leases;
