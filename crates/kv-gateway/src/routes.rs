@@ -19,7 +19,7 @@ use crate::drain::GRACE_PERIOD;
 use crate::etcd::{self, Etcd, GrpcCall};
 use crate::gate::{Closed, Gate};
 use crate::health::{Parameters, Probe, health, probe};
-use crate::http2::{Head, Limits, Service, StreamHandle};
+use crate::http2::{Head, Keepalive, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
 use crate::metrics;
 use crate::node::Node;
@@ -68,6 +68,10 @@ impl<N: Node> Service for Routes<N> {
             };
             sender.serve_grpc(call).await
         });
+    }
+
+    fn keepalive(&self) -> Option<Keepalive> {
+        self.etcd.settings().keepalive
     }
 
     fn limits(&self) -> Limits {
@@ -238,6 +242,7 @@ impl<N: Node> Routes<N> {
         let path = head.uri.path();
         let parameters = head.uri.query().unwrap_or("");
         if head.method == Method::POST
+            && self.etcd.settings().serves_json
             && let Some(method) = etcd::json_method(path)
         {
             if let Err(closed) = self.pass_gate().await {
@@ -271,7 +276,13 @@ impl<N: Node> Routes<N> {
         };
 
         match (first, rest) {
-            _ if etcd::json_method(path).is_some() => method_not_allowed("POST"),
+            _ if etcd::json_method(path).is_some() => {
+                if self.etcd.settings().serves_json {
+                    return method_not_allowed("POST");
+                }
+                let why = "not found: --enable-grpc-gateway=false has turned the JSON API off\n";
+                response(StatusCode::NOT_FOUND, TEXT, why)
+            }
             ("metrics", None) => self.metrics().await,
             ("health", None) => {
                 let (status, text) = health(&self.etcd.node, self.gate(), parameters).await;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::gate::Gate;
+use crate::http2::Keepalive;
 
 /// What the gateway must know of its node.
 #[derive(Clone, Debug)]
@@ -27,6 +28,9 @@ pub struct Settings {
     pub head_timeout: Duration,
     /// HTTP/2 clients are told to queue their calls beyond this number on one connection.
     pub max_concurrent_streams: Option<u32>,
+    pub keepalive: Option<Keepalive>,
+    /// Whether etcd's API is served as JSON too.
+    pub serves_json: bool,
     pub gate: Gate,
 }
 
@@ -37,4 +41,5 @@ pub struct MemberRules {
     pub keeps_removed_urls: bool,
     /// A change must pass etcd's `--strict-reconfig-check`.
     pub checks_quorum: bool,
+    pub max_learners: Option<usize>,
 }

@@ -25,6 +25,7 @@ pub(crate) enum Code {
     Unimplemented = 12,
     Internal = 13,
     Unavailable = 14,
+    DataLoss = 15,
     Unauthenticated = 16,
 }
 
@@ -87,6 +88,8 @@ pub(crate) const URL_EXISTS: Status =
 pub(crate) const BAD_URLS: Status = Status::invalid("etcdserver: given member URLs are invalid");
 pub(crate) const NOT_A_LEARNER: Status =
     Status::new(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+pub(crate) const TOO_MANY_LEARNERS: Status =
+    Status::new(Code::FailedPrecondition, "etcdserver: too many learner members in cluster");
 pub(crate) const LEARNER_NOT_READY: Status = Status::new(
     Code::FailedPrecondition,
     "etcdserver: can only promote a learner member which is in sync with leader",
@@ -216,7 +219,8 @@ impl From<RpcError> for Status {
             RpcError::LeadershipLost => LEADER_LOST,
             RpcError::Timeout { outcome: Outcome::NotApplied | Outcome::Unknown, .. } => TIMED_OUT,
             // The code is `Unavailable`, so that the client turns to another node.
-            RpcError::Diverged { .. } | RpcError::Alarm(_) => CORRUPT,
+            RpcError::Diverged { .. } => CORRUPT,
+            RpcError::Alarm(_) => Self { code: Code::DataLoss, ..CORRUPT },
             RpcError::DuplicateKey { .. } => DUPLICATE_KEY,
             RpcError::LimitExceeded { limit: LimitKind::LeaseTtl, .. } => TTL_TOO_LARGE,
             RpcError::LimitExceeded {

@@ -16,6 +16,7 @@ mod frame;
 mod head;
 mod hpack;
 mod memory;
+mod pings;
 #[cfg(test)]
 mod properties;
 mod session;
@@ -39,6 +40,7 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
 use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
+use self::pings::{Due, Pings};
 use self::session::{EndStream, STOPPING, Session};
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
@@ -47,6 +49,7 @@ use crate::socket::Socket;
 pub use self::frame::has_request;
 pub(crate) use self::head::{Fields, Head};
 pub(crate) use self::memory::Memory;
+pub use self::pings::Keepalive;
 pub(crate) use self::session::{Exceeded, Limits};
 
 /// The maximum number of bytes that are read from a connection before the others have their turn.
@@ -68,6 +71,10 @@ pub(crate) trait Service: Send + Sync + 'static {
 
     /// Returns the limits that are in force now.
     fn limits(&self) -> Limits;
+
+    fn keepalive(&self) -> Option<Keepalive> {
+        None
+    }
 }
 
 /// Serves a connection of which `input` was read already. After `stop`, it accepts only the
@@ -85,6 +92,7 @@ pub(crate) async fn serve(
         socket: socket.into(),
         input: Vec::new(),
         session,
+        pings: service.keepalive().map(Pings::new),
         service,
         head_timeout,
         head_timer: None,
@@ -134,6 +142,7 @@ struct Connection<S> {
     /// The beginning of the next frame.
     input: Vec<u8>,
     session: SharedSession,
+    pings: Option<Pings>,
     service: Arc<S>,
     head_timeout: Duration,
     /// Runs while the handshake, or the head of this stream, is incomplete.
@@ -164,13 +173,29 @@ impl<S: Service> Connection<S> {
         }
 
         if takes_input {
-            if ready!(self.poll_read(context))? == 0 {
-                return Poll::Ready(Ok(()));
+            match self.poll_read(context)? {
+                // Only now is it certain that the client is silent, and not this node slow.
+                Poll::Pending => return self.poll_pings(context).map(Err),
+                Poll::Ready(0) => return Poll::Ready(Ok(())),
+                Poll::Ready(_) => {}
             }
+            if let Some(pings) = &mut self.pings {
+                pings.on_input();
+            }
+
             // Continues after the new requests and the other connections.
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    /// Pings a silent client. Is ready when the client has not replied in time.
+    fn poll_pings(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        let Some(pings) = &mut self.pings else { return Poll::Pending };
+        while let Due::Ping = ready!(pings.poll(context)) {
+            self.session.lock().ping();
+        }
+        Poll::Ready(self.fail(Violation(Code::NoError, "no reply to a keepalive ping")))
     }
 
     fn poll_upload_timer(&mut self, context: &mut Context<'_>) {

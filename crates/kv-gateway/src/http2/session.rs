@@ -60,6 +60,10 @@ const MAX_BLOCK_FRAMES: usize = 4096;
 /// The reason in the `GOAWAY` of a graceful shutdown.
 pub(super) const STOPPING: &str = "the node is shutting down";
 
+/// The payloads of pings, which tell their acknowledgements apart.
+const STOP_PING: [u8; 8] = [0; 8];
+const KEEPALIVE_PING: [u8; 8] = [1; 8];
+
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
 /// Beyond these, requests are rejected.
@@ -266,13 +270,17 @@ impl Session {
         }
     }
 
+    pub(super) fn ping(&mut self) {
+        self.put(frame::PING, 0, 0, &KEEPALIVE_PING);
+    }
+
     /// Tells the client to open no further stream, without rejecting those in flight (RFC 9113,
     /// section 6.8). All of them have arrived when the ping is acknowledged.
     pub(super) fn announce_stop(&mut self) {
         if !self.is_going_away {
             self.is_stop_announced = true;
             self.put_go_away(MAX_NUMBER, Code::NoError, STOPPING);
-            self.put(frame::PING, 0, 0, &[0; 8]);
+            self.put(frame::PING, 0, 0, &STOP_PING);
         }
     }
 
@@ -403,7 +411,9 @@ impl Session {
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
             frame::PING if !frame.has(frame::ACK) => self.put(kind, frame::ACK, 0, frame.payload),
             // The client has seen the first GOAWAY, so the last stream is now known (section 6.8).
-            frame::PING if self.is_stop_announced => self.go_away(Code::NoError, STOPPING),
+            frame::PING if self.is_stop_announced && frame.payload == STOP_PING => {
+                self.go_away(Code::NoError, STOPPING);
+            }
             // After its GOAWAY, a client closes the connection when it has its responses. Unknown
             // frame types must be ignored (section 5.5).
             _ => {}

@@ -1,5 +1,6 @@
 //! Data and flags that come from etcd, or from a released version.
 
+mod etcd_behaviour;
 mod etcd_members;
 mod etcd_mode;
 mod etcd_restore;
@@ -8,3 +9,4 @@ mod known_entries;
 mod native_restore;
 mod released;
 mod takeover;
+mod takeover_check;
