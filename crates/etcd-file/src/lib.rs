@@ -9,7 +9,7 @@
 //! * `page`: one page, as bytes. `tree`: builds a tree from sorted elements.
 //! * `writer` and `reader`: the whole file. `record`, `auth` and `member`: the buckets' content.
 //! * `auth_commands`: users and roles for Quorate. `wal`: the log beside a member's database.
-//! * `membership`: the members according to that log and the `.snap` files.
+//! * `v2_store`: the `.snap` files. `membership`: the members according to those and the log.
 //! * `protobuf`: the encoding of the buckets' values and of the log's records.
 //! * `checksum`: the SHA-256 at the end of a snapshot. `stream`: writes a file without seeking.
 //! * `store_content`: the state of a Quorate store, as the content of such a file.
@@ -31,6 +31,7 @@ mod record;
 mod store_content;
 mod stream;
 mod tree;
+mod v2_store;
 mod wal;
 mod writer;
 
@@ -44,5 +45,6 @@ pub use reader::{ReadError, Reader};
 pub use record::{Lease, Put, Version};
 pub use store_content::StoreContent;
 pub use stream::{Content, Layout};
-pub use wal::WalSummary;
+pub use v2_store::v2_keys;
+pub use wal::{HighWater, WalSummary};
 pub use writer::{STORAGE_VERSION, Totals, Writer};

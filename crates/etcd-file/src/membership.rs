@@ -5,7 +5,6 @@
 //! changes that etcd rejected when it applied them, so the same checks are repeated here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
@@ -13,6 +12,7 @@ use serde_json::Value;
 use crate::member::Member;
 use crate::protobuf::{Field, bytes, for_each_field, number};
 use crate::reader::ReadError;
+use crate::v2_store::{self, newest_snapshot};
 use crate::wal::{self, Entry, Record, WalSummary};
 
 /// The types of `raftpb.ConfChange`.
@@ -27,26 +27,28 @@ const PUBLICATION: u64 = 1301;
 /// The limit on learners, which is fixed before etcd 3.6.
 const MAX_LEARNERS: usize = 1;
 
-/// Returns the members according to `dir`, which is the directory `member` of a stopped etcd whose
-/// database has the entries up to `applied_index`.
+/// Returns the members according to the `.snap` files and the log of a stopped etcd whose database
+/// has the entries up to `applied_index`.
 ///
 /// # Errors
 ///
 /// If a file cannot be read, or the files do not have the whole history of the members.
 pub fn members_of_log(
-    dir: &Path,
+    snap_dir: &Path,
+    wal_dir: &Path,
     applied_index: u64,
     wal: WalSummary,
 ) -> Result<Vec<Member>, ReadError> {
     // The log of a restore is complete, and its snapshot lacks the names.
-    let snapshot = if wal.is_restored { None } else { newest_snapshot(&dir.join("snap"))? };
+    let snapshot =
+        if wal.is_restored { None } else { newest_snapshot(snap_dir, Membership::decode)? };
     let (start, mut membership) = snapshot.unwrap_or_default();
 
     let mut changes = BTreeMap::new();
     let mut last = start;
     let mut commit = applied_index;
     let mut has_gap = false;
-    wal::read_from(&dir.join("wal"), start, |record| match record {
+    wal::read_from(wal_dir, start, |record| match record {
         Record::Entry(entry @ Entry { index, .. }) if index > start => {
             has_gap |= index - 1 > last;
             last = index;
@@ -55,7 +57,7 @@ pub fn members_of_log(
             changes.split_off(&index);
             changes.extend(Change::of(&entry).map(|change| (index, change)));
         }
-        Record::Commit(index) => commit = commit.max(index),
+        Record::HardState { commit: index, .. } => commit = commit.max(index),
         _ => {}
     })?;
     if has_gap || last < applied_index {
@@ -67,31 +69,6 @@ pub fn members_of_log(
         applied.ok_or(ReadError::Damaged("the log contradicts the list of members"))?;
     }
     Ok(membership.members.into_values().collect())
-}
-
-/// Returns the index and the members of the newest snapshot that is intact.
-fn newest_snapshot(dir: &Path) -> Result<Option<(u64, Membership)>, ReadError> {
-    let mut files =
-        fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect::<std::io::Result<Vec<_>>>()?;
-    files.retain(|file| file.extension().is_some_and(|it| it == "snap"));
-    // A name has the term and the index, with a fixed number of digits.
-    files.sort();
-
-    for file in files.iter().rev() {
-        // The file is a `snappb.Snapshot`: a checksum, and a `raftpb.Snapshot`.
-        let file = fs::read(file)?;
-        let checksum = number(&file, 1);
-        let snapshot = bytes(&file, 2);
-
-        if u64::from(crc32c::crc32c(snapshot)) == checksum
-            && let Some(membership) = Membership::decode(bytes(snapshot, 1))
-        {
-            let metadata = bytes(snapshot, 2);
-            let index = number(metadata, 2);
-            return Ok(Some((index, membership)));
-        }
-    }
-    Ok(None)
 }
 
 /// What a log entry does to one member.
@@ -148,8 +125,7 @@ impl Change {
 
     /// Decodes the publication of etcd 3.5 and earlier, which is a `PUT` of the v2 API.
     fn of_v2_request(data: &[u8]) -> Option<Self> {
-        // The request is the entry itself, or is nested in an `InternalRaftRequest`.
-        let request = [data, bytes(data, 2)].into_iter().find(|it| bytes(it, 2) == b"PUT")?;
+        let request = v2_store::request(data, b"PUT")?;
         let path = str::from_utf8(bytes(request, 3)).ok()?;
         let id = hexadecimal(path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?)?;
 

@@ -31,6 +31,23 @@ pub struct WalSummary {
     pub is_closed: bool,
     /// Whether a restore has created the log, and no leader has added to it.
     pub is_restored: bool,
+    pub high_water: HighWater,
+}
+
+/// The highest term and the highest index that etcd may have reported to a client. They need not
+/// belong to one entry, because a failed election raises only the term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HighWater {
+    pub term: u64,
+    pub index: u64,
+}
+
+impl HighWater {
+    /// Raises each number to that of `other`, unless it is higher already.
+    pub fn raise_to(&mut self, other: Self) {
+        self.term = self.term.max(other.term);
+        self.index = self.index.max(other.index);
+    }
 }
 
 pub(crate) enum Record<'a> {
@@ -40,8 +57,11 @@ pub(crate) enum Record<'a> {
     },
     /// An entry, which replaces any earlier entries from its index on.
     Entry(Entry<'a>),
-    /// The entries up to this index are committed.
-    Commit(u64),
+    /// The member's term, and the index up to which the entries are committed.
+    HardState {
+        term: u64,
+        commit: u64,
+    },
     /// There is a snapshot at this index.
     Snapshot(u64),
 }
@@ -70,13 +90,16 @@ impl WalSummary {
             }
             Record::Entry(entry @ Entry { term, index, .. }) => {
                 last_term = term;
+                summary.high_water.raise_to(HighWater { term, index });
                 unapplied.truncate(unapplied.partition_point(|earlier| *earlier < index));
                 if index > applied_index && may_change(&entry) {
                     unapplied.push(index);
                 }
             }
             Record::Snapshot(index) => has_snapshot |= index > 0,
-            Record::Commit(_) => {}
+            Record::HardState { term, commit } => {
+                summary.high_water.raise_to(HighWater { term, index: commit });
+            }
         })?;
         if summary.member_id == 0 {
             return Err(ReadError::Damaged("its write-ahead log names no member"));
@@ -120,7 +143,7 @@ pub(crate) fn read_from(
                     index: field(3),
                     data: bytes(data, 4),
                 }),
-                STATE => Record::Commit(field(3)),
+                STATE => Record::HardState { term: field(1), commit: field(3) },
                 SNAPSHOT => Record::Snapshot(field(1)),
                 _ => return,
             });

@@ -74,4 +74,4 @@ pub use embedded::{Embedded, EmbeddedError};
 pub use kv_client;
 pub use output::{logging, stdio};
 pub use server::{Server, SignalThread, Stopper};
-pub use startup::{PreparedStart, StartError, prepare_start};
+pub use startup::{PreparedStart, StartError, prepare_start, takeover_warnings};

@@ -3,6 +3,7 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::env;
 use std::fmt::Display;
+use std::fs;
 use std::io::{self, stdout};
 use std::panic::PanicHookInfo;
 use std::path::Path;
@@ -18,6 +19,7 @@ use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
     StartError, demo, logging, offline, ownership,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The exit code for flags that contradict each other; clap uses the same one for unknown flags.
 const USAGE: u8 = 2;
@@ -50,6 +52,12 @@ fn main() -> ExitCode {
     };
     configuration.warnings.extend(notes);
 
+    if !options.node.core_dumps
+        && let Err(error) = disable_core_dumps()
+    {
+        configuration.warnings.push(format!("cannot disable core dumps: {error}"));
+    }
+
     // These options and the subcommands do not start a node.
     if options.configuration.print_config {
         stdio::print(&configuration.to_string().trim_end());
@@ -60,7 +68,7 @@ fn main() -> ExitCode {
         return if written.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if options.configuration.check_config {
-        return check(options.node, &configuration);
+        return check(&options.node, &configuration);
     }
 
     if let Some(command) = options.command {
@@ -88,6 +96,19 @@ fn main() -> ExitCode {
     let code = run_node(options.node, &configuration);
     stdio::finish();
     code
+}
+
+/// Keeps the values and keys in memory from being written to a file when the process aborts.
+///
+/// `PR_SET_DUMPABLE` would also lock profilers and monitoring agents out of the process.
+fn disable_core_dumps() -> io::Result<()> {
+    // This leaves the memory out, should a handler get a dump despite the limit. Only Linux has it.
+    let _ = fs::write("/proc/self/coredump_filter", "0");
+
+    // Linux ignores the limit when it pipes a dump to a handler, unless the limit is exactly 1.
+    let limit = getrlimit(Resource::Core);
+    let bytes = u64::from(cfg!(target_os = "linux") && limit.maximum != Some(0));
+    Ok(setrlimit(Resource::Core, Rlimit { current: Some(bytes), ..limit })?)
 }
 
 /// Runs a node until it stops, and reports a failure.
@@ -118,12 +139,15 @@ fn run_node(options: NodeOptions, configuration: &Configuration) -> ExitCode {
 }
 
 /// Checks that the options do not contradict each other. Each value has been checked already.
-fn check(node: NodeOptions, configuration: &Configuration) -> ExitCode {
+fn check(node: &NodeOptions, configuration: &Configuration) -> ExitCode {
     for warning in &configuration.warnings {
         print_error(warning);
     }
-    match Settings::try_from(node) {
-        Ok(_) => {
+    match Settings::try_from(node.clone()) {
+        Ok(settings) => {
+            for warning in kv_server::takeover_warnings(node, &settings) {
+                print_error(&format_args!("warning: {warning}"));
+            }
             stdio::print(&"the configuration is valid");
             ExitCode::SUCCESS
         }
@@ -267,7 +291,7 @@ fn print_addresses(server: &Server, settings: &Settings) {
     // Only an address with TLS has its scheme.
     let scheme = if advertised.contains("://") { "" } else { "http://" };
     let connection = match settings.credentials() {
-        Some(dir) => format!("--credentials {}", dir.display()),
+        Some(dir) => format!("--credentials {}", flags::shell_path(dir)),
         None => format!("--endpoints {advertised}"),
     };
 

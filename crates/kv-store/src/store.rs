@@ -522,6 +522,16 @@ impl Store {
         self.end_entry()
     }
 
+    /// Lets a [seeded](Self::seed) state continue the counters of the other store: `at` may be any
+    /// later position, and the users and roles get at least the revision `auth_revision`.
+    pub fn seed_counters(&mut self, at: Position, auth_revision: u64) -> Result<(), StoreError> {
+        self.replicated.position.index = self.applied_index().max(at.index.saturating_sub(1));
+
+        self.begin(at)?;
+        self.raise_auth_revision(auth_revision);
+        self.end_entry()
+    }
+
     /// Records the entry at `at` as applied, without a command.
     pub fn skip(&mut self, at: Position) -> Result<(), StoreError> {
         self.begin(at)?;

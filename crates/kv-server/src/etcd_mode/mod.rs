@@ -75,8 +75,9 @@ pub fn prepare(
     }
 
     let data_dir = given.data_dir();
+    let wal_dir = given.get("wal-dir").map(Path::new);
     // The node reports an error of `member/` when it starts.
-    let is_replaced = layout::is_replaced(&data_dir).unwrap_or(false);
+    let is_replaced = layout::is_replaced(&data_dir, wal_dir).unwrap_or(false);
     let stored = Stored {
         identity: stored_identity(&data_dir).filter(|_| !is_replaced),
         given_urls: GivenUrls::read(&data_dir),
@@ -103,6 +104,6 @@ fn stored_identity(dir: &Path) -> Option<LogIdentity> {
         return None;
     }
 
-    let disk = FileDisk::create(dir).ok()?;
+    let disk = FileDisk::existing(dir).ok()?;
     raft_storage::identity(&disk).ok()?
 }

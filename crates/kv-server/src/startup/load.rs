@@ -84,7 +84,7 @@ pub(crate) fn load(settings: &Settings) -> Result<LoadedNode, StartError> {
         // Only a majority with the state can have committed an entry of a later term. A single
         // voter is such a majority, and may serve before anything else could retire the files.
         if store.position().term > Conversion::TERM || settings.members.iter().count() == 1 {
-            layout::retire(&settings.data_dir);
+            layout::retire(&settings.data_dir, settings.etcd_wal_dir.as_deref());
         }
     }
 
@@ -339,7 +339,7 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
         "converted the state in {:.1} s. To go back to the earlier release, stop this node and run \
          'kv-server downgrade {}'",
         begun.elapsed().as_secs_f64(),
-        dir.display()
+        flags::shell_path(dir)
     );
     Ok(())
 }

@@ -64,4 +64,5 @@ pub use sequence::{PreparedStart, prepare_start};
 pub(crate) use sequence::{RaftPort, restart_if_superseded};
 pub use start_error::StartError;
 pub(crate) use takeover::layout;
+pub use takeover::preflight::takeover_warnings;
 pub(crate) use waiting::Waiting;

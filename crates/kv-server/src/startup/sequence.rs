@@ -28,6 +28,7 @@ use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::data_dir::{self, Unfinished};
 use crate::offline::{new_cluster, recover};
 use crate::output::halt::{Halt, restart};
+use crate::output::service_manager;
 use crate::secure;
 
 /// How long the address of a probe port may take to resolve.
@@ -80,8 +81,14 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
     let early_ports = EarlyPorts::open(&probe_addresses(&options))?;
     let mut waiting = Waiting::new(&early_ports);
 
+    // etcd's files stay in place until a majority has their data, even across restarts.
+    let dir = &options.member.data_dir;
+    if options.etcd.etcd_layout && takeover::layout::has_etcd_data(dir) {
+        service_manager::extend_start("reading etcd's files")?;
+    }
+
     // Both steps may change the files from which the settings are derived.
-    takeover::layout::prepare(&options.member.data_dir, options.etcd)?;
+    takeover::layout::prepare(dir, options.etcd, options.etcd_wal_dir.as_deref())?;
     let bootstraps_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
 
     let mut settings = placement::settings(&options, &mut waiting)?;

@@ -7,6 +7,7 @@ use raft_lifecycle::Reason;
 
 use super::EarlyPorts;
 use crate::config::Settings;
+use crate::output::service_manager;
 
 /// How long a node waits before it logs why, and between two lines with different reasons.
 const QUIET_TIME: Duration = Duration::from_secs(1);
@@ -57,6 +58,7 @@ impl<'a> Waiting<'a> {
         // The clock is read once, so that the client ports are open when the log has the reason.
         let is_long = self.is_long();
         self.early_ports.wait_for(why, settings.filter(|_| is_long));
+        service_manager::report(why);
 
         let is_due = self.logged.as_ref().is_none_or(|(line, at)| {
             let pause = if line == why { REMINDER_PAUSE } else { QUIET_TIME };
@@ -71,7 +73,7 @@ impl<'a> Waiting<'a> {
 
 /// Explains why an empty node waits, with the remedy.
 pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
-    let dir = settings.data_dir.display();
+    let dir = flags::shell_path(&settings.data_dir);
     let resolve = |flag| format!("'kv-server resolve {dir} --{flag}'");
     let rejoin = if settings.is_secure() {
         "start it with --join and a --join-token from 'kv-cli join-token'".to_owned()

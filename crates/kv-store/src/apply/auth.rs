@@ -80,6 +80,20 @@ impl Store {
         Ok(())
     }
 
+    /// Raises the revision of the users and roles, as part of the current entry.
+    pub(crate) fn raise_auth_revision(&mut self, minimum: u64) {
+        let mut table = self.replicated.auth.table().clone();
+        if table.revision >= minimum {
+            return;
+        }
+        table.revision = minimum;
+
+        let bytes = table.encode();
+        self.replicated.digest.bytes(&bytes);
+        self.set_table(AUTH, bytes);
+        self.load_auth();
+    }
+
     /// Decides whether a command may run. A denial is not recorded as the outcome of a write ID: a
     /// client that may have a duplicate in flight must query the outcome before trusting a denial.
     #[inline(never)]

@@ -12,7 +12,7 @@ const LOCKED_HASH: &str = "locked";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) is_enabled: bool,
-    pub(super) revision: u64,
+    pub(crate) revision: u64,
     pub(crate) changes: u64,
     last_user_id: u32,
     pub(super) users: BTreeMap<String, User>,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use addresses::Address;
-use etcd_file::{Member, ReadError, Version, WalSummary};
+use etcd_file::{HighWater, Member, ReadError, Version, WalSummary};
 use kv_node::members::Members;
 use kv_node::snapshots::write_members;
 use kv_proto::auth::AuthCommand;
@@ -32,6 +32,9 @@ use crate::offline::new_cluster::ClusterOrigin;
 pub(crate) struct Conversion<'a> {
     /// Names the node and its cluster.
     pub(crate) wal: WalSummary,
+    /// That of all members. The cluster keeps its id, so it continues from there: Patroni rejects a
+    /// member as stale if it has seen a higher term.
+    pub(crate) high_water: HighWater,
     pub(crate) timeline: u64,
     /// Each with its Raft address.
     pub(crate) members: &'a [(Member, Address)],
@@ -40,7 +43,8 @@ pub(crate) struct Conversion<'a> {
 }
 
 impl Conversion<'_> {
-    /// The term of all entries of the state. They were in no log of this cluster.
+    /// The term of all entries of the state. They were in no log of this cluster. It does not
+    /// follow etcd's term, so that every node can tell them from the entries of a leader.
     pub(crate) const TERM: u64 = 1;
 
     /// Removes what an interrupted conversion has left. A node whose log is in place stays.
@@ -67,7 +71,7 @@ impl Conversion<'_> {
 
     /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
     pub(crate) fn run(&self, database: &mut Database, dir: &Tree) -> Result<Members, OfflineError> {
-        let Self { wal, timeline, members, settings } = *self;
+        let Self { wal, high_water, timeline, members, settings } = *self;
         let voters = members.iter().filter(|(member, _)| is_initial_member(member));
         let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
 
@@ -105,12 +109,13 @@ impl Conversion<'_> {
             state.cluster(&ClusterCommand::Alarm(raise))?;
         }
         state.copy_users(database)?;
+        state.copy_counters(database, high_water.index)?;
 
         let at = state.store.flush()?;
         let (_, state_digest) = state.store.digest();
         drop(state);
 
-        let origin = ClusterOrigin { at, state_digest, term: Conversion::TERM };
+        let origin = ClusterOrigin { at, state_digest, term: high_water.term.max(at.term) };
         origin.create_log(converting.tree(), wal.member_id, &listed, wal.cluster_id)?;
         converting.publish()?;
         Ok(listed)
@@ -297,7 +302,7 @@ impl StateBuilder {
         Ok(())
     }
 
-    /// This comes last, because commands need a user once authentication is enabled.
+    /// These are the last commands, because commands need a user once authentication is enabled.
     fn copy_users(&mut self, database: &mut Database) -> Result<(), OfflineError> {
         let auth = database.reader.auth()?;
         let commands = auth
@@ -311,6 +316,18 @@ impl StateBuilder {
             self.cluster(&ClusterCommand::Auth(AuthCommand::Enable))?;
         }
         Ok(())
+    }
+
+    /// The copy has usually taken fewer steps than etcd's history, but clients see the counts.
+    fn copy_counters(&mut self, database: &mut Database, index: u64) -> Result<(), OfflineError> {
+        let auth_revision = database.reader.auth()?.revision;
+        if i64::try_from(index.max(auth_revision)).is_err() {
+            return Err(ReadError::Damaged("a counter is about to overflow").into());
+        }
+
+        let next = self.next();
+        let at = Position { index: index.max(next.index), ..next };
+        Ok(self.store.seed_counters(at, auth_revision)?)
     }
 }
 

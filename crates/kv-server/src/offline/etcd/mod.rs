@@ -12,7 +12,6 @@ use kv_proto::admin::Alarm;
 use sha2::{Digest, Sha256};
 
 pub(crate) use self::convert::Conversion;
-use crate::data_dir::names::MEMBER;
 
 /// etcd's database and its write-ahead log, in the data directory.
 pub(crate) const DATABASE: &str = "member/snap/db";
@@ -25,6 +24,7 @@ pub(crate) const SNAP: &str = "member/snap";
 pub(crate) struct Database {
     reader: Reader<File>,
     dir: PathBuf,
+    wal_dir: PathBuf,
     inode: u64,
     /// The index of the last entry that it has.
     pub(crate) applied_index: u64,
@@ -42,7 +42,19 @@ impl Database {
         let inode = file.metadata().map_err(|why| explain(why.into()))?.ino();
         let mut reader = Reader::open(file).map_err(explain)?;
         let applied_index = reader.applied_index().map_err(explain)?;
-        Ok(Self { reader, dir: dir.to_owned(), inode, applied_index })
+        Ok(Self { reader, dir: dir.to_owned(), wal_dir: dir.join(WAL), inode, applied_index })
+    }
+
+    /// Follows etcd's `--wal-dir`, if that is given.
+    pub(crate) fn with_wal_dir(self, given: Option<&Path>) -> Self {
+        let Some(given) = given else { return self };
+
+        // The flag has no effect on a running node, so a later restore may well omit it. The log
+        // that the flag names then belongs to an earlier database.
+        let has_restored_log = self
+            .wal()
+            .is_ok_and(|wal| wal.is_restored && wal.high_water.index >= self.applied_index);
+        if has_restored_log { self } else { Self { wal_dir: given.to_owned(), ..self } }
     }
 
     /// Returns false if the file was removed or replaced since it was opened.
@@ -51,16 +63,7 @@ impl Database {
     }
 
     pub(crate) fn wal(&self) -> Result<WalSummary, String> {
-        WalSummary::read(&self.dir.join(WAL), self.applied_index).map_err(|why| {
-            let why = match why {
-                ReadError::Io(why) => why.to_string(),
-                _ => "it is empty or damaged".to_owned(),
-            };
-            format!(
-                "cannot read {WAL}: {why}. If etcd ran with --wal-dir, link that directory there; \
-                 if there is only a database, run 'etcdutl snapshot restore' on it"
-            )
-        })
+        read_wal(&self.wal_dir, self.applied_index)
     }
 
     /// Returns the current revision. Reads all keys, so it finds damage too.
@@ -106,7 +109,7 @@ impl Database {
             return Ok(members);
         }
 
-        members_of_log(&self.dir.join(MEMBER), self.applied_index, wal).map_err(|why| {
+        members_of_log(&self.dir.join(SNAP), &self.wal_dir, self.applied_index, wal).map_err(|why| {
             let why = match why {
                 ReadError::Damaged(what) => what.to_owned(),
                 ReadError::Io(why) => why.to_string(),
@@ -118,6 +121,21 @@ impl Database {
             )
         })
     }
+}
+
+/// Summarizes etcd's log from `index` on. This takes no lock, so etcd may be running.
+pub(crate) fn read_wal(wal_dir: &Path, index: u64) -> Result<WalSummary, String> {
+    WalSummary::read(wal_dir, index).map_err(|why| {
+        let why = match why {
+            ReadError::Io(why) => why.to_string(),
+            _ => "it is empty or damaged".to_owned(),
+        };
+        format!(
+            "cannot read {}: {why}. Give this node the same --wal-dir as etcd, if any; if there is \
+             only a database, run 'etcdutl snapshot restore' on it",
+            wal_dir.display()
+        )
+    })
 }
 
 /// Returns the addresses in those URLs that a node can connect to.

@@ -45,7 +45,7 @@ impl Procedure for MoveAside {
     }
 
     fn run(&self, dir: &Tree) -> Checked {
-        Ok(layout::prepare_on(dir, etcd_options())?)
+        Ok(layout::prepare_on(dir, etcd_options(), None)?)
     }
 
     fn check(&self, dir: &Tree) -> Checked<Outcome> {

@@ -24,7 +24,7 @@ enum Convert {
 
 /// Runs a start up to the members' decision. Returns `None` if the node has its log.
 fn begin(dir: &Tree) -> Checked<Option<Database>> {
-    layout::prepare_on(dir, etcd_options())?;
+    layout::prepare_on(dir, etcd_options(), None)?;
     if Markers::on(dir).has_usable_log() {
         return Ok(None);
     }
@@ -50,7 +50,8 @@ impl Procedure for Convert {
             members.push((member, address));
         }
         let settings = &kv_proto::SettingsChange::default();
-        Conversion { wal, timeline: 1, members: &members, settings }.run(&mut database, dir)?;
+        Conversion { wal, high_water: wal.high_water, timeline: 1, members: &members, settings }
+            .run(&mut database, dir)?;
         Ok(())
     }
 
@@ -62,7 +63,7 @@ impl Procedure for Convert {
     }
 
     fn check(&self, dir: &Tree) -> Checked<Outcome> {
-        ensure(!layout::is_replaced(dir.path())?, "the next start would set the node aside")?;
+        ensure(!layout::is_replaced(dir.path(), None)?, "the next start would set the node aside")?;
         ensure(dir.has("etcd-index"), "a removal of member/ would go unnoticed")?;
         let mut database = Database::open(dir.path())?;
 
@@ -95,7 +96,7 @@ impl Procedure for Mark {
     }
 
     fn run(&self, dir: &Tree) -> Checked {
-        layout::prepare_on(dir, etcd_options())?;
+        layout::prepare_on(dir, etcd_options(), None)?;
         layout::try_to_mark(dir)?;
         if layout::has_etcd_data(dir.path()) {
             layout::try_to_retire(dir)?;
@@ -104,7 +105,7 @@ impl Procedure for Mark {
     }
 
     fn check(&self, dir: &Tree) -> Checked<Outcome> {
-        ensure(!layout::is_replaced(dir.path())?, "the next start would set the node aside")?;
+        ensure(!layout::is_replaced(dir.path(), None)?, "the next start would set the node aside")?;
         check_old_node(dir)?;
         let database = fs::read(dir.join(DATABASE))?;
         ensure(database.ends_with(b"etcd cannot use it.\n"), "etcd could start here")?;
@@ -119,7 +120,7 @@ impl Procedure for Mark {
         }
 
         fs::remove_dir_all(dir.join("member"))?;
-        ensure(layout::is_replaced(dir.path())?, "a removal of member/ goes unnoticed")?;
+        ensure(layout::is_replaced(dir.path(), None)?, "a removal of member/ goes unnoticed")?;
         Ok(Outcome::New)
     }
 }

@@ -21,6 +21,7 @@ use log::{error, warn};
 use raft_node::life_cycle::Markers;
 use raft_storage::{META_FILE, Tree};
 
+use super::left_behind;
 use super::marker::{self, MARKER, Record};
 use crate::config::EtcdOptions;
 use crate::data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
@@ -60,11 +61,12 @@ pub(crate) fn has_etcd_data(dir: &Path) -> bool {
 }
 
 /// Returns true if `member/` was removed or replaced, which makes the node's own state obsolete.
+/// `wal_dir` is etcd's `--wal-dir`.
 ///
 /// # Errors
 ///
 /// A message for the operator, if the files allow no safe conclusion.
-pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
+pub(crate) fn is_replaced(dir: &Path, wal_dir: Option<&Path>) -> Result<bool, String> {
     let shown = dir.display();
     let member = dir.join(MEMBER);
     if unfinished(dir) == Some(Unfinished::SetAside) {
@@ -112,7 +114,7 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
         let database = Database::open(dir).map_err(unreadable)?;
         let is_same = record.applied_index != 0 && database.applied_index == record.applied_index;
         if is_gone || !is_same || record.has_other_time(dir) {
-            let is_restored = database.wal().map_err(unreadable)?.is_restored;
+            let is_restored = database.with_wal_dir(wal_dir).wal().map_err(unreadable)?.is_restored;
             if record.marker().is_some() || (is_restored && !is_same) {
                 return Ok(true);
             }
@@ -148,12 +150,20 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
 }
 
 /// Makes the node follow `member/`, or fails if it would ignore data there.
-pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<(), String> {
-    prepare_on(&Tree::new(dir), options)
+pub(in crate::startup) fn prepare(
+    dir: &Path,
+    options: EtcdOptions,
+    wal_dir: Option<&Path>,
+) -> Result<(), String> {
+    prepare_on(&Tree::new(dir), options, wal_dir)
 }
 
 /// Like [`prepare`], on a directory whose operations a test can interrupt.
-pub(in crate::startup) fn prepare_on(tree: &Tree, options: EtcdOptions) -> Result<(), String> {
+pub(in crate::startup) fn prepare_on(
+    tree: &Tree,
+    options: EtcdOptions,
+    wal_dir: Option<&Path>,
+) -> Result<(), String> {
     let dir = tree.path();
     let shown = dir.display();
     let is_etcd = options.etcd_layout;
@@ -166,14 +176,14 @@ pub(in crate::startup) fn prepare_on(tree: &Tree, options: EtcdOptions) -> Resul
         ));
     }
 
-    let is_replaced = is_replaced(dir)?;
+    let is_replaced = is_replaced(dir, wal_dir)?;
     let database = dir.join(DATABASE);
     if !is_etcd && has_data && (is_replaced || !has_log) {
         return Err(format!(
             "{shown} is an etcd data directory. Nothing was changed. To take it over, start \
              'kv-server etcd' with etcd's flags. To copy its data, start the cluster with another \
              --data-dir, and run: kv-cli import --from-snapshot {}",
-            database.display()
+            flags::shell_path(&database)
         ));
     }
 
@@ -248,7 +258,10 @@ pub(in crate::startup) fn try_to_mark(dir: &Tree) -> io::Result<()> {
 /// Returns false if an operator has removed or replaced `member/` while the node runs. The next
 /// start must see that.
 fn is_untouched(dir: &Path) -> bool {
-    dir.join(ETCD_INDEX).exists() && dir.join(DATABASE).exists() && is_replaced(dir) == Ok(false)
+    // etcd's log is needed only to tell in which way the files have changed.
+    dir.join(ETCD_INDEX).exists()
+        && dir.join(DATABASE).exists()
+        && is_replaced(dir, None) == Ok(false)
 }
 
 /// Outdates the copies of `member/` that were made while the node ran.
@@ -260,16 +273,23 @@ pub(crate) fn mark_stop(dir: &Path) {
 
 /// Moves etcd's files aside, because a majority has the state now. Neither etcd nor a backup may
 /// take them for the current data.
-pub(crate) fn retire(dir: &Path) {
+pub(crate) fn retire(dir: &Path, wal_dir: Option<&Path>) {
     let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     if !has_etcd_data(dir) || !is_untouched(dir) {
         return;
     }
 
+    let wal_dir = wal_dir.map_or_else(|| dir.join(WAL), Path::to_owned);
+    let warnings = left_behind::warnings(dir, &wal_dir);
+    for warning in &warnings {
+        warn!("{warning}");
+    }
+
+    let also = if warnings.is_empty() { "" } else { ", and have saved what is not taken over" };
     match try_to_retire(&Tree::new(dir)) {
         Ok(retired) => warn!(
             "etcd's files are outdated from now on, and were moved to {}: remove them when you \
-             have a newer snapshot",
+             have a newer snapshot{also}",
             retired.display()
         ),
         Err(why) => error!(
@@ -287,7 +307,10 @@ pub(in crate::startup) fn try_to_retire(dir: &Tree) -> io::Result<PathBuf> {
     let member = dir.child(MEMBER);
     let retired = member.create_child(&next_numbered(&member, BEFORE_TAKEOVER))?;
     let retired_snap = retired.create_child("snap")?;
-    let retired_wal = retired.create_child("wal")?;
+    // A linked log stays where it is, like that of `--wal-dir`. The undo could not copy a
+    // directory over the link.
+    let retired_wal =
+        if dir.join(WAL).is_symlink() { None } else { Some(retired.create_child("wal")?) };
     member.sync()?;
     retired.sync()?;
 
@@ -298,7 +321,8 @@ pub(in crate::startup) fn try_to_retire(dir: &Tree) -> io::Result<PathBuf> {
     placeholder.commit()?;
 
     let staying = [dir.join(DATABASE), dir.join(MARKER)];
-    for (from, to) in [(snap, retired_snap), (dir.child(WAL), retired_wal)] {
+    let wal = retired_wal.map(|retired_wal| (dir.child(WAL), retired_wal));
+    for (from, to) in [(snap, retired_snap)].into_iter().chain(wal) {
         for name in from.names().unwrap_or_default() {
             if !staying.contains(&from.join(&name)) {
                 // The log may be on another disk. Beside the placeholder, it does no harm.

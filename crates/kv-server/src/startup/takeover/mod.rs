@@ -3,7 +3,7 @@
 //! 1. Each node reads etcd's files, and [offers](Offer) a summary to the other members.
 //! 2. The one that has applied the most claims the conversion, and asks again. If no other one
 //!    claims it, it [converts](Conversion) its database, and starts. It bootstraps the cluster,
-//!    with etcd's member ids and cluster id.
+//!    with etcd's member ids and cluster id, and the highest term and index of all offers.
 //! 3. The others keep offering until they find a member that runs. Then they start without data, as
 //!    if they had joined: they vote, but cannot campaign before they have received the state. So
 //!    the cluster has no leader with an empty store, and commits nothing without a real majority.
@@ -13,12 +13,17 @@
 //! [rejoins](super::rejoin).
 //!
 //! `layout` and `marker` look after etcd's files, `offer` has the protocol, and `choice` the
-//! decision. What this does not do: it does not replay etcd's writes, or run beside a live etcd.
+//! decision. `preflight` looks for obstacles while etcd still runs, and `left_behind` for data that
+//! is not converted.
+//!
+//! What this does not do: it does not replay etcd's writes, or take over from a live etcd.
 
 mod choice;
 pub(crate) mod layout;
+mod left_behind;
 mod marker;
 mod offer;
+pub(super) mod preflight;
 
 use std::io;
 use std::net::TcpListener;
@@ -27,9 +32,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use addresses::Address;
-use etcd_file::Member;
+use etcd_file::{HighWater, Member};
 use kv_node::members::Members;
-use log::info;
+use log::{info, warn};
 use raft_core::NodeId;
 use raft_lifecycle::Marks;
 use raft_net_tcp::{Reception, Roster};
@@ -43,6 +48,7 @@ use crate::config::{Settings, state_file};
 use crate::data_dir::{self, Unfinished};
 use crate::offline::OfflineError;
 use crate::offline::etcd::{Conversion, Database, addresses};
+use crate::output::service_manager;
 
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -85,7 +91,7 @@ fn take_over(
     let dir = &Tree::new(&settings.data_dir);
 
     // The lock of the database keeps etcd from starting meanwhile.
-    let mut database = Database::open(dir.path())?;
+    let mut database = Database::open(dir.path())?.with_wal_dir(settings.etcd_wal_dir.as_deref());
     let wal = database.wal()?;
     let applied_index = database.applied_index;
     let revision = database.revision()?;
@@ -109,6 +115,14 @@ fn take_over(
          revision {revision}",
         own.id, wal.cluster_id
     );
+    if wal.is_restored {
+        warn!(
+            "after etcdutl's restore, the Raft term starts over: unless the restore had a new \
+             --initial-cluster-token, restart Patroni. Unless it had --bump-revision, restart all \
+             clients that watch, such as Kubernetes' API servers"
+        );
+    }
+
     let own_address = own_address(&own, settings)?;
     let mut negotiation = Negotiation::open(settings, members, offer, &own_address)?;
     let running = negotiation.run(settings, &database, waiting)?;
@@ -121,9 +135,11 @@ fn take_over(
         (members_of(&roster, own.id, own_address)?, outcome)
     } else {
         info!("converting etcd's database, which is the most recent one");
+        service_manager::report("converting etcd's database");
         let timeline = choice::timeline(&offer, raft_node::seed(NodeId::new(own.id)));
         let conversion = Conversion {
             wal,
+            high_water: negotiation.high_water,
             timeline,
             members: &negotiation.members,
             settings: &settings.announcement.settings,
@@ -193,6 +209,8 @@ fn members_of(roster: &Roster, own: u64, address: Address) -> Result<Members, St
 struct Negotiation {
     reception: Reception,
     own: Offer,
+    /// That of all offers so far.
+    high_water: HighWater,
     /// etcd's members, each with the address at which it has last responded.
     members: Vec<(Member, Address)>,
 }
@@ -219,7 +237,7 @@ impl Negotiation {
             .map_err(|why| format!("cannot listen on {}: {why}", settings.raft_bind))?;
         reception.respond_to_http_with(own.encode());
 
-        Ok(Self { reception, own, members })
+        Ok(Self { reception, own, high_water: own.wal.high_water, members })
     }
 
     /// Returns the roster of a member that has taken over, or `None` if this node is the first.
@@ -304,6 +322,11 @@ impl Negotiation {
         });
         let found = found.map_err(|_| "a thread has panicked")?;
 
+        for (.., found) in &found {
+            if let Found::Offer(offer) = found {
+                self.high_water.raise_to(offer.wal.high_water);
+            }
+        }
         choice::decide(&members, &self.own, &found, &callers)
     }
 }

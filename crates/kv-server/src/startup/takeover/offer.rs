@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_file::WalSummary;
+use etcd_file::{HighWater, WalSummary};
 use wire::transport::Transport;
 use wire_tls::PeerTls;
 
@@ -44,11 +44,12 @@ pub(super) enum Response {
 impl Offer {
     pub(super) fn encode(&self) -> String {
         let Self { wal, applied_index, revision, fingerprint, claims } = *self;
-        let WalSummary { member_id, cluster_id, last_unapplied, is_closed, is_restored } = wal;
+        let WalSummary { member_id, cluster_id, last_unapplied, is_closed, is_restored, .. } = wal;
+        let HighWater { term, index } = wal.high_water;
         let [is_closed, is_restored, claims] = [is_closed, is_restored, claims].map(u8::from);
         format!(
             "{RESPONSE} {cluster_id} {member_id} {applied_index} {revision} {last_unapplied} \
-             {is_closed} {is_restored} {fingerprint} {claims}\n"
+             {is_closed} {is_restored} {fingerprint} {claims} {term} {index}\n"
         )
     }
 
@@ -61,9 +62,21 @@ impl Offer {
             numbers.split_first_chunk()?;
         // Version 0.1.2 sends only the first six numbers.
         let [restored, fingerprint, claims] = rest.first_chunk().copied().unwrap_or_default();
+        // Versions up to 0.3.0 send no more than that.
+        let high_water = match *rest {
+            [_, _, _, term, index, ..] => HighWater { term, index },
+            _ => HighWater::default(),
+        };
 
         let [is_closed, is_restored, claims] = [closed, restored, claims].map(|it| it == 1);
-        let wal = WalSummary { member_id, cluster_id, last_unapplied, is_closed, is_restored };
+        let wal = WalSummary {
+            member_id,
+            cluster_id,
+            last_unapplied,
+            is_closed,
+            is_restored,
+            high_water,
+        };
         Some(Self {
             wal,
             applied_index,

@@ -289,8 +289,8 @@ fn the_version_and_the_native_options_are_printed_without_a_start() {
     assert!(etcd(&["--version"]).1.starts_with("etcd Version: 3.7."));
     let (code, printed, _) = etcd(&["--print-config", "-auto-compaction-retention", "8"]);
     assert!(code == Some(0) && printed.contains("keep-time = \"8h\""), "{printed}");
-    let (code, _, said) = etcd(&["--wal-dir=/elsewhere"]);
-    assert!(code == Some(2) && said.contains("--wal-dir"), "{said}");
+    let (code, _, said) = etcd(&["--enable-v2"]);
+    assert!(code == Some(2) && said.contains("--enable-v2"), "{said}");
 }
 
 /// Overwrites a key until the quota rejects that.

@@ -10,7 +10,7 @@ use kv_testkit::http::get;
 use kv_testkit::{programs, run, wait_for};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING, unpack};
-use crate::migration::takeover::{has_placeholder, value};
+use crate::migration::takeover::{AGED, has_placeholder, value};
 
 const RESTORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-restored.tar.gz");
 
@@ -328,4 +328,16 @@ fn a_limit_above_the_maximum_is_capped_from_the_first_request_on_and_is_reported
     let (_, findings, _) = run(programs::cli(&[etcd.client_address('a')]).arg("doctor"));
     assert!(findings.contains("--max-request-bytes exceeds the maximum"), "{findings}");
     assert!(!findings.contains("max-txn-ops"), "{findings}");
+}
+
+#[test]
+fn a_restore_ignores_an_old_wal_dir_and_names_the_clients_to_restart() {
+    let mut etcd = AsEtcd::new();
+    unpack(AGED, etcd.directory());
+    restore(&etcd, 'a', "alone");
+
+    etcd.start("a", "a", &["--wal-dir=a.wal"]);
+
+    assert_eq!(state(&etcd, 'a'), "good");
+    etcd.wait_for_log('a', "restart Patroni");
 }

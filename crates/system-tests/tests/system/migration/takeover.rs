@@ -3,25 +3,33 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpListener;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
 use flate2::read::GzDecoder;
-use kv_gateway::etcd::messages::{Member, StatusRequest, StatusResponse};
+use kv_gateway::etcd::messages::{
+    AuthStatusRequest, AuthStatusResponse, HashKVRequest, HashKVResponse, Member, StatusRequest,
+    StatusResponse,
+};
 use kv_proto::admin::Alarm;
 use kv_proto::{LeaseQuery, LeaseReply, Range, Revision, RpcError};
 use kv_testkit::programs::server;
-use kv_testkit::rejected;
+use kv_testkit::{TIMEOUT, rejected, wait_for};
 use raft_core::NodeId;
 use raft_storage::{FileDisk, Log};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING, unpack};
 
-const DATABASE: &str = "member/snap/db";
+pub(super) const DATABASE: &str = "member/snap/db";
 
 const WAL: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 const GROWN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-3.5-grown.tar.gz");
+
+pub(super) const AGED: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-3.5-aged.tar.gz");
 
 /// Gives a member a sample's files, with the peer ports of this cluster. Returns the database.
 pub(super) fn install(etcd: &AsEtcd, name: char, sample: &str) -> Vec<u8> {
@@ -62,6 +70,17 @@ pub(super) fn value(etcd: &AsEtcd, at: char, key: &str, revision: Option<u64>) -
     Some(pairs.iter().map(|it| String::from_utf8_lossy(&it.value)).collect())
 }
 
+fn status(etcd: &AsEtcd, at: char) -> StatusResponse {
+    etcd.grpc(at).call("/etcdserverpb.Maintenance/Status", &StatusRequest::default()).unwrap()
+}
+
+/// Runs the manual's command that puts etcd's files back.
+fn undo(dir: &Path, number: u32) {
+    let mut copy = Command::new("cp");
+    copy.args(["-a", &format!("member/before-takeover-{number}/."), "member/"]);
+    assert!(copy.current_dir(dir).status().unwrap().success());
+}
+
 #[test]
 fn the_most_recent_database_is_taken_over_once() {
     let mut etcd = AsEtcd::new();
@@ -91,10 +110,7 @@ fn the_most_recent_database_is_taken_over_once() {
     let members = etcd.members('c').into_iter().map(|it| format!("{:x} {}", it.id, it.name));
     let expected = ["441b723db3e53414 c", "cdda676f4ecf309e b", "d4b90fdd17c967c6 a"];
     assert_eq!(members.collect::<Vec<_>>(), expected);
-    let mut client = etcd.grpc('c');
-    let status: StatusResponse =
-        client.call("/etcdserverpb.Maintenance/Status", &StatusRequest::default()).unwrap();
-    assert_eq!(status.header.unwrap().cluster_id, 9_436_055_490_466_186_292);
+    assert_eq!(status(&etcd, 'c').header.unwrap().cluster_id, 9_436_055_490_466_186_292);
     assert_eq!(kv.put("k", "4").unwrap().get(), 11);
 
     // The member that was chosen is left with etcd's files alone.
@@ -230,9 +246,7 @@ fn the_documented_undo_returns_to_the_files_of_the_last_takeover() {
         etcd.kill("a");
         assert!(has_placeholder(&etcd.data_dir('a')));
 
-        let mut undo = Command::new("cp");
-        undo.args(["-a", &format!("member/before-takeover-{number}/."), "member/"]);
-        assert!(undo.current_dir(etcd.data_dir('a')).status().unwrap().success());
+        undo(&data, number);
         assert!(files() == of_etcd, "undo {number}");
     }
 }
@@ -265,4 +279,117 @@ fn a_takeover_that_could_lose_writes_is_rejected_and_changes_nothing() {
         caller.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"etcdserver\":\"3.7.4\"}").unwrap();
     });
     expect(&mut etcd, "still runs etcd");
+}
+
+#[test]
+fn no_number_falls_below_that_of_any_member_of_an_aged_etcd() {
+    let mut etcd = AsEtcd::with_peer_ports([61_041, 61_042, 61_043]);
+    unpack(AGED, etcd.directory());
+
+    // The members arrive one by one. The last has the highest term, but the oldest database.
+    for name in ['a', 'b', 'c'] {
+        let wal = etcd.directory().join(format!("{name}.wal"));
+        fs::rename(wal, etcd.data_dir(name).join("member/wal")).unwrap();
+        etcd.spawn(&name.to_string(), "abc", &[]);
+        etcd.wait_for_log(name, "taking over from etcd");
+    }
+    etcd.wait_until_serving("abc");
+
+    let check = |etcd: &AsEtcd, at| {
+        let status = status(etcd, at);
+        assert!(status.raft_term > 27 && status.raft_applied_index > 252, "{status:?}");
+
+        let request = HashKVRequest::default();
+        let response: HashKVResponse =
+            etcd.grpc(at).call("/etcdserverpb.Maintenance/HashKV", &request).unwrap();
+        let header = response.header.unwrap();
+        assert_eq!((header.cluster_id, header.revision), (319_946_792_716_046_605, 222));
+        assert!(header.raft_term > 27, "{header:?}");
+        response.hash
+    };
+    let hash = check(&etcd, 'a');
+    assert_eq!(['b', 'c'].map(|at| check(&etcd, at)), [hash; 2]);
+
+    let auth: AuthStatusResponse =
+        etcd.grpc('c').call("/etcdserverpb.Auth/AuthStatus", &AuthStatusRequest {}).unwrap();
+    assert_eq!(auth.auth_revision, 11);
+
+    // A recovery may lose entries, so it changes the id.
+    etcd.kill("abc");
+    etcd.start("a", "abc", &["--force-new-cluster"]);
+    let recovered = status(&etcd, 'a').header.unwrap();
+    assert_ne!(recovered.cluster_id, 319_946_792_716_046_605);
+    assert!(recovered.raft_term > 27 && recovered.revision > 222, "{recovered:?}");
+}
+
+#[test]
+fn what_is_not_taken_over_is_named_before_the_advice_to_remove_it() {
+    let mut etcd = AsEtcd::new();
+    unpack(AGED, etcd.directory());
+    fs::write(etcd.data_dir('a').join("member/snap/backup.db"), "").unwrap();
+
+    etcd.spawn("a", "a", &["--force-new-cluster", "--wal-dir=a.wal"]);
+    let said = etcd.wait_for_log('a', "and have saved what is not taken over").replace('\\', "");
+
+    let (before_advice, _) = said.split_once("remove them").unwrap();
+    assert!(before_advice.contains(r#": "/network/config", "/recent". "#), "{said}");
+    assert!(before_advice.contains(r#": "backup.db". "#), "{said}");
+}
+
+#[test]
+fn a_log_outside_of_member_stays_in_place_for_the_undo() {
+    for is_linked in [true, false] {
+        let mut etcd = AsEtcd::new();
+        let data = etcd.data_dir('a');
+        let database = install(&etcd, 'a', "a");
+        let log = fs::read(data.join(WAL)).unwrap();
+
+        let mut flags = vec!["--force-new-cluster"];
+        fs::rename(data.join("member/wal"), data.join("wal")).unwrap();
+        if is_linked {
+            symlink("../wal", data.join("member/wal")).unwrap();
+        } else {
+            flags.push("--wal-dir=a.etcd/wal");
+        }
+
+        // The takeover after an undo must find the log too.
+        for number in [1, 2] {
+            etcd.spawn("a", "a", &flags);
+            let said = etcd.wait_for_log('a', "files are outdated");
+            assert!(!said.contains("not taken over"), "{said}");
+            etcd.kill("a");
+
+            undo(&data, number);
+            assert!(fs::read(data.join(DATABASE)).unwrap() == database);
+            assert!(fs::read(data.join(WAL.trim_start_matches("member/"))).unwrap() == log);
+        }
+    }
+}
+
+#[test]
+fn a_pending_takeover_extends_the_start_timeout_and_says_what_it_awaits() {
+    let mut etcd = AsEtcd::new();
+    for name in ['a', 'b', 'c'] {
+        install(&etcd, name, &name.to_string());
+    }
+
+    let path = etcd.directory().join("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let await_message = |start: &str, status: &str| {
+        wait_for(status, || {
+            let mut message = [0; 4096];
+            let length = manager.recv(&mut message).unwrap();
+            let message = String::from_utf8_lossy(&message[..length]);
+            (message.starts_with(start) && message.contains(status)).then_some(())
+        });
+    };
+
+    let mut command = etcd.command('c', "abc");
+    command.env("NOTIFY_SOCKET", &path);
+    etcd.spawn_as('c', command);
+    await_message("EXTEND_TIMEOUT_USEC=", "STATUS=the takeover waits for all members");
+
+    etcd.spawn("ab", "abc", &[]);
+    await_message("READY=1\n", "STATUS=serving");
 }

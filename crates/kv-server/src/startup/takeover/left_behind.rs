@@ -1,0 +1,74 @@
+//! What a takeover does not convert, and would be lost when the operator deletes etcd's files.
+
+use std::fs;
+use std::path::Path;
+
+use etcd_file::{ReadError, v2_keys};
+
+use super::marker::MARKER;
+use crate::offline::etcd::SNAP;
+
+/// How many keys or files a warning names.
+const MAX_NAMES: usize = 5;
+
+/// The endings of etcd's files, and of those that it has found damaged or has not completed.
+const ETCD_SUFFIXES: [&str; 5] = [".wal", ".snap", ".snap.db", ".broken", ".tmp"];
+
+/// Returns a sentence for each kind of such data. This only reads, so etcd may be running.
+pub(super) fn warnings(dir: &Path, wal_dir: &Path) -> Vec<String> {
+    let snap_dir = dir.join(SNAP);
+    let mut warnings = Vec::new();
+
+    match v2_keys(&snap_dir, wal_dir) {
+        Ok(keys) if keys.is_empty() => {}
+        Ok(keys) => warnings.push(format!(
+            "keys of etcd's API v2 are not taken over, and no snapshot has them: {}. If you need \
+             them, export them from an etcd with --enable-v2",
+            list(&Vec::from_iter(keys))
+        )),
+        Err(why) => {
+            let why = match why {
+                ReadError::Io(why) => why.to_string(),
+                other => other.to_string(),
+            };
+            warnings.push(format!(
+                "cannot tell whether etcd has keys of its API v2, which are not taken over: {why}"
+            ));
+        }
+    }
+
+    for parent in [&snap_dir, wal_dir] {
+        let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+        let mut foreign: Vec<_> = entries
+            .filter(|entry| entry.path() != dir.join(MARKER))
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .filter(|name| !is_expected(name))
+            .collect();
+        foreign.sort();
+
+        if !foreign.is_empty() {
+            warnings.push(format!(
+                "files in {} that are not etcd's are not taken over: {}. Save them before you \
+                 delete etcd's files",
+                parent.display(),
+                list(&foreign)
+            ));
+        }
+    }
+    warnings
+}
+
+fn is_expected(name: &str) -> bool {
+    // An interrupted defragmentation leaves `db.tmp.NUMBER`.
+    matches!(name, "db" | "lost+found")
+        || name.starts_with("db.tmp")
+        || ETCD_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+fn list(names: &[String]) -> String {
+    let shown: Vec<_> = names.iter().take(MAX_NAMES).map(|name| format!("{name:?}")).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
