@@ -72,7 +72,7 @@ pub struct ConnectArgs {
     #[arg(skip)]
     pub(crate) replaced: Vec<&'static str>,
 
-    /// The options that the user's own variables or file set beside `--credentials`.
+    /// The options that the user's own variables set beside `--credentials`.
     #[arg(skip)]
     pub(crate) beside_credentials: Vec<&'static str>,
 }

@@ -52,7 +52,7 @@ pub(crate) struct Record {
     pub(crate) uses_password: bool,
     /// The parent's `--credentials`, as a [`real_path`].
     pub(crate) credentials: Option<String>,
-    /// The options that the user's own variables or file have set beside those credentials.
+    /// The options that the user's own variables have set beside those credentials.
     pub(crate) beside_credentials: Vec<String>,
     /// The parent's `KV_CLI_CONFIG`.
     pub(crate) config_file: Option<String>,

@@ -38,7 +38,7 @@ pub fn load(
     let own: ConnectArgs = found.options()?;
     let (kept, replaced) = inherited.split(&own);
     let is_users_own = |name: &&str| match found.origin(name) {
-        Some(origin) => *origin != Origin::Flag && own.tls.credentials.is_some(),
+        Some(origin) => matches!(origin, Origin::Variable(_)) && own.tls.credentials.is_some(),
         None => kept.contains(name) && inherited.was_beside_credentials(name),
     };
     let beside_credentials = environment::options().filter(is_users_own).collect();
