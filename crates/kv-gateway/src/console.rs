@@ -118,30 +118,13 @@ async fn read_call<N: Node>(
     }
     let (json, mut held) = upload.map_err(rejection)?;
 
-    let values = count_values(&json);
+    let values = upload::count_values(&json);
     if values > MAX_VALUES {
         let why = format!("the request exceeds the limit of {MAX_VALUES} JSON values");
         return Err((StatusCode::PAYLOAD_TOO_LARGE, why));
     }
     held.grow(values * VALUE_BYTES).map_err(rejection)?;
     Ok((json, held))
-}
-
-/// Returns an upper bound for the values inside a JSON text, without parsing it. Each such value
-/// follows a comma or the start of its container.
-pub(crate) fn count_values(json: &[u8]) -> usize {
-    let mut count = 0;
-    let mut is_in_string = false;
-    let mut bytes = json.iter();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => is_in_string = !is_in_string,
-            b'\\' if is_in_string => _ = bytes.next(),
-            b',' | b'[' | b'{' if !is_in_string => count += 1,
-            _ => {}
-        }
-    }
-    count
 }
 
 fn wrong_method(allowed: &'static str) -> Response<Body> {

@@ -170,3 +170,20 @@ async fn skip_rest(mut body: hyper::body::Incoming) {
     let skip = async { while let Ok(Some(Ok(_))) = timeout(SKIP_PAUSE, body.frame()).await {} };
     let _ = timeout(SKIP_TIMEOUT, skip).await;
 }
+
+/// Returns an upper bound for the values inside a JSON text, without parsing it. Each such value
+/// follows a comma or the start of its container.
+pub(crate) fn count_values(json: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' if is_in_string => _ = bytes.next(),
+            b',' | b'[' | b'{' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}

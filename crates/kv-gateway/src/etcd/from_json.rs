@@ -25,9 +25,11 @@ use crate::message_limit::MessageLimit;
 const SHOWN_CHARS: usize = 80;
 
 /// The messages of a request, in one buffer: a body can have millions of empty ones.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Converted {
-    messages: Bytes,
+    /// The remaining messages, or `None` after the last one.
+    rest: Option<Bytes>,
+    /// The lengths of all but the last of them.
     lengths: std::vec::IntoIter<u32>,
 }
 
@@ -35,12 +37,11 @@ impl Iterator for Converted {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let Some(length) = self.lengths.next() else {
-            // A watch outlives its requests.
-            self.lengths = std::vec::IntoIter::default();
-            return None;
-        };
-        Some(self.messages.split_to(length as usize))
+        match self.lengths.next() {
+            Some(length) => self.rest.as_mut().map(|rest| rest.split_to(length as usize)),
+            // This also frees the lengths: a watch outlives its requests.
+            None => std::mem::take(self).rest,
+        }
     }
 }
 
@@ -49,21 +50,21 @@ pub(super) fn parse(method: &Method, body: &[u8], limit: MessageLimit) -> Result
     // An empty body is a request with all fields at their defaults.
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let name = &method.request.name;
-    let length = |message: &[u8]| u32::try_from(message.len()).map_err(invalid);
+    if !method.request.is_stream {
+        let only = first_message(name, body, limit)?;
+        return Ok(Converted { rest: Some(only.into()), ..Converted::default() });
+    }
 
     let mut messages = Vec::new();
     let mut lengths = Vec::new();
-    if method.request.is_stream {
-        for json in serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>() {
-            let message = first_message(name, json.map_err(invalid)?.get().as_bytes(), limit)?;
-            lengths.push(length(&message)?);
-            messages.extend_from_slice(&message);
-        }
-    } else {
-        messages = first_message(name, body, limit)?;
-        lengths.push(length(&messages)?);
+    for json in serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>() {
+        let message = first_message(name, json.map_err(invalid)?.get().as_bytes(), limit)?;
+        lengths.push(u32::try_from(message.len()).map_err(invalid)?);
+        messages.extend_from_slice(&message);
     }
-    Ok(Converted { messages: messages.into(), lengths: lengths.into_iter() })
+
+    lengths.pop();
+    Ok(Converted { rest: Some(messages.into()), lengths: lengths.into_iter() })
 }
 
 fn first_message(name: &str, json: &[u8], limit: MessageLimit) -> Result<Vec<u8>> {

@@ -9,8 +9,8 @@ use super::messages::{RequestOpRequest, TxnRequest};
 use super::paths::TXN;
 use super::schema::{Method, SCHEMA};
 use super::{elements, from_json, nested};
-use crate::console::count_values;
 use crate::message_limit::MessageLimit;
+use crate::upload::count_values;
 
 /// Reads `input` as protobuf, as gRPC frames and as JSON. Its first byte selects the method.
 ///

@@ -114,7 +114,7 @@ async fn only_the_client_that_holds_the_memory_is_refused() {
     let memory = Memory::default();
     let mut greedy = client(connect(&memory, NEVER, pending::<()>()).await, 65_535).await;
     let (unread, mut sender) = greedy.send_request(post(), false).unwrap();
-    sender.send_data(vec![0; 33 << 20].into(), true).unwrap();
+    sender.send_data(vec![0; LIMITS.memory_bytes].into(), true).unwrap();
     let _unread = unread.await.unwrap();
 
     let (refused, _) = greedy.send_request(post(), true).unwrap();

@@ -62,7 +62,7 @@ fn requests_may_be_compressed_with_gzip() {
 #[test]
 fn a_compressed_request_counts_with_its_full_size() {
     let mut served = Served::in_process(1);
-    served.cluster.set(Setting::MaxAnswerMemory, 4 << 20);
+    served.cluster.set(Setting::MaxRequestMemory, 6 << 20);
     let padded = PutRequest { value: vec![0; 2_000_000].into(), ..put("key", "") };
     let bytes = compressed(&padded);
     // A health watch keeps its request, and reads the key as the name of a service.
@@ -74,5 +74,6 @@ fn a_compressed_request_counts_with_its_full_size() {
         watch.send_bytes(bytes.clone().into());
         watch.receive::<()>().is_ok()
     });
+    // Two requests fit, and a third may exceed the budget.
     assert_eq!(is_served.collect::<Vec<_>>(), [true, true, true, false, false]);
 }
