@@ -1,4 +1,4 @@
-//! `cargo xtask drill`: do real applications notice a reboot, a replacement or an upgrade?
+//! `cargo xtask drill`: do real applications notice a reboot, an upgrade or a migration?
 //!
 //! The program is in `xtask/etcd/drill`, because it uses etcd's Go client. This module builds or
 //! installs what it needs. Like the soak, it runs in new namespaces, and leaves no process behind.
@@ -63,15 +63,13 @@ impl Options {
         ]
     }
 
-    /// Returns the binary of a server that the drill has asked for, and builds it if necessary.
-    fn server(&self, name: &str) -> Result<PathBuf, Failure> {
+    /// Returns a binary that the drill has asked for, and builds it if necessary.
+    fn binary(&self, name: &str) -> Result<PathBuf, Failure> {
         match (name, &self.binaries, &self.released_binaries) {
             ("quorate", Some(given), _) | ("previous-quorate", _, Some(given)) => Ok(given.clone()),
             ("quorate", ..) => Ok(workspace::build_programs(Profile::Release)?.server),
             ("previous-quorate", ..) => releases::optimised_server(),
-            ("etcd", ..) => etcd::build_latest_server(),
-            ("previous-etcd", ..) => etcd::build(etcd::PREVIOUS_SERVER),
-            _ => Err(Failure::new(format!("the drill asks for the unknown server {name:?}"))),
+            _ => etcd::build_named(name),
         }
     }
 }
@@ -93,13 +91,13 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     // This also rejects a wrong name, before anything slow is built.
     let program = etcd::build(("drill", ".", "./drill"))?;
     let flags = options.drill_flags();
-    let servers = output_of(Command::new(&program).args(&flags).arg("--list-servers"))?;
+    let binaries = output_of(Command::new(&program).args(&flags).arg("--list-binaries"))?;
 
     let mut drill = isolated(&program);
     drill.args(flags).arg("--postgres").arg(postgres);
     drill.arg("--patroni").arg(install_patroni()?);
-    for name in servers.lines().collect::<BTreeSet<_>>() {
-        drill.arg(format!("--{name}")).arg(options.server(name)?);
+    for name in binaries.lines().collect::<BTreeSet<_>>() {
+        drill.arg(format!("--{name}")).arg(options.binary(name)?);
     }
 
     let temporary = path::absolute(env::temp_dir()).context(|| "cannot use TMPDIR".into())?;

@@ -17,12 +17,11 @@ use crate::console::npm;
 type Tool = (&'static str, &'static str, &'static str);
 
 const LATEST_SERVER: Tool = ("etcd-3.7", ".", "go.etcd.io/etcd/server/v3");
-pub(crate) const PREVIOUS_SERVER: Tool = ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3");
 
 const TOOLS: [Tool; 8] = [
     LATEST_SERVER,
     // Later patch releases demand less of a snapshot.
-    PREVIOUS_SERVER,
+    ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3"),
     // Up to 3.5.19, the database misses changes of the members.
     ("etcd-3.5", "v3.5.16", "go.etcd.io/etcd/server/v3"),
     ("etcdutl-3.7", ".", "go.etcd.io/etcd/etcdutl/v3"),
@@ -91,6 +90,12 @@ pub(crate) fn isolated(program: &Path) -> Command {
 
 pub(crate) fn build_latest_server() -> Result<PathBuf, Failure> {
     build(LATEST_SERVER)
+}
+
+/// Builds one of etcd's binaries by a name such as `etcdutl-3.5`.
+pub(crate) fn build_named(name: &str) -> Result<PathBuf, Failure> {
+    let tool = TOOLS.into_iter().find(|(known, ..)| *known == name);
+    build(tool.ok_or_else(|| Failure::new(format!("there is no binary {name:?}")))?)
 }
 
 pub(crate) fn build((name, module, package): Tool) -> Result<PathBuf, Failure> {

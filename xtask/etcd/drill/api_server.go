@@ -36,7 +36,7 @@ func startAPIServer(c *cluster) apiServer {
 	Check(os.WriteFile(keyFile, newSigningKey(), 0o600))
 
 	log.Print("starting the API server")
-	c.startProcess("kube-apiserver", exec.Command("kube-apiserver",
+	command := exec.Command("kube-apiserver",
 		"--etcd-servers="+strings.Join(c.each((*member).clientURL), ","),
 		// With the default of five minutes, most trials would have no compaction.
 		"--etcd-compaction-interval=1m",
@@ -49,7 +49,9 @@ func startAPIServer(c *cluster) apiServer {
 		"--service-account-key-file="+keyFile,
 		"--service-account-signing-key-file="+keyFile,
 		"--service-cluster-ip-range=10.96.0.0/12",
-	))
+	)
+	command.Args = append(command.Args, c.security.apiServerFlags()...)
+	c.startProcess("kube-apiserver", command)
 
 	// The certificate is self-signed, and nobody else is in this network namespace.
 	transport := &http.Transport{

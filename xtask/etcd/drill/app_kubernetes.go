@@ -4,11 +4,17 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "etcdclients/harness"
 )
@@ -31,6 +37,7 @@ func setUpKubernetes(t *trial) {
 		t.every(300*time.Millisecond, calls, objects.update(name, writes))
 		t.every(300*time.Millisecond, calls, api.get(configMapsPath+"/"+name))
 	}
+	t.every(2*time.Second, calls, objects.create(writes))
 	// A list waits until the watch cache is current, so it notices a silent watch.
 	t.every(500*time.Millisecond, calls, api.get(configMapsPath))
 
@@ -41,6 +48,10 @@ func setUpKubernetes(t *trial) {
 	watches := t.newRecord("Kubernetes watches")
 	follow(t, objects, watches.newSubscriber(writes))
 	countCacheRelists(t, api, watches)
+
+	t.finalChecks = append(t.finalChecks, func() {
+		t.waitFor("the API server's cache to match the store", objects.compareCache(t.operator))
+	})
 }
 
 // countCacheRelists covers the API server's own watches, of which it has one for each resource.
@@ -84,6 +95,38 @@ func (c configMaps) update(name string, writes *feed) call {
 			writes.acknowledge(revisionOf(response), time.Now())
 		}
 		return err
+	}
+}
+
+func (c configMaps) create(writes *feed) call {
+	return func(ctx context.Context) error {
+		return c.update(strings.ToLower(rand.Text()), writes)(ctx)
+	}
+}
+
+// compareCache notices a cache that has kept discarded objects, or has missed new ones.
+func (c configMaps) compareCache(store clientv3.KV) call {
+	return func(ctx context.Context) error {
+		response, err := c.api.request(ctx, http.MethodGet, configMapsPath+"?resourceVersion=0", "")
+		if err != nil {
+			return err
+		}
+		var cached struct{ Items []object }
+		Check(json.Unmarshal(response, &cached))
+
+		stored, err := store.Get(ctx, "/registry/configmaps/default/", clientv3.WithPrefix())
+		if err != nil {
+			return err
+		}
+
+		// Both lists are sorted by name.
+		isSame := func(o object, pair *mvccpb.KeyValue) bool {
+			return o.Metadata.Revision == pair.ModRevision
+		}
+		if !slices.EqualFunc(cached.Items, stored.Kvs, isSame) {
+			return fmt.Errorf("%d cached objects differ from %d", len(cached.Items), stored.Count)
+		}
+		return nil
 	}
 }
 

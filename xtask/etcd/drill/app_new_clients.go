@@ -15,10 +15,12 @@ const newClientCount = 4
 func setUpNewClients(t *trial) {
 	record := t.newRecord("new clients")
 	endpoints := t.each((*member).clientURL)
+	// A login would fail while the client is created, outside of the call and its timeout.
+	who := t.security.asRoot()
 
 	for range newClientCount {
 		t.every(400*time.Millisecond, record, func(ctx context.Context) error {
-			client := newClient(t.ctx, endpoints)
+			client := newClient(t.ctx, endpoints, who)
 			defer client.Close()
 
 			_, err := client.Get(ctx, quietKey)

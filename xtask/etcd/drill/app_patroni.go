@@ -69,6 +69,7 @@ func startPatroni(c *cluster, name, host string) {
 		"BinDir":     *postgresDir,
 		"Endpoints":  strings.Join(c.each((*member).clientAddress), ","),
 		"TTLSeconds": patroniTTLSeconds,
+		"Security":   c.security.patroniSettings(),
 	}))
 	configFile := filepath.Join(home, "patroni.yaml")
 	Check(os.WriteFile(configFile, config.Bytes(), 0o644))

@@ -59,7 +59,8 @@ func setUpTraffic(t *trial) {
 	fill(t, pods)
 
 	record := t.newRecord("background traffic")
-	client := kubernetes.Client{Client: t.connect()}
+	// An API server has a certificate, and no password.
+	client := kubernetes.Client{Client: t.connectWith(t.security.asRoot())}
 	writes := new(feed)
 	interval := writerCount * time.Second / time.Duration(*writeRate)
 

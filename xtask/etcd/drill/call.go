@@ -58,10 +58,13 @@ func noteAddress(ctx context.Context, method string, request, response any,
 }
 
 // newClient returns etcd's client, with its default retries and backoff.
-func newClient(ctx context.Context, endpoints []string) *clientv3.Client {
+func newClient(ctx context.Context, endpoints []string, who credentials) *clientv3.Client {
 	return Must(clientv3.New(clientv3.Config{
 		Context:     ctx,
 		Endpoints:   endpoints,
+		TLS:         who.tls,
+		Username:    who.user,
+		Password:    who.password,
 		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(noteAddress)},
 		Logger:      zap.NewNop(),
 	}))

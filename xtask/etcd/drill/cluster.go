@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -18,29 +19,37 @@ import (
 
 const (
 	memberCount = 3
+	// etcd writes a .snap file after this many entries.
+	snapshotCount = 10_000
 	// An operator waits for this long after a member is ready, and then turns to the next one.
 	settleTime = 5 * time.Second
 )
 
 type member struct {
-	name, host, dataDir string
+	name, scheme, host, dataDir string
 	// These apply from its next start.
 	server       server
 	initialState string
 }
 
+func memberHost(number int) string { return fmt.Sprint("127.0.1.", number) }
+
 func (m *member) clientAddress() string { return m.host + ":2379" }
-func (m *member) clientURL() string     { return "http://" + m.clientAddress() }
-func (m *member) peerURL() string       { return "http://" + m.host + ":2380" }
+func (m *member) clientURL() string     { return m.scheme + "://" + m.clientAddress() }
+func (m *member) peerURL() string       { return m.scheme + "://" + m.host + ":2380" }
 func (m *member) metricsURL() string    { return "http://" + m.host + ":2381" }
 
 type cluster struct {
 	*site
 	store   store
 	members []*member
+	// Nil for a cluster without TLS and users.
+	security *security
 	// The client for calls that belong to no application.
 	operator  *clientv3.Client
 	shutdowns []shutdown
+	// The periods in which the applications may fail, because all members had to stop.
+	outages []period
 }
 
 func (c *cluster) bootstrap(initial server) {
@@ -48,7 +57,8 @@ func (c *cluster) bootstrap(initial server) {
 		name := fmt.Sprint("m", number)
 		c.members = append(c.members, &member{
 			name:         name,
-			host:         fmt.Sprint("127.0.1.", number),
+			scheme:       c.security.scheme(),
+			host:         memberHost(number),
 			dataDir:      c.dataPath(name),
 			server:       initial,
 			initialState: "new",
@@ -59,7 +69,7 @@ func (c *cluster) bootstrap(initial server) {
 		c.start(m)
 	}
 	c.waitUntilReady()
-	c.operator = c.connect()
+	c.operator = c.connectWith(c.security.asRoot())
 }
 
 // each returns one property of every member.
@@ -70,32 +80,44 @@ func (c *cluster) each(property func(*member) string) (values []string) {
 	return values
 }
 
-// connect returns a client that knows all members, and is closed with the site.
+// connect returns the client of an application.
 func (c *cluster) connect() *clientv3.Client {
-	client := newClient(c.ctx, c.each((*member).clientURL))
+	return c.connectWith(c.security.asApplication())
+}
+
+// connectWith returns a client that knows all members, and is closed with the site.
+func (c *cluster) connectWith(who credentials) *clientv3.Client {
+	client := newClient(c.ctx, c.each((*member).clientURL), who)
 	context.AfterFunc(c.ctx, func() { client.Close() })
 	return client
 }
 
-func (c *cluster) start(m *member) {
+// identityFlags are the flags that a start and a restore have in common.
+func (c *cluster) identityFlags(m *member) []string {
 	peers := c.each(func(m *member) string { return m.name + "=" + m.peerURL() })
+	return []string{
+		"--name=" + m.name,
+		"--data-dir=" + m.dataDir,
+		"--initial-cluster=" + strings.Join(peers, ","),
+		"--initial-advertise-peer-urls=" + m.peerURL(),
+	}
+}
 
-	command := exec.Command(*m.server.binary, c.store.arguments...)
-	command.Env = append(os.Environ(), c.store.environment...)
+func (c *cluster) start(m *member) {
+	command := exec.Command(*m.server.path, m.server.arguments...)
+	command.Env = append(os.Environ(), m.server.environment...)
+	command.Args = append(command.Args, c.identityFlags(m)...)
+	command.Args = append(command.Args, c.security.memberFlags()...)
 	command.Args = append(command.Args,
-		"--name="+m.name,
-		"--data-dir="+m.dataDir,
-		"--initial-cluster="+strings.Join(peers, ","),
 		"--initial-cluster-state="+m.initialState,
-		"--initial-advertise-peer-urls="+m.peerURL(),
 		"--listen-peer-urls="+m.peerURL(),
 		"--advertise-client-urls="+m.clientURL(),
 		"--listen-client-urls="+m.clientURL(),
 		"--listen-metrics-urls="+m.metricsURL(),
 		fmt.Sprint("--quota-backend-bytes=", 8<<30),
-		// kubeadm sets these two.
-		"--snapshot-count=10000",
-		"--watch-progress-notify-interval=5s",
+		// kubeadm sets these two. etcd 3.5 knows the second only as experimental.
+		fmt.Sprint("--snapshot-count=", snapshotCount),
+		"--"+m.server.experimentalPrefix+"watch-progress-notify-interval=5s",
 	)
 
 	log.Print("starting ", m.name)
@@ -141,4 +163,21 @@ func (c *cluster) leader() (leader *member, id uint64) {
 		return errors.New("no member leads")
 	})
 	return leader, id
+}
+
+func (c *cluster) except(excluded *member) []*member {
+	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == excluded })
+}
+
+// connectTo returns an operator's client for one member. The caller closes it.
+func (c *cluster) connectTo(m *member) *clientv3.Client {
+	return newClient(c.ctx, []string{m.clientURL()}, c.security.asRoot())
+}
+
+func (c *cluster) status(m *member) (status *clientv3.StatusResponse) {
+	c.waitFor("the status of "+m.name, func(ctx context.Context) (err error) {
+		status, err = c.operator.Status(ctx, m.clientURL())
+		return err
+	})
+	return status
 }

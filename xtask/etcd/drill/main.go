@@ -5,8 +5,8 @@
 // the cluster as an operator would. The applications (app_*.go) know nothing about it: they keep
 // working, and each writes what it notices in a record. The verdict follows from those records.
 //
-// Everything runs on one machine, without TLS. A member that is down refuses connections, whereas a
-// machine that is down would drop the packets.
+// Everything runs on one machine. A member that is down refuses connections, whereas a machine that
+// is down would drop the packets.
 package main
 
 import (
@@ -35,7 +35,7 @@ var (
 
 	patroniBinary = flag.String("patroni", "", "the path of patroni")
 	postgresDir   = flag.String("postgres", "", "the directory of PostgreSQL's binaries")
-	listsServers  = flag.Bool("list-servers", false, "only list the servers that the trials need")
+	listsBinaries = flag.Bool("list-binaries", false, "only list the binaries that are needed")
 	keepsLogs     = flag.Bool("keep-logs", false, "keep the logs of a drill that passes")
 )
 
@@ -45,8 +45,8 @@ func main() {
 
 	Guard(fail, func() {
 		plans := selectPlans()
-		if *listsServers {
-			listServers(plans)
+		if *listsBinaries {
+			listBinaries(plans)
 		} else {
 			drill(plans)
 		}
@@ -67,6 +67,9 @@ type plan struct {
 func (p plan) String() string { return p.operation.name + " on " + p.store.name }
 
 func (p plan) initialServer() server {
+	if p.operation.isMigration() {
+		return p.operation.origin.server
+	}
 	if p.operation.startsOnPrevious {
 		return p.store.previous
 	}
@@ -78,17 +81,24 @@ func selectPlans() (plans []plan) {
 		for name := range strings.SplitSeq(*storeNames, ",") {
 			store, exists := stores[name]
 			Expect(exists, "there is no store %q: use quorate or etcd", name)
-			plans = append(plans, plan{operation, store})
+
+			// etcd has no counterpart of a migration.
+			if store.isJudged || !operation.isMigration() {
+				plans = append(plans, plan{operation, store})
+			}
 		}
 	}
 	return plans
 }
 
-// listServers tells the launcher what to build, so that it need not know the operations.
-func listServers(plans []plan) {
+// listBinaries tells the launcher what to build, so that it need not know the operations.
+func listBinaries(plans []plan) {
 	for _, plan := range plans {
 		fmt.Println(plan.initialServer().name)
 		fmt.Println(plan.store.current.name)
+		if plan.operation.isMigration() {
+			fmt.Println(plan.operation.origin.etcdutl.name)
+		}
 	}
 }
 

@@ -14,9 +14,13 @@ type operation struct {
 	name string
 	// Whether the cluster is bootstrapped with the store's previous release.
 	startsOnPrevious bool
+	// The etcd on which a migration begins; nil for other operations.
+	origin *origin
 	// Performs one round, and leaves the cluster healthy.
 	perform func(*cluster)
 }
+
+func (o operation) isMigration() bool { return o.origin != nil }
 
 var operations = map[string]operation{}
 

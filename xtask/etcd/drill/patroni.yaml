@@ -4,6 +4,9 @@ name: "{{.Name}}"
 
 etcd3:
   hosts: "{{.Endpoints}}"
+{{- range $name, $value := .Security}}
+  {{$name}}: "{{$value}}"
+{{- end}}
 
 restapi:
   listen: "{{.Host}}:8008"

@@ -17,11 +17,12 @@ func (r result) print(out io.Writer) {
 	fmt.Fprintf(out, "\n%v\n\n", r.plan)
 
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "application\tcalls\tfailed\tin flight\tlongest pause\t"+
+	fmt.Fprintln(table, "application\tcalls\tfailed\tin flight\tin outage\tlongest pause\t"+
 		"lost locks\tfailovers\trelists\tevents\tmissed\tduplicate")
 	for _, row := range r.rows {
-		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%.2f s\t%d\t%d\t%d\t%d\t%d\t%d\n", row.application,
-			row.calls, len(row.failed), len(row.inFlight), row.longestPause.Seconds(),
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%.2f s\t%d\t%d\t%d\t%d\t%d\t%d\n", row.application,
+			row.calls, len(row.failed), len(row.inFlight), len(row.inOutage),
+			row.longestPause.Seconds(),
 			row.lostLocks, row.failovers, row.relists, row.events, row.missed, row.duplicates)
 	}
 	table.Flush()

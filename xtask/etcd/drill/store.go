@@ -1,4 +1,4 @@
-// The stores that are compared. Nothing else in the drill distinguishes them.
+// The stores that are compared, and their binaries.
 
 package main
 
@@ -7,36 +7,51 @@ import "flag"
 type store struct {
 	name              string
 	current, previous server
-	// These precede etcd's flags.
-	arguments   []string
-	environment []string
 	// Whether its results decide the verdict.
 	isJudged bool
 }
 
+var (
+	etcd35 = server{binary: binaryFlag("etcd-3.5"), experimentalPrefix: "experimental-"}
+	etcd36 = server{binary: binaryFlag("etcd-3.6")}
+	etcd37 = server{binary: binaryFlag("etcd-3.7")}
+)
+
 var stores = map[string]store{
 	"quorate": {
-		name:      "Quorate",
-		current:   serverFlag("quorate", "the path of kv-server"),
-		previous:  serverFlag("previous-quorate", "the path of the last release's kv-server"),
+		name:     "Quorate",
+		current:  quorate(binaryFlag("quorate")),
+		previous: quorate(binaryFlag("previous-quorate")),
+		isJudged: true,
+	},
+	"etcd": {name: "etcd", current: etcd37, previous: etcd36},
+}
+
+// A server is one version of a store.
+type server struct {
+	binary
+	// These precede etcd's flags.
+	arguments   []string
+	environment []string
+	// This precedes the names of the flags that are stable only since etcd 3.6.
+	experimentalPrefix string
+}
+
+func quorate(b binary) server {
+	return server{
+		binary:    b,
 		arguments: []string{"etcd"},
 		// As in the production guide.
 		environment: []string{"KV_WAIT_FOR_LEADER=forever"},
-		isJudged:    true,
-	},
-	"etcd": {
-		name:     "etcd",
-		current:  serverFlag("etcd", "the path of etcd"),
-		previous: serverFlag("previous-etcd", "the path of etcd's previous minor release"),
-	},
+	}
 }
 
-// A server is one version of a store. The flag of the same name gives its binary.
-type server struct {
-	name   string
-	binary *string
+// A binary gets its path from the flag of the same name.
+type binary struct {
+	name string
+	path *string
 }
 
-func serverFlag(name, usage string) server {
-	return server{name, flag.String(name, "", usage)}
+func binaryFlag(name string) binary {
+	return binary{name, flag.String(name, "", "the path of this binary")}
 }

@@ -51,14 +51,20 @@ func runTrial(ctx context.Context, plan plan, work string) result {
 	t.close()
 
 	for _, record := range t.records {
-		result.rows = append(result.rows, record.summarize(t.shutdowns))
+		row := record.summarize(t.shutdowns)
+		row.excuse(t.outages)
+		result.rows = append(result.rows, row)
 	}
 	return result
 }
 
 func (t *trial) run(plan plan) {
 	log.Printf("%v: setting up", plan)
-	t.bootstrap(plan.initialServer())
+	if plan.operation.isMigration() {
+		t.bootstrapAged(plan.initialServer())
+	} else {
+		t.bootstrap(plan.initialServer())
+	}
 	for _, setUp := range applications {
 		setUp(t)
 	}

@@ -5,6 +5,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -21,7 +22,9 @@ type row struct {
 	application string
 	calls       int
 	// A failed call is in exactly one of these.
-	failed, inFlight []outcome
+	failed, inFlight, inOutage []outcome
+	// The total length of the planned outages.
+	outageTime time.Duration
 	// The longest wait for a successful call, or for an event.
 	longestPause time.Duration
 
@@ -29,35 +32,62 @@ type row struct {
 	events, missed, duplicates    int
 }
 
+// excuse sets the calls apart that have failed in a planned outage.
+func (r *row) excuse(outages []period) {
+	for _, outage := range outages {
+		r.outageTime += outage.duration()
+	}
+
+	var unexcused []outcome
+	for _, failure := range r.failed {
+		if slices.ContainsFunc(outages, failure.overlaps) {
+			r.inOutage = append(r.inOutage, failure)
+		} else {
+			unexcused = append(unexcused, failure)
+		}
+	}
+	r.failed = unexcused
+}
+
 // verdict returns the summary of a drill that has passed, or the reasons why it has failed.
 func verdict(results []result) (string, error) {
-	var passed, failed []string
+	var unnoticed, recovered, failed []string
 	inFlight := 0
 	for _, r := range results {
 		if !r.store.isJudged {
 			continue
 		}
 
-		for _, row := range r.rows {
-			inFlight += len(row.inFlight)
-		}
-		if faults := r.faults(); faults != nil {
+		switch faults := r.faults(); {
+		case faults != nil:
 			failed = append(failed, fmt.Sprintf("%v: %s", r.plan, strings.Join(faults, ", ")))
-		} else {
-			passed = append(passed, r.plan.String())
+		case r.operation.isMigration():
+			recovered = append(recovered, r.plan.String())
+		default:
+			unnoticed = append(unnoticed, r.plan.String())
+			for _, row := range r.rows {
+				inFlight += len(row.inFlight)
+			}
 		}
+	}
+	if failed != nil {
+		return "", errors.New(strings.Join(failed, "; "))
 	}
 
-	switch {
-	case failed != nil:
-		return "", errors.New(strings.Join(failed, "; "))
-	case passed == nil:
-		return "nothing was judged, because etcd runs only for comparison", nil
-	default:
+	var parts []string
+	if unnoticed != nil {
 		const summary = "%s: no lost lock, failover, relist or missed event, " +
 			"and no failed call except %d in flight"
-		return fmt.Sprintf(summary, strings.Join(passed, ", "), inFlight), nil
+		parts = append(parts, fmt.Sprintf(summary, strings.Join(unnoticed, ", "), inFlight))
 	}
+	if recovered != nil {
+		const summary = "%s: every application has recovered without a restart or a missed event"
+		parts = append(parts, fmt.Sprintf(summary, strings.Join(recovered, ", ")))
+	}
+	if parts == nil {
+		return "nothing was judged, because etcd runs only for comparison", nil
+	}
+	return strings.Join(parts, "; "), nil
 }
 
 func (r result) faults() (faults []string) {
@@ -82,14 +112,17 @@ func (r row) faults() (faults []string) {
 	}
 
 	forbid("failed calls", len(r.failed))
-	forbid("lost locks", r.lostLocks)
-	forbid("failovers", r.failovers)
-	forbid("relists", r.relists)
+	// These are the ways in which an application recovers from an outage.
+	if r.outageTime == 0 {
+		forbid("lost locks", r.lostLocks)
+		forbid("failovers", r.failovers)
+		forbid("relists", r.relists)
+	}
 	forbid("missed events", r.missed)
 	forbid("duplicate events", r.duplicates)
 
 	// A watch has no timeout of its own, so its silence fails no call.
-	if r.longestPause > callTimeout {
+	if r.longestPause > r.outageTime+callTimeout {
 		faults = append(faults, fmt.Sprintf("a pause of %.1f s", r.longestPause.Seconds()))
 	}
 

@@ -112,3 +112,25 @@ func TestAnIncompleteTrialFails(t *testing.T) {
 		t.Error(summary)
 	}
 }
+
+func TestAnOutageExcusesOnlyWhatEndsWithIt(t *testing.T) {
+	seconds := func(from, to int64) period { return period{time.Unix(from, 0), time.Unix(to, 0)} }
+	failure := func(from, to int64) []outcome { return []outcome{{period: seconds(from, to)}} }
+
+	for name, test := range map[string]struct {
+		row
+		passes bool
+	}{
+		"a failure within it": {row{failed: failure(9, 11)}, true},
+		"a recovery":          {row{lostLocks: 1, relists: 1, longestPause: 9 * time.Second}, true},
+		"a later failure":     {row{failed: failure(21, 22)}, false},
+		"a longer pause":      {row{longestPause: time.Minute}, false},
+		"a missed event":      {row{missed: 1}, false},
+	} {
+		test.calls = 1
+		test.excuse([]period{seconds(10, 20)})
+		if faults := test.faults(); (faults == nil) != test.passes {
+			t.Errorf("%s has the faults %q", name, faults)
+		}
+	}
+}

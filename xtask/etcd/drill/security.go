@@ -1,0 +1,171 @@
+// The certificates and users of a cluster, in the form that each program needs.
+
+package main
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "etcdclients/harness"
+)
+
+const applicationUser = "application"
+
+// A nil *security stands for a cluster without TLS and users.
+type security struct {
+	dir      string
+	ca       tls.Certificate
+	password string
+}
+
+type credentials struct {
+	tls            *tls.Config
+	user, password string
+}
+
+func newSecurity(dir string) *security {
+	Check(os.Mkdir(dir, 0o755))
+	s := &security{dir: dir, password: rand.Text()}
+
+	s.ca = s.issue("ca", &x509.Certificate{
+		Subject:               pkix.Name{CommonName: "ca"},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign,
+	})
+
+	member := &x509.Certificate{Subject: pkix.Name{CommonName: "member"}}
+	// etcd also checks the address from which a peer connects.
+	member.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
+	for number := 1; number <= memberCount; number++ {
+		member.IPAddresses = append(member.IPAddresses, net.ParseIP(memberHost(number)))
+	}
+	s.issue("member", member)
+	s.issue("root", &x509.Certificate{Subject: pkix.Name{CommonName: "root"}})
+	// etcd's JSON gateway rejects a certificate with a Common Name.
+	s.issue("nameless", &x509.Certificate{Subject: pkix.Name{Organization: []string{"drill"}}})
+	return s
+}
+
+func (s *security) certFile(name string) string { return filepath.Join(s.dir, name+".crt") }
+func (s *security) keyFile(name string) string  { return filepath.Join(s.dir, name+".key") }
+
+func (s *security) issue(name string, template *x509.Certificate) tls.Certificate {
+	template.NotBefore = time.Now().Add(-time.Hour)
+	template.NotAfter = time.Now().AddDate(1, 0, 0)
+	key := Must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+
+	issuer := s.ca
+	if template.IsCA {
+		issuer = tls.Certificate{Leaf: template, PrivateKey: key}
+	}
+	signed := Must(
+		x509.CreateCertificate(rand.Reader, template, issuer.Leaf, key.Public(), issuer.PrivateKey))
+
+	writePEM(s.certFile(name), "CERTIFICATE", signed)
+	writePEM(s.keyFile(name), "PRIVATE KEY", Must(x509.MarshalPKCS8PrivateKey(key)))
+	return s.load(name)
+}
+
+func writePEM(file, kind string, bytes []byte) {
+	Check(os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: bytes}), 0o600))
+}
+
+func (s *security) load(name string) tls.Certificate {
+	return Must(tls.LoadX509KeyPair(s.certFile(name), s.keyFile(name)))
+}
+
+func (s *security) clientTLS(name string) *tls.Config {
+	trusted := x509.NewCertPool()
+	trusted.AddCert(s.ca.Leaf)
+	return &tls.Config{RootCAs: trusted, Certificates: []tls.Certificate{s.load(name)}}
+}
+
+func (c *cluster) enableAuthentication() {
+	for _, name := range []string{"root", applicationUser} {
+		Must(c.operator.RoleAdd(c.ctx, name))
+		Must(c.operator.UserAdd(c.ctx, name, c.security.password))
+		Must(c.operator.UserGrantRole(c.ctx, name, name))
+	}
+
+	Must(c.operator.RoleGrantPermission(c.ctx, applicationUser,
+		"/", clientv3.GetPrefixRangeEnd("/"), clientv3.PermissionType(clientv3.PermReadWrite)))
+	Must(c.operator.AuthEnable(c.ctx))
+}
+
+func (s *security) scheme() string {
+	if s == nil {
+		return "http"
+	}
+	return "https"
+}
+
+// asRoot authenticates with a certificate.
+func (s *security) asRoot() credentials {
+	if s == nil {
+		return credentials{}
+	}
+	return credentials{tls: s.clientTLS("root")}
+}
+
+// asApplication logs in with a password, and so has a token that the next store does not know.
+func (s *security) asApplication() credentials {
+	if s == nil {
+		return credentials{}
+	}
+	return credentials{s.clientTLS("nameless"), applicationUser, s.password}
+}
+
+func (s *security) memberFlags() (flags []string) {
+	if s == nil {
+		return nil
+	}
+
+	for _, prefix := range []string{"--", "--peer-"} {
+		flags = append(flags,
+			prefix+"cert-file="+s.certFile("member"),
+			prefix+"key-file="+s.keyFile("member"),
+			prefix+"trusted-ca-file="+s.certFile("ca"),
+			prefix+"client-cert-auth",
+		)
+	}
+
+	// After an outage, all clients log in concurrently, and all members share one machine's cores.
+	return append(flags, "--bcrypt-cost=4")
+}
+
+func (s *security) apiServerFlags() []string {
+	if s == nil {
+		return nil
+	}
+	return []string{
+		"--etcd-cafile=" + s.certFile("ca"),
+		"--etcd-certfile=" + s.certFile("root"),
+		"--etcd-keyfile=" + s.keyFile("root"),
+	}
+}
+
+func (s *security) patroniSettings() map[string]string {
+	if s == nil {
+		return nil
+	}
+	return map[string]string{
+		"protocol": s.scheme(),
+		"cacert":   s.certFile("ca"),
+		"cert":     s.certFile("nameless"),
+		"key":      s.keyFile("nameless"),
+		"username": applicationUser,
+		"password": s.password,
+	}
+}
