@@ -1,7 +1,7 @@
 //! [`RequestMemory`]: one budget, `max-request-memory`, for the requests of all client protocols.
 //!
-//! A request holds a [`Reservation`], which grows with the bytes that have arrived and with the
-//! elements that will be decoded. An announced length costs nothing.
+//! A request holds a [`Reservation`], which grows with the bytes that have arrived. An announced
+//! length costs nothing.
 //!
 //! # Rules
 //!
@@ -140,6 +140,11 @@ impl RequestMemory {
     /// from here on, and leaves the rest to requests that could only be rejected.
     pub fn is_scarce(&self) -> bool {
         self.0.with_login.used_bytes.load(Relaxed) > self.limit_bytes() / 2
+    }
+
+    /// Returns the part of the budget for the decoded forms of requests that can wait for it.
+    pub fn decoding_bytes(&self) -> usize {
+        (self.limit_bytes() / 8).max(SMALL_REQUEST_BYTES)
     }
 
     /// Returns the node's memory that the state, the caches and the requests leave free. A response

@@ -165,7 +165,7 @@ impl<N: Node> Calls<N> {
     /// Returns calls whose next operation must be the one of this attempt.
     pub(crate) fn after(&self, first: FirstAttempt) -> Self {
         let first = Some(Box::new(Mutex::new(Some(first))));
-        Self { shared: Arc::clone(&self.shared), first, ..*self }
+        Self { caller: self.caller, shared: Arc::clone(&self.shared), first }
     }
 
     /// Returns the start and the write ID of the attempt that the next operation has made already.

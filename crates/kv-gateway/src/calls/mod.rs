@@ -65,8 +65,6 @@ const MAX_READ_WAIT: Duration = Duration::from_mins(10);
 /// Executes operations on behalf of one caller.
 pub(crate) struct Calls<N: Node> {
     pub(crate) caller: Caller,
-    /// The response will be converted into JSON, which takes another copy of it.
-    pub(crate) is_json: bool,
     shared: Arc<PerThread<N>>,
     first: first_attempt::Slot,
 }
@@ -203,11 +201,11 @@ impl<N: Node> Calls<N> {
             known_leader: AsyncMutex::new(Recent(None)),
             revisions,
         };
-        Self { caller: Caller::Local, is_json: false, shared: Arc::new(shared), first: None }
+        Self { caller: Caller::Local, shared: Arc::new(shared), first: None }
     }
 
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
-        Self { caller, is_json: self.is_json, shared: Arc::clone(&self.shared), first: None }
+        Self { caller, shared: Arc::clone(&self.shared), first: None }
     }
 
     /// Returns the calls for steps that the caller has not asked for, and needs no right to.

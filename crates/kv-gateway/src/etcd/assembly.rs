@@ -16,9 +16,9 @@ pub(super) struct Assembly {
 
 impl Assembly {
     pub(super) fn new<N: Node>(calls: &Calls<N>) -> Self {
-        // The pairs are in memory beside their protobuf, and JSON takes another four thirds.
-        let free_bytes = calls.request_memory().free_bytes();
-        let max_bytes = if calls.is_json { free_bytes / 10 * 3 } else { free_bytes / 2 };
+        // Two forms of the response exist at a time: the pairs and their protobuf, or that and its
+        // JSON. With the pages in transit, the peak is about 2.5 times the size.
+        let max_bytes = calls.request_memory().free_bytes() / 8 * 3;
         Self { bytes: 0, max_bytes }
     }
 

@@ -17,6 +17,7 @@ use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
 use prost::Message;
 
+use super::decoding::FEW_ELEMENTS;
 use super::grpc::{self, Call, CallLimits};
 use super::kv::{put, query, range_response};
 use super::messages::{PutRequest, RangeRequest, RangeResponse, RequestOpRequest, TxnRequest};
@@ -31,9 +32,6 @@ use crate::node::Node;
 
 /// A shorter deadline needs a timer. A longer one is left to the node and to the client.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A longer transaction needs a task, which charges the memory of its steps.
-const MAX_STEPS: usize = 32;
 
 /// A call whose first attempt is in flight.
 struct Pending<N: Node> {
@@ -145,9 +143,10 @@ impl<N: Node> Pending<N> {
     }
 }
 
+/// A longer transaction needs a task, which waits for the memory of its steps.
 fn is_short(TxnRequest { compare, success, failure }: &TxnRequest) -> bool {
     let mut operations = success.iter().chain(failure);
-    compare.len() + success.len() + failure.len() <= MAX_STEPS
+    compare.len() + success.len() + failure.len() <= FEW_ELEMENTS
         && !operations.any(|it| matches!(it.request, Some(RequestOpRequest::RequestTxn(_))))
 }
 

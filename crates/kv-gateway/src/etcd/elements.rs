@@ -15,9 +15,6 @@ use super::status::{Code, Result, Status, TOO_MANY_OPERATIONS};
 /// How deep messages may nest: each transaction with its operation, and the innermost request.
 pub(super) const MAX_NESTING: usize = 2 * MAX_DEPTH + 1;
 
-/// The memory of the largest element, a step of a transaction, in all of its decoded forms.
-const ELEMENT_BYTES: usize = 512;
-
 /// Returns the number of elements in the largest valid request.
 pub(super) fn max_elements() -> usize {
     Limits::highest().max_txn_steps()
@@ -26,11 +23,6 @@ pub(super) fn max_elements() -> usize {
 /// Returns the error beyond [`MAX_NESTING`], which only transactions reach.
 pub(super) fn too_deep() -> Status {
     TOO_MANY_OPERATIONS.with_hint(&LimitKind::TxnDepth.reached(MAX_DEPTH as u64))
-}
-
-/// Returns how much memory decoding adds to a request.
-pub(super) fn decoded_bytes(method: &Method, request: &[u8]) -> Result<usize> {
-    Ok(count(method, request)? * ELEMENT_BYTES)
 }
 
 /// Returns the number of elements in all repeated fields, at any depth. Fails beyond the limit.

@@ -312,14 +312,9 @@ impl Messages {
         let message = decompress(flag, self.encoding, compressed, self.limit.protobuf_bytes())?;
         // The expanded size counts against the memory limit. Otherwise, a few bytes on the wire
         // would hold a thousand times as much memory unnoticed.
-        self.hold(message.len())?;
+        self.held_bytes += message.len();
+        self.body.hold(message.len()).map_err(UploadError::from)?;
         Ok(message)
-    }
-
-    /// Charges more memory for the latest message.
-    pub(super) fn hold(&mut self, bytes: usize) -> Result<()> {
-        self.held_bytes += bytes;
-        Ok(self.body.hold(bytes).map_err(UploadError::from)?)
     }
 
     /// Returns the only message. Like etcd, it does not wait for the client to end its stream.

@@ -12,7 +12,6 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
 
-use super::elements;
 use super::format::Format;
 use super::from_json::{Converted, parse};
 use super::grpc::{self, CallLimits, PREFIX_BYTES};
@@ -101,11 +100,10 @@ impl<N: Node> Etcd<N> {
             let path = method.path.as_str();
             let metered = self.meters().start(path);
 
-            let (limits, mut messages, mut held) =
-                match self.admit_json(method, headers, body).await {
-                    Ok(admitted) => admitted,
-                    Err(status) => return metered.finish(Err(status)),
-                };
+            let (limits, mut messages, held) = match self.admit_json(method, headers, body).await {
+                Ok(admitted) => admitted,
+                Err(status) => return metered.finish(Err(status)),
+            };
 
             let format = Format::Json(method);
             if is_stream(path) {
@@ -115,11 +113,7 @@ impl<N: Node> Etcd<N> {
                 return Ok(body);
             }
 
-            let call = pin!(async {
-                let request = messages.next().unwrap_or_default();
-                held.grow(elements::decoded_bytes(method, &request)?)?;
-                self.for_json().call(path, request).await
-            });
+            let call = pin!(self.call(path, messages.next().unwrap_or_default()));
             let response = match limits.timeout {
                 Some(timeout) => {
                     tokio::time::timeout(timeout, call).await.unwrap_or(Err(DEADLINE_EXCEEDED))
@@ -168,13 +162,6 @@ impl<N: Node> Etcd<N> {
             return Err(NO_LEADER);
         }
         Ok((limits, messages, held))
-    }
-
-    fn for_json(&self) -> Arc<Self> {
-        let mut etcd = self.for_caller(self.calls.caller);
-        etcd.token.clone_from(&self.token);
-        etcd.calls.is_json = true;
-        Arc::new(etcd)
     }
 }
 

@@ -16,7 +16,7 @@
 //!    and `assembly` limit the memory, and `delivery` follows the pace of the client. `read_ahead`
 //!    and `written` help to assemble the response to a large transaction.
 //! 5. Encodings: `stream`, `watch_events`, `grpc`, `from_json`, `to_json`, `nested` for deep
-//!    transactions, `elements`, and `convert`. [`fuzzing`] checks the decoders among them.
+//!    transactions, `elements` with `decoding`, and `convert`. [`fuzzing`] checks the decoders.
 //! 6. Basics: `status`, `schema`, `paths`, `format`, `meters` and `blocking`.
 //!
 //! Clients compare the texts of errors, and the headers and revisions of responses decide what a
@@ -29,6 +29,7 @@ mod blocking;
 pub(crate) mod cluster;
 mod cluster_id;
 mod convert;
+mod decoding;
 mod delivery;
 mod direct;
 mod elements;

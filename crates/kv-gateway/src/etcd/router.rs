@@ -14,6 +14,7 @@ use kv_proto::Caller;
 use prost::Message;
 
 use super::auth::{self, Freshness};
+use super::decoding::{FEW_ELEMENTS, Turn};
 use super::format::Format;
 use super::grpc::{self, Call as GrpcCall, CallLimits, Messages};
 use super::meters::Metered;
@@ -89,7 +90,7 @@ impl<N: Node> Etcd<N> {
         self.respond(path, response, metered)
     }
 
-    /// Reads the request of a unary call, and reserves the memory for decoding it.
+    /// Reads the request of a unary call. A large one needs a login.
     async fn receive(&self, path: &str, messages: &mut Messages) -> Result<Bytes> {
         let received = messages.only().await;
         if self.calls.first_attempt().is_some() {
@@ -105,12 +106,22 @@ impl<N: Node> Etcd<N> {
         if is_large && path != LOGIN {
             self.require_login().await?;
         }
+        received
+    }
 
-        let request = received?;
-        if let Some(method) = SCHEMA.method(path) {
-            messages.hold(elements::decoded_bytes(method, &request)?)?;
+    /// Counts the elements of a request, and waits until there is memory for decoding them.
+    async fn await_turn(&self, path: &str, request: &[u8]) -> Result<Option<Box<Turn<'_>>>> {
+        // A request that has made an attempt was decoded before, and must not be rejected now.
+        let method = SCHEMA.method(path).filter(|_| self.calls.first_attempt().is_none());
+        let count = method.map_or(Ok(0), |method| elements::count(method, request))?;
+        if count <= FEW_ELEMENTS {
+            return Ok(None);
         }
-        Ok(request)
+
+        // Callers without a login must not queue ahead of the others.
+        self.require_login().await?;
+        let turn = self.shared.decoding.turn(self.calls.request_memory(), count).await;
+        Ok(Some(Box::new(turn)))
     }
 
     /// Turns the result of a unary gRPC call into its HTTP response.
@@ -144,6 +155,7 @@ impl<N: Node> Etcd<N> {
             Box::pin(self.await_cluster_id()).await?;
         }
 
+        let _turn = self.await_turn(path, &request).await?;
         let message = match path {
             GET => return self.serve_range(grpc::decode(request)?).await,
             PUT => handle(request, |it| self.put(it)).await,

@@ -9,6 +9,7 @@ use kv_proto::{Caller, Header};
 use tokio::sync::Semaphore;
 
 use super::convert;
+use super::decoding::Decoding;
 use super::messages::ResponseHeader;
 use super::meters::Meters;
 use super::renewals::Renewals;
@@ -68,6 +69,7 @@ pub(super) struct GlobalState {
     /// One permit, for the response that is being assembled as a whole. It may take all free
     /// memory. It counts against `memory` only when it is complete, or it could wait for itself.
     pub(super) assembly: Semaphore,
+    pub(super) decoding: Decoding,
     pub(super) snapshots: Semaphore,
     meters: Arc<Meters>,
 }
@@ -92,6 +94,7 @@ impl<N: Node> Etcd<N> {
                 first_compaction: AtomicI64::new(-1),
                 memory,
                 assembly: Semaphore::new(1),
+                decoding: Decoding::new(),
                 snapshots: Semaphore::new(MAX_SNAPSHOTS),
                 meters: Arc::new(Meters::new()),
             }),

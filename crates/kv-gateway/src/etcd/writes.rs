@@ -22,13 +22,14 @@ use super::assembly::Assembly;
 use super::ranges::{is_cut, read, sort_and_cut};
 use super::read_ahead::ReadAhead;
 use super::server::Etcd;
+use super::status::{Code, LEADER_LOST, Status};
 use super::written::Written;
 use crate::calls::{Calls, unexpected};
 use crate::node::Node;
 
 impl<N: Node> Etcd<N> {
     /// Executes a put, a delete or a transaction, and returns all pairs that it asks for.
-    pub(super) async fn write(&self, write: &Write<'_>) -> RpcResult {
+    pub(super) async fn write(&self, write: &Write<'_>) -> Result<(Header, RpcReply), Status> {
         // The revision is pinned before the write, because a compaction may follow it immediately.
         let pin = returns_ranges(write).then(|| self.calls.node().pin());
         let result = self.calls.write(write).await;
@@ -45,7 +46,7 @@ impl<N: Node> Etcd<N> {
             ),
         };
         if !lacks_pairs {
-            return result;
+            return Ok(result?);
         }
 
         // The node has built the first response to a retried write of single keys, so it is small.
@@ -95,14 +96,14 @@ async fn complete<N: Node>(
     write: &Write<'_>,
     result: RpcResult,
     assembly: Option<&Semaphore>,
-) -> RpcResult {
+) -> Result<(Header, RpcReply), Status> {
     // A write without ranges has no pin yet, but its many single keys can exceed the limit too.
     let _pin = calls.node().pin();
     let asked = match write {
         Write::Transaction(transaction) => transaction.clone(),
         Write::Command(Command::Put(put)) => Transaction::new([], [(*put).into()]),
         Write::Command(Command::Delete(delete)) => Transaction::new([], [(*delete).into()]),
-        _ => return result,
+        _ => return Ok(result?),
     };
 
     // The outline is a reply without pairs, which shows the branches that were taken.
@@ -123,7 +124,7 @@ async fn complete<N: Node>(
             let puts = branch(&asked, succeeded).iter().any(|it| matches!(it, Operation::Put(_)));
             (TransactionReply::new(succeeded, Vec::new()), puts || deleted > 0)
         }
-        _ => return Err(unexpected()),
+        _ => return Err(unexpected().into()),
     };
 
     let _permit = match assembly {
@@ -131,14 +132,15 @@ async fn complete<N: Node>(
         None => None,
     };
     let before = revision_before(&header, is_change);
-    let mut history = Replay::new(calls, before, header.revision);
+    let mut history = Replay::new(calls, before, header.revision, count_writes(&asked, &outline));
     let mut reply = history.transaction(&asked, &outline).await.map_err(|error| match error {
         // The response is too large. After a change, no failure may read as a rejection.
-        RpcError::InvalidArgument { .. } if !is_change => error,
-        RpcError::InvalidArgument { reason } => RpcError::Internal {
-            reason: format!("the write was applied at revision {}, but {reason}", header.revision),
-        },
-        _ => RpcError::LeadershipLost,
+        RpcError::InvalidArgument { .. } if !is_change => error.into(),
+        RpcError::InvalidArgument { reason } => {
+            let applied = format!("the write was applied at revision {}", header.revision);
+            Status::with_text(Code::Unknown, format!("etcdserver: {applied}, but {reason}"))
+        }
+        _ => LEADER_LOST,
     })?;
 
     if let Write::Transaction(_) = write {
@@ -147,7 +149,7 @@ async fn complete<N: Node>(
     match reply.replies.pop() {
         Some(OperationReply::Put(put)) => Ok((header, RpcReply::Put(put))),
         Some(OperationReply::Delete(delete)) => Ok((header, RpcReply::Delete(delete))),
-        _ => Err(unexpected()),
+        _ => Err(unexpected().into()),
     }
 }
 
@@ -214,10 +216,24 @@ struct Replay<'a, N: Node> {
     calls: &'a Calls<N>,
     before: Revision,
     after: Revision,
+    /// The number of puts and deletes in the branches that were taken.
+    writes: usize,
     /// The keys of the puts and deletes so far. No key changes twice, so these are as at `after`,
     /// and all others as at `before`.
     written: Written<'a>,
     ahead: ReadAhead,
+}
+
+fn count_writes(asked: &Transaction<'_>, outline: &TransactionReply) -> usize {
+    let operations = branch(asked, outline.succeeded).iter().enumerate();
+    let counts = operations.map(|(at, operation)| match (operation, outline.replies.get(at)) {
+        (Operation::Put(_) | Operation::Delete(_), _) => 1,
+        (Operation::Transaction(nested), Some(OperationReply::Transaction(reply))) => {
+            count_writes(nested, reply)
+        }
+        _ => 0,
+    });
+    counts.sum()
 }
 
 /// Returns the delete that has the same previous pair as a put.
@@ -232,8 +248,15 @@ fn deleted_range(delete: &Delete<'_>) -> Range {
 }
 
 impl<'a, N: Node> Replay<'a, N> {
-    fn new(calls: &'a Calls<N>, before: Revision, after: Revision) -> Self {
-        Self { calls, before, after, written: Written::default(), ahead: ReadAhead::default() }
+    fn new(calls: &'a Calls<N>, before: Revision, after: Revision, writes: usize) -> Self {
+        Self {
+            calls,
+            before,
+            after,
+            writes,
+            written: Written::default(),
+            ahead: ReadAhead::default(),
+        }
     }
 
     /// Announces the read of each operation that needs exactly one.
@@ -272,6 +295,7 @@ impl<'a, N: Node> Replay<'a, N> {
         range.options.revision.or_else(|| match range.span().ok()? {
             span if !written.overlaps(span) => Some(self.before),
             Span::One(_) => Some(self.after),
+            _ if written.count() == self.writes => Some(self.after),
             _ => None,
         })
     }

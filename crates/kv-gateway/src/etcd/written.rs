@@ -11,6 +11,7 @@ pub(super) struct Written<'a> {
     /// The end of each range, by its start. No range is empty or lies within another one, so the
     /// ends ascend too.
     ranges: BTreeMap<&'a [u8], End<'a>>,
+    count: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +21,13 @@ enum End<'a> {
 }
 
 impl<'a> Written<'a> {
+    /// Returns how many spans were inserted.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
     pub(super) fn insert(&mut self, span: Span<'a>) {
+        self.count += 1;
         match span {
             Span::One(key) => _ = self.keys.insert(key),
             Span::Between(start, end) => self.insert_range(start, End::Before(end)),

@@ -257,9 +257,10 @@ fn an_oversized_response_is_read_in_batches_and_equals_that_of_the_node() {
 
         let mut success = mixed_operations();
         let partly_written = RangeRequest { limit: 5, ..range("key/", "key0") };
-        for read in [partly_written, range("a", end_of_long_values)] {
-            success.push(operation(RequestOpRequest::RequestRange(read)));
-        }
+        let partly_written = operation(RequestOpRequest::RequestRange(partly_written));
+        success.extend([partly_written.clone(), put_operation("key/", "last")]);
+        success.extend(vec![partly_written; 20]);
+        success.push(operation(RequestOpRequest::RequestRange(range("a", end_of_long_values))));
         let mut response = served.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
         response.responses.pop();
 
@@ -269,7 +270,7 @@ fn an_oversized_response_is_read_in_batches_and_equals_that_of_the_node() {
 
     assert_eq!(assembled, direct);
     // The batch with the long values is too large, so its reads are single.
-    assert!(single_reads < 100.0, "{single_reads} reads for 202 operations");
+    assert!(single_reads < 100.0, "{single_reads} reads for 223 operations");
 }
 
 /// A follower decodes, converts and forwards it, and every node applies it.

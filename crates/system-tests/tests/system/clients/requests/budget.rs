@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use kv_proto::{Put, Setting, Transaction};
+use kv_proto::{Delete, Put, Setting, Transaction};
 use kv_testkit::etcd::connect;
 use kv_testkit::native::{RawClient, write_put};
 use kv_testkit::{Cluster, http, users, wait_until};
@@ -150,4 +150,22 @@ fn an_announced_length_takes_nothing_from_the_budget() {
         assert_eq!(protocol.send(&address, &put), Ok(()));
     }
     assert!(!cluster.log(1).contains("have used up"));
+}
+
+#[test]
+fn a_burst_of_small_transactions_with_many_steps_waits_instead_of_failing() {
+    let cluster = capped_node(256);
+    cluster.set(Setting::MaxRequestMemory, 4 << 20);
+    let deletes = Transaction::new([], vec![Delete::key(b"key").into(); 128]);
+    let request = with_prefix(&to_protobuf(&deletes));
+
+    let mut client = connect(&cluster, 1);
+    let mut calls = client.open_many(TXN, 200).unwrap();
+    for call in &mut calls {
+        call.send_bytes(request.clone());
+        call.finish();
+    }
+    for call in &mut calls {
+        assert_eq!(call.receive(), Ok(Some(())));
+    }
 }
