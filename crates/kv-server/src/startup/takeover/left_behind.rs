@@ -11,9 +11,6 @@ use crate::offline::etcd::SNAP;
 /// How many keys or files a warning names.
 const MAX_NAMES: usize = 5;
 
-/// The endings of etcd's files, and of those that it has found damaged or has not completed.
-const ETCD_SUFFIXES: [&str; 5] = [".wal", ".snap", ".snap.db", ".broken", ".tmp"];
-
 /// Returns a sentence for each kind of such data. This only reads, so etcd may be running.
 pub(super) fn warnings(dir: &Path, wal_dir: &Path) -> Vec<String> {
     let snap_dir = dir.join(SNAP);
@@ -59,10 +56,17 @@ pub(super) fn warnings(dir: &Path, wal_dir: &Path) -> Vec<String> {
 }
 
 fn is_expected(name: &str) -> bool {
-    // An interrupted defragmentation leaves `db.tmp.NUMBER`.
-    matches!(name, "db" | "lost+found")
-        || name.starts_with("db.tmp")
-        || ETCD_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+    // etcd renames the files that it has found damaged.
+    let name = name.strip_suffix(".broken").unwrap_or(name);
+    let is_counter = |text: &str| text.len() == 16 && u64::from_str_radix(text, 16).is_ok();
+
+    match name.split_once('.') {
+        // The extension alone proves nothing, because backups often have one of these.
+        Some((stem, "wal" | "snap" | "snap.db")) => stem.split('-').all(is_counter),
+        // An interrupted defragmentation leaves `db.tmp.NUMBER`.
+        Some(("db", extension)) => extension.starts_with("tmp"),
+        _ => matches!(name, "db" | "0.tmp" | "1.tmp" | "lost+found"),
+    }
 }
 
 fn list(names: &[String]) -> String {

@@ -326,14 +326,16 @@ fn no_number_falls_below_that_of_any_member_of_an_aged_etcd() {
 fn what_is_not_taken_over_is_named_before_the_advice_to_remove_it() {
     let mut etcd = AsEtcd::new();
     unpack(AGED, etcd.directory());
-    fs::write(etcd.data_dir('a').join("member/snap/backup.db"), "").unwrap();
+    for name in ["2026-01-01.snap", "backup.db"] {
+        fs::write(etcd.data_dir('a').join("member/snap").join(name), "").unwrap();
+    }
 
     etcd.spawn("a", "a", &["--force-new-cluster", "--wal-dir=a.wal"]);
     let said = etcd.wait_for_log('a', "and have saved what is not taken over").replace('\\', "");
 
     let (before_advice, _) = said.split_once("remove them").unwrap();
     assert!(before_advice.contains(r#": "/network/config", "/recent". "#), "{said}");
-    assert!(before_advice.contains(r#": "backup.db". "#), "{said}");
+    assert!(before_advice.contains(r#": "2026-01-01.snap", "backup.db". "#), "{said}");
 }
 
 #[test]
