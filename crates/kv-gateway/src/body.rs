@@ -43,7 +43,11 @@ impl Body {
             Some(Streamed::Parts(parts)) => parts,
             None => return (StatusCode::OK, Self::EMPTY),
         };
-        (StatusCode::OK, Self::Parts(first.into_iter(), rest))
+        (StatusCode::OK, Self::from_parts(first.into_iter(), rest))
+    }
+
+    fn from_parts(parts: std::vec::IntoIter<Bytes>, rest: Receiver<Box<Streamed>>) -> Self {
+        if parts.len() > 0 { Self::Parts(parts, rest) } else { Self::Stream(rest) }
     }
 }
 
@@ -61,7 +65,7 @@ impl hyper::body::Body for Body {
             Self::Stream(mut frames) => {
                 let next = frames.poll_recv(context).map(|next| next.map(|next| *next));
                 if let Poll::Ready(Some(Streamed::Parts(parts))) = next {
-                    *self = Self::Parts(parts.into_iter(), frames);
+                    *self = Self::from_parts(parts.into_iter(), frames);
                     return self.poll_frame(context);
                 }
 
@@ -74,8 +78,7 @@ impl hyper::body::Body for Body {
             }
             Self::Parts(mut parts, frames) => {
                 let part = parts.next().unwrap_or_default();
-                *self =
-                    if parts.len() > 0 { Self::Parts(parts, frames) } else { Self::Stream(frames) };
+                *self = Self::from_parts(parts, frames);
                 Some(Frame::data(part))
             }
         };

@@ -61,7 +61,7 @@ pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gate::Gate;
 pub use gateway::{Gateway, NO_ADDRESS};
-pub use http2::{Keepalive, has_request};
+pub use http2::has_request;
 pub use metrics::own_metrics;
 pub use node::{
     Audited, Credential, Defragmentation, MAX_PENDING_QUERIES, MemberConnection, Node, Responder,

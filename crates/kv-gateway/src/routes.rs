@@ -1,6 +1,7 @@
 //! [`Routes`]: checks the origin of a request, and finds its handler by the path.
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::SystemTime;
 
 use hyper::body::Bytes;
@@ -19,7 +20,7 @@ use crate::drain::GRACE_PERIOD;
 use crate::etcd::{self, Etcd, GrpcCall};
 use crate::gate::{Closed, Gate};
 use crate::health::{Parameters, Probe, health, probe};
-use crate::http2::{Head, Keepalive, Limits, Service, StreamHandle};
+use crate::http2::{Head, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
 use crate::metrics;
 use crate::node::Node;
@@ -70,8 +71,8 @@ impl<N: Node> Service for Routes<N> {
         });
     }
 
-    fn keepalive(&self) -> Option<Keepalive> {
-        self.etcd.settings().keepalive
+    fn ping_interval(&self) -> Option<Duration> {
+        self.etcd.settings().ping_interval
     }
 
     fn limits(&self) -> Limits {
@@ -242,7 +243,6 @@ impl<N: Node> Routes<N> {
         let path = head.uri.path();
         let parameters = head.uri.query().unwrap_or("");
         if head.method == Method::POST
-            && self.etcd.settings().serves_json
             && let Some(method) = etcd::json_method(path)
         {
             if let Err(closed) = self.pass_gate().await {
@@ -276,13 +276,7 @@ impl<N: Node> Routes<N> {
         };
 
         match (first, rest) {
-            _ if etcd::json_method(path).is_some() => {
-                if self.etcd.settings().serves_json {
-                    return method_not_allowed("POST");
-                }
-                let why = "not found: --enable-grpc-gateway=false has turned the JSON API off\n";
-                response(StatusCode::NOT_FOUND, TEXT, why)
-            }
+            _ if etcd::json_method(path).is_some() => method_not_allowed("POST"),
             ("metrics", None) => self.metrics().await,
             ("health", None) => {
                 let (status, text) = health(&self.etcd.node, self.gate(), parameters).await;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::gate::Gate;
-use crate::http2::Keepalive;
 
 /// What the gateway must know of its node.
 #[derive(Clone, Debug)]
@@ -28,9 +27,8 @@ pub struct Settings {
     pub head_timeout: Duration,
     /// HTTP/2 clients are told to queue their calls beyond this number on one connection.
     pub max_concurrent_streams: Option<u32>,
-    pub keepalive: Option<Keepalive>,
-    /// Whether etcd's API is served as JSON too.
-    pub serves_json: bool,
+    /// The silence after which an HTTP/2 client is pinged.
+    pub ping_interval: Option<Duration>,
     pub gate: Gate,
 }
 
@@ -41,5 +39,4 @@ pub struct MemberRules {
     pub keeps_removed_urls: bool,
     /// A change must pass etcd's `--strict-reconfig-check`.
     pub checks_quorum: bool,
-    pub max_learners: Option<usize>,
 }

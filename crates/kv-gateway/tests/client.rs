@@ -84,8 +84,7 @@ pub(crate) fn serve_with(
         election_timeout: Duration::from_secs(1),
         head_timeout,
         max_concurrent_streams: None,
-        keepalive: None,
-        serves_json: true,
+        ping_interval: None,
         gate: kv_gateway::Gate::opened(),
     };
 

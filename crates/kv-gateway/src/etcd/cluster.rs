@@ -21,7 +21,7 @@ use super::reconfiguration::Change;
 use super::server::Etcd;
 use super::status::{
     BAD_URLS, Code, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, Status, TIMED_OUT,
-    TOO_FEW_STARTED, TOO_MANY_LEARNERS, URL_EXISTS,
+    TOO_FEW_STARTED, URL_EXISTS,
 };
 use crate::node::Node;
 use crate::report::Report;
@@ -66,11 +66,6 @@ impl<N: Node> Etcd<N> {
         self.check(Change::Add { is_learner: request.is_learner }).await?;
 
         loop {
-            // After the choice of the id: an addition that this check misses takes that id.
-            if request.is_learner {
-                self.check_learners().await?;
-            }
-
             let add = MemberCommand::Add {
                 id,
                 raft_address: raft_address.clone(),
@@ -204,17 +199,6 @@ impl<N: Node> Etcd<N> {
         let (_, members) = self.members().await?;
         let report = self.node.report().await?;
         change.check(&members, |id| is_connected(&report, id))
-    }
-
-    /// Fails if another learner would exceed etcd's `--max-learners`.
-    async fn check_learners(&self) -> Result<()> {
-        let Some(max) = self.shared.settings.member_rules.max_learners else { return Ok(()) };
-
-        // A learner is recorded before the member list shows it.
-        let records = self.node.report().await?.members;
-        let learner = Wanted::Member(NewMember::Learner);
-        let learners = records.0.values().filter(|record| record.wanted == learner).count();
-        if learners < max { Ok(()) } else { Err(TOO_MANY_LEARNERS) }
     }
 
     /// Records the address of an initial member that has no record, so that the cluster still knows

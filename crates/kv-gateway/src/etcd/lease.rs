@@ -402,8 +402,7 @@ mod tests {
             election_timeout: never,
             head_timeout: never,
             max_concurrent_streams: None,
-            keepalive: None,
-            serves_json: true,
+            ping_interval: None,
             gate: crate::Gate::opened(),
         };
         let node = Arc::new(Syncing(Notify::new()));

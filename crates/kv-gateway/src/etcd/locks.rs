@@ -135,6 +135,9 @@ impl<N: Node> Etcd<N> {
             let mut key = leader.as_ref().map(|leader| leader.key.to_vec());
             if leader.is_some() {
                 responder.send(&LeaderResponse { header: header.clone(), kv: leader }).await?;
+            } else {
+                // The client may campaign only once this call has returned its head.
+                responder.begin().await?;
             }
 
             let mut changes = Changes::new(self, Watch::prefix(&prefix), after)?;

@@ -88,8 +88,6 @@ pub(crate) const URL_EXISTS: Status =
 pub(crate) const BAD_URLS: Status = Status::invalid("etcdserver: given member URLs are invalid");
 pub(crate) const NOT_A_LEARNER: Status =
     Status::new(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
-pub(crate) const TOO_MANY_LEARNERS: Status =
-    Status::new(Code::FailedPrecondition, "etcdserver: too many learner members in cluster");
 pub(crate) const LEARNER_NOT_READY: Status = Status::new(
     Code::FailedPrecondition,
     "etcdserver: can only promote a learner member which is in sync with leader",

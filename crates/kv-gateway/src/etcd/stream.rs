@@ -137,6 +137,11 @@ impl Responder {
         self.send_encoded(self.encode(message)).await
     }
 
+    /// Releases the head of a JSON response, which otherwise [waits](Body::begin) for a message.
+    pub(super) async fn begin(&self) -> Result<()> {
+        self.queue(Streamed::Parts(Vec::new())).await
+    }
+
     /// Counts a message of a stream. The methods that send encoded bytes leave that to the caller.
     pub(super) fn count_message(&self) {
         self.sent_messages.inc();

@@ -82,8 +82,7 @@ fn count(version: HttpVersion, request: Client) -> [u64; 2] {
         election_timeout: Duration::from_secs(1),
         head_timeout,
         max_concurrent_streams: None,
-        keepalive: None,
-        serves_json: true,
+        ping_interval: None,
         gate: crate::Gate::opened(),
     };
     let routes = Routes::new(Arc::new(Leader(connections.clone())), settings);

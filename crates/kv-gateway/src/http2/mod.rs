@@ -40,7 +40,7 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use self::frame::{Code, StreamId, Violation};
 use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
-use self::pings::{Due, Pings};
+use self::pings::Pings;
 use self::session::{EndStream, STOPPING, Session};
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
@@ -49,7 +49,6 @@ use crate::socket::Socket;
 pub use self::frame::has_request;
 pub(crate) use self::head::{Fields, Head};
 pub(crate) use self::memory::Memory;
-pub use self::pings::Keepalive;
 pub(crate) use self::session::{Exceeded, Limits};
 
 /// The maximum number of bytes that are read from a connection before the others have their turn.
@@ -72,7 +71,7 @@ pub(crate) trait Service: Send + Sync + 'static {
     /// Returns the limits that are in force now.
     fn limits(&self) -> Limits;
 
-    fn keepalive(&self) -> Option<Keepalive> {
+    fn ping_interval(&self) -> Option<Duration> {
         None
     }
 }
@@ -92,7 +91,7 @@ pub(crate) async fn serve(
         socket: socket.into(),
         input: Vec::new(),
         session,
-        pings: service.keepalive().map(Pings::new),
+        pings: service.ping_interval().map(Pings::new),
         service,
         head_timeout,
         head_timer: None,
@@ -173,11 +172,9 @@ impl<S: Service> Connection<S> {
         }
 
         if takes_input {
-            match self.poll_read(context)? {
-                // Only now is it certain that the client is silent, and not this node slow.
-                Poll::Pending => return self.poll_pings(context).map(Err),
-                Poll::Ready(0) => return Poll::Ready(Ok(())),
-                Poll::Ready(_) => {}
+            self.poll_pings(context);
+            if ready!(self.poll_read(context))? == 0 {
+                return Poll::Ready(Ok(()));
             }
             if let Some(pings) = &mut self.pings {
                 pings.on_input();
@@ -189,13 +186,10 @@ impl<S: Service> Connection<S> {
         Poll::Pending
     }
 
-    /// Pings a silent client. Is ready when the client has not replied in time.
-    fn poll_pings(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let Some(pings) = &mut self.pings else { return Poll::Pending };
-        while let Due::Ping = ready!(pings.poll(context)) {
+    fn poll_pings(&mut self, context: &mut Context<'_>) {
+        if self.pings.as_mut().is_some_and(|pings| pings.poll(context).is_ready()) {
             self.session.lock().ping();
         }
-        Poll::Ready(self.fail(Violation(Code::NoError, "no reply to a keepalive ping")))
     }
 
     fn poll_upload_timer(&mut self, context: &mut Context<'_>) {

@@ -216,20 +216,7 @@ pub struct EtcdOptions {
 
     /// Ping an HTTP/2 client after this much silence
     #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
-    #[arg(requires = "grpc_keepalive_timeout")]
     pub(crate) grpc_keepalive_interval: Option<Duration>,
-
-    /// Disconnect an HTTP/2 client that is silent for this long after a ping
-    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
-    pub(crate) grpc_keepalive_timeout: Option<Duration>,
-
-    /// Serve etcd's API only as gRPC
-    #[arg(long, hide = true)]
-    pub(crate) no_json_api: bool,
-
-    /// Reject the addition of a learner through etcd's API beyond this number
-    #[arg(long, value_name = "N", hide = true)]
-    pub(crate) max_learners: Option<usize>,
 
     /// Report the progress of idle watches of etcd's API this often
     #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]

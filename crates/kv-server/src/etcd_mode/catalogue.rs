@@ -26,8 +26,8 @@ const FLAGS: &[(Fate, &str)] = &[
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
          initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config? \
-         grpc-keepalive-interval grpc-keepalive-timeout enable-grpc-gateway? max-learners \
-         watch-progress-notify-interval snapshot-catchup-entries wait-for-leader open-join?",
+         grpc-keepalive-interval watch-progress-notify-interval snapshot-catchup-entries \
+         wait-for-leader open-join?",
     ),
     (
         Tls("listen-client-urls"),
@@ -48,6 +48,10 @@ const FLAGS: &[(Fate, &str)] = &[
     ),
     (Ignored("every write is synced"), "unsafe-no-fsync?"),
     (Ignored("the check is always on"), "pre-vote? corrupt-check-time compact-hash-check-time"),
+    // Honouring these three would stop clients that released versions serve under the same flags.
+    (Ignored("JSON is always served"), "enable-grpc-gateway?"),
+    (Ignored("learners have no limit of their own"), "max-learners"),
+    (Ignored("clients may reply to a ping at any time"), "grpc-keepalive-timeout"),
     (Ignored("passwords are hashed with cost 10"), "bcrypt-cost"),
     (
         Ignored("the log goes to standard error"),

@@ -67,8 +67,6 @@ pub(super) fn translate(given: &EtcdFlags, stored: &Stored) -> Result<Translatio
     translator.catch_up()?;
     translator.watch_progress();
     translator.keepalive();
-    translator.json_api();
-    translator.learners();
     translator.tokens()?;
     translator.logging()?;
 
@@ -692,35 +690,10 @@ impl<'a> Translator<'a> {
     }
 
     fn keepalive(&mut self) {
-        const INTERVAL: &str = "grpc-keepalive-interval";
-        const TIMEOUT: &str = "grpc-keepalive-timeout";
-
-        let interval = self.duration(INTERVAL);
-        let timeout = self.duration(TIMEOUT);
-        if interval.or(timeout).is_none() || [interval, timeout].contains(&Some(Duration::ZERO)) {
-            return;
-        }
-
-        // These are etcd's defaults, and the minimum of its gRPC library.
-        let interval = interval.unwrap_or(Duration::from_hours(2)).max(Duration::from_secs(1));
-        let timeout = timeout.unwrap_or(Duration::from_secs(20));
-        self.flag(INTERVAL, flags::duration_text(interval));
-        self.flag(TIMEOUT, flags::duration_text(timeout));
-    }
-
-    fn json_api(&mut self) {
-        if self.given.get("enable-grpc-gateway") == Some("false") {
-            self.switch("no-json-api");
-        }
-    }
-
-    fn learners(&mut self) {
-        const FLAG: &str = "max-learners";
-        let Some(text) = self.given.get(FLAG) else { return };
-
-        match whole_number(text) {
-            Some(count) => self.flag(FLAG, count),
-            None => self.note(FLAG, "has no effect: expected a number"),
+        const FLAG: &str = "grpc-keepalive-interval";
+        if let Some(interval) = self.duration(FLAG).filter(|it| !it.is_zero()) {
+            // etcd's gRPC library has the same minimum.
+            self.flag(FLAG, flags::duration_text(interval.max(Duration::from_secs(1))));
         }
     }
 

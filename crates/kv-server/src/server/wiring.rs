@@ -517,7 +517,6 @@ fn policy(settings: &Settings) -> Policy {
 }
 
 fn gateway_settings(settings: &Settings, cluster_id: u64, gate: Gate) -> kv_gateway::Settings {
-    let keepalive = settings.etcd.grpc_keepalive_interval.zip(settings.etcd.grpc_keepalive_timeout);
     kv_gateway::Settings {
         names: host_names(settings),
         allowed_origins: settings.allowed_origins.clone(),
@@ -526,15 +525,13 @@ fn gateway_settings(settings: &Settings, cluster_id: u64, gate: Gate) -> kv_gate
         member_rules: kv_gateway::MemberRules {
             keeps_removed_urls: settings.etcd.etcd_layout,
             checks_quorum: settings.etcd.strict_reconfig_check,
-            max_learners: settings.etcd.max_learners,
         },
         cluster_id,
         node_id: settings.node_id,
         response_timeout: request_timeout(&settings.timing),
         election_timeout: settings.timing.election_timeout_min,
         max_concurrent_streams: settings.etcd.max_concurrent_streams,
-        keepalive: keepalive.map(|(interval, timeout)| kv_gateway::Keepalive { interval, timeout }),
-        serves_json: !settings.etcd.no_json_api,
+        ping_interval: settings.etcd.grpc_keepalive_interval,
         head_timeout: HELLO_TIMEOUT,
         gate,
     }

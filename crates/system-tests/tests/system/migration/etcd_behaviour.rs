@@ -1,10 +1,12 @@
 //! What clients and proxies see of etcd's flags and alarms.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
 
 use kv_testkit::TIMEOUT;
-use kv_testkit::http::{get, post};
+use kv_testkit::http::{begin_post, post};
 
 use crate::migration::fixtures::AsEtcd;
 
@@ -25,63 +27,47 @@ fn ping_or_goaway(socket: &mut TcpStream) -> (u8, Vec<u8>) {
     }
 }
 
-/// Connects to a node with this keepalive timeout, and stays silent after the handshake.
-fn silent_client(timeout: &str) -> (AsEtcd, TcpStream) {
+#[test]
+fn an_idle_client_is_pinged_and_may_reply_late() {
     let mut etcd = AsEtcd::new();
-    etcd.start("a", "a", &["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout", timeout]);
+    etcd.start("a", "a", &["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1ms"]);
 
     let mut socket = TcpStream::connect(etcd.client_address('a')).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
-    (etcd, socket)
+    let (kind, payload) = ping_or_goaway(&mut socket);
+    assert_eq!(kind, PING);
+
+    thread::sleep(Duration::from_millis(200));
+    socket.write_all(&[&[0, 0, 8, PING, 1, 0, 0, 0, 0], &payload[..]].concat()).unwrap();
+    assert_eq!(ping_or_goaway(&mut socket).0, PING);
 }
 
 #[test]
-fn an_idle_client_that_replies_is_pinged_again() {
-    let (_etcd, mut socket) = silent_client("1h");
-    for _ in 0..2 {
-        let (kind, payload) = ping_or_goaway(&mut socket);
-        assert_eq!(kind, PING);
-        socket.write_all(&[&[0, 0, 8, PING, 1, 0, 0, 0, 0], &payload[..]].concat()).unwrap();
+fn flags_that_released_versions_ignore_reject_no_request() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &["--enable-grpc-gateway=false", "--max-learners=1"]);
+
+    for name in ['b', 'c'] {
+        let body = format!(r#"{{"isLearner":true,"peerURLs":["{}"]}}"#, etcd.peer_url(name));
+        let (status, text) = post(&etcd.client_address('a'), "/v3/cluster/member/add", &body);
+        assert_eq!(status, 200, "{text}");
     }
 }
 
 #[test]
-fn a_client_that_ignores_a_ping_is_disconnected() {
-    let (_etcd, mut socket) = silent_client("10ms");
-    assert_eq!(ping_or_goaway(&mut socket).0, PING);
-    assert_eq!(ping_or_goaway(&mut socket).0, GOAWAY);
-    assert_eq!(socket.read(&mut [0]).unwrap(), 0);
-}
-
-#[test]
-fn the_json_api_can_be_turned_off_alone() {
+fn a_json_observer_gets_its_status_before_anyone_campaigns() {
     let mut etcd = AsEtcd::new();
-    etcd.start("a", "a", &["--enable-grpc-gateway=false"]);
+    etcd.start("a", "a", &[]);
     let address = etcd.client_address('a');
 
-    assert_eq!(post(&address, "/v3/kv/put", r#"{"key":"aw=="}"#).0, 404);
-    assert_eq!(get(&address, "/health").0, 200);
-    assert_eq!(etcd.members('a').len(), 1);
-}
+    let observer = begin_post(&address, "/v3/election/observe", "", r#"{"name":"ZQ=="}"#);
+    let mut lines = BufReader::new(observer).lines().map(Result::unwrap);
+    assert!(lines.next().unwrap().ends_with("200 OK"));
 
-#[test]
-fn concurrent_additions_do_not_exceed_the_maximum_of_learners() {
-    let mut etcd = AsEtcd::new();
-    etcd.start("a", "a", &["--max-learners=1"]);
-    let address = &etcd.client_address('a');
-
-    let mut responses = std::thread::scope(|scope| {
-        let additions = ['b', 'c'].map(|name| {
-            let body = format!(r#"{{"isLearner":true,"peerURLs":["{}"]}}"#, etcd.peer_url(name));
-            scope.spawn(move || post(address, "/v3/cluster/member/add", &body))
-        });
-        additions.map(|addition| addition.join().unwrap())
-    });
-
-    responses.sort();
-    assert_eq!(responses[0].0, 200, "{responses:?}");
-    assert!(responses[1].1.contains("too many learner members"), "{responses:?}");
+    let campaign = r#"{"name":"ZQ==","value":"bWU="}"#;
+    assert_eq!(post(&address, "/v3/election/campaign", campaign).0, 200);
+    assert!(lines.any(|line| line.contains(r#""value":"bWU=""#)));
 }
 
 #[test]
