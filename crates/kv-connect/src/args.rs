@@ -159,6 +159,15 @@ impl ConnectArgs {
 
     /// Returns a possible cause for a failure to connect or to log in.
     pub fn ignored_variables(&self) -> Option<String> {
+        let has_lost_identity = ["user", "cert"].iter().any(|name| self.replaced.contains(name));
+        let has_own =
+            self.login.user.is_some() || self.tls.cert.is_some() || self.context.is_some();
+        if has_lost_identity && !has_own {
+            let why = "the inherited user or certificate is only for the cluster of the outer \
+                       command: for other nodes, add the flag --user, --cert or --credentials";
+            return Some(why.into());
+        }
+
         (!self.ignored.is_empty()).then(|| {
             format!(
                 "not used: {}; etcdctl's variables apply to ETCDCTL_ENDPOINTS, and its files \

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::path::{self, Path};
 use std::process::Command;
 use std::{env, fs};
 
+use kv_client::Kv;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::args::ConnectArgs;
@@ -41,13 +43,17 @@ pub(crate) fn variable(option: &str) -> String {
 }
 
 /// What a parent process has handed down.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
     /// The [`fingerprint`] of each variable, by the name of its option.
     pub(crate) values: BTreeMap<String, String>,
     /// The client addresses of the cluster, as a value for `--endpoints`.
     pub(crate) urls: String,
+    /// The timeline that the parent has reached.
+    pub(crate) timeline: Option<u64>,
+    /// The client addresses of all members that the parent knows.
+    pub(crate) members: Vec<String>,
     /// Whether the password of the parent's user is the one in `KV_PASSWORD`.
     pub(crate) uses_password: bool,
     /// The parent's `--credentials`, as a [`real_path`].
@@ -56,6 +62,22 @@ pub(crate) struct Record {
     pub(crate) beside_credentials: Vec<String>,
     /// The parent's `KV_CLI_CONFIG`.
     pub(crate) config_file: Option<String>,
+    /// The [`real_path`] of that file.
+    pub(crate) real_config_file: Option<String>,
+}
+
+impl Record {
+    /// Returns a text that needs no quotes, because scripts forward variables through shells.
+    fn encode(&self) -> String {
+        // Text, numbers and maps with text keys always serialize.
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        percent_encode(&json, NON_ALPHANUMERIC).to_string()
+    }
+
+    pub(crate) fn decode(text: &OsStr) -> serde_json::Result<Self> {
+        let json: Vec<u8> = percent_decode(text.as_encoded_bytes()).collect();
+        serde_json::from_slice(&json)
+    }
 }
 
 /// Returns a text that changes with the value. A script may unset a password to hide it from a
@@ -72,9 +94,9 @@ pub(crate) fn fingerprint(option: &str, value: &OsStr) -> String {
     format!("{public}:{}", secret.bytes().fold(0, add))
 }
 
-/// Returns a name for a directory that does not depend on the working directory.
-pub(crate) fn real_path(dir: &Path) -> Option<String> {
-    Some(fs::canonicalize(dir).ok()?.to_string_lossy().into_owned())
+/// Returns a name for a file that does not depend on the working directory.
+pub(crate) fn real_path(path: &Path) -> Option<String> {
+    Some(fs::canonicalize(path).ok()?.to_string_lossy().into_owned())
 }
 
 /// What a child process needs in its environment to reach the cluster.
@@ -82,7 +104,7 @@ pub(crate) fn real_path(dir: &Path) -> Option<String> {
 pub struct Environment {
     /// The values, by the name of their option. The variables of other [`options`] are removed.
     values: BTreeMap<&'static str, OsString>,
-    record: String,
+    record: Record,
 }
 
 impl Environment {
@@ -95,6 +117,7 @@ impl Environment {
         let user = args.login.user.as_ref();
         let recorded =
             values.iter().filter(|(name, _)| **name != "password-file" || user.is_some());
+        let config_file = env::var("KV_CLI_CONFIG").ok();
         let record = Record {
             values: recorded
                 .map(|(name, value)| ((*name).into(), fingerprint(name, value)))
@@ -104,19 +127,26 @@ impl Environment {
                 && args.login.password_file.is_none(),
             credentials: args.tls.credentials.as_deref().and_then(real_path),
             beside_credentials: args.beside_credentials.iter().map(|&name| name.into()).collect(),
-            config_file: env::var("KV_CLI_CONFIG").ok(),
+            real_config_file: config_file.as_ref().and_then(|file| real_path(file.as_ref())),
+            config_file,
+            ..Record::default()
         };
-
-        let record = serde_json::to_string(&record).map_err(|why| why.to_string())?;
         Ok(Self { values, record })
     }
 
-    pub fn apply(&self, child: &mut Command) {
+    /// Sets the variables of `child`, including what `kv` has learned about its cluster.
+    pub fn apply(&self, child: &mut Command, kv: &Kv) {
+        let record = kv.with(|client| Record {
+            timeline: client.timeline(),
+            members: client.endpoints().all().to_vec(),
+            ..self.record.clone()
+        });
+
         for name in options() {
             child.env_remove(variable(name));
         }
         child.envs(self.values.iter().map(|(name, value)| (variable(name), value)));
-        child.env(RECORD, &self.record);
+        child.env(RECORD, record.encode());
     }
 }
 
@@ -145,6 +175,13 @@ fn values(args: &ConnectArgs) -> Result<BTreeMap<&'static str, OsString>, String
     let in_variable = values.get("credentials").and_then(|dir| real_path(dir.as_ref()));
     if in_variable != args.tls.credentials.as_deref().and_then(real_path) {
         values.remove("credentials");
+    }
+
+    // In another working directory, a script may use the same relative path for another cluster.
+    if let Some(dir) = values.get_mut("credentials")
+        && let Ok(absolute) = path::absolute(&dir)
+    {
+        *dir = absolute.into();
     }
 
     values.extend(args.tls.variables());

@@ -71,7 +71,7 @@ impl Inherited {
     fn take(variables: &mut BTreeMap<OsString, OsString>) -> Result<Self, ConfigurationError> {
         let record = variables.remove(&OsString::from(RECORD)).filter(|text| !text.is_empty());
         let Some(record) = record else { return Ok(Self::default()) };
-        let record = serde_json::from_slice(record.as_encoded_bytes()).map_err(|why| {
+        let record = Record::decode(&record).map_err(|why| {
             ConfigurationError::VariableOrFile(format!(
                 "{RECORD} is invalid ({why}): pass it on unchanged, or unset all variables KV_..."
             ))
@@ -98,6 +98,11 @@ impl Inherited {
     fn discard_file(&self, found: &mut Configuration) -> Result<(), ConfigurationError> {
         let Some(file) = &self.record.config_file else { return Ok(()) };
 
+        // A relative path leads to another file once the script has changed its directory.
+        if real_path(file.as_ref()) != self.record.real_config_file {
+            return Ok(());
+        }
+
         // A script chooses the file by naming it, or by unsetting the addresses.
         let is_set = |name| self.values.contains_key(name) || self.changed.contains(name);
         if found.options::<ConfigurationFlags>()?.config.is_some() || !ADDRESSES.iter().any(is_set)
@@ -116,6 +121,7 @@ impl Inherited {
         let is_same = LazyCell::new(|| self.is_same_cluster(own));
         let has_certificate = own.tls.cert.is_some();
         let has_user = own.login.user.is_some();
+        let uses_tls = own.tls.is_used(own.address_list()) == Ok(true);
 
         self.values.keys().copied().partition(|&name| match name {
             "endpoints" | "cluster" => self.keeps_addresses(own),
@@ -126,8 +132,9 @@ impl Inherited {
                 let dir = own.tls.credentials.as_deref().and_then(real_path);
                 self.was_beside_credentials(name) && dir == self.record.credentials && *is_same
             }
-            // A CA is no identity, and clusters may share one. It must not turn TLS on, though.
-            "cacert" => own.address_list().contains("https://") || *is_same,
+            // A CA is no identity, and clusters may share one.
+            "cacert" => uses_tls || self.keeps_tls(own) || *is_same,
+            "insecure-skip-tls-verify" => (!uses_tls && self.keeps_tls(own)) || *is_same,
             // A new user keeps the certificate, which the port may require. The login overrides it.
             "credentials" | "cert" | "cert-key" | "user" => !has_certificate && *is_same,
             "password-file" => {
@@ -138,6 +145,14 @@ impl Inherited {
             }
             _ => *is_same,
         })
+    }
+
+    /// Returns true if addresses without a scheme still mean TLS, even at another cluster. Only
+    /// the CA in a directory of credentials is known to be for one cluster.
+    fn keeps_tls(&self, own: &ConnectArgs) -> bool {
+        let is_of_directory =
+            self.record.credentials.is_some() && !self.was_beside_credentials("cacert");
+        !is_of_directory && !own.address_list().contains("http://")
     }
 
     /// Returns true if the command has a password of its own. Its script may then have set
@@ -188,15 +203,21 @@ impl Inherited {
             return Some(true);
         }
 
-        // This client has no password or token. It adopts the cluster of the first response.
-        let client = Client::with_config(&known, parent.config().ok()?).ok()?;
-        known.iter().find_map(|address| client.is_other_cluster(address).ok())?;
+        // These clients have no password or token.
+        let config = parent.config().ok()?;
+        let has_same_timeline = |address: &String| {
+            let client = Client::with_config([address], config.clone()).ok()?;
+            client.is_other_cluster(address).ok()?;
+            Some(client.timeline()? == self.record.timeline?)
+        };
+        let verdict = named.iter().filter_map(has_same_timeline).reduce(|all, it| all && it);
 
-        let verdicts = named.iter().filter_map(|address| client.is_other_cluster(address).ok());
-        verdicts.map(|is_other| !is_other).reduce(|all, is_same| all && is_same)
+        // The command may be waiting for a member that restarts.
+        let are_members = named.iter().all(|address| self.record.members.contains(address));
+        Some(verdict.unwrap_or(are_members))
     }
 
-    /// Returns `own` with the addresses and the TLS options of the parent.
+    /// Returns `own` with the addresses of the parent, and with the TLS options that it lacks.
     fn parent_options(&self, own: &ConnectArgs) -> ConnectArgs {
         let file = |name| self.record.values.get(name).map(PathBuf::from);
         let skips_verification = self.record.values.get("insecure-skip-tls-verify");
@@ -206,11 +227,15 @@ impl Inherited {
         parent.endpoints = Some(self.record.urls.clone());
         parent.tls = TlsArgs {
             credentials: None,
-            cacert: file("cacert"),
+            cacert: own.tls.cacert.clone().or(file("cacert")),
             cert: file("cert"),
             cert_key: file("cert-key"),
             insecure_skip_tls_verify: skips_verification.is_some_and(|value| value == "true"),
         };
+        if own.tls.cert.is_some() {
+            parent.tls.cert.clone_from(&own.tls.cert);
+            parent.tls.cert_key.clone_from(&own.tls.cert_key);
+        }
         parent
     }
 }

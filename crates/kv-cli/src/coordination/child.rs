@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kv_client::Kv;
 use kv_client::recipes::Held;
 use kv_connect::Environment;
 use rustix::process::Signal;
@@ -30,6 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) fn run(
     held: &Held,
     command: &[impl AsRef<OsStr>],
+    kv: &Kv,
     environment: &Environment,
 ) -> Result<(), Failure> {
     let cannot_run = |error: io::Error| Failure::Usage(format!("cannot run the command: {error}"));
@@ -42,7 +44,7 @@ pub(crate) fn run(
     }
 
     let mut launcher = Command::new(env::current_exe().map_err(cannot_run)?);
-    environment.apply(&mut launcher);
+    environment.apply(&mut launcher, kv);
     launcher.env("KV_LOCK_KEY", OsStr::from_bytes(held.key()));
     launcher.env("KV_LOCK_TOKEN", held.token().to_string());
 

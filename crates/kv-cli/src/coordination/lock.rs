@@ -35,7 +35,7 @@ pub(crate) fn lock(
     // A lock is an election whose value tells the waiters who holds it.
     let value = format!("process {} on {}", process::id(), platform::host_name());
     let election = kv.election(args.name.as_bytes());
-    hold(&election, value.as_bytes(), &args.hold, environment, format, out)
+    hold(&election, value.as_bytes(), &args.hold, kv, environment, format, out)
 }
 
 pub(crate) fn elect(
@@ -47,7 +47,7 @@ pub(crate) fn elect(
 ) -> Result<(), Failure> {
     let election = kv.election(args.name.as_bytes());
     match &args.value {
-        Some(value) => hold(&election, value.as_bytes(), &args.hold, environment, format, out),
+        Some(value) => hold(&election, value.as_bytes(), &args.hold, kv, environment, format, out),
         None if !args.hold.command.is_empty() => Err(Failure::Usage(
             "running a command requires a VALUE to campaign with: elect NAME VALUE -- CMD".into(),
         )),
@@ -85,6 +85,7 @@ fn hold(
     election: &Election,
     value: &[u8],
     args: &HoldArgs,
+    kv: &Kv,
     environment: &Environment,
     format: Format,
     out: &mut impl Write,
@@ -112,7 +113,7 @@ fn hold(
 
     let held = leadership.held();
     if !args.command.is_empty() {
-        return child::run(held, &args.command, environment);
+        return child::run(held, &args.command, kv, environment);
     }
 
     let key = held.key();

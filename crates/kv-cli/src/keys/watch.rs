@@ -36,7 +36,7 @@ pub(crate) fn run(
     watch.options.prev = args.prev;
     watch.options.from = args.since.map(Revision::new);
 
-    let mut reporter = Reporter { args, environment, format, out, reported: BTreeMap::new() };
+    let mut reporter = Reporter { args, kv, environment, format, out, reported: BTreeMap::new() };
     let mut contact = Contact::new();
     if !args.current {
         return follow(kv.watch(watch)?, kv, &mut reporter, &mut contact);
@@ -47,7 +47,7 @@ pub(crate) fn run(
 
     // With --current, a compaction or an outage only restarts the cycle: read the keys, then watch.
     while !interrupt::is_pending() {
-        let followed = reporter.catch_up(kv, range.clone()).and_then(|revision| {
+        let followed = reporter.catch_up(range.clone()).and_then(|revision| {
             let watcher = kv.watch(watch.clone().from_revision(revision.next()))?;
             contact.check(Ok(()))?;
             follow(watcher, kv, &mut reporter, &mut contact)
@@ -95,6 +95,7 @@ fn follow(
 /// Passes each change to the user: as output, or to the program of `--exec`.
 struct Reporter<'a, W> {
     args: &'a WatchArgs,
+    kv: &'a Kv,
     environment: &'a Environment,
     format: Format,
     out: W,
@@ -115,18 +116,18 @@ impl<W: Write> Reporter<'_, W> {
 
         match &*self.args.exec {
             [] => print(&mut self.out, self.format, event),
-            command => execute(command, self.environment, event),
+            command => execute(command, self.kv, self.environment, event),
         }
     }
 
     /// Reports how the keys differ from what was reported so far. Returns the revision it has read.
-    fn catch_up(&mut self, kv: &Kv, mut range: Range) -> Result<Revision, Failure> {
-        let revision = kv.revision()?;
+    fn catch_up(&mut self, mut range: Range) -> Result<Revision, Failure> {
+        let revision = self.kv.revision()?;
         range.options.revision = Some(revision);
 
         // A reported key counts as deleted unless this read finds it.
         let mut deleted = self.reported.clone();
-        for pair in kv.pairs(range) {
+        for pair in self.kv.pairs(range) {
             let pair = pair?;
             let reported_revision = deleted.remove(&*pair.key);
             if reported_revision != Some(pair.mod_revision) {
@@ -158,12 +159,17 @@ fn print(out: &mut impl Write, format: Format, event: &Event) -> Result<(), Fail
 }
 
 /// Runs a program for a change, and waits until it exits.
-fn execute(command: &[OsString], environment: &Environment, event: &Event) -> Result<(), Failure> {
+fn execute(
+    command: &[OsString],
+    kv: &Kv,
+    environment: &Environment,
+    event: &Event,
+) -> Result<(), Failure> {
     let program = &command[0];
     let arguments = &command[1..];
 
     let mut child = Command::new(program);
-    environment.apply(&mut child);
+    environment.apply(&mut child, kv);
     let mut child = child
         .args(arguments)
         .env("KV_EVENT", events::name(event.kind))

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use kv_testkit::{Cluster, Process, programs, run};
+use kv_testkit::{Cluster, Process, programs, run, wait_until};
 use tempfile::TempDir;
 
 use super::secure;
@@ -169,7 +169,7 @@ fn the_rules_hold_for_every_parent_and_at_every_depth() {
     );
 
     let variables = site.output(&format!("{as_bob} lock a -- @ --context staging lock b -- env"));
-    assert!(!variables.contains("of-prod"));
+    assert!(!variables.contains("of-prod") && !variables.contains("of%2Dprod"));
 
     site.output("@ --context prod put flag on");
     let watch =
@@ -182,4 +182,67 @@ fn the_rules_hold_for_every_parent_and_at_every_depth() {
     let backup = ". ./outer; exec \"$BACKUP\" run archive --credentials staging";
     Process::spawn(&mut site.shell(backup)).wait_for_log("set backup-max-age");
     assert!(site.output("@ --context staging config get backup-max-age").contains("10m"));
+}
+
+#[test]
+fn the_addresses_of_another_cluster_keep_tls_and_a_denial_names_the_cause() {
+    let site = Site::new();
+
+    for trust in ["KV_CACERT=both.crt", "KV_INSECURE_SKIP_TLS_VERIFY=true"] {
+        let outer = format!("{trust} @ --endpoints $PROD --user bob:of-prod lock a --");
+        let nested = format!("{outer} @ --endpoints $STAGING");
+        site.expect(&format!("{nested} --user bob:of-staging"), "staging", "bob");
+
+        let (code, _, err) = run(&mut site.shell(&format!("{nested} get k")));
+        assert!(code == Some(6) && err.contains("the cluster of the outer command"), "{err}");
+    }
+}
+
+#[test]
+fn a_relative_path_in_another_directory_names_another_cluster() {
+    let site = Site::new();
+    site.output("mkdir other; cp -RL staging other/prod");
+    site.output("echo \"credentials = 'prod'\" > other/prod.toml");
+
+    for variable in ["KV_CREDENTIALS=prod", "KV_CLI_CONFIG=prod.toml"] {
+        let nested = format!("{variable} @ lock a -- sh -c 'cd other; {variable} @'");
+        site.expect(&nested, "staging", "root");
+    }
+}
+
+#[test]
+fn the_variables_can_be_forwarded_without_quotes() {
+    let site = Site::new();
+    site.output("@ --credentials prod lock a -- env | grep ^KV_ > outer");
+
+    site.expect("set -a; . ./outer; @", "prod", "root");
+    site.expect("set -a; . ./outer; @ --credentials staging", "staging", "root");
+}
+
+#[test]
+fn another_member_keeps_the_identity_while_nodes_are_down() {
+    let mut cluster = Cluster::start(3);
+    let mut outer = programs::cli(&[cluster.client_address(1)]);
+    wait_until("the addresses of all members", || {
+        let status = cluster.client().status(&cluster.client_address(1));
+        status.is_ok_and(|it| it.reply.members.iter().all(|node| node.client_address.is_some()))
+    });
+    for address in [1, 2].map(|node| cluster.client_address(node)) {
+        wait_until("the timeline", || {
+            let client = cluster.client();
+            client.is_other_cluster(&address).is_ok() && client.timeline().is_some()
+        });
+    }
+    let (_, variables, _) = run(outer.args(["--user", "bob:pw", "lock", "a", "--", "env"]));
+
+    // First the endpoint of the outer command is down, and then the named member too.
+    let member = cluster.client_address(2);
+    for (down, named) in [(1, member.replace("127.0.0.1", "localhost")), (2, member)] {
+        cluster.kill(down);
+        let mut nested = programs::cli(&[named]);
+        nested.envs(variables.lines().filter_map(|line| line.split_once('=')));
+
+        let (_, options, err) = run(nested.arg("--print-config"));
+        assert!(options.contains("KV_USER"), "{down}: {options}{err}");
+    }
 }
