@@ -291,8 +291,8 @@ fn unprotected_joins(node: &Details) -> Option<Finding> {
         Finding::new(
             Some(node.id),
             "warning: authentication is enabled, but a server can join without root's consent",
-            "set --open-join=false, or protect the Raft port with --secure, a separate peer CA or \
-             --peer-cert-allowed-cn",
+            "protect the Raft port with --secure, a separate peer CA or --peer-cert-allowed-cn or, \
+             if you add members with 'etcdctl member add', set --open-join=false",
         )
     })
 }

@@ -109,7 +109,12 @@ impl JoinGuard {
             if rejections.is_due((), Instant::now()) {
                 warn!("rejected a new member at {}: {why}", raft_address.escape_debug());
             }
-            RpcError::invalid(why.to_string())
+
+            // `member add` may have named another spelling, or another URL of the same server.
+            RpcError::invalid(format!(
+                "{why}. The member's first peer URL must have exactly the address {}",
+                raft_address.escape_debug()
+            ))
         })
     }
 
@@ -151,8 +156,9 @@ impl JoinGuard {
             self.open_join_warning.call_once(|| {
                 warn!(
                     "authentication is enabled, but a server can join without root's consent, and \
-                     gets all data: set --open-join=false, or protect the Raft port with --secure, \
-                     a separate peer CA or --peer-cert-allowed-cn"
+                     gets all data: protect the Raft port with --secure, a separate peer CA or \
+                     --peer-cert-allowed-cn or, if you add members with 'etcdctl member add', set \
+                     --open-join=false"
                 );
             });
         }

@@ -17,7 +17,8 @@ use crate::secure::keyring_file;
 
 const JOIN_WITH_FLAGS: &str = "with their usual flags, this release and empty data directories, \
     they join the new cluster. If this node was no initial member, first give it the addresses of \
-    the initial members in --join.";
+    the initial members in --join. With etcd's flags or --open-join=false, add each of the others \
+    as a new member instead, with 'etcdctl member add'.";
 
 /// An emptied member of a secure cluster has lost its certificates too.
 const JOIN_WITH_TOKENS: &str = "start each with an empty data directory, with this node's Raft \

@@ -145,6 +145,7 @@ fn without_open_joins_no_port_of_any_member_admits_an_unannounced_server() {
         cluster.set_member_flags(node, &[&["--join", &contact], role].concat());
         cluster.spawn(node);
         assert_rejected(&mut cluster, node, CLOSED);
+        cluster.wait_for_log(node, &format!("exactly the address {}", cluster.raft_address(node)));
     }
     cluster.wait_for_log(leader, "rejected a new member");
     assert!(!client.membership().unwrap().reply.records.0.contains_key(&3));
@@ -234,6 +235,7 @@ fn a_start_warns_of_open_joins_beside_authentication() {
     assert!(!cluster.log(1).contains(WARNING));
     users::enable_auth(&cluster);
     cluster.wait_for_log(1, WARNING);
+    assert!(cluster.log(1).contains("if you add members with 'etcdctl member add'"));
 
     for (flag, warns) in [("--open-join", true), (CLOSED, false)] {
         cluster.stop(1);
