@@ -17,6 +17,10 @@ use super::status::{RESPONSE_TOO_LONG, Status};
 use crate::calls::Calls;
 use crate::node::{Node, Pin};
 
+/// glibc maps a buffer of this size separately, and returns it to the system when it is freed. Each
+/// thread would keep smaller ones. Capacity that is never written takes no memory.
+const MAPPED_BYTES: usize = 33 << 20;
+
 /// Reads a whole range, in as many pages as it needs.
 pub(super) async fn read<N: Node>(
     calls: &Calls<N>,
@@ -83,8 +87,8 @@ pub(super) async fn read_sorted<N: Node>(
 pub(super) struct Encoded {
     pub(super) header: Header,
     pub(super) count: u64,
-    /// For each page, its pairs as fields of a response.
-    pages: Vec<Vec<u8>>,
+    /// The pairs as fields of a response.
+    fields: Vec<u8>,
     locations: Vec<PairLocation>,
 }
 
@@ -92,7 +96,6 @@ pub(super) struct Encoded {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PairLocation {
     rank: u64,
-    page: usize,
     start: usize,
     end: usize,
 }
@@ -112,29 +115,25 @@ impl Encoded {
         let mut pages = Pages::new(query);
         let (header, mut page) = pages.next(calls).await?;
         let locations = Vec::with_capacity(usize::try_from(page.count).unwrap_or_default());
-        let mut all = Self { header, count: page.count, pages: Vec::new(), locations };
+        let fields = Vec::with_capacity(MAPPED_BYTES);
+        let mut all = Self { header, count: page.count, fields, locations };
         let mut assembly = Assembly::new(calls);
         assembly.add(all.locations.capacity() * size_of::<PairLocation>())?;
 
         loop {
-            let mut bytes = Vec::new();
             let mut field = RangeResponse::default();
             for pair in page.kvs {
                 let rank = if is_descending { !rank(sort_by, &pair) } else { rank(sort_by, &pair) };
-                let start = bytes.len();
+                let start = all.fields.len();
                 field.kvs.push(key_value(pair));
                 // Encoding into a vector cannot fail.
-                let _ = field.encode(&mut bytes);
+                let _ = field.encode(&mut all.fields);
                 field.kvs.clear();
-                all.locations.push(PairLocation {
-                    rank,
-                    page: all.pages.len(),
-                    start,
-                    end: bytes.len(),
-                });
+
+                let end = all.fields.len();
+                all.locations.push(PairLocation { rank, start, end });
+                assembly.add(end - start)?;
             }
-            assembly.add(bytes.len())?;
-            all.pages.push(bytes);
 
             if !pages.continues {
                 return Ok(all);
@@ -145,7 +144,7 @@ impl Encoded {
 
     /// Sorts the pairs, and returns them as one message with the fields of `rest`.
     pub(super) fn into_message(mut self, rest: &RangeResponse) -> Result<Vec<u8>, Status> {
-        let length = rest.encoded_len() + self.pages.iter().map(Vec::len).sum::<usize>();
+        let length = rest.encoded_len() + self.fields.len();
         let prefix =
             grpc::prefix(i32::try_from(length).map_err(|_| RESPONSE_TOO_LONG)?.cast_unsigned());
 
@@ -157,8 +156,8 @@ impl Encoded {
         );
 
         self.locations.sort_unstable();
-        for PairLocation { page, start, end, .. } in self.locations {
-            message.extend_from_slice(&self.pages[page][start..end]);
+        for PairLocation { start, end, .. } in self.locations {
+            message.extend_from_slice(&self.fields[start..end]);
         }
         message.extend(RangeResponse { header: None, ..rest.clone() }.encode_to_vec());
         Ok(message)

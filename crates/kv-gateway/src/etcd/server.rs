@@ -68,7 +68,7 @@ pub(super) struct GlobalState {
     pub(super) memory: ResponseMemory,
     /// One permit, for the response that is being assembled as a whole. It may take all free
     /// memory. It counts against `memory` only when it is complete, or it could wait for itself.
-    pub(super) assembly: Semaphore,
+    pub(super) assembly: Arc<Semaphore>,
     pub(super) decoding: Decoding,
     pub(super) snapshots: Semaphore,
     meters: Arc<Meters>,
@@ -93,7 +93,7 @@ impl<N: Node> Etcd<N> {
                 term: AtomicU64::new(0),
                 first_compaction: AtomicI64::new(-1),
                 memory,
-                assembly: Semaphore::new(1),
+                assembly: Arc::new(Semaphore::new(1)),
                 decoding: Decoding::new(),
                 snapshots: Semaphore::new(MAX_SNAPSHOTS),
                 meters: Arc::new(Meters::new()),

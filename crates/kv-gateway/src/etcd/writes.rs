@@ -9,6 +9,7 @@
 //! was lost. The client then learns that the outcome is unknown.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use kv_proto::span::Span;
 use kv_proto::{
@@ -95,7 +96,7 @@ async fn complete<N: Node>(
     calls: &Calls<N>,
     write: &Write<'_>,
     result: RpcResult,
-    assembly: Option<&Semaphore>,
+    assembly: Option<&Arc<Semaphore>>,
 ) -> Result<(Header, RpcReply), Status> {
     // A write without ranges has no pin yet, but its many single keys can exceed the limit too.
     let _pin = calls.node().pin();
@@ -127,8 +128,8 @@ async fn complete<N: Node>(
         _ => return Err(unexpected().into()),
     };
 
-    let _permit = match assembly {
-        Some(assembly) => assembly.acquire().await.ok(),
+    let permit = match assembly {
+        Some(assembly) => Arc::clone(assembly).acquire_owned().await.ok(),
         None => None,
     };
     let before = revision_before(&header, is_change);
@@ -142,6 +143,10 @@ async fn complete<N: Node>(
         }
         _ => LEADER_LOST,
     })?;
+
+    // The next response must wait until this one is encoded and charged. The caller does both
+    // before it yields, and only then can the new task run.
+    tokio::spawn(async move { drop(permit) });
 
     if let Write::Transaction(_) = write {
         return Ok((header, RpcReply::Transaction(reply)));
