@@ -17,10 +17,6 @@ use super::status::{RESPONSE_TOO_LONG, Status};
 use crate::calls::Calls;
 use crate::node::{Node, Pin};
 
-/// glibc maps a buffer of this size separately, and returns it to the system when it is freed. Each
-/// thread would keep smaller ones. Capacity that is never written takes no memory.
-const MAPPED_BYTES: usize = 33 << 20;
-
 /// Reads a whole range, in as many pages as it needs.
 pub(super) async fn read<N: Node>(
     calls: &Calls<N>,
@@ -115,8 +111,7 @@ impl Encoded {
         let mut pages = Pages::new(query);
         let (header, mut page) = pages.next(calls).await?;
         let locations = Vec::with_capacity(usize::try_from(page.count).unwrap_or_default());
-        let fields = Vec::with_capacity(MAPPED_BYTES);
-        let mut all = Self { header, count: page.count, fields, locations };
+        let mut all = Self { header, count: page.count, fields: Vec::new(), locations };
         let mut assembly = Assembly::new(calls);
         assembly.add(all.locations.capacity() * size_of::<PairLocation>())?;
 

@@ -258,8 +258,7 @@ fn an_oversized_response_is_read_in_batches_and_equals_that_of_the_node() {
         let mut success = mixed_operations();
         let partly_written = RangeRequest { limit: 5, ..range("key/", "key0") };
         let partly_written = operation(RequestOpRequest::RequestRange(partly_written));
-        success.extend([partly_written.clone(), put_operation("key/", "last")]);
-        success.extend(vec![partly_written; 20]);
+        success.extend([partly_written.clone(), put_operation("key/", "last"), partly_written]);
         success.push(operation(RequestOpRequest::RequestRange(range("a", end_of_long_values))));
         let mut response = served.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
         response.responses.pop();
@@ -270,7 +269,22 @@ fn an_oversized_response_is_read_in_batches_and_equals_that_of_the_node() {
 
     assert_eq!(assembled, direct);
     // The batch with the long values is too large, so its reads are single.
-    assert!(single_reads < 100.0, "{single_reads} reads for 223 operations");
+    assert!(single_reads < 100.0, "{single_reads} reads for 204 operations");
+}
+
+#[test]
+fn an_oversized_response_needs_one_read_for_each_range_after_the_last_write() {
+    let mut served = Served::in_process(1);
+    served.put_long_values();
+
+    let read = |request| operation(RequestOpRequest::RequestRange(request));
+    let mut success = vec![put_operation("key/1", "new"), read(range("a", "d"))];
+    success.extend(vec![read(RangeRequest { limit: 1, ..range("key/", "key0") }); 100]);
+    served.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
+
+    // Merging the revisions before and after the write would take four reads for each range.
+    let reads = metrics(&served.cluster.client_address(1)).value("etcd_mvcc_range_total");
+    assert!(reads < 150.0, "{reads} reads");
 }
 
 /// A follower decodes, converts and forwards it, and every node applies it.
