@@ -1,6 +1,7 @@
 //! The typed calls of a [`Client`].
 
 use kv_proto::admin::{Membership, Trace};
+use kv_proto::standby::{StandbyCommand, StandbyStatus};
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, CompactReply, Delete,
     DeleteReply, Import, KeyValue, LeaseCommand, LeaseQuery, LeaseReply, MemberCommand, Put,
@@ -149,6 +150,15 @@ impl Client {
         self.change_cluster(&ClusterCommand::Settings(change))
     }
 
+    /// Raises or disarms an alarm of etcd's API. Requires the role `root`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`Error`] if the request fails.
+    pub fn change_alarms(&mut self, command: kv_proto::AlarmCommand) -> Result<Answer<()>, Error> {
+        self.change_cluster(&ClusterCommand::Alarm(command))
+    }
+
     /// Returns the cluster's stored settings and the responding node's effective settings, in which
     /// its flags fill the gaps.
     ///
@@ -160,6 +170,29 @@ impl Client {
             AdminReply::Settings { set, in_force } => Some([set, in_force]),
             _ => None,
         })
+    }
+
+    /// Returns the current state of the cluster as a standby.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`Error`] if a request fails, or if the node's release has no standbys.
+    pub fn standby(&mut self) -> Result<Answer<StandbyStatus>, Error> {
+        self.call(&Rpc::Admin(AdminCall::Standby), |reply| match admin(reply)? {
+            AdminReply::Standby(status) => Some(*status),
+            _ => None,
+        })
+    }
+
+    /// Executes a step of a mirror, a switch or a promotion. The first step raises the cluster to
+    /// feature level 8, which cannot be undone.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`put`](Self::put). After an unknown outcome, [`standby`](Self::standby) tells
+    /// whether the step has been applied so far.
+    pub fn change_standby(&mut self, command: StandbyCommand) -> Result<Answer<()>, Error> {
+        self.change_cluster(&ClusterCommand::Standby(Box::new(command)))
     }
 
     /// Returns the members' roles, as known to the responding node. Does not need a quorum.

@@ -2,8 +2,9 @@
 //! connection, so the client rejects them in its place.
 
 use kv_proto::auth::AuthCall;
+use kv_proto::hello::STANDBY_SINCE_VERSION;
 use kv_proto::keyring::KeyringCall;
-use kv_proto::levels::PROOF_LEVEL;
+use kv_proto::levels::{PROOF_LEVEL, STANDBY_LEVEL};
 use kv_proto::log_feed::PROBLEM_SINCE_VERSION;
 use kv_proto::{AdminCall, ClusterCommand, Feature, LeaseQuery, LogCommand, Rpc, RpcError, Write};
 
@@ -39,6 +40,7 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
         _ if version < CERTIFICATES_SINCE_VERSION && concerns_issued_certificates(call) => {
             Feature::Other
         }
+        _ if version < STANDBY_SINCE_VERSION && concerns_standby(call) => Feature::Other,
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
 
         // The remaining cases are for a server without the full API.
@@ -70,6 +72,13 @@ fn concerns_issued_certificates(call: &Rpc<'_>) -> bool {
             LogCommand::feature_level(bytes) >= PROOF_LEVEL && is_auth_command(bytes)
         }
         _ => false,
+    }
+}
+
+fn concerns_standby(call: &Rpc<'_>) -> bool {
+    match call {
+        Rpc::Write(bytes) => LogCommand::feature_level(bytes) >= STANDBY_LEVEL,
+        _ => matches!(call, Rpc::Admin(AdminCall::Standby)),
     }
 }
 

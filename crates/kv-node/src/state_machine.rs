@@ -174,6 +174,7 @@ impl StateMachine {
             | Q::Admin(
                 AdminCall::Membership
                 | AdminCall::Settings
+                | AdminCall::Standby
                 | AdminCall::Health
                 | AdminCall::RevisionAgo { .. }
                 | AdminCall::RevisionAge { .. }

@@ -10,6 +10,7 @@ use crate::auth::AuthReply;
 use crate::ids::Revision;
 use crate::members::MemberRecords;
 use crate::settings::ClusterSettings;
+use crate::standby::StandbyStatus;
 
 /// An administrative request. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +47,8 @@ pub enum AdminCall {
     },
     /// Requests a report of a node about itself. Since protocol version 6.
     Report(ReportTopic),
+    /// Requests the current state of a standby. Since protocol version 9.
+    Standby,
 }
 
 /// What a node can report. The order of the variants and fields is the wire format.
@@ -114,6 +117,8 @@ pub enum AdminReply {
         /// The content, in the format of its [`ReportTopic`].
         text: String,
     },
+    /// The state of a standby.
+    Standby(Box<StandbyStatus>),
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,

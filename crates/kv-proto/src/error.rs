@@ -78,6 +78,10 @@ pub enum RpcError {
     Auth(AuthError),
     /// An alarm is raised, so writes that add data are rejected.
     Alarm(Alarm),
+    /// The cluster is a standby, which only its mirror may write to.
+    Standby,
+    /// A command of a standby names an outdated position, or the cluster is open.
+    StandbyMoved,
 }
 
 /// The effect of a failed write.
@@ -326,6 +330,8 @@ impl fmt::Display for RpcError {
             Self::Auth(error) => error.fmt(f),
             Self::Alarm(Alarm::NoSpace) => f.write_str(OVER_QUOTA),
             Self::Alarm(Alarm::Corrupt) => f.write_str(CORRUPT),
+            Self::Standby => f.write_str(STANDBY),
+            Self::StandbyMoved => f.write_str(STANDBY_MOVED),
         }
     }
 }
@@ -342,6 +348,10 @@ const OVER_QUOTA: &str = "the NOSPACE alarm rejects writes that add data: delete
                           or raise the quota or the nodes' memory; if the alarm stays, run \
                           'etcdctl alarm disarm'";
 const CORRUPT: &str = "a client has raised the CORRUPT alarm: run 'etcdctl alarm disarm'";
+const STANDBY: &str = "this cluster is a read-only standby: write to its source, or open the \
+                       standby with 'kv-cli migrate switch'";
+const STANDBY_MOVED: &str =
+    "another command has changed or opened the standby: see 'kv-cli migrate status'";
 const LEVEL_MISSING: &str = "are not available yet: a member is down or runs an older release";
 
 impl Part {

@@ -25,9 +25,10 @@ use crate::limits::Limits;
 /// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
 /// | 7 | listing and revoking certificates, reads of the log, and reports of activity and trends |
 /// | 8 | frames above the limits of the handshake, and the problems of an archiver |
+/// | 9 | the state, the commands and the errors of a standby |
 ///
 /// A client never receives a response that its version does not define.
-pub const PROTOCOL_VERSION: u16 = 8;
+pub const PROTOCOL_VERSION: u16 = 9;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;
@@ -41,6 +42,9 @@ pub const TYPED_ERRORS_SINCE_VERSION: u16 = 6;
 /// The first protocol version with reports of [activity](crate::admin::ReportTopic::Activity) and
 /// [trends](crate::admin::ReportTopic::Trends).
 pub const ACTIVITY_SINCE_VERSION: u16 = 7;
+
+/// The first protocol version with [standbys](crate::standby).
+pub const STANDBY_SINCE_VERSION: u16 = 9;
 
 /// The first protocol version in which the sizes of frames do not depend on the handshake.
 const LARGE_FRAMES_SINCE_VERSION: u16 = 8;

@@ -58,6 +58,30 @@ impl<'a> ImportedChange<'a> {
     ) -> Self {
         Self { revision, sub, key, put }
     }
+
+    /// Appends the change to `out`, for a [standby](crate::standby): its metadata, its key and its
+    /// value.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        // The codec rejects only metadata above 1 MiB, and a head has a few numbers.
+        let _ = codec::encode(out, &ChangeHead::of(self));
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.put.map_or(&[], |put| put.value));
+    }
+
+    /// Decodes the [encoded](Self::encode) changes that span all of `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Malformed`].
+    pub fn decode_all(mut bytes: &'a [u8]) -> Result<Vec<Self>, Error> {
+        let mut changes = Vec::new();
+        while !bytes.is_empty() {
+            let (head, rest): (ChangeHead, _) = codec::decode(bytes)?;
+            bytes = rest;
+            changes.push(head.into_change(&mut bytes)?);
+        }
+        Ok(changes)
+    }
 }
 
 /// The value and metadata of an imported key.

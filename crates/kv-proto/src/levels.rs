@@ -10,10 +10,11 @@ use crate::settings::ClusterSettings;
 /// The newest feature level that this release supports.
 ///
 /// `docs/internals/formats/commands.md` lists what each level introduces.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// The level that every cluster reaches once all members support it. A higher level rules out a
-/// rollback to 0.2.0, so a cluster takes that step only for a setting that needs it.
+/// rollback to 0.2.0, so a cluster takes that step only for a setting that needs it, or to become
+/// a standby.
 pub const DEFAULT_LEVEL: u32 = 6;
 
 /// Returns the level to which a leader raises a cluster with these settings.
@@ -82,3 +83,8 @@ pub const PROOF_LEVEL: u32 = 6;
 
 /// Replicas apply commands up to [`Limits::highest`], instead of the default limits.
 pub const LARGE_REQUESTS_LEVEL: u32 = 7;
+
+// Level 8
+
+/// A cluster can be a [standby](crate::standby).
+pub const STANDBY_LEVEL: u32 = 8;

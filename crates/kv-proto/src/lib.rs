@@ -53,6 +53,7 @@ pub mod response;
 pub mod retry;
 pub mod settings;
 pub mod span;
+pub mod standby;
 mod table;
 pub mod transaction;
 pub mod watch;

@@ -31,12 +31,13 @@ use crate::ids::Revision;
 use crate::keyring::KeyringCommand;
 use crate::levels::{
     AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PROOF_LEVEL,
-    SETTINGS_LEVEL, WRITE_ID_LEVEL,
+    SETTINGS_LEVEL, STANDBY_LEVEL, WRITE_ID_LEVEL,
 };
 pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
 use crate::members::MemberCommand;
 use crate::profile::MemberProfile;
 use crate::settings::SettingsChange;
+use crate::standby::StandbyCommand;
 use crate::write::Write;
 use crate::write_id::WriteId;
 
@@ -119,6 +120,8 @@ pub enum ClusterCommand {
         /// The limit in bytes.
         bytes: u64,
     },
+    /// A step of a mirror, a switch or a promotion.
+    Standby(Box<StandbyCommand>),
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the wire format.
@@ -156,6 +159,8 @@ enum Kind {
         member: u64,
         bytes: u64,
     },
+    /// The encoded changes follow.
+    Standby(Box<StandbyCommand>),
 }
 
 /// The reason why a log command cannot be applied.
@@ -252,6 +257,10 @@ impl<'a> LogCommand<'a> {
             (Kind::ThawLeases, []) if level >= FREEZE_LEVEL => ClusterCommand::ThawLeases,
             (Kind::LimitMemory { member, bytes }, []) if level >= MEMORY_LEVEL => {
                 ClusterCommand::LimitMemory { member, bytes }
+            }
+            (Kind::Standby(mut command), changes) if level >= STANDBY_LEVEL => {
+                command.changes = changes.to_vec();
+                ClusterCommand::Standby(command)
             }
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
@@ -378,6 +387,7 @@ impl ClusterCommand {
             Self::Auth(_) | Self::Describe(..) | Self::Alarm(_) => AUTH_LEVEL,
             Self::FreezeLeases | Self::ThawLeases => FREEZE_LEVEL,
             Self::LimitMemory { .. } => MEMORY_LEVEL,
+            Self::Standby(_) => STANDBY_LEVEL,
         }
     }
 
@@ -400,8 +410,14 @@ impl ClusterCommand {
             Self::FreezeLeases => Kind::FreezeLeases,
             Self::ThawLeases => Kind::ThawLeases,
             Self::LimitMemory { member, bytes } => Kind::LimitMemory { member, bytes },
+            Self::Standby(command) => Kind::Standby(command),
         };
-        put_envelope(self.feature_level(), &kind, out)
+        put_envelope(self.feature_level(), &kind, out)?;
+
+        if let Self::Standby(command) = self {
+            out.extend_from_slice(&command.changes);
+        }
+        Ok(())
     }
 }
 

@@ -211,6 +211,9 @@ impl RpcResponse {
     #[inline]
     pub fn for_version(mut self, version: u16) -> Self {
         match &mut self {
+            Self::Failed { error, .. } | Self::Closing { error } => {
+                *error = error.clone().for_version(version);
+            }
             _ if version >= TYPED_ERRORS_SINCE_VERSION => {}
             Self::Done { reply: RpcReply::Status(status), .. } => status.node.restrict_to(version),
             Self::Done { reply: reply @ RpcReply::Applied, .. } => {
@@ -218,9 +221,6 @@ impl RpcResponse {
             }
             // A client sends only requests whose other replies it knows.
             Self::Done { .. } => {}
-            Self::Failed { error, .. } | Self::Closing { error } => {
-                *error = error.clone().for_version(version);
-            }
         }
         self
     }

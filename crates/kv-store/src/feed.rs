@@ -142,6 +142,12 @@ impl Feed {
         self.sources.queue.import_state()
     }
 
+    /// Returns the first revision after the last jump of a standby; 0 if there was none. The
+    /// records before that revision are not the changes that the source has made.
+    pub fn history_from(&self) -> Revision {
+        self.sources.queue.history_from()
+    }
+
     /// Returns the position after all changes of `revision` and before it: that of the
     /// [end](Self::end) if no later revision exists.
     ///

@@ -10,6 +10,7 @@ use std::vec;
 
 use kv_proto::levels::{HISTORY_LEVEL, RELEASE_LEVEL};
 use kv_proto::span::Span;
+use kv_proto::standby::Standby;
 use kv_proto::{
     Alarms, ClusterSettings, Command, FEATURE_LEVEL, Import, Limits, LogCommand, MemberCommand,
     MemberRecords, Revision, RpcError, RpcReply, SettingsChange,
@@ -40,7 +41,8 @@ use crate::tables::cluster::Timeline;
 use crate::tables::journal::Journal;
 use crate::tables::timed::{TableChange, TimedTables};
 use crate::tables::{
-    ALARMS, CLUSTER, INCOMPLETE_REVISION, MEMBER_RECORDS, MEMBERS, SETTINGS, TableId, Tables,
+    ALARMS, CLUSTER, INCOMPLETE_REVISION, MEMBER_RECORDS, MEMBERS, SETTINGS, STANDBY, TableId,
+    Tables,
 };
 use crate::value_log::values::Values;
 use crate::value_log::{
@@ -95,6 +97,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) cluster: ClusterState,
     pub(crate) alarms: Alarms,
     pub(crate) member_records: Arc<MemberRecords>,
+    pub(crate) standby: Option<Standby>,
 }
 
 impl ReplicatedState {
@@ -110,6 +113,7 @@ impl ReplicatedState {
             cluster: ClusterState::default(),
             alarms: Alarms::default(),
             member_records: Arc::default(),
+            standby: None,
         }
     }
 }
@@ -403,6 +407,11 @@ impl Store {
             return Err(StoreError::NeedsLevel(self.replicated.cluster.feature_level));
         }
 
+        self.replicated.standby = self.tables.standby();
+        if self.replicated.standby.is_none() && !self.tables.get(STANDBY).is_empty() {
+            return Err(file.damaged("its standby table is invalid"));
+        }
+
         let alarms = Alarms::decode(self.tables.get(ALARMS));
         self.replicated.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
         self.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))
@@ -473,7 +482,9 @@ impl Store {
         self.replicated.digest.number(self.replicated.revision.get());
 
         let removal_steps = match &result {
-            Ok(RpcReply::Compact(_) | RpcReply::Applied) => Links::steps_of_compaction(),
+            Ok(RpcReply::Compact(_) | RpcReply::Applied) => {
+                Links::steps_of_compaction().max(Links::steps(changes))
+            }
             // Every changed key has a record.
             _ => Links::steps(changes),
         };
@@ -489,8 +500,8 @@ impl Store {
         Ok(Applied { revision: original_revision.unwrap_or(self.replicated.revision), result })
     }
 
-    /// For a replay that ends at `revision`: a tick that expires several leases, each with its own
-    /// revision, stops there. Its digest then differs from that of the replicas.
+    /// For a replay that ends at `revision`: an entry with several revisions, such as a tick that
+    /// expires leases, stops there. Its digest then differs from that of the replicas.
     pub fn end_at(&mut self, revision: Revision) {
         self.local.final_revision = Some(revision);
     }
@@ -636,6 +647,7 @@ impl Store {
         self.replicated.cluster = self.tables.cluster().unwrap_or_default();
         self.replicated.member_records = Arc::default();
         self.replicated.alarms = Alarms::default();
+        self.replicated.standby = None;
         self.load_auth();
         self.values.set_tables(self.tables.clone());
 
@@ -844,6 +856,10 @@ impl Store {
         }
 
         let mut retention = self.local.retention_by_log;
+        // Where applications compact by themselves, they compact only the source of a standby.
+        if retention.history_bytes == u64::MAX && self.is_closed_standby() {
+            retention.history_bytes = Retention::BY_LOG.history_bytes;
+        }
         if retention.history_bytes < u64::MAX {
             let reachable = self.links.size_bytes().saturating_add(self.free_bytes());
             // A compaction is irreversible and affects all nodes, so the share has a minimum.

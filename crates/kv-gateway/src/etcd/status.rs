@@ -227,9 +227,12 @@ impl From<RpcError> for Status {
             } => TOO_MANY_OPERATIONS.with_hint(&error),
             RpcError::NotPermitted => PERMISSION_DENIED,
             RpcError::Auth(error) => error.into(),
+            // With this code, a client keeps its lease, and retries.
+            RpcError::Standby => Self::with_text(Code::Unavailable, format!("etcdserver: {error}")),
             RpcError::InvalidArgument { .. }
             | RpcError::LimitExceeded { .. }
             | RpcError::Importing
+            | RpcError::StandbyMoved
             | RpcError::LevelMissing(_)
             | RpcError::ZeroLimit
             | RpcError::ZeroLeaseId => {

@@ -293,6 +293,7 @@ fn access(operation: &Operation<'_>) -> Access {
             | AdminCall::SyncTime { .. }
             | AdminCall::RevisionAgo { .. }
             | AdminCall::RevisionAge { .. }
+            | AdminCall::Standby
             | AdminCall::Report(_),
         ) => Access::Monitor,
         Rpc::Backup(_) | Rpc::Log(_) | Rpc::Admin(AdminCall::TransferLeadership { .. }) => {
@@ -302,10 +303,10 @@ fn access(operation: &Operation<'_>) -> Access {
     }
 }
 
-/// Decodes a change of the members, settings, users or alarms. Only a leader may propose the other
-/// cluster commands: from a caller, they fail to decode as a [`Write`].
+/// Decodes a change of the members, settings, users, alarms or standby. Only a leader may propose
+/// the other cluster commands: from a caller, they fail to decode as a [`Write`].
 pub fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
-    use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Settings};
+    use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Settings, Standby};
 
     // Ordinary writes have no envelope, and need not be decoded twice.
     if LogCommand::feature_level(bytes) == 0 {
@@ -319,6 +320,7 @@ pub fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
             | Auth(_)
             | Describe(..)
             | Alarm(_)
+            | Standby(_)
             | LimitMemory { .. }),
         ) => Some(command),
         _ => None,
@@ -404,6 +406,7 @@ fn route(
             | AdminCall::SyncTime { .. }
             | AdminCall::RevisionAgo { .. }
             | AdminCall::RevisionAge { .. }
+            | AdminCall::Standby
             | AdminCall::Report(_)),
         ) => Query::Admin(call).into_call(),
         Rpc::Watch(watch) => {
@@ -536,8 +539,13 @@ fn concat(first: &[u8], second: &[u8]) -> Arc<[u8]> {
 
 /// Re-encodes an operator's command. The caller's own bytes could name any principal.
 #[inline(never)]
-fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call, RpcError> {
+fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<Call, RpcError> {
     let mut bytes = context.begin_command(0);
+    if let ClusterCommand::Standby(command) = &mut command {
+        // Nodes compute the lag from this time, so it must not come from the mirror's clock.
+        command.unix_millis = (context.unix_millis)();
+    }
+
     if let ClusterCommand::Auth(change) = &command {
         change.validate()?;
 

@@ -11,6 +11,7 @@ use kv_proto::certificates::CertificateList;
 use kv_proto::keyring::{KeyringCall, KeyringReply, KeyringStatus};
 use kv_proto::levels::{PROOF_LEVEL, wanted_level};
 use kv_proto::log_feed::LogCall;
+use kv_proto::standby::StandbyStatus;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
@@ -254,6 +255,12 @@ impl<H: Host> Applier<H> {
                 AdminReply::Settings { in_force: self.shared.settings.values(&set), set }
             }
             AdminCall::Membership => AdminReply::Membership(self.membership()?),
+            AdminCall::Standby => {
+                let mut status = StandbyStatus::default();
+                status.standby = self.store().standby().cloned();
+                status.unix_millis = self.shared.clock.unix_millis();
+                AdminReply::Standby(Box::new(status))
+            }
             AdminCall::SyncTime { index } => {
                 let took = self.host.sync_time(Index::new(index));
                 AdminReply::SyncTime { micros: took.and_then(|it| it.as_micros().try_into().ok()) }

@@ -15,7 +15,7 @@
 //! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that, and only after a
 //!    client has asked for it, a member's flags have changed, or this node has bootstrapped the
 //!    cluster. A member with an older release cancels that permission, so an upgrade alone never
-//!    rules out a rollback.
+//!    rules out a rollback. The command that creates a standby counts as such a setting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -125,6 +125,14 @@ impl ClusterCommands {
         if level > self.permitted_level && !self.is_held_below(level, members) {
             self.permitted_level = level;
             self.confirmed.clear();
+        }
+    }
+
+    /// Notes that a client's command needs this level, whatever the settings are.
+    pub(crate) fn request_level(&mut self, level: u32, members: &ClusterConfig) {
+        if !self.is_held_below(level, members) {
+            self.permit_level(level, members);
+            self.want_level(level);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The commands that a cluster with full disks still accepts: those that lead out of that state.
 
+use kv_proto::standby::Step;
 use kv_proto::{ClusterCommand, Command, LeaseCommand, LogCommand, Write};
 use raft_node::CommandClass;
 
@@ -19,6 +20,11 @@ pub(super) fn classify(command: &[u8]) -> CommandClass {
         Ok(LogCommand::Outcome(_) | LogCommand::Cluster(ClusterCommand::Tick { .. })) => {
             CommandClass::Deletion
         }
+        // A mirror never stops writing. But a switch must be able to finish or to thaw its source.
+        Ok(LogCommand::Cluster(ClusterCommand::Standby(command))) => match command.step {
+            Step::Cancel | Step::Open | Step::Promote { .. } => CommandClass::Maintenance,
+            _ => CommandClass::Ordinary,
+        },
         // An operator may have to change a setting, lock a client out, or add a larger member.
         Ok(LogCommand::Cluster(_)) => CommandClass::Maintenance,
         _ => CommandClass::Ordinary,

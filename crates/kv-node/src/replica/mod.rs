@@ -31,7 +31,10 @@ use std::time::Duration;
 
 use kv_proto::admin::Alarm;
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
-use kv_proto::levels::{DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL};
+use kv_proto::levels::{
+    DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL, STANDBY_LEVEL,
+};
+use kv_proto::standby::Step;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
@@ -433,6 +436,10 @@ impl KvApplication {
                 | ClusterCommand::Alarm(_)
                 | ClusterCommand::LimitMemory { .. },
             )) => Feature::Other,
+            Ok(LogCommand::Cluster(ClusterCommand::Standby(command))) => {
+                self.prepare_standby_step(&command.step, status)?;
+                Feature::Other
+            }
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };
@@ -450,6 +457,26 @@ impl KvApplication {
             *command = self.complete_lease_command(lease, origin, write_id)?;
         }
         Ok(None)
+    }
+
+    fn prepare_standby_step(
+        &mut self,
+        step: &Step,
+        status: &dyn Fn() -> NodeStatus,
+    ) -> Result<(), RpcError> {
+        match step {
+            Step::Attach(_) => {
+                let status = status();
+                self.require_leadership(&status)?;
+                if let Some(commands) = &mut self.commands {
+                    commands.request_level(STANDBY_LEVEL, &status.raft.cluster);
+                }
+            }
+            // The opening renews all leases, so the time before it must not count against them.
+            Step::Open | Step::Promote { .. } => self.ticks.note_lease(),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Checks a membership change. Returns a leadership transfer in its place if the change would

@@ -94,6 +94,8 @@ pub(super) struct Hub {
     rejection: Option<RpcError>,
     /// How far the store was with an import when that was last checked.
     import: ImportState,
+    /// See [`Feed::history_from`].
+    history_from: Revision,
     /// The users and roles that permit all watches.
     auth: Arc<Auth>,
     settings: ClusterSettings,
@@ -187,6 +189,7 @@ impl Hub {
             messages,
             rejection: None,
             import: ImportState::NotStarted,
+            history_from: Revision::ZERO,
             settings,
             stalled: 0,
             stalled_at: None,
@@ -248,6 +251,7 @@ impl Hub {
     /// Reports the next changes. Returns whether there are more.
     pub(super) fn advance(&mut self) -> bool {
         self.signal.begin();
+        self.follow_jump();
         self.follow_import();
         self.follow_auth();
         self.place();
@@ -257,6 +261,8 @@ impl Hub {
             has_more |= self.advance_scan(id);
         }
 
+        // A scan may have just passed a jump, which must not be reported as progress.
+        self.follow_jump();
         self.report_asked();
         self.keep_history();
         self.signal.publish(WatchReport {
@@ -326,6 +332,20 @@ impl Hub {
         self.unfetched_bytes.fetch_add(usize::MAX / 2, Ordering::Relaxed);
     }
 
+    /// Ends the watches that would silently miss the changes over which a standby has jumped.
+    fn follow_jump(&mut self) {
+        let compacted = self.feed.history_from();
+        if std::mem::replace(&mut self.history_from, compacted) == compacted {
+            return;
+        }
+
+        let older = self.watches.values().filter(|watch| watch.selection.from < compacted);
+        let older: Vec<_> = older.map(|watch| (watch.client, watch.id)).collect();
+        for (client, id) in older {
+            self.end(client, id, WatchEnd::Compacted { compacted });
+        }
+    }
+
     /// Ends all watches if an import has begun. It may divide a revision among several entries, so
     /// a watch could not tell when it has reported all of one.
     fn follow_import(&mut self) {
@@ -364,6 +384,7 @@ impl Hub {
         (principal, source): (Principal, Source),
         outlet: Outlet,
     ) {
+        self.follow_jump();
         self.follow_import();
         self.follow_auth();
 
@@ -782,8 +803,10 @@ impl Hub {
     }
 
     fn report(&mut self, id: ScanId, batch: &Batch) {
-        // After the changes were read: they may have been applied after a right was revoked.
+        // After the changes were read: they may have been applied after a right was revoked, or
+        // belong to a jump.
         self.follow_auth();
+        self.follow_jump();
 
         for matches in batch.matches.chunk_by(|(left, _), (right, _)| left == right) {
             let (watch, _) = matches[0];

@@ -7,6 +7,7 @@ use wire::codec::CodecError;
 
 use super::sentences::{LEVEL_MISSING, recognize, sentence};
 use crate::error::{Feature, Outcome, Part, RpcError};
+use crate::hello::{STANDBY_SINCE_VERSION, TYPED_ERRORS_SINCE_VERSION};
 use crate::ids::{LeaseId, Revision};
 
 /// An [`RpcError`] in its released form. The variants mean the same, but all the newer ones appear
@@ -109,7 +110,10 @@ impl RpcError {
     #[must_use]
     pub fn for_version(self, version: u16) -> Self {
         match self {
-            _ if version >= crate::hello::TYPED_ERRORS_SINCE_VERSION => self,
+            Self::Standby | Self::StandbyMoved if version < STANDBY_SINCE_VERSION => {
+                Self::InvalidArgument { reason: sentence(&self) }
+            }
+            _ if version >= TYPED_ERRORS_SINCE_VERSION => self,
             // Version 1 lacks these two errors. The substitutes make the client react correctly:
             // it uses another node, or retries shortly.
             Self::Diverged { .. } if version < 2 => Self::ShuttingDown,

@@ -47,7 +47,9 @@ const FEATURES: [Feature; 8] = [
 ];
 
 /// The errors without fields that [`recognize`] tries.
-const PLAIN_ERRORS: [RpcError; 5] = [
+const PLAIN_ERRORS: [RpcError; 7] = [
+    RpcError::Standby,
+    RpcError::StandbyMoved,
     RpcError::Importing,
     RpcError::NotPermitted,
     RpcError::ZeroLimit,

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use kv_proto::auth::{AuthCommand, AuthError, Secret};
 use kv_proto::keyring::Keyring;
 use kv_proto::levels::PROOF_LEVEL;
+use kv_proto::standby::SourceAuth;
 use kv_proto::{
     KeyValue, LogCommand, OperationReply, Principal, RpcError, RpcReply, TransactionReply, WriteId,
 };
 
 use super::identified::without_pairs;
-use crate::auth::{Auth, Certificates, Need, Table};
+use crate::auth::{Auth, Certificates, MirroredNames, Need, Table};
 use crate::error::Failure;
 use crate::store::Store;
 use crate::tables::outcomes::Known;
 use crate::tables::timed::TableChange;
-use crate::tables::{AUTH, CERTIFICATES, KEYRING, TOKEN_KEY};
+use crate::tables::{AUTH, CERTIFICATES, KEYRING, MIRRORED_NAMES, TOKEN_KEY};
 
 /// The maximum size of the table. Every commit of the state file writes all of it.
 const MAX_TABLE_BYTES: usize = 512 << 10;
@@ -76,6 +77,27 @@ impl Store {
         self.replicated.digest.bytes(&bytes);
         self.set_table(AUTH, bytes);
         self.set_table(TOKEN_KEY, key.unwrap_or_default().expose().into());
+        self.load_auth();
+        Ok(())
+    }
+
+    /// Replaces the users and roles that a standby has from its source.
+    pub(super) fn mirror_auth(
+        &mut self,
+        commands: &[AuthCommand],
+        source: SourceAuth,
+    ) -> Result<(), RpcError> {
+        let mut names = MirroredNames::decode(self.tables.get(MIRRORED_NAMES));
+        let table = self.replicated.auth.table().mirroring(commands, source, &mut names)?;
+
+        let bytes = table.encode();
+        if bytes.len() > MAX_TABLE_BYTES {
+            return Err(AuthError::TooMany.into());
+        }
+
+        self.replicated.digest.bytes(&bytes);
+        self.set_table(AUTH, bytes);
+        self.set_table(MIRRORED_NAMES, names.encode());
         self.load_auth();
         Ok(())
     }

@@ -39,6 +39,7 @@ impl Store {
                 // The revisions in between may exist in the original cluster, with other content.
                 // Here they are compacted, so that no client can read at them.
                 self.links.jump_to(self.replicated.revision);
+                self.discard_staged();
             }
             ClusterCommand::NameTimeline { id, is_founding }
                 if before.timeline == Timeline::Original =>
@@ -56,6 +57,7 @@ impl Store {
             ClusterCommand::FreezeLeases => self.freeze_leases(),
             ClusterCommand::ThawLeases => self.thaw_leases(),
             ClusterCommand::LimitMemory { member, bytes } => self.note_memory_limit(member, bytes),
+            ClusterCommand::Standby(command) => self.command_standby(&command)?,
             // The timeline was named before.
             _ => {}
         }

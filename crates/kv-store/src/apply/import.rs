@@ -20,8 +20,22 @@ impl Store {
     /// Makes the changes of an import, or none of them. What the other store was at earlier
     /// revisions is not known, so only the current revision can be read.
     pub(super) fn import(&mut self, import: &Import<'_>) -> Result<(), Failure> {
-        self.check_import(import)?;
+        let current = self.replicated.revision;
+        if !self.replicated.cluster.is_importing && current > Revision::FRESH {
+            let reason = format!(
+                "only a store without any write can import, and this one is at revision \
+                 {current}: import into a new cluster"
+            );
+            return Err(RpcError::invalid(reason).into());
+        }
 
+        self.check_import(import)?;
+        self.copy_without_history(import);
+        Ok(())
+    }
+
+    /// Makes the [checked](Self::check_import) changes of an import.
+    pub(super) fn copy_without_history(&mut self, import: &Import<'_>) {
         for change in &import.changes {
             self.replicated.revision = change.revision;
             // Discard the history before this change, because it may be incomplete.
@@ -41,7 +55,6 @@ impl Store {
             self.change_table(TableChange::AllRenewed);
         }
         self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.replicated.cluster });
-        Ok(())
     }
 
     /// Makes a change that another store has made. Ignores the deletion of a missing key.
@@ -61,15 +74,9 @@ impl Store {
         }
     }
 
-    fn check_import(&self, import: &Import<'_>) -> Result<(), RpcError> {
+    /// Checks that the changes can follow those that the store has.
+    pub(super) fn check_import(&self, import: &Import<'_>) -> Result<(), RpcError> {
         let current = self.replicated.revision;
-        if !self.replicated.cluster.is_importing && current > Revision::FRESH {
-            return Err(RpcError::invalid(format!(
-                "only a store without any write can import, and this one is at revision \
-                 {current}: import into a new cluster"
-            )));
-        }
-
         let first = import.changes.first().map_or(import.revision, |change| change.revision);
         if first < current {
             return Err(RpcError::invalid(format!(

@@ -52,14 +52,18 @@ impl Store {
 
     pub fn clock(&self) -> Clock {
         let clock = self.replicated.timed.clock();
-        // No lease expires during an import.
-        let next_end = clock.next_end.filter(|_| !self.replicated.cluster.is_importing);
+        let next_end = clock.next_end.filter(|_| !self.has_foreign_leases());
         Clock { next_end, is_frozen: self.replicated.cluster.are_leases_frozen, ..clock }
+    }
+
+    /// Returns whether the holders renew their leases in another store, so that none expires here.
+    fn has_foreign_leases(&self) -> bool {
+        self.replicated.cluster.is_importing || self.is_closed_standby()
     }
 
     /// Returns the reply to a renewal if the leases are frozen. Changes nothing.
     pub fn renew_frozen(&self, ids: &[LeaseId]) -> Option<LeaseReply> {
-        if !self.replicated.cluster.are_leases_frozen {
+        if !self.replicated.cluster.are_leases_frozen || self.is_closed_standby() {
             return None;
         }
 
@@ -93,8 +97,9 @@ impl Store {
 
                 let now = self.replicated.timed.now.max(leader_time);
                 let (keys, more) = if keys { self.lease_keys(id, b"") } else { Default::default() };
-                let ends_at =
-                    if self.replicated.cluster.are_leases_frozen { u64::MAX } else { ends_at };
+                let is_frozen =
+                    self.replicated.cluster.are_leases_frozen || self.is_closed_standby();
+                let ends_at = if is_frozen { u64::MAX } else { ends_at };
                 let remaining_millis = ends_at.saturating_sub(now).min(ttl);
                 LeaseReply::Remaining { granted_millis: ttl, remaining_millis, keys, more }
             }
@@ -144,7 +149,7 @@ impl Store {
                 Ok(LeaseReply::Exists { id })
             }
             LeaseCommand::Grant { id: Some(id), ttl_millis } => {
-                self.check_lease_limit()?;
+                self.check_lease_limit(1)?;
                 self.local.lease_counts.granted += 1;
                 self.change_table(TableChange::Lease(id, Lease::renewed(ttl_millis, now)));
                 if let Some(user) =
@@ -168,8 +173,8 @@ impl Store {
     }
 
     /// The limit is part of the replicated state, so every replica rejects the same grants.
-    fn check_lease_limit(&self) -> Result<(), RpcError> {
-        let count = self.replicated.timed.leases.len() as u64 + 1;
+    pub(super) fn check_lease_limit(&self, added: usize) -> Result<(), RpcError> {
+        let count = (self.replicated.timed.leases.len() + added) as u64;
         let limit = self.settings().limit(Setting::MaxLeases);
         if count <= limit {
             return Ok(());
@@ -199,7 +204,7 @@ impl Store {
     pub(super) fn tick(&mut self, millis: u64) {
         let now = self.replicated.timed.now.saturating_add(millis);
         self.change_table(TableChange::Time(now));
-        if self.replicated.cluster.is_importing || self.replicated.cluster.are_leases_frozen {
+        if self.has_foreign_leases() || self.replicated.cluster.are_leases_frozen {
             return;
         }
 

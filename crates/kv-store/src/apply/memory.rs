@@ -54,10 +54,10 @@ impl Store {
         let pressure = self.pressure(self.memory_bytes(), limit);
 
         // An unlimited history is shortened only to clear the alarm. Its clients may need a put to
-        // compact it, as Kubernetes does.
+        // compact it, as Kubernetes does. A standby has no such clients yet.
         let compaction_clears_alarm =
             pressure == Pressure::HoldsAlarm && self.pressure(current, limit) == Pressure::Normal;
-        if given == u64::MAX && !compaction_clears_alarm {
+        if given == u64::MAX && !compaction_clears_alarm && !self.is_closed_standby() {
             return given;
         }
 

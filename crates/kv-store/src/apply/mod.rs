@@ -2,8 +2,9 @@
 //!
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
 //! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`,
-//! `auth`, `keyring`, `alarms` and `memory` have the other commands. `lease` has the leases, and
-//! the ticks that expire them; `identified` applies a write once, however often it is retried.
+//! `auth`, `keyring`, `alarms`, `memory` and `standby` have the other commands. `lease` has the
+//! leases, and the ticks that expire them; `identified` applies a write once, however often it is
+//! retried.
 //! Every change of a key goes through `Store::change`, and every change of the clock, the leases
 //! and the outcomes through `Store::change_table`.
 
@@ -18,6 +19,7 @@ mod kv;
 mod lease;
 mod memory;
 mod overlay;
+mod standby;
 mod transaction;
 
 use kv_proto::levels::{LARGE_REQUESTS_LEVEL, PROOF_LEVEL};
@@ -69,6 +71,13 @@ impl Store {
                     && self.replicated.cluster.feature_level >= PROOF_LEVEL)
         {
             self.authorize_command(principal, command)?;
+        }
+
+        // This rejection must not become the outcome of a write ID, whose retry may succeed.
+        if self.is_closed_standby()
+            && let Ok(command) = &command
+        {
+            self.check_closed_standby(command)?;
         }
 
         let write = match command {

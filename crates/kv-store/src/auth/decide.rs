@@ -63,6 +63,8 @@ impl Auth {
             Need::Command(LogCommand::Cluster(ClusterCommand::Auth(command))) => {
                 self.concerns_root(command)
             }
+            // A mirror sets root's password.
+            Need::Command(LogCommand::Cluster(ClusterCommand::Standby(_))) => true,
             _ => false,
         };
         if !is_reserved || !self.is_secure() {

@@ -8,6 +8,7 @@
 
 mod certificates;
 mod decide;
+mod mirrored;
 mod ranges;
 mod table;
 
@@ -20,6 +21,7 @@ use kv_proto::{Principal, Proof, RpcError};
 
 pub(crate) use self::certificates::Certificates;
 pub use self::decide::Need;
+pub(crate) use self::mirrored::MirroredNames;
 pub(crate) use self::ranges::Ranges;
 pub(crate) use self::table::Table;
 

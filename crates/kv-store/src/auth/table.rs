@@ -56,7 +56,7 @@ impl Table {
         Ok(table)
     }
 
-    fn change(&mut self, command: &AuthCommand) -> Result<(), AuthError> {
+    pub(super) fn change(&mut self, command: &AuthCommand) -> Result<(), AuthError> {
         use AuthCommand as C;
 
         match command {
@@ -145,7 +145,7 @@ impl Table {
         self.change(&AuthCommand::Enable)
     }
 
-    fn user(&mut self, name: &str) -> Result<&mut User, AuthError> {
+    pub(super) fn user(&mut self, name: &str) -> Result<&mut User, AuthError> {
         self.users.get_mut(name).ok_or(AuthError::UserNotFound)
     }
 
@@ -227,7 +227,7 @@ fn find(granted: &[Permission], key: &[u8], range_end: &[u8]) -> Result<usize, u
     granted.binary_search_by_key(&(key, range_end), |it| (&it.key, &it.range_end))
 }
 
-fn text(cursor: &mut Cursor<'_>) -> Option<String> {
+pub(super) fn text(cursor: &mut Cursor<'_>) -> Option<String> {
     String::from_utf8(cursor.bytes()?.to_vec()).ok()
 }
 

@@ -20,6 +20,8 @@
 //! | 9 | [`Tables::incomplete_revision`]; not replicated | 5 |
 //! | 10 | the memory limits of members | 6 |
 //! | 11 | issued certificates: see `auth` | 6; in backups 5 |
+//! | 12 | `kv_proto::standby::Standby` | 8 |
+//! | 13 | the names of the users and roles that a standby has mirrored | 8 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //! | 65 | the size of a snapshot for another node; not replicated | 1 |
 //! | 66 | in a backup, the ids of the authorities; not replicated | 5 |
@@ -36,6 +38,7 @@ use std::sync::Arc;
 use cluster::{ClusterState, Timeline};
 
 use kv_proto::Revision;
+use kv_proto::standby::Standby;
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
@@ -79,6 +82,10 @@ pub(crate) const INCOMPLETE_REVISION: TableId = TableId(9);
 pub(crate) const MEMORY_LIMITS: TableId = TableId(10);
 
 pub(crate) const CERTIFICATES: TableId = TableId(11);
+
+pub(crate) const STANDBY: TableId = TableId(12);
+
+pub(crate) const MIRRORED_NAMES: TableId = TableId(13);
 
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
@@ -131,6 +138,18 @@ impl Tables {
         ClusterState::decode(self.get(CLUSTER))
     }
 
+    /// Decodes the state of a standby. Returns `None` if that table is missing or invalid.
+    pub(crate) fn standby(&self) -> Option<Standby> {
+        Standby::decode(self.0.get(&STANDBY)?)
+    }
+
+    /// Returns whether `id` is the one table in which `other` differs.
+    pub(crate) fn differs_only_in(&self, id: TableId, other: &Self) -> bool {
+        let is_another = |(table, _): &(&TableId, &Vec<u8>)| **table != id;
+        self.get(id) != other.get(id)
+            && self.0.iter().filter(is_another).eq(other.0.iter().filter(is_another))
+    }
+
     /// Makes this the state of a new cluster: without members, and with a timeline that has yet to
     /// be named. Raises the feature level to that of the entry which names it, so no node of
     /// version 0.1.0 can become a member.
@@ -144,6 +163,9 @@ impl Tables {
         self.set(AUTHORITY_IDS, Vec::new());
         self.set(STAND_INS, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
+        // The new timeline jumps to another revision, so no mirror could continue.
+        self.set(STANDBY, Vec::new());
+        self.set(MIRRORED_NAMES, Vec::new());
 
         let before = self.cluster().unwrap_or_default();
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);

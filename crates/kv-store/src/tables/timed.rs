@@ -1,4 +1,5 @@
 //! The tables that depend on time: the store's clock, the leases, and the outcomes of writes.
+//! The staged changes of a standby are stored in the same way.
 //!
 //! They may be large, or change with nearly every entry, so the state file does not hold them as a
 //! whole. It has a journal of their [changes](TableChange). To load them is to apply the journal to
@@ -6,7 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::{LeaseId, Revision, WriteId};
+use kv_proto::standby::PART_BYTES;
+use kv_proto::{Bytes, LeaseId, Revision, WriteId};
 
 use super::leases::{Lease, Leases};
 use super::outcomes::{Entry, Outcome, Outcomes};
@@ -21,6 +23,8 @@ pub(crate) struct TimedTables {
     /// The user that granted each lease, if authentication was enabled.
     pub(crate) granters: BTreeMap<LeaseId, u32>,
     pub(crate) outcomes: Outcomes,
+    /// The parts of the changes that a standby has received but not applied, by their numbers.
+    pub(crate) staged: BTreeMap<u32, Bytes>,
 }
 
 /// A change of these tables. Applied to tables without the changed item, it does nothing or creates
@@ -61,6 +65,8 @@ pub(crate) enum TableChange {
         client: u64,
         user: u32,
     },
+    Staged(u32, Bytes),
+    StagedCleared,
 }
 
 /// The first byte of a change.
@@ -76,6 +82,8 @@ const CLIENT: u8 = 8;
 const OUTCOMES_FORGOTTEN: u8 = 9;
 const GRANTER: u8 = 10;
 const OWNER: u8 = 11;
+const STAGED: u8 = 12;
+const STAGED_CLEARED: u8 = 13;
 
 impl TableChange {
     /// Appends the change: its kind, then its numbers in base 128.
@@ -120,6 +128,11 @@ impl TableChange {
             }
             Self::Granter { lease, user } => put(GRANTER, &[lease.get(), (*user).into()]),
             Self::Owner { client, user } => put(OWNER, &[*client, (*user).into()]),
+            Self::Staged(part, bytes) => {
+                put(STAGED, &[(*part).into()]);
+                put_bytes(bytes, out);
+            }
+            Self::StagedCleared => put(STAGED_CLEARED, &[]),
         }
     }
 
@@ -174,6 +187,8 @@ impl TableChange {
                 Self::Granter { lease: LeaseId::new(cursor.number()?), user: cursor.number_u32()? }
             }
             OWNER => Self::Owner { client: cursor.number()?, user: cursor.number_u32()? },
+            STAGED => Self::Staged(cursor.number_u32()?, cursor.bytes()?.into()),
+            STAGED_CLEARED => Self::StagedCleared,
             _ => return None,
         })
     }
@@ -215,6 +230,8 @@ impl TimedTables {
             }
             TableChange::Granter { lease, user } => _ = self.granters.insert(lease, user),
             TableChange::Owner { client, user } => self.outcomes.set_owner(client, user),
+            TableChange::Staged(part, bytes) => _ = self.staged.insert(part, bytes),
+            TableChange::StagedCleared => self.staged.clear(),
             TableChange::AllRenewed => self.leases.renew_all(self.now),
             TableChange::Outcome(identity, outcome) => self.outcomes.add(&identity, outcome),
             TableChange::Confirmed { client, lowest_unanswered } => {
@@ -238,7 +255,8 @@ impl TimedTables {
     /// The approximate size of the journal that creates these tables.
     pub(crate) fn size_bytes(&self) -> usize {
         const LEASE_BYTES: usize = 20;
-        (self.leases.len() + self.granters.len()) * LEASE_BYTES + self.outcomes.size_bytes()
+        let lease_bytes = (self.leases.len() + self.granters.len()) * LEASE_BYTES;
+        lease_bytes + self.outcomes.size_bytes() + self.staged.len() * PART_BYTES
     }
 }
 
@@ -247,6 +265,7 @@ impl TimedTables {
 pub(crate) struct Progress {
     lease_slot: usize,
     client: Option<u64>,
+    staged_part: u32,
     has_time: bool,
 }
 
@@ -287,6 +306,14 @@ impl TimedTables {
                 TableChange::Outcome(identity, outcome.clone()).encode(out);
             }
             progress.client = Some(id);
+        }
+
+        for (part, bytes) in self.staged.range(progress.staged_part..) {
+            if out.len() >= end {
+                return false;
+            }
+            TableChange::Staged(*part, Bytes::clone(bytes)).encode(out);
+            progress.staged_part = part + 1;
         }
         true
     }

@@ -22,9 +22,9 @@ use super::schedule::Schedule;
 use super::steps::Steps;
 use crate::error::StoreError;
 use crate::store::Options;
-use crate::tables::Tables;
 use crate::tables::cluster::ImportState;
 use crate::tables::journal::JournalRow;
+use crate::tables::{STANDBY, Tables};
 
 /// A batch is written as soon as it has this many bytes.
 const BATCH_BYTES: usize = 4 << 20;
@@ -128,6 +128,10 @@ struct QueueState {
     written_seq: u64,
 
     import: ImportState,
+    /// The tables after the last entry.
+    followed: Tables,
+    /// See [`Queue::history_from`].
+    history_from: Revision,
     /// As in [`Changes`].
     oldest_changes: Revision,
     /// The oldest revision of which no deletion was dropped for want of space.
@@ -177,6 +181,8 @@ impl Queue {
             is_ahead_stopped: false,
             written_seq: durable.next_seq,
             import: ImportState::NotStarted,
+            followed: Tables::default(),
+            history_from: Revision::ZERO,
             oldest_changes: durable.compacted,
             complete: Revision::ZERO,
             garbage: Vec::new(),
@@ -453,6 +459,11 @@ impl Queue {
         inner.ancestry = ancestry;
     }
 
+    /// Returns the first revision after the last jump of a standby; 0 if there was none.
+    pub(crate) fn history_from(&self) -> Revision {
+        self.lock().history_from
+    }
+
     /// Returns how far an import is after the last entry.
     pub(crate) fn import_state(&self) -> ImportState {
         self.lock().import
@@ -626,7 +637,10 @@ impl QueueState {
     fn schedule_commit(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         // The tables hold the users, the members and the feature level. A restarted node acts on
         // them before it learns that the last entries of its log are committed.
-        self.is_urgent |= changes.tables.is_some();
+        // The position of a standby changes with every write, and can wait like the keys.
+        if let Some(tables) = &changes.tables {
+            self.is_urgent |= !tables.differs_only_in(STANDBY, &self.followed);
+        }
 
         // A restarted node also tells from its state whether its cluster has had a leader, or data.
         let is_new_term = checkpoint.position.term != self.applied.position.term;
@@ -655,7 +669,10 @@ impl QueueState {
 
     #[cold]
     fn follow(&mut self, tables: &Tables) {
-        self.complete = tables.incomplete_revision().next();
+        self.followed = tables.clone();
+        self.history_from = tables.standby().map_or(Revision::ZERO, |it| it.history_from);
+        self.complete = tables.incomplete_revision().next().max(self.history_from);
+
         if tables.cluster().is_some_and(|cluster| cluster.is_importing) {
             self.import = ImportState::InProgress;
         } else if self.import == ImportState::InProgress {
