@@ -1,4 +1,7 @@
 //! [`Ranking`]: the busiest clients, prefixes and keys of a cluster.
+//!
+//! On a busy node, the figures are estimates. A key or a client is ranked only if its count exceeds
+//! three standard errors, which takes about 1 % of the traffic.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

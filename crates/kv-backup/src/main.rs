@@ -17,6 +17,10 @@
 //!    combines both into the state of one moment.
 //! 4. [`restore`], [`changes`], [`serve`], [`verify`] and [`list`] are the other commands.
 //!
+//! A backup based on watches would miss leases, users and settings, and would have no digest. The
+//! digest shows that a replay has applied the same changes; checksums protect the stored values.
+//! This is a separate binary in order to keep S3 and age out of the server.
+//!
 //! It never changes a key of the cluster, and never loads a state into one: `kv-server restore`
 //! does that.
 

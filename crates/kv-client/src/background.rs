@@ -6,6 +6,11 @@
 //!
 //! [`block_on`] is the executor of the blocking calls. It keeps their timers on the calling thread.
 //!
+//! A dependency on tokio would exclude other executors and burden blocking programs, and a second
+//! reactor would add a runtime to programs that have one. With its own threads, the client also
+//! renews leases while the application's executor is blocked. The cost is that a response crosses
+//! one more thread.
+//!
 //! This module does not run the application's futures, and has no sockets: see `link` for those.
 
 use std::cell::RefCell;

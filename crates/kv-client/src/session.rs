@@ -3,6 +3,8 @@
 //! This is the one implementation of a call. A `Client` blocks on a session that it keeps, and a
 //! `Kv` or an `AsyncKv` creates one for each call. Dropping one of its futures cancels the call.
 //!
+//! Separate blocking and asynchronous implementations would differ in the rare cases that matter.
+//!
 //! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 use std::sync::{Arc, mpsc};

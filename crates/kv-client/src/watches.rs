@@ -4,6 +4,9 @@
 //! watch with too many unread events is *paused*: cancelled at the node, and created again when the
 //! reader has caught up.
 //!
+//! The protocol has no flow control for a single watch, but the store keeps all changes, so a pause
+//! loses nothing. Events that were in flight are sent again.
+//!
 //! The link's thread puts events into the [`Subscription`]s and wakes their readers. While there
 //! are watches, one background task supervises the node, and moves them all to another one if:
 //!

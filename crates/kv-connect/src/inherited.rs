@@ -6,7 +6,7 @@
 //! 1. A context or a directory of credentials replaces everything.
 //! 2. A user or a certificate replaces the identity, and keeps the cluster and its CA.
 //! 3. Addresses keep the identity only if they belong to the inherited cluster.
-//! 4. The inherited password goes to no other cluster, whoever the user is.
+//! 4. The inherited password goes to no other cluster, regardless of the user.
 //!
 //! This prevents mistakes. It does not confine the command, which can read all the variables.
 

@@ -2,6 +2,8 @@
 //!
 //! The planner only compares values, so it gets the beginning of a long value and a hash. The value
 //! is read again when it is shown or written.
+//!
+//! A compaction of that history therefore interrupts an undo, which reports how far it got.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

@@ -7,6 +7,10 @@
 //! * Every member checks the certificate of a server that rejoins.
 //!
 //! These rules stop stray servers. They do not authenticate nodes: only TLS on the Raft port does.
+//!
+//! The rules depend on flags and certificates, so they are never checked when an entry is applied.
+//! A member that starts with its own data directory is not checked at all. Otherwise, adding a user
+//! with the name in a node's certificate could cost the quorum.
 
 use std::fmt;
 

@@ -3,6 +3,9 @@
 //! The settings ask for limits, and the feature level decides whether those apply. A node uses the
 //! level that it has applied, and a level never falls. So a large request reaches neither the log
 //! nor a node that cannot read it. A request that lacks only the level asks the leader to raise it.
+//!
+//! Limits are settings in the log, so commands need not carry them, and all replicas reject the
+//! same commands. Replicas check sizes against constants that depend only on the feature level.
 
 use kv_proto::levels::{LARGE_REQUESTS_LEVEL, wanted_level};
 use kv_proto::{ClusterSettings, LimitKind, Limits, RpcError, SettingsChange};

@@ -16,6 +16,15 @@
 //!
 //! Raft messages and the requests that members forward are not counted. A response counts towards
 //! the [`ResponseMemory`](crate::memory::ResponseMemory) once it is built.
+//!
+//! A request that does not fit is rejected as busy, so that its client retries, and only the node's
+//! log names the setting. Waiting could deadlock, because incomplete uploads can hold the whole
+//! budget, and an HTTP/2 client may send a whole window without asking. Reserving the announced
+//! length would let a few bytes block everyone. The budget is shared by connection, so a user with
+//! many connections can make the large requests of other users fail.
+//!
+//! A response that is built as a whole is limited by the node's free memory. This budget would
+//! reject responses that fit the node, and that etcd returns.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

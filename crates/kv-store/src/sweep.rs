@@ -9,6 +9,16 @@
 //! Invariant: results, digests and records are those of a store that deletes every key immediately.
 //! So each replica may choose what it defers, and sweep at its own pace.
 //!
+//! Applying the entry itself in slices would hold up all later writes and reads, and several
+//! smaller entries would not be atomic. Sweeping has these costs and exceptions:
+//!
+//! * The size in use includes unswept keys. On a full disk, the new records stay in memory.
+//! * Each later entry advances the sweep in proportion to its size, which bounds the held changes.
+//! * Beyond `MAX_SWEEPS`, the oldest sweep is finished in one step.
+//! * A write runs in one step if its range covers unswept keys of a terminated lease, or if it
+//!   terminates a lease that has unswept keys of a deleted range.
+//! * Below feature level 5, the entry hashes every key for the digest.
+//!
 //! A *link* leads from a record to the previous record of the same key (`mvcc::links`).
 
 use kv_proto::{LeaseId, Span};

@@ -2,6 +2,10 @@
 //!
 //! The entries are usually cached. After a restart, or a long wait for the disk or the state
 //! machine, they are first read back from the log.
+//!
+//! An entry must also be durable on this node. Otherwise a node could restart with a state that is
+//! ahead of its log, and every rule that compares the two would need a special case. The cost is
+//! that a node with a slow disk responds late, even if it leads.
 
 use alloc::vec::Vec;
 

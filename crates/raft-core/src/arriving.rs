@@ -8,6 +8,10 @@
 //! The protocol has no message for that. The follower rejects an append at index 0, where all logs
 //! agree. A leader of any release notes that the follower is alive, and ignores the rest. The
 //! message names no heartbeat round, so it proves no read and extends no lease.
+//!
+//! Appends can also congest a link so that responses stall. Before a leader steps down for lack of
+//! responses, it waits as long as its appends in flight would take on a slow link. An election
+//! would not help, because the next leader would send the same entries over the same links.
 
 use core::time::Duration;
 

@@ -14,6 +14,9 @@
 //! A timeout that causes no election counts when the leader turns out to be alive. So a follower or
 //! a learner on a jittery link backs off, and a long partition counts only once. Read leases, and
 //! the promise that they rely on, always use the configured timeout: see [`lease`](crate::lease).
+//!
+//! The back-off adds twice as much to the maximum timeout as to the minimum, so that the random
+//! range widens too. Requested transfers do not count as elections. The back-off is not stored.
 
 use core::time::Duration;
 

@@ -2,6 +2,10 @@
 //!
 //! A leader's waits for a disk are measured against this time. A sync of one second is a stall if
 //! the other disks need a millisecond. If all disks are that slow, no other leader would do better.
+//!
+//! The time is a maximum that decays. A quiet leader may forget that the disks are slow, because
+//! its next write measures them again before the wait for its own disk expires. The deadline of a
+//! transfer is set in advance, so a transfer assumes at least the shorter of the last two times.
 
 use core::time::Duration;
 

@@ -1,4 +1,9 @@
 //! Log entries, and [`Entries`]: a run of them that is shared, never copied.
+//!
+//! With one command at a time, each step does little work, so allocations, reference counts and
+//! copies would be most of the cost. That is why a single entry needs no allocation, and why
+//! actions and messages are large instead of boxed. A slice keeps its entire batch alive. A batch
+//! is never larger than a message, so nothing has to be split or merged later.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -7,6 +7,8 @@
 //!
 //! A held message is dropped when it becomes obsolete: any message when its term ends, a vote
 //! request when the campaign ends, and an acknowledgement when its entries are truncated.
+//!
+//! If this ordering were left to the driver, no test would reveal a mistake before a power failure.
 
 use alloc::collections::VecDeque;
 

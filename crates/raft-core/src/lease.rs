@@ -14,6 +14,13 @@
 //! 4. A leader that has no vote any more has no lease. (One that is left as the only voter elects
 //!    itself when it starts, whatever it promised.)
 //! 5. As for every read, an entry of the leader's own term must be committed.
+//!
+//! These rules address the known lease bugs of other implementations: promises that were forgotten
+//! across a term change or a restart, transfers, and outdated configurations.
+//!
+//! The promise can delay an election by the shortest timeout after a leader has stepped down. A
+//! process can return stale data if it pauses for longer than the drift between reading the clock
+//! and responding.
 
 use alloc::collections::VecDeque;
 

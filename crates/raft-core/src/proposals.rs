@@ -8,6 +8,9 @@
 //! the proposal's index is committed, the entry is in the committed log or never will be. If a
 //! later term is committed, the entry cannot follow, because terms never decrease along a log. The
 //! outcome is unknown only if a snapshot has replaced that part of the log.
+//!
+//! A partitioned leader keeps its proposals pending, up to the limit on uncommitted bytes. So does
+//! a removed node, which is never notified. The driver therefore needs its own timeout.
 
 use alloc::collections::{BTreeMap, VecDeque};
 

@@ -3,6 +3,17 @@
 //! A leader notes its commit index, confirms its leadership with a heartbeat round, and resolves
 //! the read once that index is applied. A follower requests the index from its leader.
 //! [`reads`](crate::reads) has the queues, and explains why these steps are safe.
+//!
+//! The leader sends the round even if it and the requesting follower are a quorum. Counting the
+//! request as a confirmation would save a round trip, but a rollback could then cause a stale read:
+//!
+//! 1. Node 1 leads, and is cut off. Nodes 2 and 3 elect node 2, and commit a write.
+//! 2. Node 3 is reverted to a copy from the term of node 1, and asks node 1 for a read index.
+//! 3. Node 1 counts the request, and returns an index that lacks the write.
+//!
+//! A heartbeat shows node 3 its loss, provided that it lacks a committed entry that it had
+//! acknowledged to node 1. Node 3 then does not confirm the round. One round after each start would
+//! not be enough: a virtual machine that is reverted with its memory does not restart the process.
 
 use alloc::vec::Vec;
 

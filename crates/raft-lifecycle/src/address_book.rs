@@ -7,6 +7,9 @@
 //! The flags need not list every member. If the node has a new address, and its flags name only
 //! addresses that it has never seen, then the whole cluster has moved or was copied. The node
 //! forgets where the unlisted members were, and finds them through the listed ones.
+//!
+//! A copy whose flags name no other node cannot detect that it is a copy. A copy of a `raft-node`
+//! must list all members, and its `status` shows the recorded address until `set_member` is called.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -6,6 +6,13 @@
 //!
 //! Forgetting is not bootstrapping. No founder bootstraps while another member still responds as
 //! [emptied](Response::Emptied), so none is left behind with its memory of the old cluster.
+//!
+//! Flags never replace the stored member list, because a member that was added later may have the
+//! data.
+//!
+//! A node keeps waiting if it has no list, if a member has no address of its own, or if any member
+//! has `--rejoin` or `--auto-rejoin=false`. An emptied member of release 0.2.0 responds like a
+//! suspended one, so it does not count as empty.
 
 use std::collections::BTreeSet;
 use std::fmt;

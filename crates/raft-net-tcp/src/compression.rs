@@ -9,6 +9,8 @@
 //! - After frames that barely shrank, compression is skipped for a while. Encrypted data and images
 //!   therefore cost almost nothing.
 //!
+//! The appends to each follower are compressed separately.
+//!
 //! The functions are public for tools, tests and benchmarks, like those of
 //! [`format`](crate::format).
 

@@ -14,6 +14,10 @@
 //!    [earlier founding](Finding::EarlierFounding) of its cluster.
 //!
 //! The same inquiries show whether a missing voter was [recovered](Finding::Recovered).
+//!
+//! Trying every address is safe because the handshake verifies who responds; only a copy of the
+//! peer would pass too. Rule 3 needs no list of removed ids. A member's log contains the entry that
+//! added that member, so an unknown caller whose log is not ahead must have been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

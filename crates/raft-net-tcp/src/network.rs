@@ -1,4 +1,7 @@
 //! [`Network`]: starts the threads, takes messages, stops the threads.
+//!
+//! A caller that is not yet a peer is rejected with a reason. Holding its connection until it
+//! possibly becomes one would let strangers tie up connections.
 
 use std::fmt;
 use std::io;

@@ -1,5 +1,12 @@
 //! The writer thread of a peer. It connects, performs the handshake, writes the messages in the
 //! outbox and sends pings. When the connection breaks, it starts again.
+//!
+//! If a ping gets no reply for a quarter of the connect timeout, the writer opens a second
+//! connection as a check. The kernel of a paused process accepts that connection, and the writer
+//! keeps waiting. If the host does not respond within half the connect timeout, the writer redials.
+//! A frozen virtual machine looks like a partition.
+//!
+//! When a restarted peer connects, the connection to its earlier process is replaced immediately.
 
 use std::fmt;
 use std::io::{self, Write};

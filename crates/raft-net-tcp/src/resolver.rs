@@ -4,6 +4,10 @@
 //! has been reached, an attempt waits only briefly for the result, and otherwise uses the last good
 //! address. The lookup continues, and a later attempt takes its result, so a slow name server
 //! still reports a move. An outdated address is safe, because the handshake checks who responds.
+//!
+//! The name server may itself depend on the store, as in Kubernetes. The address is forgotten if
+//! another node responds there. It is kept only in memory, so a node that starts during a DNS
+//! outage must wait for the name server.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -72,6 +72,10 @@
 //!
 //! Threads, sockets, full disks and corrupt files are not simulated, because they do not affect a
 //! state machine. Quorate simulates them for `raft-node` itself, with the same [`parts`].
+//!
+//! Production code decides on routes, unknown callers, member records and new ids. The handshakes
+//! that use those decisions are a model of `raft-net-tcp`, without timelines or lost data
+//! directories.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
@@ -135,6 +139,10 @@ where
 /// commands, that finds what a running node cannot: a wrong `required_version`, a new field in a
 /// flattened struct or a tagged or untagged enum, a zero that is not its field's default, and a
 /// variant that falls back to `#[serde(other)]`.
+///
+/// For that, the reader decodes and encodes each command, and the writer must get the same command
+/// back. A value that is encoded differently each time is not compared. If the new version declares
+/// its own form of an old command as new, that command is only checked for skipped fields.
 ///
 /// # Panics
 ///

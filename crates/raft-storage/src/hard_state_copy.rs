@@ -25,6 +25,9 @@
 //! 2. The record that the file names was durable when the file was written.
 //! 3. The file is written again whenever a segment begins, after that segment is durable under its
 //!    name. So no segment can vanish unnoticed.
+//!
+//! The copy costs one extra sync per election, per start and per segment. A damaged log is repaired
+//! only if the copy is intact. If both are damaged, the node has to be replaced.
 
 use std::io;
 

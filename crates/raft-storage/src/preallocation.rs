@@ -15,6 +15,11 @@
 //! next segment, and nothing is written at all. Its old contents count as unwritten from then on
 //! (see `sector`).
 //!
+//! Without recycling, every byte of the log would be written twice. The recycled files take extra
+//! disk space, and are deleted when space runs low. At high write rates there are too few of them,
+//! but bandwidth then matters more than the cost of a sync. So with large batches, the log skips
+//! the zeros, and drops finished segments from the page cache.
+//!
 //! The *reserve* is a file of zeros under a name of its own. When the disk is full, it becomes the
 //! next segment.
 

@@ -17,6 +17,11 @@
 //! is all zeros, or it is left over from an earlier segment in the same file: files of segments
 //! that were cut off are recycled. A sector of a segment that is still part of the log never counts
 //! as unwritten.
+//!
+//! Old data is never mistaken for new, because `meta` durably records the first live segment before
+//! an earlier one is recycled. The number of a live segment is therefore never left over from a
+//! file's previous use. A lost write exposes zeros or an old sector, and a flipped bit breaks the
+//! checksum.
 
 use std::fmt;
 

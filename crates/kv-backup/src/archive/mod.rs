@@ -16,6 +16,9 @@
 //!    series has one history, however many archivers write it.
 //! 4. An archiver writes and deletes only in series of its own cluster's timeline.
 //!
+//! Archivers take no lock, because a lock would need a lease, and clocks that agree. Series are
+//! numbered and pruned without the wall clock too.
+//!
 //! What it does not do: it cannot notice that the newest segments, or all of a series, were
 //! deleted. And encryption hides the content, but does not authenticate its writer.
 

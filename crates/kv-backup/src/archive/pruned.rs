@@ -2,6 +2,9 @@
 //!
 //! Readers take no lock, so an archiver may delete an object that a reader has listed. A marker
 //! precedes the deletion. A reader that misses an object therefore looks at the markers again.
+//!
+//! A moment can be pruned while it is being restored. A lock would prevent that, but readers would
+//! need write access, and could keep a full storage from being pruned.
 
 use serde::de::DeserializeOwned;
 

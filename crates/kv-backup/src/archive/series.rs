@@ -1,4 +1,9 @@
 //! [`Series`]: what the storage has of one series, from listings and first lines. No key is needed.
+//!
+//! An archive has no summary and no index of keys, which would be a second source of truth. A
+//! restore lists the manifests, and finds its full backup by a binary search. It lists only the
+//! segments after the newest full backup, and requests older ones by number. So each series costs a
+//! few requests, and a restore does not notice damage in objects that it does not read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -2,6 +2,10 @@
 //!
 //! Only a digest is a proof. A cluster that runs from copies of its disks has the same timeline,
 //! and often the same term.
+//!
+//! The node may have forgotten the digest at the end of the series, and have had an election since.
+//! The archiver then continues, but marks the segment, and reports no restorable moment until it
+//! has a new full backup.
 
 use kv_client::kv_proto::log_feed::{LogCall, LogReply};
 use log::warn;

@@ -1,4 +1,7 @@
 //! [`Uploader`]: writes the queued batches as segments, and starts full backups between them.
+//!
+//! One upload is in flight at a time, which bounds the write rate that a distant storage can
+//! follow.
 
 use std::time::{Duration, Instant};
 

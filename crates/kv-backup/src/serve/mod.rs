@@ -7,6 +7,10 @@
 //!    first request on, and no password or certificate of the original cluster is valid.
 //! 3. All files are in one private directory, which is removed after the node has exited.
 //!
+//! A real node has both protocols and the console, and this binary need not link the server. The
+//! cost is that the state is written three times: by the replay, as a snapshot, and as the node's
+//! directory.
+//!
 //! `node` runs the process, and `access` has the credentials.
 //!
 //! What it does not do: the node is not read-only, because a Kubernetes API server must write to

@@ -1,4 +1,7 @@
 //! Runs `kv-server`: first to create a data directory, and then as the throwaway [`Node`].
+//!
+//! With the hidden flag `--throwaway`, the node exits when its standard input closes, and counts no
+//! time for leases. Renewing the leases from outside would race with their expiry.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

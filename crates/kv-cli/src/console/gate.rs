@@ -3,6 +3,12 @@
 //! Other local users and every web page can reach loopback, so each request needs a random token.
 //! The token is the first segment of the path, which the pages' relative URLs inherit. A cookie
 //! would leak: browsers send cookies to every port of a host, including another user's.
+//!
+//! The token stays in the browser's history, but is useless once the command exits. Another local
+//! user can still make the proxy unavailable by occupying all of its connections.
+//!
+//! A request also needs a loopback name in `Host`, and either no `Origin` or the console's own.
+//! Other requests get status 403, and never reach the node.
 
 use std::net::SocketAddr;
 

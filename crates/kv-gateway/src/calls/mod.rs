@@ -9,6 +9,13 @@
 //!
 //! Each thread is a client of its own, with its own write IDs and connection to the leader. But a
 //! program may write on one connection and read on another, so all threads share the [`Revisions`].
+//!
+//! Unlike `kv-client`, the gateway cannot move to another node. So it returns "busy" and "disk
+//! full" to its client, unless the write is in doubt.
+//!
+//! A thread learns the leader from a redirect by its own node, and relies on that for
+//! `LEADER_CACHE_TTL`. Under load, a single write fetches the next redirect early. The leader's
+//! responses do not extend that time, so a follower that stops serving also stops forwarding.
 
 mod first_attempt;
 #[cfg(test)]

@@ -8,6 +8,8 @@
 //! This file knows only success. After any other result, the ordinary handler starts from the
 //! beginning, with the request that its stream still has, and finds its [`FirstAttempt`] made. So
 //! retries, redirects and errors have one implementation.
+//!
+//! JSON requests, calls with a deadline below `MIN_TIMEOUT`, and redirected writes get a task.
 
 use std::sync::Arc;
 use std::time::Duration;

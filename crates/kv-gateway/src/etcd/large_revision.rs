@@ -4,6 +4,9 @@
 //! fragments with nothing between them. So the parts are measured first. They are kept for sending
 //! while they are small and memory is plentiful, and read a second time otherwise, at the pace of
 //! the client.
+//!
+//! Neither many watchers nor a paused one can therefore exhaust memory, and no watch has to be
+//! cancelled for it. The cost is that watches do not share the second reading.
 
 use std::time::Duration;
 

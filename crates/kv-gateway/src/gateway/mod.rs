@@ -3,6 +3,9 @@
 //! Each has a runtime of its own, and a connection stays on one of them with all of its tasks. So
 //! the tasks of a request never wait for a lock or wake another core, and a thread's requests and
 //! responses travel in batches. The threads share the limits and the counters.
+//!
+//! There is one thread for each core, and a new connection goes to the thread that has the fewest.
+//! A connection uses at most one core, and is not moved away from another busy one.
 
 #[cfg(test)]
 mod allocations;

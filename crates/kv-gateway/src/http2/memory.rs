@@ -1,6 +1,9 @@
 //! [`Memory`]: the bytes that open streams and their unsent responses hold.
 //!
 //! The content of requests counts towards the node's `RequestMemory` instead.
+//!
+//! This count is also separate from the node's memory for responses. HTTP/2 can only reset a
+//! stream, and must not do so because another client's list is large.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

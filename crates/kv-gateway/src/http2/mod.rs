@@ -9,6 +9,10 @@
 //!   for it. All responses that are ready at the same moment leave in one write.
 //! * [`Memory`] limits the bytes that open streams and unsent responses hold.
 //!
+//! A connection is closed if it floods the server with stream resets, sends endless headers, or
+//! stalls in the handshake. Headers that are merely too large fail only their request. Responses
+//! are never compressed.
+//!
 //! Not here: server push, priorities, `CONNECT`, and the upgrade from HTTP/1.1. Trailers of
 //! requests are dropped.
 

@@ -5,6 +5,11 @@
 //! 1. Only a request that was never written fails with `NoLeader`, which means "not applied".
 //! 2. A written request keeps its entry until the response, because the leader counts it that long.
 //! 3. Each callback is called once, outside the lock, unless its thread stops.
+//!
+//! Every `SWEEP_INTERVAL`, the connection's task removes expired and cancelled writes, so a write
+//! can time out that much too late. If a write is delayed, the task also asks this node who leads.
+//! Once another node leads, all writes start over with their write IDs, so a frozen leader does not
+//! hold them until their deadlines.
 
 use std::collections::HashMap;
 use std::io;

@@ -9,6 +9,13 @@
 //! 2. Every entry is recorded at most once, although a node applies some again after a restart.
 //! 3. Entries that cannot be recorded, and records that are dropped, are marked as a gap.
 //! 4. Lines are in the order of their indexes.
+//!
+//! In the replicated state, the records would be part of every snapshot and digest, and a full disk
+//! would stop writes. Local files may have gaps instead, which the other nodes fill. A hash chain
+//! would prove nothing, because the owner of the disk can recompute it.
+//!
+//! A cluster without users has no audit log. Its entries carry no origin, which older members could
+//! not read.
 
 mod entries;
 mod line;

@@ -3,6 +3,9 @@
 //! Records are not dropped by their age alone, or anyone who may write could erase all others. Old
 //! ones are grouped by user and action, and each group keeps its newest, up to a fair share.
 //! Administration has space of its own, because only root can cause it.
+//!
+//! There is one stream instead of a file for each user, so searches and gaps keep one order. The
+//! cost is one pass over each file that is retired.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

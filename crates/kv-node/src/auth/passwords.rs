@@ -2,6 +2,8 @@
 //!
 //! bcrypt takes tens of milliseconds on purpose, so no thread that serves requests may run it. It
 //! uses at most half of a processor: after each hash, the next job waits for as long as that took.
+//!
+//! The algorithm is bcrypt rather than Argon2 because etcd's snapshots contain bcrypt hashes.
 
 use core::net::IpAddr;
 use std::collections::HashMap;

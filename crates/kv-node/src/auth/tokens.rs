@@ -9,6 +9,8 @@
 //! It is valid for `auth-token-ttl` after its issue or its last use on this node. etcd's tokens
 //! slide in the same way, and some clients never log in again. A node may also limit the age of a
 //! token, however it is used, as etcd does with JWT.
+//!
+//! The token is no JWT, which would add nothing: clients treat tokens as opaque.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -3,6 +3,9 @@
 //! The native protocol has no cursors: a client continues at the `next_key` and the revision of its
 //! last page. So the node remembers these for each incomplete page, and serves exactly that request
 //! even if the revision was compacted in between. Any other read of that revision fails as usual.
+//!
+//! The gateway holds a pin only for the duration of a call. A client of etcd that requests pages by
+//! itself gets none, as in etcd.
 
 use std::collections::HashMap;
 use std::sync::Arc;

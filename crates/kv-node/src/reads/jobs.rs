@@ -9,6 +9,8 @@
 //! 2. Every read gets exactly one response, also when the node stops.
 //! 3. A response counts as in transit as soon as its result is fixed, with the size of its missing
 //!    values. This bounds the queues of the jobs.
+//!
+//! Writes have no jobs: a command that needs an old value reads it while it is being applied.
 
 use std::fmt::Debug;
 

@@ -12,6 +12,8 @@
 //! A read that must wait is executed again at its turn, first come, first served. It then sees a
 //! later state, which every consistency level allows. A long read keeps its result instead.
 //!
+//! Rejecting large reads would not do, because etcd's clients do not retry them.
+//!
 //! `long` runs reads in slices, `continuations` pins the revisions of long lists, and `jobs` loads
 //! values from disk.
 

@@ -16,6 +16,11 @@
 //!    client has asked for it, a member's flags have changed, or this node has bootstrapped the
 //!    cluster. A member with an older release cancels that permission, so an upgrade alone never
 //!    rules out a rollback. The command that creates a standby counts as such a setting.
+//!
+//! Levels exist because a node that skipped an unknown command would have a different state from
+//! then on. A stored limit does not raise the level by itself, because the limit may come from a
+//! flag that an older release has ignored. A client's request for the level is kept only in memory.
+//! If a leader change loses that request, the next large request asks again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -143,7 +148,8 @@ impl ClusterCommands {
         self
     }
 
-    /// Returns true if a raised limit must be the operator's recent choice, whoever proposes it.
+    /// Returns true if a raised limit must be the operator's recent choice, regardless of which
+    /// node proposes it.
     pub(crate) fn is_raised_limit_new(&self) -> bool {
         !self.may_flags_be_old && self.wanted_level <= DEFAULT_LEVEL
     }

@@ -22,6 +22,11 @@
 //! On full disks the leader freezes the leases, and it thaws them when space has lasted for a
 //! moment. A read that still sees the freeze renews a lease, so time counts again only from when
 //! the thaw is applied.
+//!
+//! With time in the log, all replicas expire a lease at the same position, and a deposed leader
+//! cannot expire a lease that was renewed. Each lease expires in its own revision, so a mass expiry
+//! does not reach a watcher as one huge message. The cost is that an otherwise idle cluster with a
+//! 10-second lease writes one entry per second.
 
 use std::time::Duration;
 

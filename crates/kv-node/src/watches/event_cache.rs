@@ -2,6 +2,10 @@
 //!
 //! Watches that read at different speeds are in different scans, and meet the same change at
 //! different times. They find it here, with its previous pair and its encodings.
+//!
+//! That matters for Kubernetes, where several watchers of each large value all want the previous
+//! one. A watch that lags by more than a quarter of `cache-size` loads and encodes its events
+//! again.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

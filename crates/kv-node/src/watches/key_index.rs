@@ -3,6 +3,8 @@
 //! It is an interval tree: an AVL tree of ranges in the order of their starts, in which each node
 //! knows the highest end below it. A search skips the subtrees that end before the key, and those
 //! that start after it. So it visits a logarithmic number of nodes for each range that it finds.
+//!
+//! The crate `interavl` would visit every range that starts before the key.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

@@ -4,6 +4,9 @@
 //! all history for a single key. The index of the store knows the changes of each key, but belongs
 //! to the apply thread. So the scan sends a search there, one short slice at a time. It gives up if
 //! the watches cover so much that reading everything is as cheap.
+//!
+//! The search follows links that exist anyway, whereas an index of changes by key would cost every
+//! write. Watches that resume together share a scan, so a narrow one may wait for a wide one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -5,8 +5,23 @@
 //! command is killed. A link in the directory cannot make the command write to anything that the
 //! owner could not write to.
 //!
+//! The owner is that of the node's files, or that of the directory if there are none. The command
+//! takes the directory's group. If the owner cannot reach the directory, as with a Docker volume on
+//! its host, the command keeps the capability to read and search, but not to write. The same
+//! applies if root owns a small record, such as `revision-time`.
+//!
 //! Where the rule cannot apply, the operator is given a `chown` command. This module never changes
 //! the owner of an existing file.
+//!
+//! A command stays root in these cases:
+//!
+//! - `restore` creates the directory, or finds an empty one that belongs to root.
+//! - The log, the state, a stage and the directory do not all have the same owner.
+//! - The system is not Linux, or a container withholds the necessary capabilities.
+//!
+//! Such a command fails if another user has put a link in place of one of the node's files.
+//!
+//! A node never changes its user, not even for a takeover or with `--force-new-cluster`.
 
 mod switch;
 

@@ -8,6 +8,11 @@
 //! with the address or the host name of a member is that member, and has lost its data directory.
 //!
 //! The node stores the id before it asks for it, so that an interrupted attempt can be resumed.
+//!
+//! The request can commit after its response is lost. If the cluster then lists the stored id at
+//! the node's address, and no responding member has met it, the node is new and need not rejoin. A
+//! removed host that returns does rejoin if its join is interrupted. The node asks only a leader
+//! for an id, because a lagging member could offer an emptied node its own former id.
 
 use std::collections::BTreeSet;
 use std::io;

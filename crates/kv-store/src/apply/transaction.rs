@@ -3,6 +3,12 @@
 //! A transaction is planned first, and the plan only reads the store. So a transaction that fails
 //! leaves no trace. Then all changes of the plan are made in their order.
 //!
+//! The plan is needed because an operation can fail after others have succeeded, and a change
+//! cannot be rolled back once it is in the index and the digest.
+//!
+//! Every replica is blocked while a transaction runs, so the keys that it visits and the values
+//! that it compares are limited. Its reads are not sliced, not even if it changes nothing.
+//!
 //! A [large deletion](crate::sweep) is planned as a whole, unless another operation sees its keys.
 
 use std::borrow::Cow;

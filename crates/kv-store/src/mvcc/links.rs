@@ -17,6 +17,9 @@
 //! Every applied entry may remove a few links from the front, and with each the version that it
 //! superseded. So compaction advances in small steps, and never holds up an entry for long.
 //!
+//! Records are already ordered by revision, so separate sorted files for the history would only
+//! write every value once more. A link takes 16 bytes of memory.
+//!
 //! Invariants:
 //! 1. Every record after the compacted revision has a link, also the first one of a key. The
 //!    records with a link have consecutive numbers.

@@ -2,6 +2,9 @@
 //!
 //! A pin is local to one replica. It does not hold back the compacted revision, which is replicated
 //! state, but only the removal of the versions below it, on which no command depends.
+//!
+//! Clients that need no history compact to the newest revision several times a second. Without a
+//! pin, a long list would start over each time, and never finish.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -6,6 +6,15 @@
 //!
 //! The `until` of a write is its deadline on the store's clock. It is never applied after that.
 //!
+//! A table with only the latest number of each client would forget either too early or never.
+//! Keeping outcomes costs some throughput, because every node looks up, digests and stores each of
+//! them: `cargo xtask bench --peer identities --shapes put` measures that.
+//!
+//! An unconfirmed outcome stays for ten minutes after its `until`. If the table is full, and all
+//! outcomes are less than two minutes old, writes are rejected as busy. A response above 2 KiB is
+//! stored without its pairs and nested responses, so a retry learns only the revision, the branch
+//! that was taken and the number of deleted keys.
+//!
 //! # Invariants
 //!
 //! 1. What is in the tables follows from their changes alone, however the journal was rewritten.

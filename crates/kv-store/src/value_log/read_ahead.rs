@@ -3,6 +3,8 @@
 //! A start reads no values, and a list reads them in the order of their keys, which is not that of
 //! the files. After a reboot, each value would cost a read of the device, and a cloud volume allows
 //! only a few thousand of those a second.
+//!
+//! The node stops reading ahead at half of its free memory.
 
 use std::sync::{Arc, Weak};
 

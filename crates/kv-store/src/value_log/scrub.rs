@@ -3,6 +3,10 @@
 //! A start reads no values. Without a scrub, a value that nobody asks for could be damaged on one
 //! node after the other, until no copy is left. It reads from the device, because the page cache
 //! would hide such damage until a reboot, and it continues after a restart.
+//!
+//! A file that is still intact in the page cache is written again. Without `/proc`, or on a file
+//! system without direct I/O, the scrub reads through the page cache. It does not read the Raft
+//! log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -10,6 +10,9 @@
 //!
 //! A *flaw* is damage that no client can read: in garbage, or in the key list. A segment with a
 //! flaw is used, and soon replaced.
+//!
+//! Damage in the key or length of a garbage record is more than a flaw if the segment has no key
+//! list, and an earlier collection has removed the record's neighbours.
 
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};

@@ -10,6 +10,12 @@
 //!
 //! A leader of a release up to 0.2.0 skips step 2. Its log is accepted, or the member would wait
 //! for ever.
+//!
+//! A leader that has committed nothing cannot compact either. In both cases, the member replays the
+//! log, and only compares its first state.
+//!
+//! Compacting at the bootstrap would be simpler. But every initial member that starts a moment late
+//! would need a snapshot, and would have to reject it if equal databases have different bytes.
 
 use std::collections::BTreeSet;
 

@@ -5,6 +5,9 @@
 //!
 //! Only a self-contained `StateMachine` is read back. Restoring any other state could overwrite
 //! the running one.
+//!
+//! Every backup is read back, but only the first save after a start. Most faults are in the
+//! program's types, which change only with a restart, and the check doubles the state's memory.
 
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -12,6 +12,9 @@
 //!    reported as unknown.
 //!
 //! So the log never has two effective copies, and the state needs no table of duplicates.
+//!
+//! Results never cross the network, so they need not be serialisable. The cost is that the outcome
+//! is also unknown if the connection breaks while the leader remains.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;

@@ -9,6 +9,10 @@
 //! 3. After half of that time, a node avoids leadership. So leadership stays where it is if all
 //!    nodes are equally slow.
 //!
+//! Withholding acknowledgements would also bound the memory, but would stop all writes if another
+//! follower were down. The cost of rule 1 is that the log of a follower that never catches up grows
+//! until its disk is full.
+//!
 //! All of this needs a driver that calls [`Replica::note_applied`].
 
 use std::time::Duration;

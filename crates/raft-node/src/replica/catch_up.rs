@@ -15,6 +15,9 @@
 //!    log for a member is limited to [`LogRetention::bytes`].
 //!
 //! Only the leader keeps this log. After a leader change, the member may need another snapshot.
+//!
+//! A member whose network or disk is slower than the write rate does not catch up until the load
+//! drops. Rules 2 and 3 keep such a member from filling the leader's disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,6 +14,8 @@
 //! 5. A node with a full disk does not campaign.
 //!
 //! If no node wins, the usual election timeouts decide.
+//!
+//! The `debug` and `demo` timing modes of `kv-server` disable this early campaign.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -11,6 +11,9 @@
 //!
 //! An application that records a removal first is checked again when the configuration changes.
 //! Only that second check notices a disk that has stalled while nothing was written.
+//!
+//! `Node::remove` has no such record. No check notices a voter that fails silently just before the
+//! change, or that fails just after it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

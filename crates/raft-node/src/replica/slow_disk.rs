@@ -13,6 +13,9 @@
 //!    just misses a sync takes at most twice as long.
 //! 2. A single stall is one write of at least [`MIN_WRITES`].
 //! 3. Each attempt doubles this node's window, in case leadership itself makes a disk slow.
+//!
+//! Only the log's disk is compared, and an idle leader measures nothing. Where the network's round
+//! trip exceeds a quarter of the slow sync, the leader stays.
 
 use std::time::Duration;
 

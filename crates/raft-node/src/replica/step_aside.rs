@@ -6,6 +6,8 @@
 //!    entry, and then no other node can get its vote.
 //! 3. If it leads, it transfers leadership as soon as another voter has caught up. Until then it
 //!    serves clients, because no other node can.
+//!
+//! Rule 2 is also why there are no witnesses: a voter without the data could not pass on the entry.
 
 use raft_core::{NodeId, Time};
 

@@ -11,6 +11,15 @@
 //! A write is checked when it leaves the queue. Until then it has had no effect, so it fails as
 //! *not applied* if its deadline passes, the queue overflows, or the node stops leading. The queue
 //! overflows if it has too many bytes, or more writes than it can serve before their deadlines.
+//!
+//! With too many bytes, the newest write of the largest backlog is rejected. A write is also
+//! rejected if its turn comes too late while another window of writes waits: it has used half of
+//! its timeout, and has less time left than two windows take. A single pause of the disk does not
+//! count.
+//!
+//! Each flow gets an equal share of bytes (self-clocked fair queueing). The short window also keeps
+//! a flood from delaying the leader's sync until it loses leadership. A disk that becomes slow
+//! during a flood does not widen the window.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -6,6 +6,15 @@
 //!
 //! It does not see into flattened structs, or internally tagged and untagged enums: serde buffers
 //! their contents, and decodes them from that buffer.
+//!
+//! serde skips unknown fields silently, which would let the states diverge. So an entry records its
+//! writer's `VERSION`, and how many fields that are not blank the writer skips itself. A node of
+//! the same version that skips more has other types, and halts. An entry without a writer is not
+//! checked. Entries have none until a leader has seen that all members can read it, also in a new
+//! cluster.
+//!
+//! A node cannot learn more by encoding the command again, because another encoding, such as bytes
+//! in place of a list, looks like a loss. A false alarm would halt every node on its own log.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;

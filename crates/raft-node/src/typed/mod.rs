@@ -370,7 +370,11 @@ impl<T: TypedState> Node<Typed<T>> {
     ///
     /// It fails with [`RequestError::KeyReused`] if the earlier command is not recognised as this
     /// one, and with [`RequestError::ResultLost`] if the earlier result no longer fits into
-    /// [`TypedState::REMEMBERED_BYTES`].
+    /// [`TypedState::REMEMBERED_BYTES`]. A restart also loses a result that contains `Some(())` or
+    /// `Some(None)`, which MessagePack cannot represent.
+    ///
+    /// The command is hashed, which is slow for a plain `Vec<u8>`: serde passes it one byte at a
+    /// time. Use `serde_bytes` for large data.
     pub fn execute_once(&self, key: &str, command: &T::Command) -> Pending<T::Output> {
         self.execute_encoded(Typed::<T>::encode_unchecked(Some(key), command))
     }

@@ -10,6 +10,9 @@
 //! instead. Only then does its leader decide to reject new keys, which in version 0.2.0 was
 //! not a choice.
 //!
+//! Commands that are in flight when such a table becomes full exceed its size. At twice the size,
+//! only their keys are kept. Followers obey a tick regardless of their own constants.
+//!
 //! Until its first tick, a table behaves and is saved as in version 0.1.2, whose nodes may be
 //! members: it keeps a fixed number of keys.
 

@@ -1,4 +1,4 @@
-//! The one case in which full disks may stop reads (`docs/internals/design/disk-space.md`, "Nodes
+//! The one case in which full disks may stop reads (`docs/internals/design/storage.md`, "Nodes
 //! survive a full disk").
 //!
 //! A leader confirms no read until a majority has stored its log up to its own first entry. If the

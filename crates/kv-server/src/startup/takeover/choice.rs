@@ -3,6 +3,16 @@
 //! Any member that has run may have the last write, so a takeover needs all of them. A directory
 //! that was just restored has no write that another one lacks, so a majority of those is enough.
 //! They never give way to the cluster that the restore is meant to replace.
+//!
+//! A restored member joins only a cluster that began with the same snapshot, and has never met it.
+//!
+//! Two majorities could choose different members, so the chosen one asks again before it converts.
+//! Both may still convert if they cannot reach each other, or if the first crashes right after its
+//! conversion. Only one gets a majority, and the operator must remove `member/` of the other.
+//!
+//! etcd's log serves to detect a write that may have been acknowledged and is in no database: one
+//! that a majority has logged, while some member has crashed. etcd removes a preallocated `.tmp`
+//! file when it closes its log, which tells a shutdown from a crash.
 
 use etcd_file::Member;
 use raft_core::NodeId;

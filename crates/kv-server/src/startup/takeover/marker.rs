@@ -2,6 +2,13 @@
 //!
 //! Both have the same number, which rises at each start and stop. So a `member/` that was removed
 //! has no marker, and a copy that was put back has an old one.
+//!
+//! etcd's runbooks assume that `member/` holds all of a member's state, but a node keeps its files
+//! beside it. Without a marker, the node therefore sets its own files aside. With an old marker,
+//! the node does not start, because that copy holds no data.
+//!
+//! File times and inodes would not do. Copies, volume snapshots and container runtimes change them,
+//! and a restore need not.
 
 use std::fs;
 use std::io::{self, ErrorKind};

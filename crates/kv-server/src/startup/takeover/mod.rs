@@ -12,6 +12,13 @@
 //! one. A node that has lost its own files, but still has etcd's, goes through step 3 and
 //! [rejoins](super::rejoin).
 //!
+//! The cluster keeps its id, so its term, its index and the revision of its users must not fall.
+//! The most recent database need not belong to the member with the highest term, which is why step
+//! 2 uses all offers. The other members learn the term and the index through Raft.
+//!
+//! The converted state itself has term 1. A state with a higher term therefore shows that a
+//! majority has committed an entry, and that etcd's files are outdated.
+//!
 //! `layout` and `marker` look after etcd's files, `offer` has the protocol, and `choice` the
 //! decision. `preflight` looks for obstacles while etcd still runs, and `left_behind` for data that
 //! is not converted.
