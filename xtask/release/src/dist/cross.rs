@@ -42,7 +42,7 @@ impl CrossToolchain {
     pub(super) fn find(architecture: Architecture) -> Result<Self, Failure> {
         let missing = |tool: &str| {
             let build = format!("the build for {}", architecture.name());
-            Failure::not_run(&build, &format!("{tool}: see docs/start/install.md"))
+            Failure::not_run(&build, &format!("{tool}: see cargo xtask dist --help"))
         };
 
         let gcc = tool_name(architecture, "gcc");

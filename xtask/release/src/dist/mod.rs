@@ -37,14 +37,30 @@ pub(crate) const BINARIES: [&str; 3] = ["kv-server", "kv-cli", "kv-backup"];
 /// What etcd's image has besides the server.
 const ETCD_TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
 
+const TARGET_HELP: &str = r#"Build for these architectures and glibc 2.28
+
+With both architectures, also writes an image that contains both. --binaries and
+--etcd-tools allow only one architecture. The images contain the toolchain's glibc,
+which gets no regular security updates. The other packages use the system's glibc.
+
+To install the toolchain on an x86-64 machine with Debian or Ubuntu:
+
+  rustup target add aarch64-unknown-linux-gnu
+  sudo apt install patchelf qemu-user-static
+  export XTASK_TOOLCHAIN=$HOME/quorate-toolchain
+  micromamba create --prefix "$XTASK_TOOLCHAIN" -c conda-forge \
+      gcc_impl_linux-64 sysroot_linux-64=2.28 \
+      gcc_impl_linux-aarch64 sysroot_linux-aarch64=2.28
+
+Only arm64 needs the Rust target and QEMU, under which its binaries print their man
+pages. On Ubuntu 25.10 or later, QEMU's package is qemu-user. Without rustup, add
+rust=1.94 and rust-std-aarch64-unknown-linux-gnu=1.94 to the last command."#;
+
 /// The options of `cargo xtask dist`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Options {
     /// Build for these architectures and glibc 2.28, instead of for this machine
-    ///
-    /// Needs the toolchain that docs/start/install.md describes. With both architectures, also
-    /// writes an image that contains both.
-    #[arg(long, value_name = "ARCHITECTURES", value_delimiter = ',')]
+    #[arg(long, value_name = "ARCHITECTURES", value_delimiter = ',', long_help = TARGET_HELP)]
     target: Vec<Architecture>,
     /// Package kv-server, kv-cli and kv-backup from this directory instead of building them
     #[arg(long, value_name = "DIR")]
