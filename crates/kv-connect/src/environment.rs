@@ -2,6 +2,19 @@
 //!
 //! They travel in the ordinary variables, which scripts may read. A [`Record`] in one more variable
 //! lets a nested command tell them from the variables that the script has set itself.
+//!
+//! `docs/use/kv-cli.md` has the main rules. These are the rare cases:
+//!
+//! * A nested command names its own options with flags, with a configuration file, or by giving a
+//!   variable another value. `context use` and `ETCDCTL_ENDPOINTS` do not override an inherited
+//!   cluster.
+//! * A `KV_ENDPOINTS` that the user has set beside the outer `--credentials` overrides the
+//!   addresses of nested `--credentials` too. A directory without the file `endpoints` keeps the
+//!   inherited addresses.
+//! * TLS and the CA also apply to the addresses of another cluster, unless the CA comes from the
+//!   outer `--credentials`. An address with `http://` selects plaintext.
+//! * The `KV_PASSWORD` with which the outer command has logged in goes to no other cluster. Two
+//!   clusters that share a password need `--password-file`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

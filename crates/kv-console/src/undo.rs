@@ -2,6 +2,9 @@
 //!
 //! The preview names the revision that it has seen. The request to execute the plan names that
 //! revision again, so it does no more than was shown. Every key is guarded against a later change.
+//!
+//! Unlike `kv-cli`, the console has no `--force`, and skips Kubernetes' objects. Its rollback also
+//! skips every key that has gained, lost or changed a lease.
 
 use std::collections::{BTreeSet, HashSet};
 use std::slice;

@@ -1,5 +1,8 @@
 // Edits a value as text, in hexadecimal, or JSON by field. What the user does not touch stays the
 // same, byte for byte.
+//
+// That includes line endings, a byte order mark, and JSON's large numbers, duplicate names and
+// formatting. Text with mixed line endings is therefore edited in hexadecimal.
 
 import { fromHex, fromText, isJson, jsonFields, toHex } from "./bytes.js";
 import { focus, h, redraw } from "./dom.js";

@@ -1,4 +1,7 @@
 // The prefixes that the timeline leaves out. The tab remembers them until it is closed.
+//
+// An exclusion applies only if it is longer than the chosen prefix, so that a link from Top always
+// shows its key.
 
 import { fromText } from "./bytes.js";
 import { h } from "./dom.js";

@@ -1,4 +1,8 @@
 // Draws the last hour, with a line for each node. A line has a gap wherever its node has no point.
+//
+// The number above a graph is the sum of the nodes for writes, reads and errors, and their maximum
+// for latency (the 99th percentile) and size. The leader executes all writes, and a transaction
+// counts as one. A redirect is no error.
 
 import { h, redraw } from "./dom.js";
 import { count, duration, list, size } from "./format.js";

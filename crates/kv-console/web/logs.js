@@ -1,4 +1,6 @@
 // Shows the ends of the nodes' logs side by side.
+//
+// Consecutive internal entries, such as the feature level and the lease clock, share one row.
 
 import { h } from "./dom.js";
 import { isBookkeeping } from "./explain.js";

@@ -5,6 +5,13 @@
 //!
 //! The prefix `/registry/` alone decides nothing: service registries use it too, and the API
 //! server's `--etcd-prefix` can replace it.
+//!
+//! A key counts as an object in these cases:
+//!
+//! * Its value is in Kubernetes' protobuf format, or was encrypted by Kubernetes.
+//! * It is under `/registry/`, and has JSON or CBOR with `apiVersion` and `kind`. Under another
+//!   prefix that begins with a slash, the value also needs `uid` and `creationTimestamp`.
+//! * It is the key of a namespace, Pod, Deployment, `ConfigMap` or Secret.
 
 const DEFAULT_PREFIX: &[u8] = b"/registry/";
 

@@ -1,4 +1,7 @@
 //! [`Plan`]: which keys are reverted in which order, and why the others are skipped.
+//!
+//! `docs/use/history.md` lists what is skipped. The key of a lock is recognised by its end, which
+//! is the ID of its lease.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

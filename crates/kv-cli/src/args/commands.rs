@@ -393,7 +393,12 @@ pub(crate) struct CopyArgs {
 
 const COPY_HELP: &str = "\
 The new keys have the values and leases of the old ones. The command prints their number. It is
-atomic, or else says so and asks before it changes anything.";
+atomic, or else says so and asks before it changes anything.
+
+One transaction holds 1 MiB and about max-txn-ops keys. With several, each key still moves
+atomically, and an interrupted command can be run again. Such a copy may mix revisions, unlike
+'export'. If one prefix contains the other, the keys must fit into one transaction: move larger sets
+through a third prefix.";
 
 /// Arguments of `txn`.
 #[derive(Debug, Args)]
@@ -615,9 +620,19 @@ pub(crate) struct HoldArgs {
 }
 
 const HOLD_HELP: &str = "\
-If the lock is lost, CMD and every process it has started are killed. Otherwise kv-cli exits with
-the exit code of CMD. To keep a former holder from writing, guard each write with the fencing token
-in CMD's environment:
+If the lock is lost, CMD and every process it has started are killed, and the exit code is 4.
+Otherwise kv-cli exits with the exit code of CMD. The processes get these signals:
+
+  The key or the lease is deleted    SIGKILL
+  The lease cannot be renewed        SIGTERM with a quarter of the TTL left, SIGKILL before expiry
+  kv-cli stays suspended (Ctrl-Z)    SIGKILL before expiry
+  kv-cli is killed                   SIGKILL; the lock is released after the TTL
+  SIGINT, SIGTERM or SIGHUP          the same signal
+  CMD exits after such a signal      SIGTERM, and SIGKILL within 5 seconds
+  CMD exits by itself                none; background processes continue without the lock
+
+Processes of other users (sudo) or on other machines are not stopped. To keep a former holder from
+writing, guard each write with the fencing token in CMD's environment:
 
   kv-cli txn if created \"$KV_LOCK_KEY\" = \"$KV_LOCK_TOKEN\" then put result 42";
 

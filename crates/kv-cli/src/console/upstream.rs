@@ -1,4 +1,8 @@
 //! [`Upstream`]: sends the console's requests to a node, as the user of this process.
+//!
+//! The browser's headers are not forwarded, so it cannot log in as another user. If the node fails,
+//! the next endpoint is used, but a change with an unknown outcome is not retried. With `--user`,
+//! an expired login is renewed. After a saved login expires, the user must restart the command.
 
 use std::io;
 use std::time::Duration;

@@ -7,6 +7,12 @@
 //!
 //! Several transactions need the user's consent, and prefixes that do not overlap: otherwise a
 //! later one would take the keys that an earlier one has written.
+//!
+//! A transaction of `cp` holds `max-txn-ops` keys. One of `mv` holds one key fewer, or half as many
+//! if the prefixes overlap. Changed keys are read again up to ten times.
+//!
+//! An existing destination key gives exit code 3, except that `cp --prefix` tolerates one that
+//! equals its source. The JSON output has the fields `keys`, `revision` and `atomic`.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};

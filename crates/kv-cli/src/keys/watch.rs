@@ -1,4 +1,7 @@
 //! `watch`: prints changes as they happen, or runs a program for each.
+//!
+//! With `--current`, the names of the watched keys are kept in memory. After a compaction, the
+//! watch can then report a deletion for each key that is gone, and the value of each changed key.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -5,6 +5,9 @@
 //!
 //! What the parser does not do: it reads no other language than English, and no numeric date such
 //! as 01/02/2026, whose order depends on the country.
+//!
+//! `UTC+2` is ambiguous, because it has the opposite sign in `TZ`. An abbreviation such as `CST` is
+//! ambiguous unless this machine's zone uses it at that time.
 
 mod error;
 mod fields;

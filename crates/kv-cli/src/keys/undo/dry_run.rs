@@ -1,4 +1,8 @@
 //! The output of `undo --dry-run`.
+//!
+//! The exit code is that of the real undo, except that the right to write is not checked. The JSON
+//! has the counts `restored` and `deleted`, and a list of `changes`. Each change has its `action`
+//! (`recreate`, `restore` or `delete`), the `current` pair and the `restored` pair.
 
 use std::io::{self, Write};
 

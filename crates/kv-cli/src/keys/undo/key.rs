@@ -2,6 +2,9 @@
 //!
 //! The step to take is a [`Difference`]: `before` is the pair to restore, and `after` is the
 //! current one. Either is `None` if the key does not exist at that time.
+//!
+//! If the earlier lease is gone, the key is restored without one. The key of a lock would then be
+//! held forever, so it needs `--force`.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -1,4 +1,7 @@
 //! `undo --prefix` and `rollback`: return the keys with a prefix to an earlier state.
+//!
+//! The exit code is 3 if a key keeps a newer value because its earlier lease is gone, or if the
+//! undo would discard a moved value.
 
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;

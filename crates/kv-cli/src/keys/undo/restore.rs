@@ -1,4 +1,7 @@
 //! The write of `undo`: gives keys their earlier values, unless another client is faster.
+//!
+//! Each transaction checks that its keys are unchanged. A value within a few bytes of the request
+//! limit leaves no space for that check, which then runs in a request just before the write.
 
 use kv_client::kv_proto::{self, Compare, Operation, Put, Revision, Transaction};
 use kv_client::{Client, Error};

@@ -2,6 +2,9 @@
 //!
 //! The format has no specification. This reads it as Docker Compose documents it, but expands no
 //! variables, and rejects the shell syntax that other programs would interpret.
+//!
+//! Windows paths in double quotes, base64 that is wrapped after 60, 64 or 76 characters, a name
+//! without `=`, and two different values for one name are errors too.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

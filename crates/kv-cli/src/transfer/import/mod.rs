@@ -9,6 +9,10 @@
 //! Everything is checked before the first write, except for lines from a pipe, which are streamed.
 //! The writes are not one transaction: after an interruption, the command prints how to resume.
 //! It always prints how to undo them.
+//!
+//! The JSON output is `{"keys":3}`, or `{"lines":3}` for one record per line. A dry run prints the
+//! lines that `export` would write. It contacts the cluster only for a value above the default size
+//! limit.
 
 mod entry;
 mod env;

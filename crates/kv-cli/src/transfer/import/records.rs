@@ -5,6 +5,9 @@
 //! same fields as ours, and Consul's may have been decoded on the way. Such records are held back
 //! until one of their kind is not valid base64, which shows that they are text. If none does, the
 //! user has to name their origin.
+//!
+//! Records with only `key` and `value` are text. They cause a warning if all values look like
+//! base64, and so do unknown fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
