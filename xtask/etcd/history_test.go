@@ -6,10 +6,20 @@
 // in the same order. Some reads run in the background: etcd gets each at the revision that its
 // response names. The seed thus decides all requests, and timing only where those reads fall.
 //
+// A history has about a thousand requests, and runs at the leader and through a follower. It has
+// large deletions, reads beyond a slice and a page, values that must be read from disk, and watches
+// of large and compacted revisions. A shorter history runs with the maximum request limits, and
+// sends requests on both sides of each. HISTORY_SEEDS selects a seed, or a range such as 100-109.
+//
+// The comparison ignores cluster ids, member ids, terms, a lease's remaining time and the order of
+// its keys, the order of ties in a sort of more than 12 keys, and how streamed pairs and past
+// events are grouped into messages. After the creation of a watch, a response must end wherever one
+// of etcd's does. Each known difference that is avoided or tolerated has a comment.
+//
 // This file has the rounds. generator_test.go writes requests, replay_test.go compares responses,
 // watches_test.go compares events, and thresholds_test.go counts what was crossed.
 //
-// No node fails, no lease expires, and there are no users.
+// No node fails, no lease expires, and there are no users or serializable reads.
 package etcdclients
 
 import (

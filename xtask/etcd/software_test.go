@@ -1,4 +1,4 @@
-// Applications and client libraries that were written for etcd. docs/from-etcd/software.md lists
+// Applications and client libraries that were written for etcd. docs/reference/platforms.md lists
 // what these tests cover.
 package etcdclients
 
@@ -180,7 +180,7 @@ func testLibrary(t *testing.T, command ...string) {
 func installed(t *testing.T, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
-	require.NoError(t, err, "install %s as in docs/from-etcd/software.md, or pass -skip Software", name)
+	require.NoError(t, err, "install %s as in docs/internals/testing.md, or pass -skip Software", name)
 	return path
 }
 

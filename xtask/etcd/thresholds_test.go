@@ -1,5 +1,8 @@
 // Counts how often a history crosses each threshold of the server, judging by its requests and
 // responses. A client cannot see which path the server took.
+//
+// The test fails if a case never occurs. The thresholds are copies of the server's constants, so
+// change both together.
 package etcdclients
 
 import (

@@ -2,6 +2,20 @@
 //!
 //! `cargo check` needs no linker, but it runs build scripts, and that of `aws-lc-sys` compiles C
 //! against Apple's SDK. So this command overrides that one script with the output that Rust needs.
+//!
+//! The check omits that C code, doctests and Intel Macs. These tests run on Linux, and take the
+//! code paths that macOS uses:
+//!
+//! ```text
+//! cargo test -p raft-storage portable    the log without Linux's file operations
+//! cargo test -p raft-net-tcp platform    waking a listener by connecting to it
+//! cargo test -p platform                 nohup without /proc; no hard limit on files
+//! cargo xtask system-tests macos         the demo and `kv-cli lock` without /proc, with 256 files
+//! ```
+//!
+//! The non-blocking send in `wire/src/platform.rs` rests on the source of XNU 11417, and cannot run
+//! on Linux. On a Mac, `cargo test -p wire transport` hangs if that send blocks. There,
+//! `cargo test` skips the tests that need `/proc`, `setsid` or Linux's listen queue.
 
 use std::fs;
 

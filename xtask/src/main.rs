@@ -2,6 +2,8 @@
 //!
 //! It implements only the commands that do nothing but run other programs. For the others, it
 //! builds the binary that implements them, and replaces itself with that binary.
+//!
+//! To add a command, add a row to `COMMANDS`.
 
 mod check;
 mod ci;

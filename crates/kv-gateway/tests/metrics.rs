@@ -140,7 +140,7 @@ fn complete_report() -> Report {
 #[test]
 fn the_reference_has_every_metric() {
     let text = serve(|| (Some(complete_report()), None)).get("/metrics").1;
-    let mut page = "<!-- Generated: see docs/internals/hacking.md. -->\n\n# Metrics\n\n\
+    let mut page = "<!-- Generated: see docs/internals/testing.md. -->\n\n# Metrics\n\n\
         [Monitoring](../operate/monitor.md#metrics) says which of these to watch, and has \
         the `grpc_server_*`\nseries of etcd's API. A metric is absent while a node has no value \
         for it.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"

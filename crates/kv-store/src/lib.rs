@@ -64,6 +64,32 @@
 //! 7. A store that was closed and opened again answers and behaves exactly as it did at its durable
 //!    position.
 //!
+//! # Adding a command
+//!
+//! 1. **Specify it.** Decide what it does to a missing key, what it returns and how it fails. Add
+//!    these rules to the tests of the data model in `crates/kv-store/tests`.
+//! 2. **Define it in `kv-proto`.** A write is a variant of `Write`; any other operation is a
+//!    variant of `Rpc`. Add its encoding, its validation, an `RpcReply` and typed `RpcError`
+//!    variants. The error of a write is replicated, so it must not contain prose. Pin the bytes
+//!    with a golden test, and describe them in `docs/internals/formats`.
+//! 3. **Give a write a new feature level** in `levels.rs`, and a `Feature` for the error that
+//!    rejects it below that level. Older nodes cannot apply it, so no leader may propose it
+//!    earlier.
+//! 4. **Tell the retry policy** what a duplicate does: `Write::can_have_id` and `Retry::new`.
+//! 5. **Apply it in `kv-store/src/apply`.** The code must be deterministic (no clock, randomness or
+//!    unordered map), and must validate the command again.
+//! 6. **Admit it in `kv-node/src/admission`.** The server does not compile until the operation has
+//!    an access right and a route. Add the maximum size of its response to `reply/size.rs`. A write
+//!    also needs its `Feature` in `replica/mod.rs`; a read needs a `Query` in `replica/request.rs`
+//!    and its handler in `apply/queries.rs`. Say which users may call it in
+//!    `kv-store/src/auth/decide.rs`, and for a read in `StateMachine::authorize`.
+//! 7. **Serve it in `kv-gateway`** if etcd's API has it: a method in the service's file under
+//!    `etcd/`, a route in `etcd/mod.rs`, and etcd's wording for each new error in `etcd/status.rs`.
+//! 8. **Expose it**: a method in `kv-client/src/session.rs`, wrapped by `Client`, `AsyncKv` and
+//!    `Kv`, and a command in `kv-cli/src/args/commands.rs`.
+//!
+//! The Raft crates do not change: to them, a command is bytes.
+//!
 //! # What it does not do
 //!
 //! It does not know Raft, and opens no socket. No answer depends on a clock; only the pauses

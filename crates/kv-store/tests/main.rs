@@ -1,4 +1,8 @@
 //! The tests of the crate, all through its public API, as one program.
+//!
+//! `crash`, `full` and `damage` enumerate the faults of a simulated disk, which also reorders
+//! unsynced changes. They cover appends, garbage collection and snapshots. `histories`, `sweeps`
+//! and `rights` compare the store with simpler models, and each has a variable for more cases.
 
 mod behind;
 mod cluster;

@@ -33,6 +33,10 @@
 //! history. To rule out a vacuous pass, leader changes, commits, crashes and membership changes
 //! must each occur in *some* state. [`DriverMutation`] shows that the checks find bugs.
 //!
+//! The search is depth-first, and identifies states by a 64-bit fingerprint. In the scenario
+//! `ahead`, a majority has lost committed entries from the start, so only the rules about single
+//! nodes are checked. `--reads N` adds reads to any scenario.
+//!
 //! # What makes it finite, and what that costs
 //!
 //! * **Time is taken out** ([`Raft::normalise`](raft_core::Raft::normalise)): before each step,

@@ -24,6 +24,23 @@
 //! for a majority of the nodes, and the cluster has to recover: a write, a read on each of them,
 //! and an outcome for every ticket. At the end the clients' history is judged.
 //!
+//! Each run ends on slow hardware, here and in the simulations of servers and of `raft-node`. The
+//! seed draws syncs of up to 2 seconds, round trips of up to 600 ms, links down to 1 Mbit/s, and a
+//! leader that pauses for up to 700 ms in every two seconds. The leader is killed. Within three
+//! minutes and 20 elections, the cluster must elect a leader that stays and serves.
+//!
+//! # Faults
+//!
+//! - Messages are lost, duplicated, reordered, delayed by up to two elections, or redelivered after
+//!   a restart. Links fail in one direction, and the network partitions.
+//! - Processes lose power, are killed, or shut down gracefully.
+//! - Disks are slow or fail. Logs are damaged in every way that they promise to detect. If the
+//!   damage is beyond repair, the node must reject the log and leave every byte in place.
+//! - Clocks jump by a day, and run at a tenth to ten times the normal rate. When reads rely on
+//!   leases, rates stay within the stated drift, and clients keep reading from a partitioned
+//!   leader.
+//! - Snapshots are slow, lost, or installed during a power failure.
+//!
 //! # What is checked
 //!
 //! 1. After each step of a node: the core's own invariants; that its disk was told what it says of

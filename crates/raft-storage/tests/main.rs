@@ -1,4 +1,9 @@
 //! The tests of the crate, all through its public API, as one program.
+//!
+//! The log, the store and the simulators share the disk in `raft-node-sim/src/parts/disk`. It tears
+//! writes at sector boundaries, forgets unsynced data, and flips, zeroes, swaps and loses sectors.
+//! Simulators draw those faults from a seed, whereas `crash`, `damage` and `faults` enumerate them,
+//! down to every bit of a small log.
 
 mod common;
 mod copy_on_write;

@@ -2,6 +2,17 @@
 //!
 //! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
 //! xtask ci`, because they need many other tools, and take minutes.
+//!
+//! The command builds etcd 3.5, 3.6 and 3.7. `-run` selects tests, such as these:
+//!
+//! - `Seeded` and `Burst` compare responses and events with etcd's.
+//! - `Etcdutl` runs each version's commands on snapshots, and starts both stores on the results.
+//! - `Takeover` replaces clusters of each version. It includes 3.4 if you put that binary at
+//!   `target/etcd/etcd-3.4`.
+//! - `Runbook` follows the procedures of installers. Each also runs against etcd, which shows that
+//!   the steps are right.
+//! - `Software` runs Vault, Traefik, jetcd and npm's `etcd3` while nodes are killed.
+//! - `HTTP2` runs the conformance suite h2spec in strict mode.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -40,7 +40,7 @@ enum Task {
     /// Check that real applications notice no reboot, replacement or upgrade (needs root, Go,
     /// Python, kube-apiserver and postgres)
     Drill(drill::Options),
-    /// Run software for etcd against real nodes (needs the tools in docs/from-etcd/software.md)
+    /// Run software for etcd against real nodes (needs the tools in docs/internals/testing.md)
     Etcd {
         /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -1,6 +1,10 @@
 //! `cargo xtask bench core`: compares raft-core with raft-rs. This builds and runs the two programs
 //! of `xtask/peers/core`. They are a separate workspace, so that only users of this command have to
 //! build raft-rs.
+//!
+//! Three nodes run on one thread, with commands of 16 bytes. *Depth* is the number of commands that
+//! are proposed together. raft-rs is measured twice: driven as its documentation shows, and with a
+//! tuned driver.
 
 use std::fs;
 use std::path::{Path, PathBuf};

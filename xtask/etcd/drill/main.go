@@ -5,6 +5,30 @@
 // the cluster as an operator would. The applications (app_*.go) know nothing about it: they keep
 // working, and each writes what it notices in a record. The verdict follows from those records.
 //
+// Quorate runs with etcd's flags and KV_WAIT_FOR_LEADER=forever. Every application knows all three
+// endpoints. A call has a timeout of five seconds, and only the retries of its client library. The
+// next member is stopped five seconds after all members pass /readyz. Use an otherwise idle
+// machine, because a lack of CPU time also makes calls time out.
+//
+// The report has these columns. Only Quorate is judged, and any count fails it unless noted.
+//
+//   - failed: failed calls, except those in the next two columns.
+//   - in flight (allowed): failed calls that were pending at a member during its shutdown, and
+//     began at most a second after its SIGTERM. The error must say that the server has stopped or
+//     closed the connection, and a known gRPC peer must be that member.
+//   - in outage (allowed): failed calls during a migration; see migration.go.
+//   - longest pause (up to five seconds): the longest that a caller waited for a success, or a
+//     watcher for the event of an acknowledged write.
+//   - lost locks: sessions that expired or lost their key, and a recreated leader key of Patroni.
+//   - failovers: promotions of a PostgreSQL server, counted by its timeline.
+//   - relists: watches that could not resume, including those of the API server's watch caches.
+//   - missed: acknowledged writes that a watcher learned of neither by an event nor by a relist.
+//   - duplicate: events that arrived twice or out of order.
+//
+// The operations include reboot, replace and upgrade. The migrations takeover, way-back and undo
+// have etcd's version as a suffix, as in takeover-3.5 or undo-3.7. To add an operation, copy
+// op_upgrade.go.
+//
 // Everything runs on one machine. A member that is down refuses connections, whereas a machine that
 // is down would drop the packets.
 package main

@@ -1,5 +1,10 @@
 // The steps that the migrations share. A migration stops all members, so the applications do notice
 // it. They must recover by themselves.
+//
+// Only migrations use TLS, and they have no run on etcd for comparison. The outage lasts from the
+// first SIGTERM until the members are ready, and then as long again, but at least 45 seconds. Lost
+// locks, failovers, relists and a pause of that length are allowed, but no later call may fail. The
+// revision must not fall, nor may the term or the index under one cluster ID.
 
 package main
 

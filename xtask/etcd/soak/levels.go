@@ -1,4 +1,17 @@
 // Checks that memory, descriptors and disk use have stopped growing.
+//
+// Disk use follows the rate of writes, so keep other load on the machine steady. With glibc's
+// defaults, resident memory follows the largest bursts, so the processes use one arena and a fixed
+// mmap threshold. An empty GLIBC_TUNABLES restores the defaults.
+//
+// The check misses a leak of less than about 5 MiB an hour. To find a slower one, compare heap
+// profiles by call site. These structures grow slowly in such a profile, but are bounded:
+//
+//   - the log writer's buffer, by the largest batch or 4 MiB;
+//   - finished tasks of lease renewals, at 256 for each HTTP thread;
+//   - the sample for `kv-cli top`, after an hour;
+//   - login tokens, after auth-token-ttl;
+//   - the times of revisions, at a calculated 2 MiB after about nine hours of writes.
 
 package main
 

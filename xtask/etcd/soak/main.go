@@ -1,6 +1,23 @@
 // Command soak runs a secure cluster for hours, under Kubernetes' traffic and random faults.
 // `cargo xtask soak` starts it in namespaces of its own.
 //
+// Three nodes and kv-backup each have a network namespace and 512 MiB of memory, and each node has
+// an ext4 disk of 2 GiB. Clients update 4000 objects 200 times a second, list and watch them,
+// compact every minute, and renew leases or let them expire. One or two faults at a time last for
+// up to 20 seconds. The cluster then has two minutes to recover, and no healthy node may exit.
+//
+// A run first injects each fault once. With the default duration, these periods follow:
+//
+//   - Minutes 0 to 60 fill the caches and buffers, under pauses, partitions and full disks.
+//   - Minutes 60 to 80 measure the means of memory, descriptors and disk use, under the same
+//     faults.
+//   - In minutes 80 to 100, each mean may have grown by at most 5 %. A shorter run skips this
+//     check.
+//   - Minutes 100 to 140 add kills, flipped bits and member replacements.
+//
+// Full disks make the nodes cut their logs, so the soak does not test log retention. After a
+// failure, the logs and disks are kept.
+//
 // It fails if an acknowledged write, a watch event or a live lease is lost, if the cluster does not
 // recover from a fault by itself, if the backup cannot be restored, or if a process still grows
 // after its first hour.

@@ -11,6 +11,20 @@
 //! Reading order: [`paths`] is the list, [`samples`] creates the data, and [`stream`] replaces a
 //! socket. `consensus`, `protocol`, `network`, `log` and `store` contain the paths, one crate of
 //! the product each.
+//!
+//! # Copies of a value
+//!
+//! `valgrind --tool=dhat --mode=copy` shows where a whole node copies bytes. Every node copies a
+//! value into the log entry, the log's sectors, the cache, and a segment of the state. A leader
+//! that receives it through gRPC also copies it into the HTTP/2 stream for a retry, into the native
+//! encoding for admission, and into the frame for each follower. TLS adds further copies.
+//!
+//! Responses and watch events share a value of 1 KiB or more with the cache. The cache does not
+//! share the log entry, because one small value would then keep a whole transaction in memory.
+//!
+//! DHAT also counts a `memmove` in `peek_whole`, whose source and destination are the same. Do not
+//! request a node's metrics under Valgrind 3.19, as `kv-cli status` does: the node then crashes,
+//! because `rustix` reads the `vDSO` that Valgrind has unmapped.
 
 mod consensus;
 mod log;

@@ -55,7 +55,7 @@ pub(crate) fn run() -> Result<(), Failure> {
     smoke_test(&installer.folder.join("from-package/bin").join(SERVER), &binaries)
 }
 
-/// Runs the `cargo package` command of `docs/internals/hacking.md`, which compiles each package.
+/// Runs the `cargo package` command of `docs/internals/testing.md`, which compiles each package.
 pub(crate) fn package_libraries() -> Result<(), Failure> {
     let root = metadata()?.workspace_root;
     let line = package_command(root.as_std_path())?;
@@ -76,7 +76,7 @@ fn metadata() -> Result<Metadata, Failure> {
 }
 
 fn package_command(root: &Path) -> Result<String, Failure> {
-    line_of(&root.join("docs/internals/hacking.md"), "cargo package ")
+    line_of(&root.join("docs/internals/testing.md"), "cargo package ")
 }
 
 fn backup_command(root: &Path) -> Result<String, Failure> {

@@ -3,6 +3,20 @@
 //!
 //! The copy is in the target directory, and cargo builds it there. It shares only the external
 //! dependencies with the workspace.
+//!
+//! A seed catches a bug only if it passes without that bug. The campaigns of `cargo xtask` are:
+//!
+//! - `sim --mutations`: the core, the log, drivers and disks, each within 10 000 seeds.
+//!   `--mutations double-vote,stale-read` selects two bugs.
+//! - `sim --server --mutations`: the replica, store, reads, watches, users, quota and forwarding,
+//!   each within 1500 seeds.
+//! - `sim --etcd-bugs`: bugs and advisories of etcd, caught by simulations or ordinary tests.
+//! - `model --mutations`: Figure 8 of the paper, replacing a dead voter, lost history, reads, and
+//!   the reserved vote of two voters, whose bugs are too rare for the simulation.
+//! - `ci mutations`: all of these. It adds bugs in members and addresses for `raft-node-sim`, in
+//!   the life cycle for the careless operator, and a few for ordinary tests.
+//!
+//! Only the scripts catch a log that is out of space but reports a write as durable.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,7 +40,7 @@ const ETCD_TEST: &str = "bugs_of_etcd";
 const CAMPAIGNS: [&str; 4] =
     ["sim --etcd-bugs", "sim --mutations", "sim --server --mutations", "model --mutations"];
 
-/// Runs every campaign of docs/internals/testing.md that needs the copy, also after one has failed.
+/// Runs every campaign that needs the copy, also after one has failed.
 ///
 /// # Errors
 ///

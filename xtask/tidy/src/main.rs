@@ -11,6 +11,9 @@
 //!
 //! Every rule is a pure function from text to findings, with tests for bad samples. The files are
 //! read from the working tree and not from git, to find mistakes before a commit.
+//!
+//! To add a rule, write its bad sample first. In Rust code, name a page of the manual by its path
+//! from the repository's root, so that rule 3 finds it.
 
 mod arrows;
 mod circles;

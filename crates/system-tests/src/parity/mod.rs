@@ -2,7 +2,46 @@
 //!
 //! A seed selects a [`condition`]. Under it, a [`trial`] starts the [`members`] of one subject,
 //! runs the [`workload`] and checks its [`history`]. The [`verdict`] compares the subjects.
-//! `docs/internals/testing.md` describes the method and its limits.
+//!
+//! # Faults
+//!
+//! The faults affect all members, and are never healed. Disks and links are slow from the start,
+//! and the other faults begin once the cluster has formed.
+//!
+//! - Syncs take 20 ms to 2 s, whatever their size. strace delays them, and the data is on a tmpfs.
+//! - Round trips take 20 to 400 ms. A router in the test holds back the packets between the
+//!   members' network namespaces. A client's own connection is fast.
+//! - Links carry 2, 5 or 20 Mbit/s. The router drops what would queue for more than 250 ms. The MTU
+//!   is 9000, and TCP uses CUBIC.
+//! - Each member is paused periodically with SIGSTOP. A real CPU quota would affect the two
+//!   programs unequally.
+//! - The name server stops responding. Lease renewals then go directly to the leader, because
+//!   etcd's followers cannot forward them.
+//!
+//! If a put is faster than the sync and the link allow, a fault has had no effect, and the command
+//! fails.
+//!
+//! # A trial
+//!
+//! Each member has a watcher, and three clients that put, read and renew a lease with pauses of two
+//! seconds. One more client puts 300 KB with pauses of five seconds. Requests have a deadline of 15
+//! seconds. A cluster *serves* if it completes each of these phases within 50 seconds. The first
+//! also gets the time of 60 syncs.
+//!
+//! 1. The cluster forms, and every member accepts a put.
+//! 2. All clients make progress for ten seconds without an error.
+//! 3. The leader is killed, its clients move to another member, and the previous phase is repeated.
+//! 4. Both survivors return all keys, and a lease that nobody has renewed has expired.
+//!
+//! The command fails if etcd serves and Quorate does not in three of three trials, except for
+//! `KNOWN_LOSSES`. It also fails on any wrong result from Quorate: a stale read, a skipped,
+//! duplicate or reordered event, or an early expiry.
+//!
+//! # Limits
+//!
+//! The verdict ignores latency and failover time. There is no heavy load, TLS or restart. A lack of
+//! CPU time adds a fault to every condition, so use an otherwise idle machine; seed 0 shows the
+//! machine's own latency. Forty conditions take about twelve minutes.
 
 mod condition;
 mod history;

@@ -5,6 +5,8 @@
 //! and not times, so the systems run concurrently.
 //!
 //! The figure for a day is extrapolated. It omits whatever is rarer than the length of the run.
+//!
+//! Run the command under `unshare --mount`, so that an interrupted run leaves no mounts.
 
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,9 @@
 //! `cargo xtask bench scale`: what long reads, watches and large deletions cost as the store
 //! grows, and how long a small get waits beside them.
+//!
+//! One node has keys of 60 bytes with a common prefix of 25 bytes, values of 8 bytes, and one
+//! lease. The CPU time includes background work. The gets alternate between the native protocol and
+//! JSON, and a page has 500 keys.
 
 use std::fs;
 use std::io::{BufRead, Read};

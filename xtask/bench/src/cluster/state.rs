@@ -1,4 +1,8 @@
 //! `cargo xtask bench state`: what three nodes read, write and keep for a large state.
+//!
+//! The nodes use etcd's timing, keep 100 revisions and 32 MiB of log, and have no memory limit. A
+//! start lasts until the first stale read. Obsolete files are deleted after a delay, so the state
+//! is largest immediately after the overwrites.
 
 use std::fs;
 use std::path::{Path, PathBuf};

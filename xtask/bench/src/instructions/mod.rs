@@ -6,6 +6,11 @@
 //! much longer than others, such as atomic ones and those that wait for memory. It also ignores the
 //! work of the kernel.
 //!
+//! If a count has grown, find the cause with
+//! `valgrind --tool=callgrind target/release/hot-paths PATH` and `callgrind_annotate`. If the
+//! increase is justified, store the new figures with `--store`, and give the reason in the commit
+//! message.
+//!
 //! `xtask/hot-paths` is the program with the paths. `figures` are the stored counts, `callgrind`
 //! counts, and `peers` compares raft-core with raft-rs.
 

@@ -3,6 +3,11 @@
 //! One of three pods runs under QEMU's user-mode emulator. Every pod has only the libraries of the
 //! image, so the nodes find each other through the resolver of the oldest supported glibc.
 //!
+//! Digests and values must be equal after writes under a leader of each architecture, after a
+//! snapshot in each direction, and after two nodes restart on the other architecture. The x86-64
+//! `kv-backup` then verifies an archive of the arm64 one. The package, the tarball and the image
+//! must have the same binaries.
+//!
 //! The emulator keeps this machine's memory ordering and page size. So this finds differences in
 //! formats, checksums and cryptography, but no race that needs a real arm64 processor.
 

@@ -4,6 +4,11 @@
 //! and the chart into `Pod`s, `site` runs them from the image's files with the names of `dns`, and
 //! `scenario` disrupts them.
 //!
+//! The image must store more data than fits into its 256 MiB of memory. The chart's pods suffer
+//! each disruption of `docs/operate/helm.md`, are scaled to five, and are restored with the command
+//! in `restore.yaml`. After every step, each pod must be ready and have all expected writes. The
+//! `kv-backup` pod runs throughout, and its archive must restore and verify at the end.
+//!
 //! All parts but the first run in new namespaces for processes, mounts and the network. So they
 //! need root, change nothing on this machine, and leave no process behind. The pods run under
 //! `runc`, but no container engine, kubelet or systemd is involved.

@@ -4,6 +4,10 @@
 //! engine, so this task does the kubelet's part: it runs the command of each manifest that kubeadm
 //! writes, unchanged, and registers the pod. Nothing outside the namespaces is changed.
 //!
+//! The task joins two members, kills and restarts the first, upgrades one, restores all three from
+//! an archive, and resets the third. No controller manager takes part. `--server` also accepts etcd
+//! 3.6, for comparison.
+//!
 //! `node` has the machines, and `restore` recovers a deleted namespace with `kv-backup`.
 
 mod node;

@@ -5,6 +5,18 @@
 //! need their own kernel or disks. Scenarios control both kinds of machine through [`shell`].
 //!
 //! No guest can reach this machine's network.
+//!
+//! The tests need root on x86-64, but neither KVM nor a running systemd. Use a full clone that
+//! belongs to root, and install Rust for root: `sudo` does not find another user's rustup.
+//!
+//! ```text
+//! apt install mmdebstrap debian-archive-keyring e2fsprogs iproute2 systemd-container \
+//!     qemu-system-x86 qemu-utils
+//! ```
+//!
+//! The first run downloads the guest into `target/guest`, which takes 1.4 GB. Delete that directory
+//! to get Debian's updates. An interrupted run leaves no process behind, but leaves temporary
+//! directories and empty cgroups named `quorate-*`.
 
 mod guest;
 mod shell;

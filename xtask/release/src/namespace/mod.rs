@@ -3,6 +3,11 @@
 //!
 //! The runbook consists of shell commands, and so does its test, `scenario.sh`. This module runs
 //! the test in network and PID namespaces of its own.
+//!
+//! Secrets are encrypted at rest, and the history is compacted after the deletion. Built-in and
+//! custom objects must return with the same contents, and survive the garbage collector. A claim
+//! must bind to its retained volume, and later writes elsewhere must be unchanged. The archived
+//! moment has webhooks and an aggregated API whose servers do not exist.
 
 use std::env;
 use std::path::PathBuf;

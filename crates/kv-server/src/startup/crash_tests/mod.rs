@@ -4,6 +4,11 @@
 //! directories that a crash can leave after each step. Each of those is written out, the real code
 //! resumes on it, and the real start of a node opens the result. `harness` has these loops, and
 //! `fixtures` the nodes. The other modules have one procedure each.
+//!
+//! The faults are a power loss, a kill with a power loss at each step of the next attempt, and a
+//! full disk, whose error must name a path. The tests also remove single syncs from each recording,
+//! and fail unless a check notices. They do not cover the network exchanges of a rejoin or a
+//! takeover.
 
 mod disk;
 mod fixtures;

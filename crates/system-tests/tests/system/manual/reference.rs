@@ -13,7 +13,7 @@ fn expect_page(name: &str, text: &str) {
     let path =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/reference/{name}.md"));
     let page =
-        format!("<!-- Generated: see docs/internals/hacking.md. -->\n\n{}\n", text.trim_end());
+        format!("<!-- Generated: see docs/internals/testing.md. -->\n\n{}\n", text.trim_end());
 
     if env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(&path, &page).unwrap();

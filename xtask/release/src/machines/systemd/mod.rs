@@ -1,6 +1,17 @@
 //! `cargo xtask systemd`: installs the packages under a real systemd, and follows the manual.
 //!
 //! Each scenario gets a [`Site`] of its own, and boots as many machines there as it needs.
+//!
+//! - `debian` and `tarball` install a package, run a node and its backup, and reboot. Purging the
+//!   Debian package must stop both services and keep the data.
+//! - `production` follows the production guide, without Prometheus and the console. It reboots each
+//!   machine, crashes all three, recovers from one node, and restores the archive.
+//! - `upgrade` sets up that cluster with the latest release's own package, upgrades one node at a
+//!   time, crashes all machines, and restores the archive.
+//!
+//! After each step of the last two, three voters must have every write, and accept the original
+//! credentials. The other scenarios each test one property of the units. To add a scenario, write a
+//! function and list it in `SCENARIOS`.
 
 mod container;
 mod packages;

@@ -1,4 +1,11 @@
 //! `cargo xtask vm`: the tests that need a kernel and disks of their own.
+//!
+//! `power_cuts` cuts the power during writes. `services` checks that a node detects `MemoryMax`,
+//! `MemoryHigh` and the limit of its slice, and stores more data than it has memory. It also starts
+//! the Compose file on Docker Engine, replaces a volume, and cuts the power.
+//!
+//! While the guest computes, its clock counts instructions, so a busy host does not make the nodes
+//! time out.
 
 mod disk;
 mod power_cuts;

@@ -1,4 +1,9 @@
 //! `kv-backup` with real clusters: what it archives is what a restore returns.
+//!
+//! The largest test uses an S3 server on loopback, and kills the archiver, the leader and the
+//! storage in a random order under writes. It then compares 100 random revisions with the cluster's
+//! own history. Others damage each kind of object, move the clock, fill the storage, and run
+//! several archivers or clusters at one URL.
 
 mod clocks;
 mod damage;
