@@ -3,6 +3,16 @@
 //! `openssl x509 -req` created such certificates until OpenSSL 3.2. Version 1 has no extensions, so
 //! a certificate cannot state its purpose or its hosts. No chain is built for such a certificate:
 //! `trust` requires the direct signature of a trusted CA.
+//!
+//! Dates, key sizes, signature algorithms, revocation and user names follow the rules of version 3.
+//! These rare cases differ:
+//!
+//! - A certificate is rejected if it has extensions, or the key of a trusted CA.
+//! - A date before 1970, or a serial number above 21 bytes, is malformed. etcd accepts both.
+//! - Unlike in etcd, listing a certificate in the trusted CA file does not admit it.
+//! - Version 1 is never accepted as an intermediate CA.
+//! - An ML-DSA key works in TLS 1.2, whereas version 3 needs TLS 1.3. The signature is verified in
+//!   both cases.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
