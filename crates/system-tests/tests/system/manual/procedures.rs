@@ -30,11 +30,16 @@ fn the_quick_start_prints_what_the_page_shows() {
 
 #[test]
 fn the_backup_drill_brings_the_deleted_keys_back() {
-    let drill = commands_of("operate/backup-and-restore.md", "Backup drill");
+    let drill = commands_of("repair/recover-keys.md", "Backup drill");
+    let (setup, cleanup) = drill.split_at(drill.find("kill ").expect("the drill stops its backup"));
+    let procedure = commands_of("repair/recover-keys.md", "Restore keys");
+
     let output = run_isolated(&format!(
         "kv-server >&2 &
          export KV_ENDPOINTS=127.0.0.1:9080 KV_TIMEOUT=60s
-         {drill}
+         {setup}
+         {procedure}
+         {cleanup}
          echo history; kv-cli history drill/replicas | cut -f 2-"
     ));
 
@@ -75,7 +80,7 @@ fn the_rolling_restart_stops_at_a_node_that_stays_down() {
 }
 
 fn start_rolling_restart(cluster: &Cluster) -> Process {
-    let procedure = commands_of("operate/restart-and-upgrade.md", "Rolling restart");
+    let procedure = commands_of("operate/members.md", "Rolling restart");
     let mut shell = bash(&format!("{SSH}\n{procedure}"));
     shell.current_dir(cluster.directory()).env("KV_ENDPOINTS", cluster.endpoints().join(","));
     Process::spawn(&mut shell)
