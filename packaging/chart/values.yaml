@@ -41,21 +41,24 @@ podMonitor:
   enabled: false
   labels: {}
 
-# Run kv-backup, which archives every write for a point-in-time restore.
+# Run kv-backup, which archives every write for a point-in-time restore. Its pod shares image,
+# podSecurityContext, nodeSelector, tolerations and priorityClassName with the nodes.
 backup:
   enabled: false
   # s3://BUCKET/PREFIX, or with existingClaim /backup or a directory below it.
   url: ""
   # Encrypt to these age public keys (age1...), separated by commas. See 'kv-backup keygen'.
+  # Without a key, the archive is not encrypted.
   recipient: ""
   # Delete what is needed only for moments older than this, such as 7d or 1month (1m is a minute).
   # Set it in every new installation. The default keeps all, so that an upgrade deletes nothing.
   keep: ""
 
-  # The URL of an S3-compatible server. The default is AWS.
+  # The URL of an S3-compatible server. The default is AWS, with the region us-east-1.
   s3Endpoint: ""
   s3Region: ""
-  # The name of your secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # The name of your secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Restart the pod after
+  # you change the secret.
   s3Secret: ""
   # The name of your secret with ca.crt, if a private authority has certified the endpoint.
   s3CaSecret: ""
