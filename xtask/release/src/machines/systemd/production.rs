@@ -34,7 +34,7 @@ pub(super) fn life_cycle(site: &Site) -> Result<(), Failure> {
     cluster.check("a restore from the archive")
 }
 
-/// Follows "Rolling upgrade" in `docs/operate/restart-and-upgrade.md`.
+/// Follows "Rolling upgrade" in `docs/operate/upgrading.md`.
 pub(super) fn upgrade(site: &Site) -> Result<(), Failure> {
     const SERVER_PID: &str = "systemctl show kv-server -P MainPID";
 
@@ -218,7 +218,7 @@ impl<'a> Cluster<'a> {
         self.add_other_nodes()
     }
 
-    /// Follows "Restore a secure cluster" in `docs/operate/backup-and-restore.md`.
+    /// Follows "Restore a secure cluster" in `docs/repair/restore.md`.
     fn restore(&self) -> Result<(), Failure> {
         const MEMBERS: &str = "1=10.0.0.1:8080,2=10.0.0.2:8080,3=10.0.0.3:8080";
 
