@@ -1,5 +1,5 @@
 # Restores a backup into the first volume of the Helm release 'kv' in the namespace 'storage'. Follow
-# "Restore a Helm release" in docs/operate/backup-and-restore.md, and adapt the marked lines.
+# "Restore a Helm release" in docs/repair/restore.md, and adapt the marked lines.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -6,6 +6,16 @@
 //! add up the reports of all nodes (`ranking`).
 //!
 //! The crate reads no clock, and never sees the value of a key.
+//!
+//! # What is counted
+//!
+//! - `requests` counts reads and writes. A transaction is one request, and counts for the prefix
+//!   that its keys share.
+//! - `bytes` is the size of writes, responses and watch events, and `watches` are those open now.
+//! - `changes` counts puts and deletions, including those by an expired lease.
+//! - A prefix ends at one of the first eight slashes of a key. Keys are truncated to 256 bytes.
+//! - An estimate omits rows with too few events in the sample.
+//! - A user without the role root does not see the names of other clients.
 
 mod ranking;
 mod report;

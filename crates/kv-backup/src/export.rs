@@ -1,4 +1,6 @@
 //! Writes the keys of a restored moment as JSON Lines, in the format of `kv-cli export`.
+//!
+//! The keys are in the order of their last changes.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};

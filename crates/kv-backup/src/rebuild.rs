@@ -4,6 +4,9 @@
 //! 1. The state is returned only when a digest of the cluster has proven it.
 //! 2. Damage that the moment depends on is an error. Any other damage that is met is a warning.
 //! 3. A damaged full backup is replaced by an older one, if the log from there is complete.
+//!
+//! If the revision lies among several leases that expired together, the proof takes a second
+//! replay.
 
 use std::path::Path;
 

@@ -2,6 +2,9 @@
 //!
 //! Each segment records the retention. `--keep 1m` is a minute here and a month in other tools, so
 //! an archiver applies a much shorter value only after `prune` has left a confirmation of it.
+//!
+//! An archiver that stands by adopts a longer retention from the active one, unless its own value
+//! is confirmed. A confirmation does not affect an archiver with another `--keep`.
 
 use std::fmt;
 use std::time::Duration;

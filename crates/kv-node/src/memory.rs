@@ -4,6 +4,21 @@
 //! loads the values: a large read waits there until memory is free. To end the wait, code that
 //! holds memory for a client that does not read gives it up while the memory is
 //! [contended](ResponseMemory::is_contended).
+//!
+//! A list needs the memory of one page, which is at most 4 MiB or one value. A revision of any size
+//! needs 1 MiB and one event for each watch that receives it.
+//!
+//! # What `max-answer-memory` does not cover
+//!
+//! - Unread watch events take up to 16 MiB for all clients together, plus 4 KiB and one response
+//!   for each client.
+//! - Each connection or stream has about 64 KiB of buffers.
+//! - Open HTTP/2 streams and their send buffers have a separate budget of the same size. Above it,
+//!   calls and watches fail if their connection holds more than 4 MiB. Connections without a login
+//!   share another quarter of that budget, and each may always hold 64 KiB.
+//! - A response that is built as a whole counts only once it is complete.
+//! - Writes that return previous values do not wait. Native connections are closed if their unread
+//!   responses exceed twice the limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

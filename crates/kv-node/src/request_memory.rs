@@ -25,6 +25,16 @@
 //!
 //! A response that is built as a whole is limited by the node's free memory. This budget would
 //! reject responses that fit the node, and that etcd returns.
+//!
+//! # Shares of the budget
+//!
+//! - A connection that holds up to 256 KiB may use the whole budget. One that holds up to 4 MiB is
+//!   rejected from 7/8 of the budget on, and any other from 3/4 on.
+//! - From half of the budget on, a native connection has only one large request in flight.
+//! - The pool of callers without a login has 1/8 of the budget. Their writes, and their calls that
+//!   are not small, are denied before they are decoded.
+//! - Decoded transactions of etcd's API with more than 32 steps take up to 1/8 of the budget.
+//!   Further ones wait.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -10,6 +10,10 @@
 //!
 //! It never changes the damaged files. It corrects single bits in a copy of the manifest, and does
 //! not read beyond worse damage: the commits there describe changes to an unknown state.
+//!
+//! A damaged key that the log overwrites or deletes is not listed as lost. The keys of conditional
+//! writes are listed as uncertain from the first comparison with a placeholder on, or from the
+//! start of the replay if a record is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

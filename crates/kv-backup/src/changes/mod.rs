@@ -7,6 +7,9 @@
 //! Rules:
 //! 1. A change is printed only when a digest of the cluster has proven it.
 //! 2. After damage, the list continues at the next full backup, and the command fails at its end.
+//!
+//! The period includes both of its ends, and begins no earlier than the oldest full backup of each
+//! series. Changes that are pruned meanwhile are skipped with a warning.
 
 mod period;
 mod printer;

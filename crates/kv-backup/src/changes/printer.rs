@@ -1,4 +1,10 @@
 //! [`Printer`]: formats changes, and holds the lines back until they are proven.
+//!
+//! In text, a key or value with control characters or invalid UTF-8 is quoted and escaped.
+//!
+//! A line of JSON has `series`, `revision`, `time`, `event` and `key`. A put also has
+//! `create_revision`, `version`, and the value's `size` in bytes. An unknown time is `null`.
+//! Invalid UTF-8 is in base64, and `key_encoding` or `encoding` says so.
 
 use std::io::{self, Seek, Write};
 use std::path::Path;

@@ -1,6 +1,8 @@
 //! [`Cluster`]: the members of the cluster that is archived, and connections to them.
 //!
 //! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
+//!
+//! After a restore, the archiver follows the new cluster as soon as that serves most endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -8,6 +8,8 @@
 //!
 //! A series with another history never counts. A cluster that runs from copied disks has the same
 //! timeline, but its backup is no substitute.
+//!
+//! A takeover between different series takes 25 seconds or more, at the default interval.
 
 use std::time::Duration;
 

@@ -8,6 +8,16 @@
 //!
 //! It does not cover risks for the future, which are in `checks`, or the limits that reject a
 //! single request, such as its size or `max-leases`.
+//!
+//! The verdict follows from what the nodes report. If fewer than a majority confirm the leader, a
+//! linearizable read decides whether the cluster is available.
+//!
+//! Full disks block writes if the leader or the quorum lacks space, and stalled disks if no
+//! majority has a disk that responds. A cluster is degraded while a node:
+//!
+//! - is down, is waiting, has no leader, or cannot connect to another node;
+//! - has no complete state, has diverged, or lags;
+//! - has a full or slow disk, is at its connection limit, or holds back the feature level.
 
 use std::net::SocketAddr;
 

@@ -3,6 +3,10 @@
 //! Every node holds all keys, so the smallest running voter decides. Members announce their limits
 //! in the log. A learner or a stopped voter does not count, since the cluster is working without
 //! it. The state may therefore outgrow such a member, which then needs more memory to start.
+//!
+//! A voter's limit is lifted about ten seconds after it stops, or fifteen after it hangs. Each
+//! further member that hangs adds ten seconds. The limit applies again about ten seconds after the
+//! voter returns.
 
 use kv_proto::levels::MEMORY_LEVEL;
 use kv_store::Store;

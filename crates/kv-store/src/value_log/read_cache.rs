@@ -1,4 +1,7 @@
 //! Caches values that were read from the file.
+//!
+//! A read that needs more than 32 values from the file does not cache them. A compaction evicts the
+//! values that it discards.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicUsize, Ordering};

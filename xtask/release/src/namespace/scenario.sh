@@ -1,4 +1,4 @@
-# Deletes a namespace, and follows docs/repair/deleted-namespace.md. `cargo xtask namespace` runs
+# Deletes a namespace, and follows docs/repair/recover-keys.md. `cargo xtask namespace` runs
 # this script in an empty directory, and terminates the servers afterwards.
 set -Eeuo pipefail
 trap 'echo "failed in line $LINENO: $BASH_COMMAND" >&2' ERR

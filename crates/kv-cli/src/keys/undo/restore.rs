@@ -74,7 +74,7 @@ pub(super) fn warn_of_kubernetes(steps: &[Difference]) {
     output::warn(&format!(
         "{}{others} belongs to Kubernetes, and undo bypasses the API server: Kubernetes may delete \
          a restored object again, and with a namespace everything in it; use kubectl, or follow \
-         docs/repair/deleted-namespace.md",
+         docs/repair/recover-keys.md#recover-a-deleted-namespace",
         escape::abridged(example.key())
     ));
 }
