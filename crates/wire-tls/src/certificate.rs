@@ -211,7 +211,7 @@ impl<'a> Certificate<'a> {
         [SHA1_WITH_RSA, SHA1_WITH_ECDSA].contains(&self.signature_algorithm)
     }
 
-    /// Returns the size of the key if it is an RSA key, rounded up to whole bytes.
+    /// Returns the size of the key if it is an RSA key.
     pub(crate) fn rsa_bits(&self) -> Option<usize> {
         let mut key = Der(self.public_key).sequence()?;
         let algorithm = key.sequence()?.read(OID)?;
@@ -224,7 +224,9 @@ impl<'a> Certificate<'a> {
         let modulus = Der(rsa_key).sequence()?.read(INTEGER)?;
 
         // A leading zero only keeps the integer positive.
-        Some(8 * modulus.strip_prefix(&[0]).unwrap_or(modulus).len())
+        let modulus = modulus.strip_prefix(&[0]).unwrap_or(modulus);
+        let unused_bits = modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
+        Some(8 * modulus.len() - unused_bits)
     }
 }
 
@@ -357,6 +359,23 @@ mod tests {
                 let _ = (it.not_after.unix_seconds(), it.issues_for(Purpose::Client));
                 let _ = (it.has_key_cert_sign(), it.max_intermediates());
             }
+        }
+    }
+
+    #[test]
+    fn the_size_of_an_rsa_key_is_exact() {
+        let made = rcgen::generate_simple_self_signed(["a.test".into()]).unwrap();
+        let wrap =
+            |tag, content: &[u8]| [&[tag, u8::try_from(content.len()).unwrap()], content].concat();
+        let sequence = |content: &[u8]| wrap(0x30, content);
+
+        for (modulus, bits) in [(&[0, 0x80, 1][..], 16), (&[0x7f, 1], 15), (&[1, 1], 9)] {
+            let numbers = [vec![0], sequence(&wrap(INTEGER, modulus))].concat();
+            let key = sequence(&[sequence(&wrap(OID, RSA)), wrap(BIT_STRING, &numbers)].concat());
+
+            let mut certificate = Certificate::parse(made.cert.der()).unwrap();
+            certificate.public_key = &key;
+            assert_eq!(certificate.rsa_bits(), Some(bits));
         }
     }
 }
