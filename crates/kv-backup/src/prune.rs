@@ -18,7 +18,7 @@ use log::{info, warn};
 use crate::archive::encryption::Keys;
 use crate::archive::format::{Manifest, Name, SeriesId};
 use crate::archive::series::{ALL_PRUNED, Scope, Series};
-use crate::archive::{Archive, part_names, storage};
+use crate::archive::{Archive, abandoned, part_names, storage};
 use crate::args::PruneArgs;
 use crate::failure::{Failure, written};
 use crate::retention::{Confirmations, Keep};
@@ -222,6 +222,8 @@ pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure>
     if let Some(planned) = pruner.planned {
         return written(print_plan(&all, &planned, args.keep, out));
     }
+
+    abandoned::remove(&archive, timeline);
 
     // The confirmation comes last, because a full storage has no space for it before.
     let own = all.iter().filter(|it| it.id.timeline == timeline);

@@ -22,6 +22,7 @@
 //! What it does not do: it cannot notice that the newest segments, or all of a series, were
 //! deleted. And encryption hides the content, but does not authenticate its writer.
 
+pub(crate) mod abandoned;
 pub(crate) mod encryption;
 pub(crate) mod format;
 mod ownership;

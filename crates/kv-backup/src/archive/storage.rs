@@ -337,6 +337,14 @@ impl Storage {
         &self.url
     }
 
+    /// Returns the directory of the objects, unless they are in a bucket.
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        match &*self.backend {
+            Backend::Directory(top) => Some(top.join(self.prefix.as_ref())),
+            Backend::Bucket(_) => None,
+        }
+    }
+
     /// Creates an object. Returns false if it exists with other content.
     pub(crate) fn create(&self, name: &str, content: &PutPayload) -> Result<bool, Failure> {
         if self.put(name, content)? {

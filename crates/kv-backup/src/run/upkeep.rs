@@ -10,9 +10,9 @@ use serde::de::IgnoredAny;
 use super::cluster::Cluster;
 use super::rivals;
 use super::status::Status;
-use crate::archive::Archive;
 use crate::archive::format::{Manifest, SeriesId};
 use crate::archive::series::{Scope, Series};
+use crate::archive::{Archive, abandoned};
 use crate::failure::Failure;
 use crate::prune::Pruner;
 use crate::retention::{Confirmations, Keep};
@@ -54,12 +54,18 @@ impl Upkeep<'_> {
         let mut pruner = self.keep.millis().map(|keep| Pruner::new(self.archive.clone(), keep));
         let mut backoff = Backoff::new(look_pause, listing_pause);
         let mut next_listing = Instant::now();
+        let mut next_cleaning = Instant::now();
         let mut throttle = LogThrottle::with_max_keys(WARNING_PAUSE, 2);
 
         while self.status.sleep(look_pause) {
             // An archiver that stands by must not prune.
             if !self.status.has_written() {
                 continue;
+            }
+
+            if Instant::now() >= next_cleaning {
+                abandoned::remove(self.archive, self.id.timeline);
+                next_cleaning = Instant::now() + abandoned::MIN_AGE;
             }
 
             let is_due = Instant::now() >= next_listing && self.status.base().is_some();

@@ -1,7 +1,7 @@
 //! Retention: what `--keep` and `kv-backup prune` remove from an archive.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kv_proto::{Compact, Setting};
 use kv_testkit::faults::SmallDisk;
@@ -200,4 +200,37 @@ fn a_dry_run_predicts_a_prune_and_changes_nothing() {
     assert!(said.contains(&format!("pruned {extent}\n")), "{plan}{said}");
     let size = out.trim().strip_suffix(" now").unwrap().rsplit_once("has ").unwrap().1;
     assert!(plan.contains(&format!("would have {size} with")), "{plan}{out}");
+}
+
+#[test]
+fn only_old_temporary_files_of_the_same_cluster_are_removed() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &[]).stop();
+    let series = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    let create = |series: &str, name: &str, hours| {
+        let path = archive.path(series).join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let time = SystemTime::now() - Duration::from_hours(hours);
+        fs::File::create(&path).unwrap().set_modified(time).unwrap();
+        path
+    };
+
+    let recent = create(&series, "log/000000000001#2", 0);
+    let unknown = create(&series, "log/notes#1", 2);
+    let part = create(&series, "full/0000000009-00000000/000000#1", 2);
+    assert_eq!(run(&mut archive.command("prune", &["--keep", "7d", "--dry-run"])).0, Some(0));
+    assert!(part.exists());
+    assert_eq!(run(&mut archive.command("prune", &["--keep", "7d"])).0, Some(0));
+    assert!(!part.parent().unwrap().exists());
+
+    let foreign = create("0000000000000001-00000001", "log/000000000001#1", 2);
+    let segment = create(&series, "log/000000000001#1", 2);
+    let mut archiver = archive.start(&cluster.client_address(1), &[]);
+    let last = put(&mut cluster.client(), "key");
+    wait_for("the removal", || (!segment.exists()).then_some(()));
+    archiver.stop();
+
+    assert!(recent.exists() && unknown.exists() && foreign.exists());
+    assert_eq!(archive.restore(&["--series", &series]).unwrap().store.revision().get(), last);
 }
