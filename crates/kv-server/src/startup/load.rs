@@ -3,6 +3,7 @@
 //! Damage is repaired on the way, as far as the node can do that alone. A state that only another
 //! member can replace is reported as [`StartError::StateLost`].
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
 use raft_node::{Clock, ReservedThread, seed};
-use raft_storage::{FileDisk, Log, LogIdentity, Recovered};
+use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Tree};
 
 use super::damaged_log;
 use super::start_error::StartError;
@@ -26,6 +27,7 @@ use super::takeover::layout;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Settings, is_anywhere};
+use crate::data_dir::names::RECOVERING_PARTIAL;
 use crate::data_dir::{self, Unfinished};
 use crate::incomplete;
 use crate::offline::etcd::Conversion;
@@ -99,6 +101,11 @@ fn open_log_and_store(
     thread: &ReservedThread,
 ) -> Result<(OpenedLog, Store), StartError> {
     let mut opened = open_recent_log(settings, RECENT_LOG_BYTES)?;
+
+    // A recovery needs the lock that the log now holds, so its copy of the state is abandoned.
+    if let Err(why) = Tree::new(&settings.data_dir).child(RECOVERING_PARTIAL).remove_all() {
+        warn!("an interrupted recovery still takes disk space: {}", io::Error::from(why));
+    }
 
     // A crash may have left an incomplete snapshot.
     let disk = FileDisk::existing(&settings.data_dir)?;

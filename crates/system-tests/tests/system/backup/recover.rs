@@ -200,3 +200,25 @@ fn an_interrupted_recovery_is_finished_by_the_next_one() {
         assert!(place.join("before-recovery-1/meta").exists());
     }
 }
+
+#[test]
+fn the_old_node_removes_the_copy_of_an_interrupted_recovery() {
+    let mut cluster = Cluster::start(1);
+    cluster.kv().put("key", "value").unwrap();
+    cluster.stop(1);
+
+    // The command has written a new state when it asks for confirmation.
+    let mut command = recover(&cluster.data_dir(1), &["--skip-damaged"]);
+    let mut recovery = Process::spawn(command.stdin(Stdio::piped()));
+    recovery.wait_for_log("Type yes");
+
+    // The copy of a recovery that still runs must stay.
+    let copy = cluster.data_dir(1).join("recovering.partial");
+    assert_ne!(rejected(&mut cluster.command(1)).0, Some(0));
+    recovery.kill();
+    assert!(copy.exists());
+
+    cluster.restart(1);
+    assert!(cluster.kv().get("key").unwrap().is_some());
+    assert!(!copy.exists());
+}
