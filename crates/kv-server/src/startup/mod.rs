@@ -43,6 +43,7 @@ mod early_ports;
 mod force_flag;
 mod join;
 mod load;
+mod peer_names;
 mod peers;
 mod placement;
 mod protection;

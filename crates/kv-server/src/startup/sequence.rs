@@ -18,6 +18,7 @@ use raft_node::{Problem, Rejoin};
 use raft_storage::{FileDisk, META_FILE};
 
 use super::join::{self, JoinOutcome};
+use super::peer_names::PeerNames;
 use super::successor::Successor;
 use super::superseded::{self, OldData, is_of_client};
 use super::suspension::{explain_conflict, explain_recovery};
@@ -99,6 +100,7 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
         intent: settings.intent(),
         settings,
         waiting,
+        peer_names: PeerNames::default(),
         bootstraps_secure,
         began_at: SystemTime::now(),
         suspension: None,
@@ -125,6 +127,7 @@ struct Sequence<'a> {
     intent: Intent,
     markers: Markers,
     waiting: Waiting<'a>,
+    peer_names: PeerNames,
     /// If its directory is empty, the node would bootstrap a secure cluster.
     bootstraps_secure: bool,
     began_at: SystemTime,
@@ -339,7 +342,11 @@ impl Sequence<'_> {
         obstacle: Obstacle,
         contents: Contents,
     ) -> Result<(), StartError> {
-        let why = self.suspension.clone().unwrap_or_else(|| explain(reason, &self.settings));
+        let why = self.suspension.clone().unwrap_or_else(|| {
+            let peers = self.settings.members.others(self.settings.node_id);
+            let unresolved = self.peer_names.unresolved(peers.map(|(_, address)| address));
+            explain(reason, &unresolved, &self.settings)
+        });
 
         // An operator who has typed --rejoin is waiting for the outcome.
         if self.settings.rejoins && contents == Contents::Empty {

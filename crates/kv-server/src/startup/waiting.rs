@@ -15,6 +15,10 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The time between two lines with the same reason.
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
 
+/// How a node with etcd's flags joins a cluster.
+const JOIN_AS_ETCD: &str = "add this node with 'etcdctl member add', and start it with \
+    --initial-cluster-state=existing and all members in --initial-cluster";
+
 /// The wait of a starting node. A short wait is normal, so only probes learn of it.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a> {
@@ -71,8 +75,32 @@ impl<'a> Waiting<'a> {
     }
 }
 
-/// Explains why an empty node waits, with the remedy.
-pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
+/// Explains why an empty node waits, with the remedy. `unresolved` has addresses of its peers.
+pub(super) fn explain(reason: &Reason, unresolved: &[String], settings: &Settings) -> String {
+    let state = match reason {
+        Reason::MembersSilent(_)
+        | Reason::NoLeaderWithout
+        | Reason::InUse { .. }
+        | Reason::WasMember { .. } => "has lost its data directory and is waiting to rejoin",
+        _ => "has an empty data directory and is waiting",
+    };
+    let mut sentences = vec![format!("this node {state}: {reason}")];
+
+    // The usual remedy still follows, because a pod that is down has no name either.
+    if !unresolved.is_empty() {
+        sentences.push(format!(
+            "This node cannot resolve {}: unless those nodes are down, first correct the names or \
+             this machine's DNS, which may end the wait",
+            unresolved.join(", ")
+        ));
+    }
+
+    sentences.extend(remedy(reason, settings));
+    sentences.join(". ")
+}
+
+/// Returns what the operator can do, with the kind of flags that the node was started with.
+fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
     let dir = flags::shell_path(&settings.data_dir);
     let resolve = |flag| format!("'kv-server resolve {dir} --{flag}'");
     let rejoin = if settings.is_secure() {
@@ -81,16 +109,28 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         format!("run {}", resolve("rejoin"))
     };
     let separate = resolve("separate");
+    let has_etcd_flags = settings.has_etcd_layout();
 
-    let state = match reason {
-        Reason::MembersSilent(_)
-        | Reason::NoLeaderWithout
-        | Reason::InUse { .. }
-        | Reason::WasMember { .. } => "has lost its data directory and is waiting to rejoin",
-        _ => "has an empty data directory and is waiting",
-    };
+    Some(match reason {
+        // etcd's flags have no --rejoin, --bootstrap, --join or --secure.
+        Reason::FoundersSilent(_) if has_etcd_flags => {
+            "Start all founders with the same --initial-cluster".into()
+        }
+        Reason::NoCluster if has_etcd_flags => {
+            "Start the other members or, to found a new cluster, set KV_BOOTSTRAP=all".into()
+        }
+        Reason::NoMember { .. } if has_etcd_flags => format!("To join, {JOIN_AS_ETCD}"),
+        Reason::Alone if has_etcd_flags => {
+            "Add the other members to --initial-cluster, or restore a backup".into()
+        }
+        Reason::OtherCluster { .. } if has_etcd_flags => format!(
+            "To join that cluster, {JOIN_AS_ETCD}. Otherwise correct the list of members, or stop \
+             that node and then restart this one"
+        ),
+        Reason::Secured { .. } if has_etcd_flags => {
+            "Give all nodes the same TLS flags. If that node is gone, restart this one".into()
+        }
 
-    let remedy = match reason {
         Reason::FoundersSilent(_) => "Start all founders with the same list of members. Version \
             0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
             .into(),
@@ -123,7 +163,9 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
              correct the list of members, or stop that node and then restart this one"
         ),
         Reason::Claimed { .. } => {
-            format!("If it is, {rejoin}. If that cluster is unrelated, run {separate}")
+            format!(
+                "If this node is that member, {rejoin}. If that cluster is unrelated, run {separate}"
+            )
         }
         Reason::TwoClusters(_) => "Stop the nodes of the unwanted one".into(),
         Reason::TwoDirectories(_) => "Stop the one whose directory was replaced".into(),
@@ -136,17 +178,17 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
              If that node is gone, restart this one"
                 .into()
         }
-        _ => return format!("this node {state}: {reason}"),
-    };
-
-    format!("this node {state}: {reason}. {remedy}")
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::net::TcpStream;
 
     use clap::Parser;
+    use raft_core::NodeId;
 
     use super::*;
     use crate::config::Options;
@@ -166,5 +208,28 @@ mod tests {
         }
 
         TcpStream::connect(address).unwrap();
+    }
+
+    #[test]
+    fn native_flags_are_not_suggested_to_a_node_with_etcds_flags() {
+        let native = Settings::try_from(Options::parse_from(["kv-server"]).node).unwrap();
+        let mut etcd = native.clone();
+        etcd.etcd.etcd_layout = true;
+
+        let peer = NodeId::new(2);
+        for (reason, flag) in [
+            (Reason::FoundersSilent(BTreeMap::new()), "--rejoin"),
+            (Reason::NoCluster, "--bootstrap"),
+            (Reason::NoMember { peer }, "--join"),
+            (Reason::Alone, "--join"),
+            (
+                Reason::OtherCluster { peer, address: "b:1".into(), cluster_id: 1, expected: 2 },
+                "--join",
+            ),
+            (Reason::Secured { address: "b:1".into() }, "--join"),
+        ] {
+            assert!(remedy(&reason, &native).unwrap().contains(flag), "{reason}");
+            assert!(!remedy(&reason, &etcd).unwrap().contains(flag), "{reason}");
+        }
     }
 }

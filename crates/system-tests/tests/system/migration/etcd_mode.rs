@@ -221,6 +221,7 @@ fn after_a_recovery_an_emptied_first_member_that_never_bootstraps_waits_until_it
     fs::remove_dir_all(etcd.data_dir('a')).unwrap();
     spawn_first(&mut etcd, "a", &[]);
     etcd.wait_for_log('a', "no running cluster lists it");
+    etcd.wait_for_log('a', "set KV_BOOTSTRAP=all");
     etcd.kill("a");
 
     let add = MemberAddRequest { peer_urls: vec![etcd.peer_url('a')], is_learner: false };

@@ -1,4 +1,4 @@
-//! A machine whose own name resolves to loopback, as on Debian and Ubuntu.
+//! A machine whose own name resolves to loopback, as on Debian and Ubuntu, and that has no DNS.
 
 use std::process::Command;
 
@@ -60,4 +60,20 @@ fn a_node_whose_own_name_is_among_its_contacts_joins_with_its_network_address() 
         cli --endpoints 192.0.2.7:9081 member list",
     );
     assert!(members.contains("192.0.2.7:8080"), "{members}");
+}
+
+#[test]
+fn a_waiting_node_reports_a_name_that_it_cannot_resolve_and_starts_once_it_can() {
+    let (out, _) = run_on_machine(
+        "flags='--bootstrap all --cluster 1=192.0.2.7:8080,2=kv2:8081'
+        start $flags --node-id 1 --data-dir first
+        for attempt in $(seq 100); do
+            \"$0\" --endpoints 192.0.2.7:9080 --timeout 300ms get k 2>&1 | grep DNS && break
+        done
+
+        echo '192.0.2.7 kv2' >>hosts
+        start $flags --node-id 2 --data-dir second
+        cli --endpoints 192.0.2.7:9080 put colour green",
+    );
+    assert!(out.contains("This node cannot resolve kv2:8081: "), "{out}");
 }
