@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-const FLAGS: [(&str, &str); 13] = [
+const FLAGS: [(&str, &str); 14] = [
     ("data-dir", "Directory for the data"),
     ("cluster", "Raft addresses of all members"),
     ("node-id", "This node's ID in --cluster"),
@@ -14,19 +14,23 @@ const FLAGS: [(&str, &str); 13] = [
     ("secure", "Use automatic TLS, and require a login"),
     ("join-token", "Join a secure cluster with this token"),
     ("memory", "Memory that this node may use, such as 2GiB"),
+    ("timing-mode", "fast, or slower to watch Raft: debug, demo"),
     ("config", "Read options from a TOML file"),
     ("verbose", "Log elections, votes and connections"),
 ];
 
-const REST: &str = "'kv-server --help' has all options, including TLS files, history and timing.";
+const REST: &str = "'kv-server --help' has all options, including TLS files, history and timeouts.";
 
 /// Returns a command that is only fit to print help: manuals would lack the other flags.
 pub(super) fn shorten(program: Command) -> Command {
     program.after_help(REST).mut_args(|flag| {
-        match FLAGS.iter().position(|(name, _)| flag.get_long() == Some(name)) {
-            Some(at) => flag.help(FLAGS[at].1).help_heading(None).display_order(at),
-            None => flag.hide(true),
-        }
+        let Some(at) = FLAGS.iter().position(|(name, _)| flag.get_long() == Some(name)) else {
+            return flag.hide(true);
+        };
+
+        // The short text names the values itself. Clap rejects this setting for a switch.
+        let has_values = flag.get_action().takes_values();
+        flag.help(FLAGS[at].1).hide_possible_values(has_values).help_heading(None).display_order(at)
     })
 }
 
@@ -51,6 +55,7 @@ mod tests {
         for (name, _) in FLAGS {
             assert!(short.contains(&format!(" --{name} ")), "{name}");
         }
+        assert!(short.contains("debug, demo [default: fast]"), "{short}");
 
         assert!(help("--help").contains("--cipher-suites"));
     }
