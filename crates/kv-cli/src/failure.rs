@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::time::Duration;
 
 use kv_client::kv_proto::{ExitCode, RpcError};
 
 use crate::escape;
+
+/// A timeout that outlasts an election with the slowest timing preset, even after a split vote.
+const SLOW_ELECTION: Duration = Duration::from_secs(30);
 
 /// Why a command has failed. The variant determines the exit code.
 #[derive(Debug)]
@@ -59,6 +63,23 @@ impl Failure {
     /// Appends advice to the message, and keeps the exit code.
     pub(crate) fn with_advice(self, advice: impl Into<String>) -> Self {
         Self::WithAdvice(Box::new(self), advice.into())
+    }
+
+    /// Suggests a longer timeout if this one may have expired during an election. Nodes do not tell
+    /// clients their timing, so the advice names its condition.
+    pub(crate) fn with_election_advice(self, timeout: Duration) -> Self {
+        use kv_client::Error::{NoAnswer, Unavailable};
+
+        let (Self::Client(error) | Self::Write(error)) = &self else { return self };
+        let (Unavailable { reason, .. } | NoAnswer { reason, .. }) = error else { return self };
+        if *reason != RpcError::NoLeader.to_string() || timeout >= SLOW_ELECTION {
+            return self;
+        }
+
+        self.with_advice(format!(
+            "if the nodes run with --timing-mode debug or demo, add --timeout {SLOW_ELECTION:?} to \
+             outlast an election"
+        ))
     }
 
     /// Reports the failure on standard error and returns the exit code.

@@ -23,15 +23,15 @@ mod http2;
 mod input;
 mod interrupt;
 mod keys;
+mod logging;
 mod outage;
 mod output;
 mod shell;
 mod transfer;
 
-use std::io::{self, IsTerminal, Write};
-use std::{env, process};
+use std::io::{self, IsTerminal};
+use std::process;
 
-use env_logger::Env;
 use kv_client::kv_proto::ExitCode;
 
 use crate::args::{Args, config};
@@ -41,7 +41,7 @@ use crate::shell::session::Session;
 use crate::shell::{prompt, script};
 
 fn main() -> process::ExitCode {
-    start_logging();
+    logging::start();
     let code = config::load().and_then(run).unwrap_or_else(|failure| failure.report());
 
     // The command has cleaned up, so a deferred signal can take effect.
@@ -51,19 +51,11 @@ fn main() -> process::ExitCode {
     process::ExitCode::from(code)
 }
 
-/// Prints warnings in the same form as errors. `RUST_LOG` selects the developer's format.
-fn start_logging() {
-    let mut logger = env_logger::Builder::from_env(Env::default().default_filter_or("warn"));
-    if env::var_os("RUST_LOG").is_none() {
-        logger.format(|out, record| {
-            writeln!(out, "kv-cli: {}", escape::visible(record.args().to_string().as_bytes()))
-        });
-    }
-    logger.format_timestamp(None).init();
-}
-
 /// Runs the command, the prompt or the script, and returns the exit code.
 fn run(args: Args) -> Result<u8, Failure> {
+    if args.verbose {
+        logging::be_verbose();
+    }
     if args.configuration.check_config {
         return config::check(&args);
     }

@@ -164,3 +164,15 @@ fn a_limited_user_sees_each_readable_key_once() {
     desk.fails("kv tree", 0, "only the keys that you may read");
     desk.fails("kv tree b/", 6, "permission denied");
 }
+
+#[test]
+fn each_switch_warns_of_a_variable_that_overrides_it_in_later_runs() {
+    let (desk, _staging) = two_contexts();
+    let script = r"printf 'context use prod\ncontext use staging\nget k'";
+
+    let run = desk.sh(&format!("{script} | KV_ENDPOINTS=$SERVER kv"));
+    assert!(run.out.ends_with("\nstaging\n"), "{run:?}");
+    assert_eq!(run.err.matches("KV_ENDPOINTS overrides the context in later runs").count(), 2);
+
+    assert_eq!(desk.sh(&format!("{script} | kv")).err, "");
+}

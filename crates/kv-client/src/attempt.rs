@@ -107,12 +107,12 @@ impl Failure {
     }
 
     /// Returns the message for the user.
-    pub(crate) fn reason(self) -> String {
+    pub(crate) fn reason(&self) -> String {
         match self {
             Self::TimedOut => with_hint(&ConnectionError::TimedOut.to_string()),
-            Self::NotSent(reason) => with_hint(&reason),
+            Self::NotSent(reason) => with_hint(reason),
             Self::Mismatch(mismatch) => mismatch.to_string(),
-            Self::DeadEnd(reason) | Self::NoResponse(reason) => reason,
+            Self::DeadEnd(reason) | Self::NoResponse(reason) => reason.clone(),
             Self::Rejected(error) => error.to_string(),
         }
     }

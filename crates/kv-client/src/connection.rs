@@ -22,6 +22,7 @@ use kv_proto::{
     AdminCall, ClientHello, ExitCode, FrameReader, HEADER_BYTES, MAX_HELLO_BYTES, Part, Rpc,
     RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
+use log::debug;
 use socket2::{SockRef, TcpKeepalive};
 use wire::transport::Transport;
 
@@ -185,6 +186,7 @@ impl Connection {
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
+        debug!("connecting to {address}");
         let deadline = deadline.at_most(config.connect_timeout.unwrap_or(Duration::MAX));
         let resolved = addresses::resolve(address, deadline.next_wait().unwrap_or_default())
             .map_err(|error| ConnectionError::Unreachable(error.to_string()))?;
@@ -262,6 +264,7 @@ impl Connection {
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
 
+        debug!("connected to node {} at {address}", welcome.node_id);
         frames.set_max_body_bytes(welcome.max_response_frame_bytes());
         let stream = AssertUnwindSafe(stream);
         Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })

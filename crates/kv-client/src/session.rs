@@ -370,7 +370,7 @@ impl Session {
                 }
             };
 
-            debug!("{address}: {failure:?}");
+            debug!("{address}: {}", failure.reason());
             let decision = retry.after(failure.as_attempt());
             if decision != Decision::Retry {
                 self.choose_next_endpoint(&failure);
@@ -410,7 +410,17 @@ impl Session {
             }
 
             most_informative = Some(failed);
+            self.log_retry(&route, pause);
             sleep(pause).await;
+        }
+    }
+
+    fn log_retry(&self, route: &Route, pause: Duration) {
+        let address = self.endpoints.current();
+        match route {
+            Route::Direct => debug!("retrying at {address} in {} ms", pause.as_millis()),
+            Route::Redirected { leader, .. } => debug!("redirected to node {leader} at {address}"),
+            Route::Forwarded => debug!("asking {address} to forward the request to the leader"),
         }
     }
 

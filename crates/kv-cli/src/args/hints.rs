@@ -44,7 +44,7 @@ const ALTERNATIVES: [(&str, &str); 27] = [
     ("--insecure-discovery", FOR_TLS),
     ("--password", "use --password-file or KV_PASSWORD, or type it when you are asked"),
     ("--dial-timeout", "use --timeout"),
-    ("--debug", "set RUST_LOG=debug"),
+    ("--debug", "use --verbose"),
     ("--ttl", "create a lease with 'lease grant TTL', and put the key with --lease ID"),
     ("--recursive", FOR_PREFIX),
     ("--recurse", FOR_PREFIX),

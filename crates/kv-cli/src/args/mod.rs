@@ -59,6 +59,10 @@ pub(crate) struct Args {
     #[arg(global = true, help_heading = COMMON)]
     pub(crate) output: Format,
 
+    /// Print connections, redirects and retries on standard error
+    #[arg(short, long, global = true, help_heading = COMMON)]
+    pub(crate) verbose: bool,
+
     #[command(flatten)]
     pub(crate) configuration: ConfigurationFlags,
 

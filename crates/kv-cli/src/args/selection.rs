@@ -53,8 +53,8 @@ pub(crate) struct View {
     /// Sort in descending order
     #[arg(long)]
     descending: bool,
-    /// Read consistency: 'lease' relies on the leader's lease instead of a quorum check, and
-    /// 'stale' may return outdated data from any node [default: linearizable]
+    /// Read consistency: 'stale' may return outdated data from any node, and 'lease' is the same as
+    /// 'linearizable' [default: linearizable]
     #[arg(long, value_enum, value_name = "LEVEL")]
     consistency: Option<Freshness>,
 }

@@ -28,7 +28,7 @@ use crate::input::Input;
 use crate::keys::copy::{self, Verb};
 use crate::keys::history::{self, Scope};
 use crate::keys::{compact, diff, edit, read, tree, txn, undo, watch, write};
-use crate::output::{Format, written};
+use crate::output::{self, Format, written};
 use crate::transfer::{export, import, snapshot};
 
 /// The client and the output format of a series of commands.
@@ -39,6 +39,8 @@ pub(crate) struct Session {
     environment: Environment,
     tls: TlsArgs,
     connect: ConnectArgs,
+    /// The variable or the line of a file that names the cluster for each new process.
+    inherited_from: Option<String>,
     /// The cluster's name for the prompt. It is `None` after a `context use` that has selected no
     /// cluster, because the following commands are not meant for the previous one.
     pub(crate) cluster_name: Option<String>,
@@ -99,6 +101,7 @@ impl Session {
             environment: Environment::new(connect).map_err(Failure::Usage)?,
             tls: connect.tls.clone(),
             connect: connect.clone(),
+            inherited_from: connect.inherited_from(),
             cluster_name: Some(connect.cluster_name().map_err(Failure::Usage)?),
             invocation,
             has_unfinished_line: false,
@@ -118,7 +121,13 @@ impl Session {
             let mut config = connect.config().map_err(Failure::Usage)?;
             config = connect.with_credentials(config).map_err(Failure::Usage)?;
             let invocation = self.invocation.switched_to(name);
-            *self = Self::with_config(&connect, &config, self.format, invocation)?;
+            let mut switched = Self::with_config(&connect, &config, self.format, invocation)?;
+            switched.inherited_from = self.inherited_from.take();
+            *self = switched;
+
+            if let Some(origin) = &self.inherited_from {
+                output::warn(&format!("{origin} overrides the context in later runs of kv-cli"));
+            }
         }
 
         context::run(ContextAction::Use { name }, &self.connect, format, &mut io::stdout())
@@ -284,8 +293,14 @@ impl Session {
         written(out.flush())?;
         match result {
             Ok(()) => Ok(0),
-            Err(failure) => Err(alarm::explain(failure, &mut self.client)),
+            Err(failure) => Err(self.explain(failure)),
         }
+    }
+
+    /// Adds the cause or the remedy that the cluster's error lacks.
+    fn explain(&mut self, failure: Failure) -> Failure {
+        let timeout = self.client.config().timeout;
+        alarm::explain(failure, &mut self.client).with_election_advice(timeout)
     }
 
     /// Returns a client for commands that need threads in the background.

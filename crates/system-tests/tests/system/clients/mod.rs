@@ -1,6 +1,7 @@
 //! What clients see while nodes and networks fail.
 
 mod cli;
+mod diagnostics;
 mod embedded;
 mod etcd;
 mod leases;
