@@ -1,16 +1,25 @@
 //! Writes the whole help of a program and its subcommands as a page of Markdown.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Command};
 
+/// The row of each flag that the page has so far, and the command in whose table it stands.
+type Described = BTreeMap<String, String>;
+
 pub(crate) fn write(program: &mut Command, out: &mut impl Write) -> io::Result<()> {
     program.build();
-    describe(program, program.get_name(), out)
+    describe(program, program.get_name(), &mut Described::new(), out)
 }
 
-fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<()> {
+fn describe(
+    command: &Command,
+    path: &str,
+    described: &mut Described,
+    out: &mut impl Write,
+) -> io::Result<()> {
     let is_program = path == command.get_name();
     writeln!(out, "{} {path}", if is_program { "#" } else { "\n##" })?;
     if let Some(about) = command.get_long_about().or(command.get_about()) {
@@ -23,13 +32,7 @@ fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<(
         let is_builtin = ["help", "version"].contains(&arg.get_id().as_str());
         !arg.is_hide_set() && !is_builtin && (is_program || !arg.is_global_set())
     };
-    for (index, arg) in command.get_arguments().filter(is_listed).enumerate() {
-        if index == 0 {
-            writeln!(out, "\n| argument | meaning |\n| --- | --- |")?;
-        }
-        let row = [spelling(arg), meaning(arg)].map(|cell| cell.replace('|', "\\|"));
-        writeln!(out, "| {} |", row.join(" | "))?;
-    }
+    write_arguments(command.get_arguments().filter(is_listed), path, described, out)?;
 
     // Grammars, examples and exit codes follow the options, and rely on their alignment.
     if let Some(text) = command.get_after_long_help().or(command.get_after_help()) {
@@ -39,8 +42,40 @@ fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<(
     for subcommand in command.get_subcommands() {
         let name = subcommand.get_name();
         if !subcommand.is_hide_set() && name != "help" {
-            describe(subcommand, &format!("{path} {name}"), out)?;
+            describe(subcommand, &format!("{path} {name}"), described, out)?;
         }
+    }
+    Ok(())
+}
+
+/// Writes a table of arguments. A flag that means the same in an earlier command becomes a link.
+fn write_arguments<'a>(
+    args: impl Iterator<Item = &'a Arg>,
+    path: &str,
+    described: &mut Described,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let mut rows = Vec::new();
+    let mut shared: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for arg in args {
+        let cells = [spelling(arg), meaning(arg)].map(|cell| cell.replace('|', "\\|"));
+        let row = format!("| {} |", cells.join(" | "));
+
+        if let (Some(name), Some(earlier)) = (arg.get_long(), described.get(&row)) {
+            shared.entry(earlier.clone()).or_default().push(format!("`--{name}`"));
+        } else {
+            described.insert(row.clone(), path.to_owned());
+            rows.push(row);
+        }
+    }
+
+    for (earlier, names) in shared {
+        let anchor = earlier.replace(' ', "-");
+        rows.push(format!("| {} | As for [{earlier}](#{anchor}) |", names.join(", ")));
+    }
+
+    if !rows.is_empty() {
+        writeln!(out, "\n| argument | meaning |\n| --- | --- |\n{}", rows.join("\n"))?;
     }
     Ok(())
 }
@@ -113,6 +148,23 @@ mod tests {
             "```text\nSteps:\n  down <N>\n```",
         ] {
             assert!(page.contains(expected), "{expected:?} is not in {page}");
+        }
+    }
+
+    #[test]
+    fn a_flag_is_described_once_for_each_of_its_meanings() {
+        let commands =
+            [("dig", "Where to work"), ("fill", "Where to work"), ("eat", "What to eat")];
+        let commands = commands
+            .map(|(name, help)| Command::new(name).arg(Arg::new("soil").long("soil").help(help)));
+
+        let mut page = Vec::new();
+        write(&mut Command::new("mole").subcommands(commands), &mut page).unwrap();
+        let page = String::from_utf8(page).unwrap();
+
+        for text in ["Where to work", "What to eat", "| `--soil` | As for [mole dig](#mole-dig) |"]
+        {
+            assert_eq!(page.matches(text).count(), 1, "{text:?} in {page}");
         }
     }
 }
