@@ -33,6 +33,7 @@ mod rules;
 mod salvage;
 mod snapshot;
 mod space;
+mod standby;
 mod steps;
 mod support;
 mod sweeps;

@@ -2,5 +2,6 @@
 
 mod keys;
 mod leases;
+mod standby;
 mod transactions;
 mod watches;
