@@ -5,7 +5,7 @@
 //! nor a node that cannot read it. A request that lacks only the level asks the leader to raise it.
 //!
 //! Limits are settings in the log, so commands need not carry them, and all replicas reject the
-//! same commands. Replicas check sizes against constants that depend only on the feature level.
+//! same commands.
 
 use kv_proto::levels::{LARGE_REQUESTS_LEVEL, wanted_level};
 use kv_proto::{ClusterSettings, LimitKind, Limits, RpcError, SettingsChange};

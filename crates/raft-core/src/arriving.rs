@@ -10,8 +10,9 @@
 //! message names no heartbeat round, so it proves no read and extends no lease.
 //!
 //! Appends can also congest a link so that responses stall. Before a leader steps down for lack of
-//! responses, it waits as long as its appends in flight would take on a slow link. An election
-//! would not help, because the next leader would send the same entries over the same links.
+//! responses, it waits as long as its appends in flight would take on a slow link, up to
+//! `MAX_CONGESTION`. An election would not help, because the next leader would send the same
+//! entries over the same links.
 
 use core::time::Duration;
 

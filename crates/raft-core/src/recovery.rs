@@ -14,13 +14,9 @@
 //!    proven. What is left may be an *older* log, with entries that had been replaced; and the
 //!    heartbeat's index is based on what the node held before the damage.
 //!
-//! Why 4 is enough: take an entry that this node acknowledged before the damage, and that is
-//! committed or still may be. It is in the log of every leader of a later term: the majority that
-//! elected that leader shares a node with the majority that stored the entry, and that node had it
-//! when it voted. (If it is this one, it voted before the damage.) What it acknowledged to the
-//! leader of the same term lies in that leader's log, before its end. And it accepts no response
-//! from a leader of an earlier term, because the storage must protect the term and the vote from
-//! the damage. (If they may be lost too, see `rollback`.)
+//! `docs/internals/design/recovery.md#a-damaged-node-follows-but-does-not-vote` proves that step 4
+//! is enough. The proof needs a storage that protects the term and the vote from the damage. If
+//! they may be lost too, see `rollback`.
 //!
 //! The leader lowers its match index for this node, or it would never resend the lost entries.
 //! Entries that were committed with this node's acknowledgement stay committed: see 2.
@@ -31,19 +27,10 @@
 //! so the other has all that is committed, unless the recovering node went on without it. An
 //! election lacks only a promise to vote for no other node in that term, which the recovering
 //! node can give. It *reserves* its vote: [`Body::Recover`] with [`RESERVED`] as the request
-//! id. It does not know whether it went on without the candidate, because the end of its log is
-//! lost, where changes of the members may have been. There are three ways in which it can have,
-//! and a rule for each:
+//! id.
 //!
-//! 1. It removed the candidate, which was down, and went on alone, or with a new node. A leader
-//!    that is left alone begins a new term before it commits anything. So the vote is reserved
-//!    only for a candidate whose log has an entry of the latest term in which the recovering node
-//!    took part, or that it voted for or followed in that term.
-//! 2. It gave a learner a vote, and went on with that. So the candidate counts a reserved vote
-//!    only if every learner votes for it as well.
-//! 3. There are other voters, in a configuration that is or may still be in force. So the
-//!    candidate counts a reserved vote only if each of those, from the last committed one on, has
-//!    two voters at most (in each half, if it is joint), one of which votes with an intact log.
+//! The lost end of the log may have held membership changes, so a reservation counts only under the
+//! three rules in `docs/internals/design/recovery.md#recovery-with-two-voters`.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -16,9 +16,8 @@
 //!    counts it as down.
 //! 4. With the last response, it votes for itself, so that it cannot vote twice in that term.
 //!
-//! Why 2 is enough: whoever received a vote or an acknowledgement from this node was durably in
-//! that term, and is still in it or in a later one. A majority would not do, because the missing
-//! member may be that one.
+//! `docs/internals/design/recovery.md#a-node-that-was-rolled-back-asks-all-members-for-their-terms`
+//! has the safety argument for step 2, and the rollbacks that go unnoticed.
 //!
 //! The members in the copy may be outdated as well. That is why the node goes on receiving the log
 //! in 3, and why it checks after every step whether it has asked all members that its log lists.
@@ -31,12 +30,8 @@
 //!
 //! # What it does not do
 //!
-//! - It does not notice a copy that no leader can tell from the original. A node that votes before
-//!   it is shown its loss can elect a leader that lacks committed entries.
-//! - It cannot tell a response to its question from one that was sent before the rollback. A
-//!   network of connections delivers nothing to a process that was meant for an earlier one.
-//! - Once all members that it knows have responded, it confirms heartbeats, even if it has yet to
-//!   learn of others. If those alone have elected a later leader, a read can be stale.
+//! The node cannot tell a response to its question from one that was sent before the rollback. A
+//! network of connections delivers nothing to a process that was meant for an earlier one.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -18,6 +18,8 @@
 //! Trying every address is safe because the handshake verifies who responds; only a copy of the
 //! peer would pass too. Rule 3 needs no list of removed ids. A member's log contains the entry that
 //! added that member, so an unknown caller whose log is not ahead must have been removed.
+//!
+//! A node that has moved must know the address of one running member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,8 +1,5 @@
 //! [`ReadProgress`]: decides what a reader reports while pings and heartbeats wait behind a large
 //! message, or behind many small ones.
-//!
-//! TCP stalls after a lost packet. So a message counts as arriving for a fifth of the silence
-//! timeout after its latest bytes, plus four times as long as it has been arriving.
 
 use std::time::{Duration, Instant};
 

@@ -140,9 +140,8 @@ where
 /// flattened struct or a tagged or untagged enum, a zero that is not its field's default, and a
 /// variant that falls back to `#[serde(other)]`.
 ///
-/// For that, the reader decodes and encodes each command, and the writer must get the same command
-/// back. A value that is encoded differently each time is not compared. If the new version declares
-/// its own form of an old command as new, that command is only checked for skipped fields.
+/// If the new version declares its own form of an old command as new, that command is only checked
+/// for skipped fields.
 ///
 /// # Panics
 ///

@@ -4,9 +4,6 @@
 //! after `backup-max-age`, also on nodes of 0.2.0, and a short failure raises no alert.
 //!
 //! While only pruning or full backups fail, the archive has newer moments than its age says.
-//!
-//! A report names the task, and a cause from a fixed list. The storage's own message goes only to
-//! the log, because metrics need no login.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -2,9 +2,6 @@
 //!
 //! One upload is in flight at a time, which bounds the write rate that a distant storage can
 //! follow.
-//!
-//! A full backup starts when the log since the last one is larger than that backup, but at most
-//! every ten minutes, and at least once per `--full-interval`.
 
 use std::time::{Duration, Instant};
 

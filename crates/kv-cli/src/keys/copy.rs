@@ -9,7 +9,7 @@
 //! later one would take the keys that an earlier one has written.
 //!
 //! A transaction of `cp` holds `max-txn-ops` keys. One of `mv` holds one key fewer, or half as many
-//! if the prefixes overlap. Changed keys are read again up to ten times.
+//! if the prefixes overlap. A transaction whose keys keep changing gets ten attempts.
 //!
 //! An existing destination key gives exit code 3, except that `cp --prefix` tolerates one that
 //! equals its source. The JSON output has the fields `keys`, `revision` and `atomic`.

@@ -1,5 +1,8 @@
 //! A node's part in a continuous backup: it serves its log, retains the entries that the archive
 //! lacks, and knows whether the archive is stale. No write ever waits for an archiver.
+//!
+//! The nodes export the archive's age, because metrics in the archiver would disappear with it, and
+//! could not reach `doctor`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

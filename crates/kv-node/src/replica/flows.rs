@@ -1,8 +1,9 @@
 //! Flows for fair queuing: when the queue of writes is long, the writes of a flow share one turn.
 //!
-//! Each connection is a flow, so a client with many connections gets many shares. Lease renewals
-//! are a separate flow, so a renewal can overtake the grant of its lease, unless the client waits
-//! for the grant's response. A follower shares its connection to the leader by the same flows.
+//! Flows belong to connections, so a client with many connections gets many shares. Each connection
+//! has a second flow for its lease renewals, so a renewal can overtake the grant of its lease,
+//! unless the client waits for the grant's response. A follower shares its connection to the leader
+//! by the same flows.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -24,9 +24,9 @@
 //! the thaw is applied.
 //!
 //! With time in the log, all replicas expire a lease at the same position, and a deposed leader
-//! cannot expire a lease that was renewed. Each lease expires in its own revision, so a mass expiry
-//! does not reach a watcher as one huge message. The cost is that an otherwise idle cluster with a
-//! 10-second lease writes one entry per second.
+//! cannot expire a lease that was renewed. From `OWN_REVISION_LEVEL` on, each lease expires in its
+//! own revision, so a mass expiry does not reach a watcher as one huge message. The cost is that an
+//! otherwise idle cluster with a 10-second lease writes one entry per second.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! knows the highest end below it. A search skips the subtrees that end before the key, and those
 //! that start after it. So it visits a logarithmic number of nodes for each range that it finds.
 //!
-//! The crate `interavl` would visit every range that starts before the key.
+//! The crate `interavl` is not used because it visits every range that starts before the key.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

@@ -25,8 +25,7 @@
 //! * Everything that needs the disk is done by the history readers, and only the scan that needs it
 //!   waits. Watches with previous pairs have a live scan of their own for this reason.
 //!
-//! An import may split one revision across several entries, so a watch could not tell when a
-//! revision is complete. Watches are cancelled when an import starts, and rejected until it ends.
+//! Watches are cancelled when an import starts, and rejected until it ends.
 //!
 //! What the hub does not do: it never waits for a client, a disk or the apply thread.
 

@@ -2,6 +2,9 @@
 //! ever.
 //!
 //! All entries in the survivor's log are treated as committed, although some may not have been.
+//! The survivor's commit index may lag behind acknowledged writes, and keeping those matters more
+//! than dropping a write that was never acknowledged.
+//!
 //! Entries that only the lost members had are lost. So an operator must confirm, after reading a
 //! description of the data.
 

@@ -1,8 +1,8 @@
 //! Records whether a start had `--force-new-cluster`, so that the next one can tell a new request
 //! for a recovery from a flag that was left in a manifest.
 //!
-//! Release 0.2.0 kept no such record. Without one, the flag counts as a leftover if the node's log
-//! began alone with the data of another cluster, because the flag may have made that log.
+//! Release 0.2.0 kept no such record. Without one, the flag counts as a leftover if it may have
+//! created the data directory.
 
 use std::path::Path;
 use std::{fs, io};

@@ -3,8 +3,9 @@
 //! `cp -r` lists a directory first, and fails if a file is gone by the time that it gets there.
 //! Removing each file a fixed time later would not help, because files would vanish just as often.
 //! So under steady writes they are removed together, and seldom.
-//! The pause is five seconds, and applies only while the disk has more than 1 GiB free. Segments of
-//! the Raft log are still renamed for reuse, so a copy can miss a `.log` or `.tmp` file.
+//! That happens once no segment has been retired for five seconds, and at the latest after a
+//! minute. If disk space is short, they are removed immediately. Segments of the Raft log are still
+//! renamed for reuse, so a copy can miss a `.log` or `.tmp` file.
 
 use std::time::{Duration, Instant};
 

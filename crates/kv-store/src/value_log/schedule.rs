@@ -1,8 +1,7 @@
 //! [`Schedule`]: when a batch that is not full is committed.
 //!
-//! A commit syncs two growing files, which costs a disk several times as much as a write to the
-//! Raft log. The log has every change already, so a small batch waits for a minute, unless
-//! something depends on its commit. `docs/internals/design/storage.md` lists those cases.
+//! A commit is expensive. The log has every change already, so a small batch waits for a minute,
+//! unless something depends on its commit. `docs/internals/design/storage.md` lists those cases.
 
 use std::time::{Duration, Instant};
 

@@ -2,24 +2,13 @@
 //!
 //! Every decision about who belongs where is made by the code of this crate. Around it is a model:
 //! `machine` has flags and volumes, `world` starts nodes and connects them, and Raft is one atomic
-//! step in which a majority commits. `operator` causes the trouble, and `oracle` knows the truth.
+//! step in which a majority commits. `operator` causes the trouble, and `oracle` has the rules.
 //!
 //! The operator empties, rolls back, clones and swaps volumes, starts one installation's command on
 //! the other's machine, partitions the network, and removes members. It recovers, restores, copies
 //! and reinstalls clusters, lets old members return, and leaves `--force-new-cluster` in place.
-//! These rules must hold:
-//!
-//! 1. No node with client data is emptied or terminated.
-//! 2. No node serves or changes another cluster's data.
-//! 3. No acknowledged write is lost.
-//! 4. An intact majority serves without an operator.
-//! 5. A recovery supersedes the old cluster, and nothing else does.
-//! 6. An emptied member rejoins or forgets its cluster only when it may.
-//!
-//! The exceptions are what no node can know (`docs/internals/design/life-cycle.md`). The oracle
-//! recognises each from the state of all machines, and counts it. A round of inquiries takes no
-//! time, and there are no earlier releases and no TLS. CI runs 3000 seeds, and another 2000 new
-//! installations in random start orders.
+//! A round of inquiries takes no time, and there are no earlier releases and no TLS. CI runs 3000
+//! seeds, and another 2000 new installations in random start orders.
 //!
 //! `SEEDS=0..100000` selects the seeds. A single seed, as in `SEEDS=7..8`, prints its events.
 

@@ -6,8 +6,9 @@
 //! Only a self-contained `StateMachine` is read back. Restoring any other state could overwrite
 //! the running one.
 //!
-//! Every backup is read back, but only the first save after a start. Most faults are in the
-//! program's types, which change only with a restart, and the check doubles the state's memory.
+//! The check covers every backup of such a state, and the first save after each start. Most faults
+//! are in the program's types, which change only with a restart, and the check doubles the state's
+//! memory.
 
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -42,10 +42,9 @@
 //! With 150 seeds or more, a path that was never reached fails the run.
 //!
 //! Rule 1 exempts a throttled login at a node that stops. Under rule 5, a majority with free space
-//! must accept writes, and linearizable reads must succeed even without one. Reads may wait only if
-//! a new leader has more commands of earlier terms than a majority of full nodes has to accept. The
-//! simulation computes and counts that case. Once all nodes have space, they must store the same
-//! log within 90 simulated seconds.
+//! must accept writes, and linearizable reads must succeed even without one. `full_disks` has the
+//! one exception. Once all nodes have space, they must store the same log within 90 simulated
+//! seconds.
 //!
 //! An older release is simulated only by the feature level that it announces. A forwarded request
 //! passes through the admission of both nodes, but their connection has no delay and loses nothing.

@@ -9,10 +9,6 @@
 //!    no server starts before that.
 //! 5. Only `--skip-damaged` accepts a damaged state. The operator reads what is lost before
 //!    confirming, and the list stays with the old files.
-//!
-//! All entries in the survivor's log count as committed, because its commit index may lag behind
-//! acknowledged writes. Keeping such a write matters more than dropping one that was never
-//! acknowledged.
 
 use std::path::{Path, PathBuf};
 

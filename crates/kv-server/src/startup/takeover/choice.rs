@@ -10,9 +10,9 @@
 //! Both may still convert if they cannot reach each other, or if the first crashes right after its
 //! conversion. Only one gets a majority, and the operator must remove `member/` of the other.
 //!
-//! etcd's log serves to detect a write that may have been acknowledged and is in no database: one
-//! that a majority has logged, while some member has crashed. etcd removes a preallocated `.tmp`
-//! file when it closes its log, which tells a shutdown from a crash.
+//! The decision uses etcd's log to detect a write that may have been acknowledged and is in no
+//! database: one that a majority has logged, while some member has crashed. etcd removes a
+//! preallocated `.tmp` file when it closes its log, which tells a shutdown from a crash.
 
 use etcd_file::Member;
 use raft_core::NodeId;
