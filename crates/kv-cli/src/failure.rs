@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::time::Duration;
 
+use kv_client::kv_proto::standby::Problem;
 use kv_client::kv_proto::{ExitCode, RpcError};
 
 use crate::escape;
@@ -150,6 +151,19 @@ fn print_error(message: &str) {
 impl From<kv_client::Error> for Failure {
     fn from(error: kv_client::Error) -> Self {
         Self::Client(error)
+    }
+}
+
+impl From<kv_migrate::Error> for Failure {
+    fn from(error: kv_migrate::Error) -> Self {
+        use kv_migrate::Error;
+
+        match error {
+            Error::Usage(why) | Error::Source(Problem::MoreOpen, why) => Self::Usage(why),
+            Error::Source(Problem::OtherCluster | Problem::WentBack, why) => Self::Unhealthy(why),
+            Error::Standby(error) => Self::Client(error),
+            Error::Source(..) | Error::Moved => Self::Source(error.to_string()),
+        }
     }
 }
 

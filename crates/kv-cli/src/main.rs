@@ -5,8 +5,8 @@
 //!
 //! 1. [`args`] defines the commands and options. Help, man pages and completions derive from it.
 //! 2. [`input`] splits scripts into lines and words, and [`shell`] dispatches each command.
-//! 3. [`keys`], [`coordination`], [`cluster`], [`auth`], [`transfer`], [`console`] and
-//!    [`mod@bench`] implement them.
+//! 3. [`keys`], [`coordination`], [`cluster`], [`auth`], [`transfer`], [`migrate`],
+//!    [`console`] and [`mod@bench`] implement them.
 //! 4. [`output`] prints results, and [`failure`] maps errors to messages and exit codes.
 //!
 //! It contains no server, and leaves retries to `kv-client`.
@@ -19,11 +19,11 @@ mod console;
 mod coordination;
 mod escape;
 mod failure;
-mod http2;
 mod input;
 mod interrupt;
 mod keys;
 mod logging;
+mod migrate;
 mod outage;
 mod output;
 mod shell;

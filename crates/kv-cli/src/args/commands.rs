@@ -14,6 +14,7 @@ use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
+use crate::args::migrate::MigrateAction;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
 use crate::args::since::Since;
 
@@ -81,6 +82,12 @@ pub(crate) enum Action {
     Export(ExportArgs),
     /// Import keys from a file, such as .env, JSON or YAML, or migrate from etcd
     Import(ImportArgs),
+    /// Run as a standby of etcd, and switch over
+    Migrate {
+        /// The step of the migration.
+        #[command(subcommand)]
+        action: MigrateAction,
+    },
     /// Watch KEY or a range of keys for changes
     Watch(WatchArgs),
     /// Manage leases; when a lease expires, its keys are deleted

@@ -93,6 +93,11 @@ impl Invocation {
         if self.is_for_prompt() && word.starts_with('$') { escape::cell(key) } else { word }
     }
 
+    /// Returns a command whose `words` are quoted already.
+    pub(crate) fn command(&self, words: &str) -> String {
+        format!("{}{words}", self.0)
+    }
+
     /// Returns the command that reverts these revisions under a prefix.
     pub(crate) fn undo(&self, prefix: &[u8], revisions: impl Display) -> String {
         let word = self.quote(prefix);

@@ -11,8 +11,10 @@ pub(crate) mod hints;
 pub(crate) mod import;
 pub(crate) mod invocation;
 pub(crate) mod line;
+pub(crate) mod migrate;
 pub(crate) mod selection;
 pub(crate) mod since;
+pub(crate) mod switch;
 pub(crate) mod top;
 
 use std::sync::LazyLock;

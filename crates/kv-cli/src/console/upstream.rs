@@ -13,6 +13,7 @@ use hyper::body::Bytes;
 use kv_client::kv_proto::auth::{AuthError, Secret};
 use kv_client::kv_proto::{ExitCode, RpcError};
 use kv_client::{Client, Config};
+use kv_migrate::http2::{self, Connection};
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
@@ -21,7 +22,6 @@ use tokio::time::timeout;
 use super::MAX_BODY_BYTES;
 use super::gate::Target;
 use crate::failure::Failure;
-use crate::http2::{self, Connection};
 
 /// The call that every page polls. It changes nothing, and needs no quorum.
 const SESSION: &str = "session";

@@ -14,6 +14,7 @@ use crate::args::commands::{Action, CertAction, CopyArgs, SnapshotAction, UndoAr
 use crate::args::context::ContextAction;
 use crate::args::invocation::Invocation;
 use crate::args::line::Overrides;
+use crate::args::migrate::MigrateAction;
 use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
@@ -28,6 +29,7 @@ use crate::input::Input;
 use crate::keys::copy::{self, Verb};
 use crate::keys::history::{self, Scope};
 use crate::keys::{compact, diff, edit, read, tree, txn, undo, watch, write};
+use crate::migrate;
 use crate::output::{self, Format, written};
 use crate::transfer::{export, import, snapshot};
 
@@ -55,13 +57,14 @@ pub(crate) struct Session {
 impl Session {
     /// Prepares the client, without opening a connection yet.
     pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
-        // `cert check` examines the TLS files, so they may be unusable. `context` and the helper
-        // processes of `lock` do not connect either.
+        // `cert check` examines the TLS files, so they may be unusable. `context`, `migrate check`
+        // and the helper processes of `lock` do not connect either.
         let is_offline = matches!(
             args.action,
             Some(
                 Action::Cert { action: CertAction::Check(_) }
                     | Action::Context { .. }
+                    | Action::Migrate { action: MigrateAction::Check(_) }
                     | Action::Supervise { .. }
                     | Action::RunWithParent { .. }
             )
@@ -232,6 +235,9 @@ impl Session {
             Action::Import(args) => {
                 let kv = self.kv()?;
                 import::run(&args, &kv, &mut self.client, format, &self.invocation, input, &mut out)
+            }
+            Action::Migrate { action } => {
+                migrate::run(&action, client, &self.invocation, format, &mut out)
             }
             Action::Watch(args) => {
                 watch::run(&args, &self.kv()?, &self.environment, format, &mut out)

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_client::kv_proto::{Import, ImportedChange, Limits, Revision, RpcError};
+use kv_migrate::source::{Pair, Scan, Selection, Source};
 
-use super::source::{Pair, Scan, Selection, Source};
 use crate::escape;
 use crate::failure::Failure;
 
@@ -91,29 +91,31 @@ pub(super) fn missed_writes(
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::{Lease, TakePair};
+    use kv_migrate::Error;
+    use kv_migrate::source::{Lease, TakePair};
+
     use super::*;
 
     /// A store at revision 9 with these keys and their revisions, in which only lease 1 is alive.
     struct Later(&'static [(&'static str, u64)]);
 
     impl Source for Later {
-        fn revision(&mut self) -> Result<u64, Failure> {
+        fn revision(&mut self) -> Result<u64, Error> {
             Ok(9)
         }
 
-        fn pairs(&mut self, _: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure> {
+        fn pairs(&mut self, _: Selection, take: &mut TakePair<'_>) -> Result<Scan, Error> {
             for &(key, modified) in self.0 {
                 take(Pair { key: key.into(), modified, ..Pair::default() })?;
             }
             Ok(Scan::Complete)
         }
 
-        fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
+        fn leases(&mut self) -> Result<Vec<Lease>, Error> {
             Ok(vec![Lease { id: 1, ttl_seconds: 60 }])
         }
 
-        fn auth(&mut self) -> Result<etcd_file::Auth, Failure> {
+        fn auth(&mut self) -> Result<etcd_file::Auth, Error> {
             Ok(etcd_file::Auth::default())
         }
     }

@@ -4,7 +4,8 @@
 //! 1. A *round* imports everything that has changed since the last revision that the cluster has.
 //! 2. Rounds repeat until the operator has switched the clients over. The cluster rejects their
 //!    writes until then.
-//! 3. After a last round, both contents are compared, and the import finishes.
+//! 3. After a last round, both contents are compared. If clients still use etcd, the rounds go on.
+//!    Otherwise the import finishes.
 //!
 //! No key or lease is written before the first round has read and checked every key.
 //!
@@ -13,11 +14,8 @@
 //! memory.
 
 mod check;
-mod compare;
-mod etcd;
-mod grpc;
-mod source;
-mod spans;
+mod renewals;
+mod snapshot;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,11 +28,12 @@ use kv_client::Client;
 use kv_client::kv_proto::{
     Import, ImportedChange, LeaseCommand, LeaseId, Limits, Range, Revision, Setting, lease,
 };
+use kv_migrate::source::{Pair, Scan, Selection, Source};
+use kv_migrate::{Etcd, compare};
 use platform::ProgressLine;
 use serde::Serialize;
 
-use self::etcd::Etcd;
-use self::source::{Pair, Scan, Selection, Snapshot, Source};
+use self::snapshot::Snapshot;
 use self::users::Users;
 use crate::args::import::MigrationArgs;
 use crate::failure::Failure;
@@ -75,8 +74,13 @@ pub(crate) fn run(
         input.expect_free("the final Enter", "kv-cli import --from-etcd HOST:PORT")?;
     }
 
+    let mut observer = None;
     let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
-        (Some(address), _) => Box::new(Etcd::new(address, &args.etcd)?),
+        (Some(address), _) => {
+            let etcd = Etcd::new(std::slice::from_ref(address), &args.etcd.access()?)?;
+            observer = Some(etcd.another());
+            Box::new(etcd)
+        }
         (None, Some(path)) => Box::new(Snapshot::read(path)?),
         (None, None) => {
             return Err(Failure::Usage("specify FILE, --from-etcd or --from-snapshot".into()));
@@ -87,7 +91,7 @@ pub(crate) fn run(
     Users::plan(&source.auth()?)?.check(client)?;
 
     let mut migration = Migration::begin(client)?;
-    let users = match migration.run(&mut *source, args) {
+    let users = match migration.run(&mut *source, observer, args.now) {
         Ok(users) => users,
         Err(failure) if migration.has_started => {
             return Err(Failure::Unfinished(Box::new(failure)));
@@ -213,8 +217,14 @@ impl<'a> Migration<'a> {
     }
 
     /// Copies and verifies everything. Returns the users, so that authentication can be enabled.
-    fn run(&mut self, source: &mut dyn Source, args: &MigrationArgs) -> Result<Users, Failure> {
-        if args.from_etcd.is_some() {
+    /// `observer` is another client of a source that is running.
+    fn run(
+        &mut self,
+        source: &mut dyn Source,
+        observer: Option<Etcd>,
+        finishes_now: bool,
+    ) -> Result<Users, Failure> {
+        if observer.is_some() {
             // Reading a running etcd takes a while, and one stray write in that time would make the
             // cluster unusable for the import. An etcd that cannot be read leaves it untouched.
             source.revision()?;
@@ -222,11 +232,17 @@ impl<'a> Migration<'a> {
         }
 
         self.round(source)?;
-        if args.from_etcd.is_some() && !args.now {
-            self.follow(source)?;
+        match observer {
+            Some(mut etcd) if !finishes_now => self.follow_until_unused(&mut etcd)?,
+            Some(_) => {
+                output::warn(
+                    "--now finishes even if clients still use etcd: their later writes are lost, \
+                     and their locks can get a second holder",
+                );
+                self.compare(source)?;
+            }
+            None => self.compare(source)?,
         }
-
-        self.compare(source)?;
 
         // A cluster that is in use must not get the users. If no round had anything to write, only
         // this step detects such a cluster.
@@ -239,15 +255,41 @@ impl<'a> Migration<'a> {
         Ok(users)
     }
 
-    /// Repeats rounds until the operator switches the clients over.
-    fn follow(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
-        let mut progress = ProgressLine::on_terminal();
-        let switched = listen_for_enter().map_err(Failure::Input)?;
-
+    /// Mirrors until the operator has pressed Enter, both stores are equal, and no client is seen.
+    fn follow_until_unused(&mut self, etcd: &mut Etcd) -> Result<(), Failure> {
         eprintln!(
             "The cluster is now mirroring etcd. Stop the applications that write to etcd, press \
              Enter, and restart them with the new address."
         );
+
+        let mut finding = None;
+        loop {
+            self.follow(etcd, finding.as_deref())?;
+            self.compare(etcd)?;
+
+            finding = self.find_client(etcd)?;
+            let Some(finding) = &finding else { return Ok(()) };
+            output::warn(&format!(
+                "{finding}, so the import has not finished: stop that client, and press Enter again"
+            ));
+        }
+    }
+
+    /// Returns the evidence that a client still uses etcd.
+    fn find_client(&self, etcd: &mut Etcd) -> Result<Option<String>, Failure> {
+        if let Some(lease) = renewals::find(etcd)? {
+            return Ok(Some(format!("a client still renews the lease {lease:x} in etcd")));
+        }
+
+        // This comes last, so that it includes the writes during the search for renewals.
+        let latest = check::missed_writes(&self.keys, self.revision, etcd)?;
+        Ok(latest.map(|latest| format!("a client still writes to etcd, now at revision {latest}")))
+    }
+
+    /// Repeats rounds until the operator presses Enter. `finding` is why the last Enter has failed.
+    fn follow(&mut self, source: &mut dyn Source, finding: Option<&str>) -> Result<(), Failure> {
+        let mut progress = ProgressLine::on_terminal();
+        let switched = listen_for_enter().map_err(Failure::Input)?;
 
         let mut has_warned = false;
         loop {
@@ -262,6 +304,10 @@ impl<'a> Migration<'a> {
                 Err(RecvTimeoutError::Timeout) => {}
                 Ok(()) => break,
                 Err(RecvTimeoutError::Disconnected) => {
+                    // A script has sent its only Enter, and waits for the result.
+                    if let Some(finding) = finding {
+                        return Err(Failure::Source(finding.into()));
+                    }
                     if !has_warned {
                         has_warned = true;
                         output::warn(
@@ -454,14 +500,14 @@ impl<'a> Migration<'a> {
             return self.compare(source);
         };
 
-        if differences.is_empty() {
+        if differences.count == 0 {
             return Ok(());
         }
         Err(Failure::Source(format!(
             "{} keys differ, so the import is incomplete; run the command again, or start over \
              with an empty cluster:{}",
-            differences.len(),
-            check::list(&differences)
+            differences.count,
+            check::list(&differences.examples)
         )))
     }
 

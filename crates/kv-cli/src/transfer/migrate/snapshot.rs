@@ -1,4 +1,4 @@
-//! [`Source`]: what a migration needs from etcd, and its implementation for a [`Snapshot`] file.
+//! [`Snapshot`]: a snapshot file of etcd as the source of an import.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -6,84 +6,12 @@ use std::io::Read;
 use std::path::Path;
 
 use etcd_file::{Auth, ReadError, Reader};
-use kv_client::kv_proto::{ImportedPut, LeaseId, Revision};
+use kv_migrate::Error;
+use kv_migrate::source::{Lease, Pair, Scan, Selection, Source, TakePair};
 
 use crate::failure::Failure;
 use crate::output;
 use crate::transfer::file_kind::FileKind;
-
-/// A key with its value and its metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Pair {
-    pub(super) key: Vec<u8>,
-    /// Empty if only the keys were requested.
-    pub(super) value: Vec<u8>,
-    /// The revision that created the key.
-    pub(super) created: u64,
-    /// The revision of the key's last change.
-    pub(super) modified: u64,
-    pub(super) version: u64,
-    /// 0 without a lease.
-    pub(super) lease: u64,
-}
-
-impl Pair {
-    /// Returns the value and the metadata as part of an import.
-    pub(super) fn imported(&self) -> ImportedPut<'_> {
-        let lease = (self.lease != 0).then_some(LeaseId::new(self.lease));
-        ImportedPut::new(Revision::new(self.created), self.version, lease, &self.value)
-    }
-}
-
-/// A lease, with the TTL that it was granted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Lease {
-    pub(super) id: u64,
-    pub(super) ttl_seconds: u64,
-}
-
-/// Which pairs to read from a source.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Selection {
-    /// The state of the store at this revision.
-    pub(super) at: u64,
-    /// Only pairs that were changed at this revision or later.
-    pub(super) since: u64,
-    pub(super) keys_only: bool,
-}
-
-impl Selection {
-    /// Selects every key at a revision, without the values.
-    pub(super) fn all_keys(at: u64) -> Self {
-        Self { at, since: 0, keys_only: true }
-    }
-}
-
-/// How a read of a source's pairs has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scan {
-    Complete,
-    /// The selected revision can no longer be read, so pairs may be missing.
-    Compacted,
-}
-
-/// Receives pairs in the order of their keys.
-pub(super) type TakePair<'a> = dyn FnMut(Pair) -> Result<(), Failure> + 'a;
-
-/// The store that a migration copies.
-pub(super) trait Source {
-    /// Returns the current revision.
-    fn revision(&mut self) -> Result<u64, Failure>;
-
-    /// Calls `take` with the selected pairs.
-    fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure>;
-
-    /// Returns the leases that exist now.
-    fn leases(&mut self) -> Result<Vec<Lease>, Failure>;
-
-    /// Returns the users and roles, with the password hashes.
-    fn auth(&mut self) -> Result<Auth, Failure>;
-}
 
 /// The latest state in an etcd snapshot, held in memory.
 #[derive(Debug)]
@@ -150,22 +78,22 @@ impl Snapshot {
 }
 
 impl Source for Snapshot {
-    fn revision(&mut self) -> Result<u64, Failure> {
+    fn revision(&mut self) -> Result<u64, Error> {
         Ok(self.revision)
     }
 
-    fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure> {
+    fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Error> {
         for pair in self.pairs.values().filter(|pair| pair.modified >= selected.since) {
             take(pair.clone())?;
         }
         Ok(Scan::Complete)
     }
 
-    fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
+    fn leases(&mut self) -> Result<Vec<Lease>, Error> {
         Ok(self.leases.clone())
     }
 
-    fn auth(&mut self) -> Result<Auth, Failure> {
+    fn auth(&mut self) -> Result<Auth, Error> {
         Ok(self.auth.clone())
     }
 }

@@ -12,12 +12,12 @@ use kv_client::tls::ClientTls;
 use prost::bytes::Bytes;
 use wire::transport::Transport;
 
-/// How much may arrive before it is read.
+/// How much may arrive on a stream before it is read.
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Clones share the connection, which closes with the last of them.
-#[derive(Clone)]
-pub(crate) struct Connection {
+#[derive(Clone, Debug)]
+pub struct Connection {
     requests: SendRequest<Bytes>,
     /// Why the transport has closed. For a rejected certificate, only this names the cause.
     failure: Arc<OnceLock<String>>,
@@ -25,12 +25,17 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Starts HTTP/2, with a task on the current runtime.
-    pub(crate) async fn start(transport: Arc<dyn Transport>) -> io::Result<Self> {
+    pub async fn start(transport: Arc<dyn Transport>) -> io::Result<Self> {
         let failure = Arc::<OnceLock<String>>::default();
         let pipe = tokio::net::UnixStream::from_std(relay(transport, Arc::clone(&failure))?)?;
 
         let mut client = h2::client::Builder::new();
-        client.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        client.initial_window_size(WINDOW_BYTES);
+        // A watch that is not being read must neither block the other streams, nor count as a flood
+        // of small frames.
+        client.initial_connection_window_size(4 * WINDOW_BYTES);
+        client.data_frame_budget(16 * WINDOW_BYTES as usize);
+
         // A rejection may arrive before the first byte has been sent.
         let (requests, connection) =
             client.handshake(pipe).await.map_err(|why| cause(&failure, &why))?;
@@ -40,12 +45,12 @@ impl Connection {
     }
 
     /// Waits until a request can be sent. Fails if the connection has closed.
-    pub(crate) fn ready(&self) -> ReadySendRequest<Bytes> {
+    pub fn ready(&self) -> ReadySendRequest<Bytes> {
         self.requests.clone().ready()
     }
 
     /// Returns the most specific cause for the failure of a request.
-    pub(crate) fn cause(&self, error: &h2::Error) -> io::Error {
+    pub fn cause(&self, error: &h2::Error) -> io::Error {
         cause(&self.failure, error)
     }
 }
@@ -55,7 +60,7 @@ fn cause(failure: &OnceLock<String>, error: &h2::Error) -> io::Error {
 }
 
 /// Connects to `HOST:PORT`, and blocks until the TLS handshake is complete.
-pub(crate) fn dial(
+pub fn dial(
     address: &str,
     tls: Option<&ClientTls>,
     timeout: Duration,

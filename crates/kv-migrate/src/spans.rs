@@ -5,12 +5,12 @@
 
 use std::ops::Range;
 
-use super::source::Pair;
+use crate::source::Pair;
 
 /// The maximum number of keys in a span, including the unchanged ones.
 const MAX_SPAN_KEYS: usize = 1000;
 
-pub(super) struct ChangedSpans {
+pub(crate) struct ChangedSpans {
     since: u64,
     spans: Vec<Range<Vec<u8>>>,
     /// The number of further keys over which the last span may extend.
@@ -19,12 +19,12 @@ pub(super) struct ChangedSpans {
 
 impl ChangedSpans {
     /// Prepares to cover the keys that were changed at `revision` or later.
-    pub(super) fn since(revision: u64) -> Self {
+    pub(crate) fn since(revision: u64) -> Self {
         Self { since: revision, spans: Vec::new(), remaining_keys: 0 }
     }
 
     /// Must be called for every pair of the source, in key order.
-    pub(super) fn add(&mut self, pair: Pair) {
+    pub(crate) fn add(&mut self, pair: Pair) {
         if pair.modified >= self.since {
             let end = [&pair.key[..], &b"\0"[..]].concat();
             match self.spans.last_mut() {
@@ -39,7 +39,7 @@ impl ChangedSpans {
         self.remaining_keys = self.remaining_keys.saturating_sub(1);
     }
 
-    pub(super) fn finish(self) -> Vec<Range<Vec<u8>>> {
+    pub(crate) fn finish(self) -> Vec<Range<Vec<u8>>> {
         self.spans
     }
 }

@@ -1,0 +1,54 @@
+//! Arguments of `migrate switch` and `migrate promote`.
+
+use clap::{Args, ValueEnum};
+
+use super::migrate::SourceArgs;
+
+#[derive(Debug, Args)]
+pub(crate) struct SwitchArgs {
+    /// Run this shell command once the source is frozen. It must kill every member, and keep it
+    /// from restarting [default: wait until you have done that]
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) stop_source: Option<String>,
+    /// Only run the checks
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Cancel an unfinished switch, so that the source accepts writes again
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) cancel: bool,
+    /// Switch even if this check would fail
+    #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
+    pub(crate) skip_check: Vec<Check>,
+    #[command(flatten)]
+    pub(crate) fence: FenceArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Check {
+    Certificates,
+    Limits,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PromoteArgs {
+    /// Raise the revision by this number, which must exceed the lost revisions [default: one for
+    /// each microsecond of lag, plus 1000000000; none after a drain]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..1 << 62))]
+    pub(crate) bump_revision: Option<u64>,
+    /// Open the standby even if its copy is incomplete
+    #[arg(long)]
+    pub(crate) allow_incomplete: bool,
+    #[command(flatten)]
+    pub(crate) fence: FenceArgs,
+}
+
+/// How to establish that the source is gone.
+#[derive(Debug, Args)]
+pub(crate) struct FenceArgs {
+    /// State that these unreachable members of the source have exited and cannot restart. If one
+    /// still runs, a lock can get two holders
+    #[arg(long, value_name = "MEMBER,...", value_delimiter = ',')]
+    pub(crate) assume_down: Vec<String>,
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
+}

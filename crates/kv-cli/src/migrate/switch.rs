@@ -1,0 +1,343 @@
+//! `migrate switch` and `migrate promote`: open a standby, and tell the operator what to do.
+
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use kv_client::Client;
+use kv_client::kv_proto::standby::Phase;
+use kv_migrate::switch::{Doubt, Loss, Survey, Switch, Waivers};
+use serde::Serialize;
+
+use crate::args::invocation::Invocation;
+use crate::args::migrate::SourceArgs;
+use crate::args::switch::{Check, FenceArgs, PromoteArgs, SwitchArgs};
+use crate::failure::Failure;
+use crate::output::{self, Format};
+
+/// The minimum time between two reports of what a switch waits for.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Serialize)]
+struct Outcome {
+    is_open: bool,
+    revision: u64,
+    /// From the freeze to the opening, if this process has done both.
+    pause_seconds: Option<f64>,
+}
+
+pub(super) fn switch(
+    args: &SwitchArgs,
+    client: &Client,
+    invocation: &Invocation,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let mut run = Run::new(&args.fence, client, invocation).map_err(|failure| match failure {
+        Failure::Client(_) | Failure::Write(_) if args.cancel => failure.with_advice(
+            "the standby must confirm that it has not opened. Only if it is destroyed, run \
+             'etcdctl alarm disarm' against the source",
+        ),
+        _ => failure,
+    })?;
+    if args.cancel {
+        run.cancel()?;
+        let text = "the switch is cancelled: the source accepts writes, and the mirror can resume";
+        return run.print(text, false, format, out);
+    }
+
+    let phase = run.switch.phase()?;
+    if phase == Phase::Open {
+        return run.print_open(format, out);
+    }
+    if phase != Phase::Drained {
+        run.check(&args.skip_check, phase)?;
+    }
+
+    let survey = run.switch.survey(&args.fence.assume_down)?;
+    if !survey.doubts.is_empty() {
+        let remedy = if phase == Phase::Drained && survey.serving.is_empty() {
+            format!("run: {}", run.promotion(&survey.doubts))
+        } else {
+            format!("add {}", run.statement(&survey.doubts))
+        };
+        return Err(Failure::Source(explain(&survey.doubts, &remedy)));
+    }
+    if args.dry_run {
+        return run.print("ready to switch; nothing was changed", false, format, out);
+    }
+
+    output::note(&run.ways_out());
+    if phase != Phase::Drained {
+        run.drain()?;
+    }
+    if phase != Phase::Drained || !survey.serving.is_empty() {
+        run.stop_source(args.stop_source.as_deref())?;
+    }
+    run.open()?;
+    run.print_open(format, out)
+}
+
+pub(super) fn promote(
+    args: &PromoteArgs,
+    client: &Client,
+    invocation: &Invocation,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let mut run = Run::new(&args.fence, client, invocation)?;
+    let phase = run.switch.phase()?;
+    if phase == Phase::Open {
+        return run.print_open(format, out);
+    }
+
+    let survey = run.switch.survey(&args.fence.assume_down)?;
+    let keeps_history = phase == Phase::Drained && args.bump_revision.is_none();
+    if !keeps_history {
+        if !survey.serving.is_empty() {
+            return Err(Failure::Source(format!(
+                "the source still responds at {}: stop all its members first. If it has a quorum, \
+                 this command loses nothing: {}",
+                survey.serving.join(", "),
+                run.command("switch")
+            )));
+        }
+        announce(run.switch.loss()?, args.allow_incomplete)?;
+    }
+
+    if !survey.doubts.is_empty() {
+        let mut words = vec!["run:".to_owned(), run.promotion(&survey.doubts)];
+        words.extend(args.bump_revision.map(|bump| format!("--bump-revision {bump}")));
+        words.extend(args.allow_incomplete.then(|| "--allow-incomplete".to_owned()));
+        return Err(Failure::Source(explain(&survey.doubts, &words.join(" "))));
+    }
+
+    if keeps_history {
+        run.open()?;
+    } else {
+        run.switch.promote(args.bump_revision)?;
+    }
+    run.print_open(format, out)
+}
+
+/// Says what a promotion without a drain may lose.
+fn announce(loss: Loss, allows_incomplete: bool) -> Result<(), Failure> {
+    let Loss { revision, source_revision, lag, is_copying } = loss;
+    if is_copying && !allows_incomplete {
+        return Err(Failure::Usage(
+            "the standby's copy is incomplete, so keys of any age may be missing: restore a backup \
+             instead, or add --allow-incomplete"
+                .into(),
+        ));
+    }
+
+    output::warn(&format!(
+        "the source's writes of the last {} s may be lost: the standby is at revision {revision}, \
+         and the source has reached at least {source_revision}. Stop the applications that hold \
+         locks first, because a lost lock can be acquired again. A promotion raises the revision \
+         and compacts the history, so watchers must list their keys again",
+        lag.as_secs() + 1
+    ));
+    Ok(())
+}
+
+fn explain(doubts: &[Doubt], remedy: &str) -> String {
+    let mut text = "cannot confirm that these members of the source serve no clients:".to_owned();
+    for Doubt { member, reason } in doubts {
+        text.extend(["\n  ", member, " (", reason, ")"]);
+    }
+    format!("{text}\nIf their processes have exited and cannot restart, {remedy}")
+}
+
+/// Returns the names and values of the flags that reach the source.
+fn flags_of(source: &SourceArgs) -> Vec<(&'static str, Vec<u8>)> {
+    let mut flags = Vec::new();
+    if !source.from_etcd.is_empty() {
+        flags.push(("from-etcd", source.from_etcd.join(",").into()));
+    }
+    // The password in NAME:PASSWORD must not appear in the output.
+    if let Some(name) = source.etcd_user.as_ref().and_then(|user| user.split(':').next()) {
+        flags.push(("etcd-user", name.into()));
+    }
+
+    for (name, path) in [
+        ("etcd-password-file", &source.etcd_password_file),
+        ("etcd-cacert", &source.etcd_cacert),
+        ("etcd-cert", &source.etcd_cert),
+        ("etcd-key", &source.etcd_key),
+    ] {
+        flags.extend(path.as_ref().map(|path| (name, path.as_os_str().as_bytes().into())));
+    }
+    flags
+}
+
+/// One run of either command.
+struct Run<'a> {
+    switch: Switch,
+    args: &'a FenceArgs,
+    invocation: &'a Invocation,
+    frozen_at: Option<Instant>,
+}
+
+impl<'a> Run<'a> {
+    fn new(
+        args: &'a FenceArgs,
+        client: &Client,
+        invocation: &'a Invocation,
+    ) -> Result<Self, Failure> {
+        let (source, standby) = super::connect(&args.source, client)?;
+        Ok(Self { switch: Switch::new(source, standby)?, args, invocation, frozen_at: None })
+    }
+
+    fn check(&mut self, skipped: &[Check], phase: Phase) -> Result<(), Failure> {
+        let waivers = Waivers {
+            limits: skipped.contains(&Check::Limits),
+            certificates: skipped.contains(&Check::Certificates),
+        };
+        self.switch.check(waivers).map_err(|error| match phase {
+            Phase::Mirroring => error.into(),
+            _ => self.left_frozen(error),
+        })
+    }
+
+    fn drain(&mut self) -> Result<(), Failure> {
+        match self.switch.drain() {
+            Ok(frozen_at) => {
+                self.frozen_at = Some(frozen_at);
+                Ok(())
+            }
+            Err(error) if self.switch.retreat().is_ok() => Err(Failure::from(error)
+                .with_advice("the switch is cancelled, and the source accepts writes")),
+            Err(error) => Err(self.left_frozen(error)),
+        }
+    }
+
+    fn stop_source(&mut self, command: Option<&str>) -> Result<(), Failure> {
+        // An interrupted switch may have been thawed since. Then the source must keep running.
+        self.switch.confirm_drain()?;
+
+        let revision = self.switch.revision();
+        output::note(&format!("the source is frozen, and drained at revision {revision}"));
+        let Some(command) = command else {
+            output::note("stop every member of the source now, and keep it from restarting");
+            return Ok(());
+        };
+
+        // Standard output is reserved for the result.
+        let why = match Command::new("sh").args(["-c", command]).stdout(io::stderr()).status() {
+            Ok(status) if status.success() => return Ok(()),
+            Ok(status) => status.to_string(),
+            Err(error) => error.to_string(),
+        };
+        Err(Failure::Source(format!(
+            "the command of --stop-source has failed ({why}), and neither side accepts writes;\n{}",
+            self.ways_out()
+        )))
+    }
+
+    /// Waits until the source is gone, and opens the drained standby.
+    fn open(&mut self) -> Result<(), Failure> {
+        let mut reported = Survey::default();
+        loop {
+            let survey = self.switch.wait(REPORT_INTERVAL)?;
+            if survey == Survey::default() {
+                return Ok(self.switch.open()?);
+            }
+
+            self.switch.confirm_drain()?;
+            if survey != reported {
+                self.report(&survey);
+                reported = survey;
+            }
+        }
+    }
+
+    fn report(&self, Survey { serving, doubts }: &Survey) {
+        if serving.is_empty() {
+            // Another process lacks this one's streams, so it needs a statement for every member.
+            let remedy = format!("press Ctrl-C, and run: {}", self.promotion_without_members());
+            output::warn(&explain(doubts, &remedy));
+        } else {
+            output::note(&format!("waiting: the source still responds at {}", serving.join(", ")));
+        }
+    }
+
+    fn cancel(&mut self) -> Result<(), Failure> {
+        self.switch.cancel().map_err(|error| match error {
+            kv_migrate::Error::Source(..) => Failure::from(error).with_advice(format!(
+                "the source may still be frozen, so cancel again when it responds. If it is gone \
+                 for good, run: {}",
+                self.command("promote")
+            )),
+            _ => error.into(),
+        })
+    }
+
+    fn left_frozen(&self, error: kv_migrate::Error) -> Failure {
+        let cancel = self.command("switch --cancel");
+        Failure::from(error).with_advice(format!("the source may be frozen. To cancel: {cancel}"))
+    }
+
+    fn ways_out(&self) -> String {
+        format!(
+            "if the switch does not complete:\n  to cancel it: {}\n  to finish it, once every \
+             member of the source has exited: {}",
+            self.command("switch --cancel"),
+            self.promotion_without_members()
+        )
+    }
+
+    fn promotion(&self, doubts: &[Doubt]) -> String {
+        format!("{} {}", self.command("promote"), self.statement(doubts))
+    }
+
+    fn promotion_without_members(&self) -> String {
+        format!("{} {}", self.command("promote"), self.assume_down(&self.switch.members()))
+    }
+
+    /// Returns the flag that adds these members to those that the operator has named.
+    fn statement(&self, doubts: &[Doubt]) -> String {
+        let mut members = self.args.assume_down.clone();
+        members.extend(doubts.iter().map(|doubt| doubt.member.clone()));
+        self.assume_down(&members)
+    }
+
+    fn assume_down(&self, members: &[String]) -> String {
+        format!("--assume-down {}", self.invocation.quote(members.join(",").as_bytes()))
+    }
+
+    /// Returns a command for the same standby and source.
+    fn command(&self, action: &str) -> String {
+        let mut words = vec![self.invocation.command(&format!("migrate {action}"))];
+        for (name, value) in flags_of(&self.args.source) {
+            words.push(format!("--{name} {}", self.invocation.quote(&value)));
+        }
+        words.join(" ")
+    }
+
+    fn print_open(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+        let revision = self.switch.revision();
+        let pause =
+            self.pause_seconds().map(|seconds| format!("; writes paused for {seconds:.1} s"));
+        let text =
+            format!("the cluster is open at revision {revision}{}", pause.unwrap_or_default());
+        self.print(&text, true, format, out)
+    }
+
+    fn print(
+        &self,
+        text: &str,
+        is_open: bool,
+        format: Format,
+        out: &mut impl Write,
+    ) -> Result<(), Failure> {
+        let revision = self.switch.revision();
+        let outcome = Outcome { is_open, revision, pause_seconds: self.pause_seconds() };
+        output::result(out, format, text, &outcome)
+    }
+
+    fn pause_seconds(&self) -> Option<f64> {
+        self.frozen_at.map(|time| time.elapsed().as_secs_f64())
+    }
+}

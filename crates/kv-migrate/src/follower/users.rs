@@ -1,0 +1,64 @@
+//! Mirrors users and roles.
+
+use etcd_file::{Auth, Unsupported};
+use kv_client::kv_proto::auth::AuthCommand;
+use kv_client::kv_proto::standby::{Problem, SourceAuth, Step};
+
+use super::Follower;
+use crate::error::{Error, Result};
+use crate::etcd::Etcd;
+use crate::source::Source;
+
+/// The users and roles of a source, at least as new as their version.
+#[derive(Debug)]
+pub(crate) struct Users {
+    commands: Vec<AuthCommand>,
+    version: SourceAuth,
+}
+
+impl Users {
+    /// Downloads a snapshot, unless the source has neither users nor roles.
+    pub(crate) fn read(source: &mut Etcd) -> Result<Self> {
+        let version = source.auth_version()?;
+        let commands = Self::commands(&source.auth()?)?;
+        Ok(Self { commands, version })
+    }
+
+    pub(crate) fn commands(auth: &Auth) -> Result<Vec<AuthCommand>> {
+        auth.commands().map_err(|Unsupported { kind, name, why }| {
+            let message = format!("cannot mirror the {kind} {name:?}: {why}; change it in etcd");
+            Error::Source(Problem::DoesNotFit, message)
+        })
+    }
+}
+
+impl Follower {
+    /// Returns the version of the users that the standby has.
+    pub(crate) fn users_version(&self) -> SourceAuth {
+        let stored = self.standby.state().map(|state| state.source_auth);
+        self.written_users.or(stored).unwrap_or_default()
+    }
+
+    /// Needs no snapshot.
+    pub fn has_current_users(&mut self) -> Result<bool> {
+        Ok(self.source.auth_version()? == self.users_version())
+    }
+
+    /// Copies the users and roles if they have changed.
+    pub fn sync_users(&mut self) -> Result<()> {
+        if self.has_current_users()? {
+            return Ok(());
+        }
+
+        let users = Users::read(&mut self.source)?;
+        self.write_users(users)
+    }
+
+    pub(crate) fn write_users(&mut self, Users { commands, version }: Users) -> Result<()> {
+        self.standby.send(Step::Users { commands, source: version })?;
+        self.written_users = Some(version);
+
+        // The step may have ended this login, from which further clients are derived.
+        self.standby.call(kv_client::Client::users).map(drop)
+    }
+}

@@ -1,0 +1,29 @@
+//! Copies a running etcd, the *source*, into a cluster. An internal crate, which prints nothing.
+//!
+//! Reading order:
+//!
+//! 1. [`http2`], [`grpc`] and [`etcd`] are the client of the source. [`source`] is the part that a
+//!    snapshot file can provide too.
+//! 2. [`compare`] walks both stores in key order, and [`survey`] checks what would fit.
+//! 3. [`Writer`] sends the steps of [`kv_client::kv_proto::standby`]. [`Follower`] derives those
+//!    steps from the source, and [`mirror`] keeps a follower running.
+//! 4. [`switch`] opens the standby in place of the source.
+
+pub mod compare;
+mod error;
+pub mod etcd;
+mod exposure;
+mod follower;
+pub mod grpc;
+pub mod http2;
+pub mod mirror;
+pub mod source;
+mod spans;
+pub mod survey;
+pub mod switch;
+mod writer;
+
+pub use error::{Error, Result};
+pub use etcd::{Access, Etcd};
+pub use follower::Follower;
+pub use writer::Writer;

@@ -1,0 +1,407 @@
+//! The mirror: makes a cluster a standby, and runs a [`Follower`] until that standby opens.
+//!
+//! A mirror works in *sessions*. Each starts from what the standby has stored, and lasts until
+//! something fails. So a retry, a restart and a takeover from another mirror are the same thing.
+//!
+//! One thread writes. Comparisons and snapshots are read by other threads, on their own connections.
+
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use kv_client::Client;
+use kv_client::kv_proto::admin::Alarm;
+use kv_client::kv_proto::standby::{Phase, Problem, SourceCluster, Step};
+use kv_client::kv_proto::{Revision, RpcError};
+
+use crate::compare::{self, Differences};
+use crate::error::{Error, Result};
+use crate::follower::{Follower, Users};
+use crate::{exposure, writer};
+
+/// How long a member of the source may take to respond before the next one is tried.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
+
+/// The interval at which the leases, the members and the version of the users are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long another mirror must have been silent before this one takes over.
+const TAKEOVER_MILLIS: u64 = 3000;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The pause after a failure that may have cost the source a full read grows up to this.
+const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    pub compare_every: Duration,
+    /// Mirror even into a standby that admits clients which the source rejects.
+    pub allows_more_open: bool,
+}
+
+/// What the operator may want to know. An event may repeat while its cause lasts.
+#[derive(Debug)]
+pub enum Event<'a> {
+    Copying,
+    /// A copy has reached this revision, where the standby's history now begins.
+    Copied(u64),
+    /// The standby has caught up, at this revision.
+    Following(u64),
+    UsersCopied,
+    Compared(&'a Differences),
+    Retrying(&'a Error),
+    WaitingForSwitch,
+    WaitingForMirror,
+}
+
+/// Mirrors until the standby is open, or until a failure that needs the operator.
+pub fn run(follower: Follower, options: Options, report: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+    let mut mirror = Mirror {
+        follower,
+        options,
+        report,
+        is_exposure_checked: options.allows_more_open,
+        comparison: None,
+        next_comparison: Timer::due(),
+        download: None,
+        backoff: RETRY_PAUSE,
+    };
+    mirror.follower.source.set_timeout(SOURCE_TIMEOUT);
+    if mirror.follower.standby.state().is_none() {
+        mirror.attach()?;
+    }
+
+    // A new process usually replaces a dead one, so it does not wait for its turn.
+    let mut yields = false;
+    loop {
+        let pause = match mirror.take_turn(yields) {
+            Ok(Phase::Open) => return Ok(()),
+            Ok(_) => RETRY_PAUSE,
+            Err(error) => mirror.handle(error)?,
+        };
+        yields = true;
+        thread::sleep(pause);
+    }
+}
+
+struct Mirror<'a> {
+    follower: Follower,
+    options: Options,
+    report: &'a mut dyn FnMut(Event<'_>),
+    is_exposure_checked: bool,
+    comparison: Option<Task<Option<Differences>>>,
+    next_comparison: Timer,
+    download: Option<Task<Users>>,
+    backoff: Duration,
+}
+
+impl Mirror<'_> {
+    /// Makes the cluster a standby. That cannot be undone, so every check comes first.
+    fn attach(&mut self) -> Result<()> {
+        let Follower { source, standby, .. } = &mut self.follower;
+        let revision = standby.revision();
+        if revision != Revision::FRESH.get() {
+            return Err(Error::Usage(format!(
+                "only a cluster without any write can become a standby, and this one is at \
+                 revision {revision}: start a new cluster"
+            )));
+        }
+
+        let cluster = source.cluster()?;
+        source.expect_cluster(cluster.cluster_id);
+        let own_id = standby.call(Client::standby)?.header.cluster_id;
+        if cluster.cluster_id == own_id ^ standby.client().timeline().unwrap_or_default() {
+            let why = "--from-etcd names the standby itself: specify etcd's client URLs";
+            return Err(Error::Usage(why.into()));
+        }
+
+        self.check_exposure()?;
+        let users = Users::read(&mut self.follower.source)?;
+        self.check_login()?;
+
+        match self.follower.standby.send(Step::Attach(cluster)) {
+            // Another mirror was faster.
+            Err(Error::Moved) => return Ok(()),
+            result => result?,
+        }
+        // After a failure, the first session copies the users.
+        self.follower.write_users(users).or_else(|error| self.handle(error).map(drop))
+    }
+
+    fn check_exposure(&mut self) -> Result<()> {
+        if !self.is_exposure_checked {
+            let mut client = writer::duplicate(self.follower.standby.client())?;
+            exposure::check(&mut self.follower.source, &mut client)?;
+            self.is_exposure_checked = true;
+        }
+        Ok(())
+    }
+
+    /// Fails if copying the users would lock this mirror out of the standby.
+    fn check_login(&mut self) -> Result<()> {
+        let Follower { source, standby, .. } = &mut self.follower;
+        let config = standby.client().config();
+        let has_password = config.credentials.is_some() || source.access().login.is_some();
+        if has_password || !source.auth_version()?.is_enabled {
+            return Ok(());
+        }
+
+        // Otherwise the mirror's certificate must serve as its login.
+        if standby.call(Client::auth_status)?.is_enabled
+            || exposure::has_certificate(standby.client())?
+        {
+            return Ok(());
+        }
+        let why = "the standby will require a login, as etcd does: add --etcd-user root, or connect \
+                   to the standby with root's client certificate";
+        Err(Error::Usage(why.into()))
+    }
+
+    /// Runs a session if no other process is writing. Otherwise returns the standby's phase.
+    fn take_turn(&mut self, yields: bool) -> Result<Phase> {
+        self.follower.resume()?;
+        let standby = &self.follower.standby;
+        let Some(state) = standby.state().cloned() else {
+            return Err(Error::Usage("the cluster is no longer a standby".into()));
+        };
+
+        let is_recent = standby.unix_millis().abs_diff(state.written_unix_millis) < TAKEOVER_MILLIS;
+        // A mirror that reports a problem is making no progress.
+        let is_taken = is_recent && !standby.has_written_last() && state.problem.is_none();
+        match state.phase {
+            Phase::Open => {}
+            Phase::Mirroring if yields && is_taken => (self.report)(Event::WaitingForMirror),
+            Phase::Mirroring => {
+                self.follower.source.expect_cluster(state.source.cluster_id);
+                if state.problem == Some(Problem::WentBack) {
+                    self.check_recovery()?;
+                }
+                self.session(state.source)?;
+            }
+            _ => (self.report)(Event::WaitingForSwitch),
+        }
+        Ok(state.phase)
+    }
+
+    /// A source that has gone back soon passes the standby's revision again, with other changes.
+    fn check_recovery(&mut self) -> Result<()> {
+        self.follower.sample()?;
+        match self.follower.compare()? {
+            Some(Differences { count: 0, .. }) => self.follower.report_progress(),
+            _ => Err(Error::went_back("it does not have the standby's state in its history")),
+        }
+    }
+
+    /// Returns only with an error.
+    fn session(&mut self, mut cluster: SourceCluster) -> Result<()> {
+        // Another writer may have copied newer users meanwhile.
+        self.download = None;
+        self.follower.sample()?;
+        self.check_exposure()?;
+        if self.follower.standby.is_copying() {
+            (self.report)(Event::Copying);
+        }
+
+        let mut next_poll = Timer::due();
+        let mut next_sample = Timer::due();
+        let mut is_reported = true;
+        let mut has_caught_up = false;
+        loop {
+            if next_poll.is_due() {
+                next_poll = self.poll(&mut cluster)?;
+            }
+            if next_sample.is_due() {
+                next_sample = Timer::after(PROGRESS_INTERVAL);
+                self.follower.sample()?;
+                is_reported = false;
+            }
+
+            let copied = self.follower.copied_revision;
+            let reached = self.follower.standby.revision();
+            self.follower.step(u64::MAX)?;
+            self.follower.advance_leases()?;
+            if self.follower.copied_revision != copied {
+                (self.report)(Event::Copied(self.follower.standby.revision()));
+            }
+
+            // A report clears the problem, so it needs real progress.
+            let is_current = self.follower.is_current();
+            let has_advanced = self.follower.standby.revision() > reached;
+            if !is_reported && (is_current || (has_advanced && next_sample.is_due())) {
+                self.follower.report_progress()?;
+                is_reported = true;
+            }
+            if is_current && !has_caught_up {
+                (self.report)(Event::Following(self.follower.standby.revision()));
+                has_caught_up = true;
+            }
+
+            self.finish_download()?;
+            self.finish_comparison()?;
+            if is_current && self.comparison.is_none() && self.next_comparison.is_due() {
+                self.start_comparison()?;
+            }
+        }
+    }
+
+    /// Reads what no watch reports. Returns when to do so again.
+    fn poll(&mut self, known: &mut SourceCluster) -> Result<Timer> {
+        let cluster = self.follower.source.cluster()?;
+        if cluster != *known {
+            self.follower.standby.send(Step::Attach(cluster.clone()))?;
+            *known = cluster;
+        }
+
+        let version = self.follower.source.auth_version()?;
+        let mirrored = self.follower.users_version();
+        if version.is_enabled && !mirrored.is_enabled {
+            // No further key may arrive before the standby requires a login too.
+            self.download = None;
+            self.check_login()?;
+            self.follower.sync_users()?;
+            (self.report)(Event::UsersCopied);
+        } else if version != mirrored && self.download.is_none() {
+            let mut source = self.follower.source.another();
+            self.download = Some(spawn("users", move || Users::read(&mut source))?);
+        } else if version == mirrored && self.follower.is_current() {
+            self.backoff = RETRY_PAUSE;
+        }
+
+        // A long list of leases is read less often.
+        let started = Instant::now();
+        if !self.follower.has_pending_leases() {
+            self.follower.list_leases()?;
+        }
+        Ok(Timer::after((started.elapsed() * 10).clamp(POLL_INTERVAL, 5 * POLL_INTERVAL)))
+    }
+
+    fn finish_download(&mut self) -> Result<()> {
+        if let Some(users) = take_result(&mut self.download) {
+            self.follower.write_users(users?)?;
+            (self.report)(Event::UsersCopied);
+        }
+        Ok(())
+    }
+
+    fn start_comparison(&mut self) -> Result<()> {
+        let mut client = writer::duplicate(self.follower.standby.client())?;
+        let mut source = self.follower.source.another();
+        let revision = self.follower.standby.revision();
+        let checks_exposure = !self.options.allows_more_open;
+
+        self.next_comparison = Timer::due();
+        self.comparison = Some(spawn("comparison", move || {
+            if checks_exposure {
+                exposure::check(&mut source, &mut client)?;
+            }
+            compare::differences(&mut client, &mut source, revision)
+        })?);
+        Ok(())
+    }
+
+    fn finish_comparison(&mut self) -> Result<()> {
+        let Some(result) = take_result(&mut self.comparison) else { return Ok(()) };
+
+        // Repeated attempts must leave the source idle for most of the time.
+        let retry_pause = POLL_INTERVAL.max(self.next_comparison.started.elapsed() * 4);
+        self.next_comparison = Timer::after(retry_pause.min(self.options.compare_every));
+
+        match result {
+            Ok(Some(found)) => {
+                self.follower.record(&found)?;
+                self.next_comparison = Timer::after(self.options.compare_every);
+                (self.report)(Event::Compared(&found));
+            }
+            Ok(None) => {}
+            Err(error @ Error::Source(Problem::MoreOpen, _)) => return Err(error),
+            Err(error) => (self.report)(Event::Retrying(&error)),
+        }
+        Ok(())
+    }
+
+    /// Records why a session has ended. Returns the pause before the next, unless the mirror stops.
+    fn handle(&mut self, error: Error) -> Result<Duration> {
+        let problem = match &error {
+            Error::Moved => return Ok(RETRY_PAUSE),
+            Error::Usage(_) => return Err(error),
+            Error::Source(problem, _) => Some(*problem),
+            Error::Standby(cause) if writer::is_denial(cause) => return Err(error),
+            Error::Standby(cause) => match cause.rpc_error() {
+                Some(
+                    RpcError::Alarm(Alarm::NoSpace)
+                    | RpcError::LimitExceeded { .. }
+                    | RpcError::TooLarge { .. },
+                ) => Some(Problem::DoesNotFit),
+                _ if cause.is_temporary() => None,
+                _ => Some(Problem::Other),
+            },
+        };
+
+        // After a switch, the source is gone, or the standby responds at its address.
+        if let Some(Err(Error::Moved)) = problem.map(|problem| self.record(problem)) {
+            return Ok(RETRY_PAUSE);
+        }
+
+        let pause = match problem {
+            None | Some(Problem::Unreachable) => RETRY_PAUSE,
+            Some(Problem::DoesNotFit | Problem::Other) => {
+                self.backoff = MAX_RETRY_PAUSE.min(self.backoff * 2);
+                self.backoff
+            }
+            Some(_) => return Err(error),
+        };
+        (self.report)(Event::Retrying(&error));
+        Ok(pause)
+    }
+
+    fn record(&mut self, problem: Problem) -> Result<()> {
+        let standby = &mut self.follower.standby;
+        let state = standby.call(Client::standby)?.reply.standby.unwrap_or_default();
+        if state.position != standby.position() || state.phase != Phase::Mirroring {
+            return Err(Error::Moved);
+        }
+
+        // Only a comparison clears the finding that the source has gone back.
+        if state.problem == Some(problem) || state.problem == Some(Problem::WentBack) {
+            return Ok(());
+        }
+        standby.send(Step::Problem(problem))
+    }
+}
+
+struct Timer {
+    started: Instant,
+    duration: Duration,
+}
+
+impl Timer {
+    fn due() -> Self {
+        Self::after(Duration::ZERO)
+    }
+
+    fn after(duration: Duration) -> Self {
+        Self { started: Instant::now(), duration }
+    }
+
+    fn is_due(&self) -> bool {
+        self.started.elapsed() >= self.duration
+    }
+}
+
+/// A long read on another thread.
+type Task<T> = JoinHandle<Result<T>>;
+
+fn spawn<T: Send + 'static>(
+    name: &str,
+    read: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<Task<T>> {
+    let thread = thread::Builder::new().name(name.into()).spawn(read);
+    thread.map_err(|why| Error::other(format!("cannot start a thread: {why}")))
+}
+
+fn take_result<T>(task: &mut Option<Task<T>>) -> Option<Result<T>> {
+    let finished = task.take_if(|task| task.is_finished())?;
+    Some(finished.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+}

@@ -1,0 +1,122 @@
+//! What must hold before a switch freezes the source. These checks change nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby};
+use kv_client::kv_proto::{ClusterSettings, Setting};
+
+use super::fence::urls_of;
+use super::probe::{Prober, Sighting};
+use crate::etcd::{Endpoint, load_tls};
+use crate::{Error, Result};
+
+const MAX_LAG: Duration = Duration::from_secs(10);
+const MAX_COMPARISON_AGE: Duration = Duration::from_hours(25);
+
+/// Returns what a running mirror still has to do before a switch.
+pub(super) fn backlog(standby: &Standby, now_unix_millis: u64) -> Option<String> {
+    if let Some(problem) = standby.problem {
+        return Some(problem.to_string());
+    }
+    if standby.is_copying {
+        return Some("the copy is incomplete".into());
+    }
+
+    // The mirror has been idle since an interrupted switch took over from it.
+    let lag = Duration::from_millis(standby.lag_millis(now_unix_millis));
+    if lag > MAX_LAG && standby.phase == Phase::Mirroring {
+        return Some(format!("the lag is {} s", lag.as_secs()));
+    }
+
+    let Some(comparison) = standby.comparison else {
+        return Some("the stores have not been compared yet".into());
+    };
+    let age = Duration::from_millis(now_unix_millis.saturating_sub(comparison.unix_millis));
+    (age > MAX_COMPARISON_AGE).then(|| "the last comparison is more than a day old".into())
+}
+
+/// Fails if the last comparison has found differences.
+pub(super) fn equality(standby: &Standby) -> Result<()> {
+    match standby.comparison {
+        Some(comparison) if comparison.differences > 0 => Err(Error::other(format!(
+            "{} keys differed at revision {}, so the standby must not replace its source: see the \
+             mirror's log",
+            comparison.differences, comparison.revision
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the standby would reject a write that the source has accepted.
+pub(super) fn limits(standby: &Standby, settings: &ClusterSettings) -> Result<()> {
+    for (setting, seen, unit) in [
+        (Setting::MaxRequestBytes, standby.largest_write_bytes, "bytes"),
+        (Setting::MaxTxnOps, standby.most_puts, "keys"),
+    ] {
+        let limit = settings.limit(setting);
+        if seen > limit {
+            return Err(Error::Usage(format!(
+                "an application has written {seen} {unit} in one request, and the standby allows \
+                 {limit}: raise the limit with 'kv-cli config set {}', or add --skip-check limits",
+                setting.name()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Connects to each node of the standby like a client that has dialled a URL of the source.
+pub(super) fn certificates(
+    source: &SourceCluster,
+    nodes: &[String],
+    prober: &Prober,
+) -> Result<()> {
+    for url in urls_of(source).collect::<BTreeSet<_>>() {
+        // No gateway forwards other kinds of URLs, such as those of Unix sockets.
+        let Ok(dialled) = prober.endpoint(url) else { continue };
+        let host = dialled.address.rsplit_once(':').map(|(host, _)| host);
+        let tls = dialled.tls.as_ref().map(|_| load_tls(&prober.access, host)).transpose()?;
+
+        for node in nodes {
+            let sighting = prober.look_at(Endpoint { address: node.clone(), tls: tls.clone() });
+            if sighting != Sighting::Standby {
+                return Err(Error::Usage(format!(
+                    "a client that dials {url} could not use the standby's node at {node}: \
+                     {sighting}. Each node needs the same kind of TLS as the source, with a \
+                     certificate for the source's hosts. If the clients get other addresses or \
+                     certificates, add --skip-check certificates"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client::kv_proto::standby::{Comparison, Problem};
+
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000_000;
+
+    fn backlog_after(change: fn(&mut Standby)) -> String {
+        let mut standby = Standby::default();
+        standby.current_unix_millis = Some(NOW - 500);
+        standby.comparison.insert(Comparison::default()).unix_millis = NOW - 3_600_000;
+
+        change(&mut standby);
+        backlog(&standby, NOW).unwrap_or_default()
+    }
+
+    #[test]
+    fn only_a_current_and_recently_compared_standby_is_ready() {
+        assert_eq!(backlog_after(|_| {}), "");
+        assert!(backlog_after(|it| it.current_unix_millis = Some(NOW - 60_000)).contains("60 s"));
+        assert!(backlog_after(|it| it.is_copying = true).contains("incomplete"));
+        assert!(backlog_after(|it| it.problem = Some(Problem::WentBack)).contains("lost changes"));
+        assert!(backlog_after(|it| it.comparison = None).contains("not been compared"));
+        assert!(backlog_after(|it| it.comparison = Some(Comparison::default())).contains("old"));
+    }
+}

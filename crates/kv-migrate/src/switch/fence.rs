@@ -1,0 +1,222 @@
+//! [`Fence`]: establishes that no member of the source can still renew a lease.
+//!
+//! A frozen etcd renews leases, so a lock would have two holders if the standby opened beside it.
+//!
+//! 1. A member is *gone* if it has closed a stream that this process held, and its address then
+//!    refuses connections or responds as the standby. A refusal alone is no proof: during a
+//!    graceful shutdown, etcd serves its streams for seconds after it has closed its listener.
+//! 2. For any other member, the operator must state that it is down.
+//! 3. No statement counts while some address responds as the source.
+//!
+//! What this does not do: it cannot keep a member from starting again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+use std::time::Duration;
+
+use kv_client::kv_proto::standby::{SourceCluster, SourceMember};
+
+use super::probe::{Probe, Prober, Sighting};
+
+/// The time between two probes of an address.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What is known about one address.
+#[derive(Debug, Default)]
+struct Evidence {
+    latest: Option<Sighting>,
+    /// The members that have responded here. `None` is a learner, which does not tell its ID.
+    reached: BTreeSet<Option<u64>>,
+}
+
+/// A member of which it is unknown whether it serves clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Doubt {
+    /// The name of the member, or its ID if it has none.
+    pub member: String,
+    /// What has happened at its addresses.
+    pub reason: String,
+}
+
+/// Probes every address of the source, each in a thread that ends after this is dropped.
+#[derive(Debug)]
+pub(super) struct Fence {
+    /// The members for which the operator has made no statement.
+    members: Vec<SourceMember>,
+    addresses: BTreeMap<String, Evidence>,
+    sightings: Receiver<(String, Sighting)>,
+    highest_revision: u64,
+}
+
+impl Fence {
+    /// Starts to probe, and returns when there is a first result for each address.
+    pub(super) fn surround(
+        source: &SourceCluster,
+        assumed_down: &[String],
+        prober: &Prober,
+    ) -> io::Result<Self> {
+        let (sender, sightings) = mpsc::channel();
+        let mut fence = Self::new(source, assumed_down, sightings);
+
+        for url in fence.addresses.keys() {
+            let probe = prober.probe(url);
+            let url = url.clone();
+            let sender = sender.clone();
+            let run = move || keep_probing(probe, &url, &sender);
+            thread::Builder::new().name("probe".into()).spawn(run)?;
+        }
+
+        while fence.addresses.values().any(|evidence| evidence.latest.is_none()) {
+            fence.update();
+        }
+        Ok(fence)
+    }
+
+    fn new(
+        source: &SourceCluster,
+        assumed_down: &[String],
+        sightings: Receiver<(String, Sighting)>,
+    ) -> Self {
+        let addresses = urls_of(source).map(|url| (url.clone(), Evidence::default())).collect();
+        let mut members = source.members.clone();
+        members.retain(|member| !assumed_down.iter().any(|word| is_named(member, word)));
+        Self { members, addresses, sightings, highest_revision: 0 }
+    }
+
+    /// Takes the results of the probes. Waits briefly if there is none.
+    pub(super) fn update(&mut self) {
+        let first = self.sightings.recv_timeout(PROBE_INTERVAL).ok();
+
+        for (url, sighting) in first.into_iter().chain(self.sightings.try_iter()) {
+            let evidence = self.addresses.entry(url).or_default();
+            if let Sighting::Source { member, revision } = sighting {
+                evidence.reached.insert(member);
+                self.highest_revision = self.highest_revision.max(revision);
+            }
+            evidence.latest = Some(sighting);
+        }
+    }
+
+    /// Returns the highest revision that a member has reported.
+    pub(super) fn highest_revision(&self) -> u64 {
+        self.highest_revision
+    }
+
+    /// Returns whether the standby may open.
+    pub(super) fn is_closed(&self) -> bool {
+        self.serving().is_empty() && self.doubts().is_empty()
+    }
+
+    /// Returns the addresses at which the source responds.
+    pub(super) fn serving(&self) -> Vec<String> {
+        let is_serving = |it: &Evidence| matches!(it.latest, Some(Sighting::Source { .. }));
+        self.addresses.iter().filter(|(_, it)| is_serving(it)).map(|(url, _)| url.clone()).collect()
+    }
+
+    /// Returns the members that neither respond, nor are gone, nor are stated to be down.
+    pub(super) fn doubts(&self) -> Vec<Doubt> {
+        let doubt = |member| Some(Doubt { reason: self.doubt(member)?, member: name_of(member) });
+        self.members.iter().filter_map(doubt).collect()
+    }
+
+    fn doubt(&self, member: &SourceMember) -> Option<String> {
+        let describe = |url: &String| match &self.addresses[url].latest {
+            Some(Sighting::Source { .. }) => format!("{url}: another member responds"),
+            Some(sighting) => format!("{url}: {sighting}"),
+            None => format!("{url}: no response"),
+        };
+
+        // A member may also advertise a URL that leads elsewhere from here, such as localhost.
+        let leads_to_member = |url: &&String| {
+            let reached = &self.addresses[*url].reached;
+            reached.contains(&Some(member.id)) || reached.contains(&None)
+        };
+        let mut witnesses = member.client_urls.iter().filter(leads_to_member).peekable();
+        if witnesses.peek().is_none() {
+            let first = member.client_urls.first();
+            return Some(first.map_or_else(|| "it advertises no client URL".into(), describe));
+        }
+
+        let is_unclear =
+            |url: &&String| matches!(self.addresses[*url].latest, Some(Sighting::Unclear(_)));
+        witnesses.find(is_unclear).map(describe)
+    }
+}
+
+fn keep_probing(mut probe: Probe, url: &str, sightings: &Sender<(String, Sighting)>) {
+    while sightings.send((url.to_owned(), probe.look())).is_ok() {
+        thread::sleep(PROBE_INTERVAL);
+    }
+}
+
+/// Returns every URL at which clients are known to reach the source.
+pub(super) fn urls_of(source: &SourceCluster) -> impl Iterator<Item = &String> {
+    source.members.iter().flat_map(|member| &member.client_urls).chain(&source.endpoints)
+}
+
+pub(super) fn name_of(member: &SourceMember) -> String {
+    if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
+}
+
+/// Returns whether `word` is the name of a member, or its ID as `etcdctl` prints it.
+pub(super) fn is_named(member: &SourceMember, word: &str) -> bool {
+    word == name_of(member) || word == format!("{:x}", member.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Sighting::{Refused, Standby};
+    use super::*;
+
+    const MEMBER: Sighting = Sighting::Source { member: Some(1), revision: 5 };
+    const OTHER_MEMBER: Sighting = Sighting::Source { member: Some(2), revision: 5 };
+    const SILENCE: Sighting = Sighting::Unclear(String::new());
+
+    /// The source has the member `a` with the URLs `own` and `second`, behind `balancer`.
+    fn is_closed(assumed_down: &[String], story: &[(&str, Sighting)]) -> bool {
+        let mut member = SourceMember::default();
+        member.id = 1;
+        member.name = "a".into();
+        member.client_urls = vec!["own".into(), "second".into()];
+        let mut source = SourceCluster::default();
+        source.members = vec![member];
+        source.endpoints = vec!["balancer".into()];
+
+        let (sender, sightings) = mpsc::channel();
+        for (url, sighting) in story {
+            sender.send(((*url).to_owned(), sighting.clone())).unwrap();
+        }
+        let mut fence = Fence::new(&source, assumed_down, sightings);
+        fence.update();
+        fence.is_closed()
+    }
+
+    #[test]
+    fn a_member_is_gone_once_it_has_left_the_addresses_where_it_was_reached() {
+        assert!(is_closed(&[], &[("own", MEMBER), ("own", Refused)]));
+        assert!(is_closed(&[], &[("own", MEMBER), ("second", SILENCE), ("own", Standby)]));
+    }
+
+    #[test]
+    fn anything_less_needs_a_statement() {
+        for story in [
+            &[("own", Refused)][..],
+            &[("own", Standby)],
+            &[("own", MEMBER), ("own", SILENCE)],
+            &[("own", OTHER_MEMBER), ("own", Refused)],
+            &[("balancer", MEMBER), ("balancer", Standby)],
+            &[("own", MEMBER), ("second", MEMBER), ("own", Refused), ("second", SILENCE)],
+        ] {
+            assert!(!is_closed(&[], story), "{story:?}");
+            assert!(is_closed(&["a".into()], story), "{story:?}");
+        }
+    }
+
+    #[test]
+    fn no_statement_outweighs_a_response() {
+        assert!(!is_closed(&["a".into()], &[("own", MEMBER), ("own", Refused), ("own", MEMBER)]));
+        assert!(!is_closed(&["a".into()], &[("own", Refused), ("balancer", OTHER_MEMBER)]));
+    }
+}

@@ -1,0 +1,385 @@
+//! [`Switch`]: opens a standby in place of its source.
+//!
+//! ```text
+//! check -> take over -> freeze -> drain -> (the operator stops the source) -> wait -> open
+//!          Switching              Drained                                             Open
+//! ```
+//!
+//! At most one side accepts writes, wherever the process dies and however many others run:
+//!
+//! 1. A drain is recorded only under the alarm of the same switch (`alarms`).
+//! 2. That alarm is disarmed only if the drain was never sent, or if the standby has been seen
+//!    mirroring at a later position. In both cases, no command of that switch can open it.
+//! 3. The standby opens only when no member of the source can renew a lease (`fence`).
+//!
+//! Writes pause from the freeze to the opening. So everything that grows with the data comes before
+//! the freeze, and so do logins.
+//!
+//! What this does not do: it neither stops the source nor moves its addresses.
+
+mod alarms;
+mod checks;
+mod fence;
+mod probe;
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_client::Client;
+use kv_client::kv_proto::Revision;
+use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby, Step};
+
+use self::alarms::Alarms;
+pub use self::fence::Doubt;
+use self::fence::Fence;
+use self::probe::Prober;
+use crate::{Error, Etcd, Follower, Result, Writer};
+
+/// How long the checks wait for a mirror that has just started or resumed.
+const MIRROR_PATIENCE: Duration = Duration::from_secs(15);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A catch-up that is this short leaves little for the pause.
+const SHORT_CATCH_UP: Duration = Duration::from_millis(100);
+const MAX_CATCH_UPS: usize = 5;
+
+/// The longest silence of the source, which may be frozen meanwhile.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Added to the revision by a promotion, as by a restore, because clocks differ.
+const MARGIN_REVISIONS: u64 = 1_000_000_000;
+
+/// The checks that the operator has waived.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Waivers {
+    /// The standby may reject requests of a size that the source has accepted.
+    pub limits: bool,
+    /// The standby may be unusable under the source's URLs.
+    pub certificates: bool,
+}
+
+/// The members of the source, as this process sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// The URLs at which the source responds.
+    pub serving: Vec<String>,
+    /// The members for which the operator must state that they are down.
+    pub doubts: Vec<Doubt>,
+}
+
+/// What a standby without a drain may lack.
+#[derive(Clone, Copy, Debug)]
+pub struct Loss {
+    /// The revision of the standby.
+    pub revision: u64,
+    /// The newest revision that the source is known to have reached.
+    pub source_revision: u64,
+    /// How long ago the standby had everything.
+    pub lag: Duration,
+    /// The keys do not equal any revision of the source.
+    pub is_copying: bool,
+}
+
+/// A switch, its cancellation, or a promotion.
+#[derive(Debug)]
+pub struct Switch {
+    follower: Follower,
+    /// The source, with the members that must be gone.
+    source: SourceCluster,
+    alarms: Alarms,
+    prober: Prober,
+    fence: Option<Fence>,
+}
+
+impl Switch {
+    /// Reads the standby's identity. Does not contact the source.
+    pub fn new(mut source: Etcd, mut standby: Writer) -> Result<Self> {
+        let cluster = state_of(&standby)?.source.clone();
+        let health = standby.call(|client| client.health(client.endpoints().current()))?;
+        let timeline = health.reply.and_then(|health| health.timeline).unwrap_or_default();
+
+        // The ID includes the timeline, unless the cluster was bootstrapped without one.
+        let native_id = health.header.cluster_id;
+        let prober = Prober {
+            access: source.access().clone(),
+            source_id: cluster.cluster_id,
+            standby_ids: [native_id ^ timeline, native_id],
+        };
+
+        source.set_timeout(SOURCE_TIMEOUT);
+        let follower = Follower::new(source, standby);
+        Ok(Self { follower, source: cluster, alarms: Alarms::of(timeline), prober, fence: None })
+    }
+
+    /// Returns the phase that was read last.
+    pub fn phase(&self) -> Result<Phase> {
+        Ok(self.state()?.phase)
+    }
+
+    /// Returns the revision of the standby.
+    pub fn revision(&self) -> u64 {
+        self.follower.standby.revision()
+    }
+
+    /// Returns the names of the source's members.
+    pub fn members(&self) -> Vec<String> {
+        self.source.members.iter().map(fence::name_of).collect()
+    }
+
+    /// Checks that the standby can replace the source, and changes nothing.
+    pub fn check(&mut self, waivers: Waivers) -> Result<()> {
+        self.source.members = self.follower.source.cluster()?.members;
+        self.alarms.expect_no_other(&mut self.follower.source)?;
+        self.wait_for_mirror()?;
+
+        if !waivers.limits {
+            let [_, settings] = self.follower.standby.call(Client::settings)?.reply;
+            checks::limits(self.state()?, &settings)?;
+        }
+        if !waivers.certificates {
+            let nodes = self.follower.standby.call(Client::cluster_status)?.nodes;
+            let running = nodes.into_iter().filter(|node| node.status.is_ok());
+            let addresses: Vec<_> = running.filter_map(|node| node.member.client_address).collect();
+            checks::certificates(&self.source, &addresses, &self.prober)?;
+        }
+        Ok(())
+    }
+
+    fn wait_for_mirror(&mut self) -> Result<()> {
+        let began = Instant::now();
+        loop {
+            self.follower.standby.refresh()?;
+            checks::equality(self.state()?)?;
+
+            let mut backlog = checks::backlog(self.state()?, self.follower.standby.unix_millis());
+            if self.phase()? == Phase::Mirroring && !self.follower.has_current_users()? {
+                backlog.get_or_insert_with(|| "the users have changed".into());
+            }
+
+            let Some(backlog) = backlog else { return Ok(()) };
+            if began.elapsed() > MIRROR_PATIENCE {
+                return Err(Error::other(format!(
+                    "the standby is not ready, because {backlog}: check that 'kv-cli migrate \
+                     mirror' is running, and see its log"
+                )));
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Opens a stream to each member of the source, and holds it from now on.
+    pub fn survey(&mut self, assumed_down: &[String]) -> Result<Survey> {
+        for word in assumed_down {
+            if !self.source.members.iter().any(|member| fence::is_named(member, word)) {
+                return Err(Error::Usage(format!(
+                    "--assume-down: the source has no member {word:?}; its members are {}",
+                    self.members().join(", ")
+                )));
+            }
+        }
+
+        let fence = Fence::surround(&self.source, assumed_down, &self.prober)
+            .map_err(|error| Error::other(format!("cannot start a thread: {error}")))?;
+        self.fence = Some(fence);
+        self.wait(Duration::ZERO)
+    }
+
+    /// Takes over from the mirror, freezes the source, and records that the standby has all its
+    /// changes. Returns the time of the freeze. After a failure, call [`retreat`](Self::retreat).
+    pub fn drain(&mut self) -> Result<Instant> {
+        self.follower.standby.send(Step::Switch)?;
+        let position = self.follower.standby.position();
+        self.prepare()?;
+
+        let frozen_at = Instant::now();
+        let revision = self.freeze(position).inspect_err(|_| {
+            // No drain was sent, so this is safe even if the standby cannot be reached. If it
+            // fails, the retreat tries again, and reports the error.
+            let _ = self.alarms.disarm(&mut self.follower.source, position);
+        })?;
+
+        self.follower.standby.send(Step::Drain { revision: Revision::new(revision) })?;
+        Ok(frozen_at)
+    }
+
+    fn prepare(&mut self) -> Result<()> {
+        // A promotion after an interruption must know the current members.
+        if self.state()?.source != self.source {
+            self.follower.standby.send(Step::Attach(self.source.clone()))?;
+        }
+        self.follower.sync_users()?;
+
+        for _ in 0..MAX_CATCH_UPS {
+            let began = Instant::now();
+            self.follower.sync_leases()?;
+            self.follower.catch_up()?;
+            self.follower.report_progress()?;
+            if began.elapsed() < SHORT_CATCH_UP {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Freezes the source, copies the rest, and returns the final revision.
+    fn freeze(&mut self, position: u64) -> Result<u64> {
+        self.alarms.raise(&mut self.follower.source, position)?;
+
+        let revision = self.follower.catch_up()?;
+        self.follower.sync_leases()?;
+
+        self.alarms.expect_no_other(&mut self.follower.source)?;
+        if !self.follower.has_current_users()? {
+            return Err(Error::other("the source's users have changed during the switch"));
+        }
+        if self.follower.source.cluster()?.members != self.source.members {
+            return Err(Error::other("the source's members have changed during the switch"));
+        }
+        Ok(revision)
+    }
+
+    /// Cancels after a failed [`drain`](Self::drain), unless another switch has taken over.
+    pub fn retreat(&mut self) -> Result<()> {
+        self.follower.standby.refresh()?;
+        if self.phase()? != Phase::Mirroring && !self.follower.standby.has_written_last() {
+            return Err(Error::Moved);
+        }
+        self.cancel()
+    }
+
+    /// Returns the standby to its mirror, and then lets the source accept writes.
+    pub fn cancel(&mut self) -> Result<()> {
+        let phase = self.phase()?;
+        if phase == Phase::Open {
+            return Err(Error::Usage(
+                "the standby has opened, so the switch cannot be cancelled, and the source \
+                     must stay frozen"
+                    .into(),
+            ));
+        }
+
+        if phase == Phase::Drained {
+            // If the source is gone for good, only the drain saves revision and history.
+            alarms::list(&mut self.follower.source)?;
+        }
+        if phase != Phase::Mirroring {
+            self.return_to_mirror()?;
+        }
+
+        // Also without a switch, because an alarm may have arrived after its cancellation.
+        self.alarms.disarm_up_to(&mut self.follower.source, self.follower.standby.position())
+    }
+
+    fn return_to_mirror(&mut self) -> Result<()> {
+        match self.follower.standby.send(Step::Cancel) {
+            // The mirror may have resumed already.
+            Ok(()) | Err(Error::Moved) => self.follower.standby.refresh()?,
+            Err(error) => return Err(error),
+        }
+        if self.phase()? == Phase::Mirroring { Ok(()) } else { Err(Error::Moved) }
+    }
+
+    /// Waits for at most `timeout` until the source is gone, in which case the survey is empty.
+    pub fn wait(&mut self, timeout: Duration) -> Result<Survey> {
+        let fence = self.fence()?;
+        let began = Instant::now();
+
+        fence.update();
+        while !fence.is_closed() && began.elapsed() < timeout {
+            fence.update();
+        }
+        Ok(Survey { serving: fence.serving(), doubts: fence.doubts() })
+    }
+
+    /// Fails if the switch was cancelled, or if the source has accepted writes since the drain.
+    pub fn confirm_drain(&mut self) -> Result<()> {
+        let position = self.follower.standby.position();
+        let status = self.follower.standby.call(Client::standby);
+        // An election in the standby must not cost the streams that this process holds.
+        if status.is_ok_and(|it| it.reply.standby.is_none_or(|it| it.position != position)) {
+            return Err(Error::Moved);
+        }
+        self.expect_frozen()
+    }
+
+    fn expect_frozen(&mut self) -> Result<()> {
+        let latest = self.fence()?.highest_revision();
+        let drained = self.revision();
+        if latest <= drained {
+            return Ok(());
+        }
+
+        // A later promotion must not trust the drain.
+        self.return_to_mirror()?;
+        Err(Error::other(format!(
+            "the source was drained at revision {drained}, but has reached {latest}, so the \
+             standby is mirroring again: find out what has disarmed the source's CORRUPT alarm"
+        )))
+    }
+
+    /// Opens a drained standby with its revision and history. The source must be gone.
+    pub fn open(&mut self) -> Result<()> {
+        self.expect_gone()?;
+        self.expect_frozen()?;
+        self.follower.standby.send(Step::Open)
+    }
+
+    /// Returns what a promotion may lose.
+    pub fn loss(&self) -> Result<Loss> {
+        let state = self.state()?;
+        Ok(Loss {
+            revision: self.revision(),
+            source_revision: state.source_revision.get().max(self.revision()),
+            lag: Duration::from_millis(state.lag_millis(self.follower.standby.unix_millis())),
+            is_copying: state.is_copying,
+        })
+    }
+
+    /// Opens the standby above every revision that the source can have reached, or `bump` above the
+    /// last known one. The source must be gone.
+    pub fn promote(&mut self, bump: Option<u64>) -> Result<()> {
+        self.expect_gone()?;
+        let announced = self.revision();
+
+        loop {
+            self.follower.standby.refresh()?;
+            if self.phase()? == Phase::Open || self.revision() != announced {
+                return Err(Error::Moved);
+            }
+
+            // No cluster makes a million revisions a second.
+            let loss = self.loss()?;
+            let micros = u64::try_from(loss.lag.as_micros()).unwrap_or(u64::MAX);
+            let distance = bump.unwrap_or(micros.saturating_add(MARGIN_REVISIONS));
+            let revision = Revision::new(loss.source_revision.saturating_add(distance));
+
+            match self.follower.standby.send(Step::Promote { revision }) {
+                // A surviving mirror has recorded its problem.
+                Err(Error::Moved) => thread::sleep(POLL_INTERVAL),
+                result => return result.and_then(|()| self.follower.standby.refresh()),
+            }
+        }
+    }
+
+    fn expect_gone(&mut self) -> Result<()> {
+        if self.fence()?.is_closed() {
+            return Ok(());
+        }
+        Err(Error::other("the source may still serve clients"))
+    }
+
+    fn fence(&mut self) -> Result<&mut Fence> {
+        self.fence.as_mut().ok_or_else(|| Error::other("the source has not been surveyed"))
+    }
+
+    fn state(&self) -> Result<&Standby> {
+        state_of(&self.follower.standby)
+    }
+}
+
+fn state_of(standby: &Writer) -> Result<&Standby> {
+    standby.state().ok_or_else(|| {
+        Error::Usage("this cluster is not a standby: see 'kv-cli migrate mirror --help'".into())
+    })
+}
