@@ -275,6 +275,8 @@ fn fill_prefix(target: &Target, binaries: &Path, prefix: &Path) -> Result<(), Fa
         ("packaging/kv-server.toml", "share/quorate"),
         ("packaging/kv-backup.service", "lib/systemd/system"),
         ("packaging/kv-backup.env", "share/quorate"),
+        ("packaging/kv-mirror.service", "lib/systemd/system"),
+        ("packaging/kv-mirror.env", "share/quorate"),
         ("packaging/compose.yaml", "share/quorate"),
         ("packaging/chart", "share/quorate"),
         ("packaging/restore.yaml", "share/quorate"),

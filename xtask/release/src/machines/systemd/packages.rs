@@ -64,7 +64,7 @@ fn use_installation(node: &mut Container<'_>, prefix: &str) -> Result<(), Failur
             complete -p {binary}"
         ))?;
     }
-    node.expect("systemd-analyze verify --man=no kv-server.service kv-backup.service", "")?;
+    node.expect("systemd-analyze verify --man=no kv-{server,backup,mirror}.service", "")?;
 
     node.run(&format!(
         "systemctl enable --now kv-server
