@@ -163,9 +163,7 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
              correct the list of members, or stop that node and then restart this one"
         ),
         Reason::Claimed { .. } => {
-            format!(
-                "If this node is that member, {rejoin}. If that cluster is unrelated, run {separate}"
-            )
+            format!("If it is that member, {rejoin}. If that cluster is unrelated, run {separate}")
         }
         Reason::TwoClusters(_) => "Stop the nodes of the unwanted one".into(),
         Reason::TwoDirectories(_) => "Stop the one whose directory was replaced".into(),
