@@ -30,6 +30,9 @@ pub(crate) struct Options {
     /// The total size of the stored pods
     #[arg(long, value_name = "SIZE", default_value = "100MB")]
     data: Size,
+    /// The number of stored pods [default: one for every 10kB of --data]
+    #[arg(long, value_parser = whole(1..=10_000_000_u32))]
+    keys: Option<u32>,
     /// The writes per second of the background traffic
     #[arg(long, default_value_t = 500, value_parser = whole(1..=10_000_u32))]
     rate: u32,
@@ -39,7 +42,10 @@ pub(crate) struct Options {
     /// For how long a rebooting member is down
     #[arg(long, default_value = "30s", value_parser = flags::duration)]
     downtime: Duration,
-    /// Test the kv-server in this directory, instead of a release build
+    /// For how long a mirror runs under faults
+    #[arg(long, default_value = "2m", value_parser = flags::duration)]
+    duration: Duration,
+    /// Test the kv-server and kv-cli in this directory, instead of a release build
     #[arg(long, value_name = "DIR", value_parser = server_in)]
     binaries: Option<PathBuf>,
     /// Upgrade from the kv-server in this directory, instead of a build of the latest release
@@ -51,14 +57,16 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn drill_flags(&self) -> [String; 7] {
+    fn drill_flags(&self) -> [String; 9] {
         [
             format!("--operations={}", self.operations.join(",")),
             format!("--stores={}", self.stores),
             format!("--data-bytes={}", self.data.0),
+            format!("--keys={}", self.keys.unwrap_or(0)),
             format!("--rate={}", self.rate),
             format!("--rounds={}", self.rounds),
             format!("--downtime={}ms", self.downtime.as_millis()),
+            format!("--duration={}ms", self.duration.as_millis()),
             format!("--keep-logs={}", self.keep_logs),
         ]
     }
@@ -69,6 +77,8 @@ impl Options {
             ("quorate", Some(given), _) | ("previous-quorate", _, Some(given)) => Ok(given.clone()),
             ("quorate", ..) => Ok(workspace::build_programs(Profile::Release)?.server),
             ("previous-quorate", ..) => releases::optimised_server(),
+            ("kv-cli", Some(server), _) => Ok(server.with_file_name(name)),
+            ("kv-cli", ..) => Ok(workspace::build_programs(Profile::Release)?.cli),
             _ => etcd::build_named(name),
         }
     }

@@ -34,10 +34,10 @@ func setUpKubernetes(t *trial) {
 		name := fmt.Sprint("controller-", number)
 		t.waitFor("the first ConfigMaps", objects.update(name, new(feed)))
 
-		t.every(300*time.Millisecond, calls, objects.update(name, writes))
+		t.writeEvery(300*time.Millisecond, calls, objects.update(name, writes))
 		t.every(300*time.Millisecond, calls, api.get(configMapsPath+"/"+name))
 	}
-	t.every(2*time.Second, calls, objects.create(writes))
+	t.writeEvery(2*time.Second, calls, objects.create(writes))
 	// A list waits until the watch cache is current, so it notices a silent watch.
 	t.every(500*time.Millisecond, calls, api.get(configMapsPath))
 

@@ -34,7 +34,7 @@ func setUpLockHolders(t *trial) {
 	for number := range holderCount {
 		h := &holder{client: t.connect(), record: record, name: fmt.Sprint("/locks/", number)}
 		t.waitFor("the lock "+h.name, h.acquire)
-		t.every(500*time.Millisecond, record, h.work)
+		t.writeEvery(500*time.Millisecond, record, h.work)
 	}
 }
 

@@ -44,7 +44,7 @@ func setUpPatroni(t *trial) {
 	t.waitFor("PostgreSQL's replica", probe("http://"+replicaHost+":8008/replica"))
 
 	record := t.newRecord("Patroni")
-	t.every(500*time.Millisecond, record, execute("INSERT INTO writes VALUES (now())"))
+	t.writeEvery(500*time.Millisecond, record, execute("INSERT INTO writes VALUES (now())"))
 
 	initialTimeline := postgresTimeline(t.site)
 	initialLock := patroniLockRevision(t.cluster)

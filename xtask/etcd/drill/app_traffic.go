@@ -52,11 +52,20 @@ func (r resource) newValue() []byte {
 	return base64.StdEncoding.AppendEncode(nil, random)
 }
 
-func setUpTraffic(t *trial) {
+func storePods(t *trial) resource {
 	pods := resource{"pods", max(*dataBytes/podBytes, 1), podBytes}
-	leases := resource{"leases", nodeCount, leaseBytes}
-	log.Printf("storing %d pods", pods.count)
+	if *keyCount > 0 {
+		pods = resource{"pods", *keyCount, *dataBytes / *keyCount}
+	}
+
+	log.Printf("storing %d pods of %d bytes", pods.count, pods.valueBytes)
 	fill(t, pods)
+	return pods
+}
+
+func setUpTraffic(t *trial) {
+	pods := storePods(t)
+	leases := resource{"leases", nodeCount, leaseBytes}
 
 	record := t.newRecord("background traffic")
 	// An API server has a certificate, and no password.
@@ -65,10 +74,10 @@ func setUpTraffic(t *trial) {
 	interval := writerCount * time.Second / time.Duration(*writeRate)
 
 	for range podWriterCount {
-		t.every(interval, record, updatePod(client, pods, writes))
+		t.writeEvery(interval, record, updatePod(client, pods, writes))
 	}
 	for range writerCount - podWriterCount {
-		t.every(interval, record, renewNodeLease(client, leases, writes))
+		t.writeEvery(interval, record, renewNodeLease(client, leases, writes))
 	}
 	t.every(time.Second, record, listPage(client, pods))
 

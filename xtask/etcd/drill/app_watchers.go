@@ -23,7 +23,7 @@ func setUpQuietWatchers(t *trial) {
 	writes := new(feed)
 
 	startWatchers(t, record, quietKey, writes)
-	t.every(quietInterval, record, func(ctx context.Context) error {
+	t.writeEvery(quietInterval, record, func(ctx context.Context) error {
 		return put(ctx, client, quietKey, "changed", writes)
 	})
 }

@@ -32,7 +32,15 @@ type member struct {
 	initialState string
 }
 
-func memberHost(number int) string { return fmt.Sprint("127.0.1.", number) }
+// A rack gives the members of one cluster their names and addresses.
+type rack struct{ namePrefix, network string }
+
+var (
+	mainRack    = rack{"m", "127.0.1."}
+	standbyRack = rack{"s", "127.0.3."}
+)
+
+func (r rack) host(number int) string { return fmt.Sprint(r.network, number) }
 
 func (m *member) clientAddress() string { return m.host + ":2379" }
 func (m *member) clientURL() string     { return m.scheme + "://" + m.clientAddress() }
@@ -42,6 +50,7 @@ func (m *member) metricsURL() string    { return "http://" + m.host + ":2381" }
 type cluster struct {
 	*site
 	store   store
+	rack    rack
 	members []*member
 	// Nil for a cluster without TLS and users.
 	security *security
@@ -54,11 +63,11 @@ type cluster struct {
 
 func (c *cluster) bootstrap(initial server) {
 	for number := 1; number <= memberCount; number++ {
-		name := fmt.Sprint("m", number)
+		name := fmt.Sprint(c.rack.namePrefix, number)
 		c.members = append(c.members, &member{
 			name:         name,
 			scheme:       c.security.scheme(),
-			host:         memberHost(number),
+			host:         c.rack.host(number),
 			dataDir:      c.dataPath(name),
 			server:       initial,
 			initialState: "new",

@@ -53,9 +53,11 @@ var (
 	operationNames = flag.String("operations", "", "the operations, with commas; empty for all")
 	storeNames     = flag.String("stores", "", "quorate, etcd or both, with a comma")
 	dataBytes      = flag.Int("data-bytes", 0, "the total size of the stored pods")
+	keyCount       = flag.Int("keys", 0, "the number of stored pods; 0 for pods of the usual size")
 	writeRate      = flag.Int("rate", 0, "the writes per second of the background traffic")
 	rounds         = flag.Int("rounds", 0, "how often each operation is performed")
 	downtime       = flag.Duration("downtime", 0, "for how long a rebooting member is down")
+	faultTime      = flag.Duration("duration", 0, "for how long a mirror runs under faults")
 
 	patroniBinary = flag.String("patroni", "", "the path of patroni")
 	postgresDir   = flag.String("postgres", "", "the directory of PostgreSQL's binaries")
@@ -121,6 +123,9 @@ func listBinaries(plans []plan) {
 		fmt.Println(plan.initialServer().name)
 		fmt.Println(plan.store.current.name)
 		if plan.operation.isMigration() {
+			fmt.Println(cli.name)
+		}
+		if plan.operation.isMigration() && !plan.operation.usesStandby {
 			fmt.Println(plan.operation.origin.etcdutl.name)
 		}
 	}

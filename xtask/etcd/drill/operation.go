@@ -18,6 +18,13 @@ type operation struct {
 	origin *origin
 	// Performs one round, and leaves the cluster healthy.
 	perform func(*cluster)
+
+	// Whether it needs a second cluster.
+	usesStandby bool
+	// Replaces the usual course of a trial, for an operation that has no rounds.
+	run func(*trial)
+	// What such a trial has shown if it passes.
+	claim string
 }
 
 func (o operation) isMigration() bool { return o.origin != nil }

@@ -34,6 +34,23 @@ func (r *record) lacksEvents() bool {
 	})
 }
 
+// forgetRelists leaves the relists so far out of the total.
+func (r *record) forgetRelists() {
+	for _, s := range r.subscribers {
+		r.relists.Add(-int64(s.compare().relists))
+	}
+}
+
+// writePauses must not run concurrently with the callers.
+func (r *record) writePauses() (pauses []period) {
+	for _, c := range r.callers {
+		if c.isWriter {
+			pauses = append(pauses, c.pauses...)
+		}
+	}
+	return pauses
+}
+
 // summarize must not run concurrently with the callers.
 func (r *record) summarize(shutdowns []shutdown) row {
 	sum := row{
@@ -46,6 +63,9 @@ func (r *record) summarize(shutdowns []shutdown) row {
 	for _, c := range r.callers {
 		sum.calls += c.calls
 		sum.longestPause = max(sum.longestPause, c.longestPause)
+		if c.isWriter {
+			sum.writePause = max(sum.writePause, c.longestPause)
+		}
 
 		for _, failure := range c.failures {
 			if slices.ContainsFunc(shutdowns, failure.wasInFlightAt) {
@@ -70,6 +90,7 @@ func (r *record) summarize(shutdowns []shutdown) row {
 // A caller makes one call at a time. Pauses are measured for each caller, because the progress of
 // others would hide one that hangs at a single member.
 type caller struct {
+	isWriter bool
 	calls    int
 	failures []outcome
 
@@ -77,6 +98,8 @@ type caller struct {
 	pause        period
 	isFailing    bool
 	longestPause time.Duration
+	// Every pause that has ended.
+	pauses []period
 }
 
 func (c *caller) add(o outcome) {
@@ -90,5 +113,7 @@ func (c *caller) add(o outcome) {
 	c.isFailing = o.err != nil
 	if c.isFailing {
 		c.failures = append(c.failures, o)
+	} else {
+		c.pauses = append(c.pauses, c.pause)
 	}
 }

@@ -1,4 +1,4 @@
-// Prints the result of a trial: a table, and then the failed calls.
+// Prints the result of a trial: a table, other figures, and then the failed calls.
 
 package main
 
@@ -16,6 +16,27 @@ const maxBursts = 8
 func (r result) print(out io.Writer) {
 	fmt.Fprintf(out, "\n%v\n\n", r.plan)
 
+	if r.rows != nil {
+		r.printTable(out)
+	}
+	for _, figure := range r.figures {
+		fmt.Fprintln(out, figure)
+	}
+
+	for _, row := range r.rows {
+		printFailures(out, row.application+", failed", row.failed)
+		printFailures(out, row.application+", in flight at a stopping member", row.inFlight)
+		if r.operation.usesStandby {
+			printFailures(out, row.application+", during the switch", row.inOutage)
+		}
+	}
+	if r.err != nil {
+		fmt.Fprintln(out, "\nThe trial is incomplete:", r.err)
+	}
+	fmt.Fprintln(out)
+}
+
+func (r result) printTable(out io.Writer) {
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "application\tcalls\tfailed\tin flight\tin outage\tlongest pause\t"+
 		"lost locks\tfailovers\trelists\tevents\tmissed\tduplicate")
@@ -26,15 +47,6 @@ func (r result) print(out io.Writer) {
 			row.lostLocks, row.failovers, row.relists, row.events, row.missed, row.duplicates)
 	}
 	table.Flush()
-
-	for _, row := range r.rows {
-		printFailures(out, row.application+", failed", row.failed)
-		printFailures(out, row.application+", in flight at a stopping member", row.inFlight)
-	}
-	if r.err != nil {
-		fmt.Fprintln(out, "\nThe trial is incomplete:", r.err)
-	}
-	fmt.Fprintln(out)
 }
 
 // printFailures gives times in UTC, as the drill's and the members' logs do.

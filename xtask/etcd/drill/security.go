@@ -37,6 +37,7 @@ type credentials struct {
 func newSecurity(dir string) *security {
 	Check(os.Mkdir(dir, 0o755))
 	s := &security{dir: dir, password: rand.Text()}
+	Check(os.WriteFile(s.passwordFile(), []byte(s.password), 0o600))
 
 	s.ca = s.issue("ca", &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "ca"},
@@ -49,7 +50,9 @@ func newSecurity(dir string) *security {
 	// etcd also checks the address from which a peer connects.
 	member.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
 	for number := 1; number <= memberCount; number++ {
-		member.IPAddresses = append(member.IPAddresses, net.ParseIP(memberHost(number)))
+		// After a switch, clients reach the standby at the addresses of its source.
+		member.IPAddresses = append(member.IPAddresses,
+			net.ParseIP(mainRack.host(number)), net.ParseIP(standbyRack.host(number)))
 	}
 	s.issue("member", member)
 	s.issue("root", &x509.Certificate{Subject: pkix.Name{CommonName: "root"}})
@@ -60,6 +63,7 @@ func newSecurity(dir string) *security {
 
 func (s *security) certFile(name string) string { return filepath.Join(s.dir, name+".crt") }
 func (s *security) keyFile(name string) string  { return filepath.Join(s.dir, name+".key") }
+func (s *security) passwordFile() string        { return filepath.Join(s.dir, "password") }
 
 func (s *security) issue(name string, template *x509.Certificate) tls.Certificate {
 	template.NotBefore = time.Now().Add(-time.Hour)
@@ -143,6 +147,25 @@ func (s *security) memberFlags() (flags []string) {
 
 	// After an outage, all clients log in concurrently, and all members share one machine's cores.
 	return append(flags, "--bcrypt-cost=4")
+}
+
+func (s *security) cliFlags() []string {
+	return []string{
+		"--cacert=" + s.certFile("ca"),
+		"--cert=" + s.certFile("root"),
+		"--cert-key=" + s.keyFile("root"),
+	}
+}
+
+// sourceFlags make `kv-cli migrate` log in with a password, so that it has a token that can expire.
+func (s *security) sourceFlags() []string {
+	return []string{
+		"--etcd-cacert=" + s.certFile("ca"),
+		"--etcd-cert=" + s.certFile("nameless"),
+		"--etcd-key=" + s.keyFile("nameless"),
+		"--etcd-user=root",
+		"--etcd-password-file=" + s.passwordFile(),
+	}
 }
 
 func (s *security) apiServerFlags() []string {

@@ -50,6 +50,7 @@ func (s *site) close() {
 }
 
 func (s *site) dataPath(name string) string { return filepath.Join(s.dir, "data", name) }
+func (s *site) logFile(name string) string  { return filepath.Join(s.dir, name+".log") }
 
 // spawn runs a task in the background. The task must return when the context is cancelled.
 func (s *site) spawn(task func()) {
@@ -57,7 +58,7 @@ func (s *site) spawn(task func()) {
 }
 
 func (s *site) startProcess(name string, command *exec.Cmd) {
-	s.processes[name] = Start(command, filepath.Join(s.dir, name+".log"))
+	s.processes[name] = Start(command, s.logFile(name))
 }
 
 func (s *site) stopProcess(name string, signal syscall.Signal) {
@@ -69,11 +70,15 @@ func (s *site) stopProcess(name string, signal syscall.Signal) {
 // sleep ends the trial if a goroutine fails or a process exits meanwhile.
 func (s *site) sleep(duration time.Duration) {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(pollInterval) {
-		Check(context.Cause(s.ctx))
-		for name, process := range s.processes {
-			exit := process.Exit()
-			Expect(exit == nil, "%s has exited by itself: %v", name, exit)
-		}
+		s.supervise()
+	}
+}
+
+func (s *site) supervise() {
+	Check(context.Cause(s.ctx))
+	for name, process := range s.processes {
+		exit := process.Exit()
+		Expect(exit == nil, "%s has exited by itself: %v", name, exit)
 	}
 }
 

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"log"
 	"math/rand/v2"
 	"path/filepath"
@@ -40,19 +41,26 @@ type trial struct {
 	loops []func(context.Context)
 	// These complete the records after the loops have finished.
 	finalChecks []func()
+	// If set, a caller waits at most this long after a failure, instead of its whole interval.
+	retryDelay time.Duration
+	// If set, an outage excuses only failed calls, and no write may wait for longer than this.
+	maxWritePause time.Duration
+	// The lines that the report has in addition to the records.
+	figures []string
 }
 
 func runTrial(ctx context.Context, plan plan, work string) result {
 	site := newSite(ctx, filepath.Join(work, plan.operation.name+"-"+plan.store.current.name))
-	t := &trial{cluster: &cluster{site: site, store: plan.store}}
+	t := &trial{cluster: &cluster{site: site, store: plan.store, rack: mainRack}}
 
 	Guard(t.abort, func() { t.run(plan) })
-	result := result{plan: plan, err: context.Cause(t.ctx)}
+	result := result{plan: plan, figures: t.figures, err: context.Cause(t.ctx)}
 	t.close()
 
 	for _, record := range t.records {
 		row := record.summarize(t.shutdowns)
 		row.excuse(t.outages)
+		row.maxWritePause = t.maxWritePause
 		result.rows = append(result.rows, row)
 	}
 	return result
@@ -60,21 +68,34 @@ func runTrial(ctx context.Context, plan plan, work string) result {
 
 func (t *trial) run(plan plan) {
 	log.Printf("%v: setting up", plan)
+	if plan.operation.run != nil {
+		plan.operation.run(t)
+		return
+	}
+
 	if plan.operation.isMigration() {
 		t.bootstrapAged(plan.initialServer())
 	} else {
 		t.bootstrap(plan.initialServer())
 	}
+
+	t.underApplications(func() {
+		for round := range *rounds {
+			log.Printf("%v: round %d of %d", plan, round+1, *rounds)
+			plan.operation.perform(t.cluster)
+		}
+	})
+}
+
+// underApplications sets the applications up, and records what they notice of a task.
+func (t *trial) underApplications(task func()) {
 	for _, setUp := range applications {
 		setUp(t)
 	}
 
 	t.whileApplicationsWork(func() {
 		t.sleep(warmUpTime)
-		for round := range *rounds {
-			log.Printf("%v: round %d of %d", plan, round+1, *rounds)
-			plan.operation.perform(t.cluster)
-		}
+		task()
 		t.sleep(coolDownTime)
 	})
 
@@ -110,10 +131,25 @@ func (t *trial) newRecord(application string) *record {
 	return r
 }
 
+func (t *trial) report(format string, arguments ...any) {
+	figure := fmt.Sprintf(format, arguments...)
+	log.Print(figure)
+	t.figures = append(t.figures, figure)
+}
+
 // every schedules a caller that repeats one call, and records the outcomes.
 func (t *trial) every(interval time.Duration, r *record, work call) {
-	caller := r.newCaller()
+	t.schedule(interval, r.newCaller(), work)
+}
 
+// writeEvery is like every, for a call that writes.
+func (t *trial) writeEvery(interval time.Duration, r *record, work call) {
+	caller := r.newCaller()
+	caller.isWriter = true
+	t.schedule(interval, caller, work)
+}
+
+func (t *trial) schedule(interval time.Duration, caller *caller, work call) {
 	t.loops = append(t.loops, func(working context.Context) {
 		// Callers that start together would send their requests in bursts.
 		for delay := rand.N(interval); wait(working, delay); {
@@ -125,6 +161,9 @@ func (t *trial) every(interval time.Duration, r *record, work call) {
 
 			caller.add(outcome)
 			delay = interval - outcome.duration()
+			if outcome.err != nil && t.retryDelay > 0 {
+				delay = min(delay, t.retryDelay)
+			}
 		}
 	})
 }

@@ -12,7 +12,8 @@ import (
 
 type result struct {
 	plan
-	rows []row
+	rows    []row
+	figures []string
 	// Why the trial could not be completed.
 	err error
 }
@@ -27,6 +28,8 @@ type row struct {
 	outageTime time.Duration
 	// The longest wait for a successful call, or for an event.
 	longestPause time.Duration
+	// The longest wait for a successful write, and the trial's limit for it, if any.
+	writePause, maxWritePause time.Duration
 
 	lostLocks, failovers, relists int
 	events, missed, duplicates    int
@@ -51,7 +54,7 @@ func (r *row) excuse(outages []period) {
 
 // verdict returns the summary of a drill that has passed, or the reasons why it has failed.
 func verdict(results []result) (string, error) {
-	var unnoticed, recovered, failed []string
+	var unnoticed, recovered, claims, failed []string
 	inFlight := 0
 	for _, r := range results {
 		if !r.store.isJudged {
@@ -61,6 +64,8 @@ func verdict(results []result) (string, error) {
 		switch faults := r.faults(); {
 		case faults != nil:
 			failed = append(failed, fmt.Sprintf("%v: %s", r.plan, strings.Join(faults, ", ")))
+		case r.operation.claim != "":
+			claims = append(claims, fmt.Sprintf("%v: %s", r.plan, r.operation.claim))
 		case r.operation.isMigration():
 			recovered = append(recovered, r.plan.String())
 		default:
@@ -84,6 +89,7 @@ func verdict(results []result) (string, error) {
 		const summary = "%s: every application has recovered without a restart or a missed event"
 		parts = append(parts, fmt.Sprintf(summary, strings.Join(recovered, ", ")))
 	}
+	parts = append(parts, claims...)
 	if parts == nil {
 		return "nothing was judged, because etcd runs only for comparison", nil
 	}
@@ -112,8 +118,8 @@ func (r row) faults() (faults []string) {
 	}
 
 	forbid("failed calls", len(r.failed))
-	// These are the ways in which an application recovers from an outage.
-	if r.outageTime == 0 {
+	// These are the ways in which an application recovers from a long outage.
+	if r.outageTime == 0 || r.maxWritePause > 0 {
 		forbid("lost locks", r.lostLocks)
 		forbid("failovers", r.failovers)
 		forbid("relists", r.relists)
@@ -124,6 +130,9 @@ func (r row) faults() (faults []string) {
 	// A watch has no timeout of its own, so its silence fails no call.
 	if r.longestPause > r.outageTime+callTimeout {
 		faults = append(faults, fmt.Sprintf("a pause of %.1f s", r.longestPause.Seconds()))
+	}
+	if r.maxWritePause > 0 && r.writePause > r.maxWritePause {
+		faults = append(faults, fmt.Sprintf("a write pause of %.2f s", r.writePause.Seconds()))
 	}
 
 	// An application that has done nothing cannot have noticed anything.

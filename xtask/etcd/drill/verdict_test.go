@@ -134,3 +134,35 @@ func TestAnOutageExcusesOnlyWhatEndsWithIt(t *testing.T) {
 		}
 	}
 }
+
+func TestASwitchExcusesOnlyFailedCalls(t *testing.T) {
+	for name, test := range map[string]struct {
+		row
+		passes bool
+	}{
+		"a failure within it": {row{failed: []outcome{{period: seconds(10, 11)}}}, true},
+		"a short write pause": {row{writePause: maxSwitchPause}, true},
+		"a longer one":        {row{writePause: maxSwitchPause + time.Millisecond}, false},
+		"a lost lock":         {row{lostLocks: 1}, false},
+		"a failover":          {row{failovers: 1}, false},
+		"a relist":            {row{relists: 1}, false},
+	} {
+		test.calls = 1
+		test.maxWritePause = maxSwitchPause
+		test.excuse([]period{seconds(10, 20)})
+		if faults := test.faults(); (faults == nil) != test.passes {
+			t.Errorf("%s has the faults %q", name, faults)
+		}
+	}
+}
+
+func TestListingsMayDifferOnlyInTheirOrder(t *testing.T) {
+	for actual, isEqual := range map[string]bool{
+		"a b": true, "b a": true, "": false, "a": false, "a c": false, "a b c": false,
+	} {
+		difference := firstDifference([]string{"a", "b"}, strings.Fields(actual))
+		if (difference == "") != isEqual {
+			t.Errorf("%q has the difference %q", actual, difference)
+		}
+	}
+}
