@@ -116,3 +116,43 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateBackupStale", job="stopped"}', value: 1 }
           - { labels: '{alertname="QuorateBackupStale", job="never"}', value: 1 }
+
+  # Each job is a standby.
+  - interval: 1m
+    input_series:
+      - { series: 'kv_raft_has_leader{job="healthy", instance="a"}', values: 1+0x180 }
+      - { series: 'kv_standby_phase{job="healthy", instance="a", phase="mirroring"}', values: 1+0x180 }
+      - { series: 'kv_standby_lag_seconds{job="healthy", instance="a"}', values: 0.4+0x180 }
+      - { series: 'kv_standby_comparison_differences{job="healthy", instance="a"}', values: 0+0x180 }
+      - { series: 'kv_standby_comparison_age_seconds{job="healthy", instance="a"}', values: 0+60x180 }
+      # Node b was cut off before the standby opened.
+      - { series: 'kv_raft_has_leader{job="opened", instance="a"}', values: 1+0x180 }
+      - { series: 'kv_standby_phase{job="opened", instance="a", phase="open"}', values: 1+0x180 }
+      - { series: 'kv_raft_has_leader{job="opened", instance="b"}', values: 0+0x180 }
+      - { series: 'kv_standby_phase{job="opened", instance="b", phase="switching"}', values: 1+0x180 }
+      - { series: 'kv_standby_lag_seconds{job="opened", instance="b"}', values: 0+60x180 }
+      - { series: 'kv_standby_problem{job="opened", instance="b", cause="denied"}', values: 1+0x180 }
+      # The mirror has died without a report.
+      - { series: 'kv_raft_has_leader{job="dead", instance="a"}', values: 1+0x180 }
+      - { series: 'kv_standby_phase{job="dead", instance="a", phase="mirroring"}', values: 1+0x180 }
+      - { series: 'kv_standby_lag_seconds{job="dead", instance="a"}', values: 0+60x180 }
+      - { series: 'kv_standby_comparison_age_seconds{job="dead", instance="a"}', values: 86000+60x180 }
+      # The mirror has failed before its first comparison.
+      - { series: 'kv_raft_has_leader{job="failing", instance="a"}', values: 1+0x180 }
+      - { series: 'kv_standby_phase{job="failing", instance="a", phase="mirroring"}', values: 1+0x180 }
+      - { series: 'kv_standby_problem{job="failing", instance="a", cause="denied"}', values: 1+0x180 }
+      # A switch was interrupted after a failed comparison.
+      - { series: 'kv_raft_has_leader{job="stuck", instance="a"}', values: 1+0x180 }
+      - { series: 'kv_standby_phase{job="stuck", instance="a", phase="switching"}', values: 1+0x180 }
+      - { series: 'kv_standby_comparison_differences{job="stuck", instance="a"}', values: 2+0x180 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples:
+          - { labels: '{alertname="QuorateNoLeader", job="opened"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyLagging", job="dead"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyNotCompared", job="dead"}', value: 1 }
+          - { labels: '{alertname="QuorateMirrorFailing", job="failing"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyNotCompared", job="failing"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyDiffers", job="stuck"}', value: 1 }
+          - { labels: '{alertname="QuorateSwitchUnfinished", job="stuck"}', value: 1 }

@@ -126,6 +126,43 @@ groups:
         annotations:
           summary: "The continuous backup of {{ $labels.job }} is older than backup-max-age."
           description: Run `kv-cli doctor` for the cause, and read the log of `kv-backup run`. If the cluster needs no such backup, run `kv-cli config set backup-max-age default`.
+      # One alert for each standby. A node without a leader has an outdated view of the mirror.
+      - alert: QuorateStandbyLagging
+        expr: min by (job) (kv_standby_lag_seconds and kv_raft_has_leader == 1) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source."
+          description: Run `kv-cli migrate status`, and check that `kv-cli migrate mirror` is running.
+      - alert: QuorateMirrorFailing
+        expr: max by (job, cause) (kv_standby_problem and ignoring (cause) kv_raft_has_leader == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror of {{ $labels.job }} reports the problem {{ $labels.cause }}."
+          description: Run `kv-cli doctor` for the remedy, and read the log of `kv-cli migrate mirror`.
+      - alert: QuorateStandbyDiffers
+        expr: min by (job) (kv_standby_comparison_differences and kv_raft_has_leader == 1) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} keys of the standby {{ $labels.job }} differ from its source."
+          description: Do not rely on the standby or its backups. The log of `kv-cli migrate mirror` names keys.
+      - alert: QuorateStandbyNotCompared
+        expr: |
+          max by (job) (kv_standby_phase{phase="mirroring"} and ignoring (phase) kv_raft_has_leader == 1)
+          unless on (job) kv_standby_comparison_age_seconds < 86400
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby {{ $labels.job }} has not been compared with its source in the last day."
+          description: Check `--compare-every`, and read the log of `kv-cli migrate mirror`.
+      - alert: QuorateSwitchUnfinished
+        expr: max by (job) (kv_standby_phase{phase=~"switching|drained"} and ignoring (phase) kv_raft_has_leader == 1)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The switch to {{ $labels.job }} is unfinished, so its source may be frozen."
+          description: Finish it with `kv-cli migrate switch`, or run `kv-cli migrate switch --cancel`.
       - alert: QuorateConnectionsNearLimit
         expr: sum without (protocol) (kv_client_connections) / kv_client_connections_limit > 0.9
         for: 5m

@@ -27,6 +27,7 @@ const timeout = time.Minute
 var (
 	kvServer = os.Getenv("TEST_SERVER")
 	kvCli    = os.Getenv("TEST_CLI")
+	kvBackup = os.Getenv("TEST_BACKUP")
 	// Below the ports of outgoing connections, which could take that of a killed node.
 	firstPort = 5000 + os.Getpid()%20*1000
 	usedPorts atomic.Int32

@@ -4,19 +4,21 @@
 //! 1. The state is returned only when a digest of the cluster has proven it.
 //! 2. Damage that the moment depends on is an error. Any other damage that is met is a warning.
 //! 3. A damaged full backup is replaced by an older one, if the log from there is complete.
+//! 4. The state of a standby is returned only if it equals a revision of its source.
 //!
 //! If the revision lies among several leases that expired together, the proof takes a second
 //! replay.
 
 use std::path::Path;
 
+use kv_client::kv_proto::standby::Standby;
 use kv_client::kv_proto::{ExitCode, Revision};
 use kv_store::RevisionTime;
 use kv_store::snapshot::Snapshot;
 use log::warn;
 
 use crate::archive::Archive;
-use crate::archive::format::{Moment, SeriesId};
+use crate::archive::format::{MAX_BLIND_MILLIS, Moment, SeriesId};
 use crate::archive::pruned::Pruned;
 use crate::archive::series::{Scope, Series};
 use crate::archive::span::Span;
@@ -30,7 +32,7 @@ pub(crate) struct Rebuilt {
     pub(crate) series: SeriesId,
     pub(crate) moment: Moment,
     /// See [`latest_moment`].
-    pub(crate) latest: Moment,
+    pub(crate) latest: RevisionTime,
     pub(crate) snapshot: Snapshot,
     /// Owns the temporary files that the snapshot reads.
     _replay: Replay,
@@ -98,10 +100,18 @@ impl Job<'_> {
         }
         warn_of_doubts(all, series, moment, zone);
 
+        let standby = snapshot.standby();
+        if let Some(standby) = &standby {
+            warn_of_lag(standby, target, moment, zone);
+        }
+
         let latest = latest_moment(all, replay.verified);
         let unix_micros = latest.millis.saturating_mul(1000);
+        let latest = RevisionTime { revision: Revision::new(latest.revision), unix_micros };
+        let latest = latest.including_source(standby.as_ref());
+
         snapshot.remove_secrets();
-        snapshot.set_time(RevisionTime { revision: Revision::new(latest.revision), unix_micros });
+        snapshot.set_time(latest);
         Ok(Rebuilt { series, moment, latest, snapshot, _replay: replay })
     }
 
@@ -284,6 +294,45 @@ fn warn_of_doubts(all: &[Series], id: SeriesId, restored: Moment, zone: &Zone) {
     }
 }
 
+/// An archive dates a change by its arrival at the standby, which may be long after the write.
+fn warn_of_lag(standby: &Standby, target: Target, restored: Moment, zone: &Zone) {
+    if matches!(target, Target::Revision(_)) || !standby.is_following() {
+        return;
+    }
+
+    let lag_millis = standby.lag_millis(restored.millis);
+    if standby.current_unix_millis.is_none() {
+        // A new mirror begins with the oldest revision that its source retains.
+        warn!("the standby had not caught up with its source yet: this state may be much older");
+    } else if lag_millis > MAX_BLIND_MILLIS {
+        warn!(
+            "the standby was behind its source at that moment: this state may lack the writes \
+             since {}",
+            zone.text(restored.millis - lag_millis)
+        );
+    }
+}
+
+/// Returns the error for a target within a copy. `complete` is the last state before that copy.
+fn within_copy(series: SeriesId, complete: Option<Moment>, zone: &Zone) -> Failure {
+    let remedy = match complete {
+        Some(moment) => instead(series, moment, zone),
+        None => "; choose a moment after its first copy".to_owned(),
+    };
+    Failure::not_found(format!(
+        "the standby was copying its source, so it has no complete state of that moment{remedy}"
+    ))
+}
+
+/// Returns the replay's moment if its state is a revision of a standby's source.
+fn mirrored_moment(replay: &Replay) -> Option<Moment> {
+    let store = replay.store();
+    let standby = store.standby().filter(|it| it.is_closed() && !it.is_copying)?;
+
+    let millis = replay.millis - standby.lag_millis(replay.millis);
+    Some(Moment { millis, revision: store.revision().get(), index: store.applied_index() })
+}
+
 /// Returns the end of an error message, which suggests restoring the last intact moment.
 fn instead(series: SeriesId, intact: Moment, zone: &Zone) -> String {
     let time = zone.text(intact.millis);
@@ -336,12 +385,18 @@ fn replay_to(
     let stops = |goal: Moment, replay: &Replay| {
         // A revision may lie on the way to a goal. All entries on that way have the same time.
         let is_past = match target {
+            // The next entry of a copy may complete the same revision.
+            Target::Revision(revision) if replay.is_copying() => {
+                replay.store().revision().get() > revision
+            }
             Target::Revision(revision) => replay.store().revision().get() >= revision,
             Target::Newest | Target::At(_) => true,
         };
         goal.index > span.end.index || is_past && !target.includes(goal)
     };
+    let mut complete = mirrored_moment(replay);
     let result = replay.advance(stops, |it| {
+        complete = mirrored_moment(it).filter(|moment| target.includes(*moment)).or(complete);
         progress.show(position(it) - start, total);
         Ok(())
     });
@@ -360,12 +415,17 @@ fn replay_to(
 
     let index = replay.store().applied_index();
     let revision = replay.store().revision().get();
+    if replay.is_copying() {
+        return Err(within_copy(replay.series, complete, zone));
+    }
     if let Target::Revision(asked) = target
         && asked != revision
     {
+        let cause = if replay.store().standby().is_some() { "the standby" } else { "an import" };
+        let remedy = complete.map(|it| instead(replay.series, it, zone)).unwrap_or_default();
         return Err(Failure::not_found(format!(
-            "the cluster never had revision {asked}: an import has skipped from an earlier one \
-             to {revision}"
+            "the cluster never had revision {asked}: {cause} has skipped from an earlier one to \
+             {revision}{remedy}"
         )));
     }
 

@@ -130,6 +130,11 @@ impl Replay {
         self.verified.index == self.store.applied_index()
     }
 
+    /// Returns true if the state is that of a standby whose keys match no revision of its source.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.store.standby().is_some_and(|standby| standby.is_copying)
+    }
+
     /// Applies entries until the segments end, or `stops` returns true.
     ///
     /// `stops` gets the goal of the next entry's batch, and the replay so far. `observe` is called

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use etcd_file::{Layout, StoreContent};
 use kv_doctor::size_text;
+use kv_store::RevisionTime;
 use log::{info, warn};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -91,7 +92,7 @@ fn output_file(args: &RestoreArgs) -> Result<Option<&Path>, Failure> {
     }
 }
 
-fn next_step(format: FileFormat, file: &str, moment: Moment, latest: Moment) -> String {
+fn next_step(format: FileFormat, file: &str, moment: Moment, latest: RevisionTime) -> String {
     let on_each_member = |command: String, flags: &str| {
         format!(
             "load it on each member of a new cluster, with its flags: {command}\n\
@@ -110,8 +111,9 @@ fn next_step(format: FileFormat, file: &str, moment: Moment, latest: Moment) -> 
         ),
         FileFormat::Etcd => {
             // etcd's file cannot record the bump, so suggest what `kv-server restore` would choose.
-            let since = now_millis().saturating_sub(latest.millis).saturating_mul(1000);
-            let bump = latest.revision.saturating_sub(moment.revision) + since + 1_000_000_000;
+            let since = now_millis().saturating_mul(1000).saturating_sub(latest.unix_micros);
+            let bump =
+                latest.revision.get().saturating_sub(moment.revision) + since + 1_000_000_000;
             on_each_member(
                 format!("etcdutl snapshot restore {file} --bump-revision {bump} --mark-compacted"),
                 "--name, --data-dir, --initial-advertise-peer-urls and --initial-cluster",

@@ -75,6 +75,7 @@ pub(crate) fn overview(node: &impl Node) -> Result {
     let content = seen.survey.reference();
     Ok(json!({
         "state": verdict.state,
+        "standby": verdict.standby.as_ref().map(ToString::to_string),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
         "leader": verdict.leader.map(|it| json!({ "id": it.id.to_string(), "term": it.term })),
         "content": content.map(|it| json!({ "keys": it.keys, "revision": it.revision.get() })),

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kv_proto::admin::Alarm;
+use kv_proto::standby::Phase;
 use serde::{Deserialize, Serialize};
 
 /// The events that a node keeps, and that the page shows.
@@ -46,6 +47,7 @@ pub struct Replicated {
     pub members: BTreeMap<u64, bool>,
     pub alarms: BTreeSet<Alarm>,
     pub is_importing: bool,
+    pub standby: Option<Phase>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,8 +198,24 @@ fn replicated_changes(before: &Replicated, now: &Replicated) -> Vec<(Kind, Strin
         changes.push((Kind::Alarm, format!("the alarm {} was {what}", alarm.name())));
     }
 
+    if let Some(phase) = now.standby.filter(|_| now.standby != before.standby) {
+        let what = match phase {
+            Phase::Mirroring if before.standby.is_none() => "the cluster became a standby",
+            Phase::Mirroring => "the switch was cancelled",
+            Phase::Switching => "a switch began",
+            Phase::Drained => "the switch drained the source",
+            Phase::Open => "the standby was opened",
+        };
+        changes.push((Kind::Alarm, what.into()));
+    }
+
     if now.is_importing != before.is_importing {
-        let what = if now.is_importing { "an import began" } else { "the import ended" };
+        let what = match (now.standby, now.is_importing) {
+            (None, true) => "an import began",
+            (None, false) => "the import ended",
+            (Some(_), true) => "a copy of the source began",
+            (Some(_), false) => "the copy of the source ended",
+        };
         changes.push((Kind::Alarm, what.into()));
     }
     changes

@@ -1,9 +1,11 @@
 //! The login, and what every page shows about the user and the node.
 
+use std::time::SystemTime;
+
 use kv_proto::auth::{AuthCall, AuthReply, Credentials};
-use kv_store::Need;
+use kv_store::{Need, Store};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::failure::{Failure, Result};
 use crate::node::{Node, Requests};
@@ -24,10 +26,11 @@ pub(crate) fn describe(node: &impl Node) -> Result {
         let auth = store.auth();
         let user = auth.name_of(principal).filter(|_| auth.is_enabled()).map(str::to_owned);
         let is_root = store.authorize(principal, Need::Root).is_ok();
-        store.authorize(principal, Need::AnyUser).map(|()| (user, is_root, auth.changes()))
+        let facts = (user, is_root, auth.changes(), closed_standby(store));
+        store.authorize(principal, Need::AnyUser).map(|()| facts)
     });
     // A node without a trustworthy state still has a cluster to show.
-    let (user, is_root, changes) = rights.unwrap_or(Ok((None, false, 0)))?;
+    let (user, is_root, changes, standby) = rights.unwrap_or(Ok((None, false, 0, None)))?;
 
     let (header, status) = node.status()?;
     Ok(json!({
@@ -39,6 +42,19 @@ pub(crate) fn describe(node: &impl Node) -> Result {
         "authChanges": changes,
         "isPaced": node.is_paced(),
         "isDemo": node.demo().is_some(),
+        "standby": standby,
+    }))
+}
+
+/// Returns how far the keys that the pages show can be trusted, if the cluster only mirrors them.
+fn closed_standby(store: &Store) -> Option<Value> {
+    let standby = store.standby().filter(|it| it.is_closed())?;
+
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    let lag_millis = standby.lag_millis(now.try_into().unwrap_or_default());
+    Some(json!({
+        "isCopying": standby.is_copying,
+        "lagMillis": if standby.is_following() { lag_millis } else { 0 },
     }))
 }
 

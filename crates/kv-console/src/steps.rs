@@ -321,6 +321,7 @@ fn cluster_label(command: &ClusterCommand) -> &'static str {
         | ClusterCommand::LimitMemory { .. } => "member details",
         ClusterCommand::Settings(_) => "settings",
         ClusterCommand::Auth(_) => "users",
+        ClusterCommand::Standby(_) => "standby",
         _ => "other",
     }
 }

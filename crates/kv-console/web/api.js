@@ -10,6 +10,7 @@
  * @property {number} authChanges
  * @property {boolean} isPaced
  * @property {boolean} isDemo
+ * @property {{ isCopying: boolean, lagMillis: number } | null} standby
  */
 
 /** The statuses that the pages tell apart. `lost` means that there was no response. */

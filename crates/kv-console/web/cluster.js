@@ -15,6 +15,7 @@ import { badge, empty, loaded, problem, visible } from "./widgets.js";
  * @typedef {{ place: string, problem: string, remedy: string, effect: State }} Finding
  * @typedef {object} Overview
  * @property {State} state
+ * @property {string | null} standby
  * @property {Finding[]} findings
  * @property {{ id: string, term: number } | null} leader
  * @property {{ keys: number, revision: number } | null} content
@@ -121,7 +122,7 @@ export const clusterPage = {
 
   render({ isDemo, isPaced, isRoot }) {
     if (cluster.value === null) return problem(cluster.error) ?? empty("Loading…");
-    const { members, findings } = cluster.value;
+    const { members, findings, standby } = cluster.value;
     const controls = isDemo && isRoot && renderControls(members);
     const picture =
       isPaced && isRoot
@@ -132,6 +133,7 @@ export const clusterPage = {
     const hasEventsAbove = controls && !isPaced;
     return [
       headline(cluster.value),
+      standby && h("p.notice.accent", { "data-id": "standby" }, sentence(standby)),
       // What appears above the controls would move another one under the pointer.
       !controls && problems,
       hasEventsAbove ? h("div.beside", { "data-id": "demo" }, picture, events()) : picture,

@@ -6,7 +6,7 @@ import { clusterPage } from "./cluster.js";
 import { focus, h, mount, redraw } from "./dom.js";
 import { time } from "./format.js";
 import { discardDrafts } from "./key.js";
-import { refreshLag, renderLag } from "./lag.js";
+import { refreshLag, renderLag, renderStandby } from "./lag.js";
 import { operationsPage } from "./operations.js";
 import { topPage } from "./top.js";
 import { keysPage } from "./tree.js";
@@ -212,7 +212,7 @@ function warning() {
   }
   // The cluster page shows the leader and each member's lag by itself.
   if (!session || needsLogin || route().page === clusterPage) return null;
-  if (session.hasLeader) return renderLag();
+  if (session.hasLeader) return renderLag() ?? renderStandby(session);
   return h(
     "p.banner.warn",
     { role: "status" },

@@ -49,6 +49,12 @@ impl Metrics {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
     }
 
+    /// Returns the label's value in the first sample of a metric that has only this label.
+    pub(crate) fn label(&self, name: &str, label: &str) -> Option<&str> {
+        let prefix = format!("{name}{{{label}=\"");
+        self.samples.iter().find_map(|(name, _)| name.strip_prefix(&prefix)?.strip_suffix("\"}"))
+    }
+
     /// Returns the upper bound of a quantile of a histogram without other labels.
     pub fn quantile(&self, name: &str, quantile: f64) -> Option<f64> {
         let total = self.number(&format!("{name}_count")).filter(|count| *count > 0.0)?;

@@ -70,7 +70,7 @@ impl Survey {
     }
 
     pub(crate) fn findings(&self, cluster: &ClusterStatus) -> Vec<Finding> {
-        let of_cluster = [self.two_clusters(), self.two_leaders(), self.import()];
+        let of_cluster = [self.two_clusters(), self.two_leaders()];
         let mut findings: Vec<_> = of_cluster.into_iter().flatten().collect();
 
         // Two addresses may lead to one node.
@@ -153,7 +153,7 @@ impl Survey {
         })
     }
 
-    fn import(&self) -> Option<Finding> {
+    pub(crate) fn import(&self) -> Option<Finding> {
         self.reference()?.is_importing.then(|| {
             Finding::new(
                 None,

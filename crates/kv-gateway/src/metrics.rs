@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::iter::once;
 use std::sync::{Arc, LazyLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use kv_node::operation_counts::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
+use kv_proto::standby::StandbyStatus;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, prometheus_text,
@@ -103,6 +104,7 @@ impl Collector for Numbers {
         page.joins(&self.report)?;
         page.ports(&self.report.ports)?;
         page.backup(&self.report)?;
+        page.standby(&self.report.standby)?;
         page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
@@ -492,6 +494,49 @@ impl Page<'_> {
         let Some(age) = backup.age else { return Ok(()) };
         let help = "The age of the newest restorable moment that a healthy kv-backup has reported";
         self.gauge(&["kv_backup_age_seconds"], help, age.as_secs())
+    }
+
+    /// The node computes the ages, so they keep growing when the mirror has died. The addresses of
+    /// the source stay out, because metrics need no login.
+    fn standby(&mut self, status: &StandbyStatus) -> fmt::Result {
+        let Some(standby) = &status.standby else { return Ok(()) };
+        let seconds_since = |unix_millis| status.unix_millis.saturating_sub(unix_millis) / 1000;
+
+        let help = "The phase of a standby: mirroring, switching, drained or open";
+        let labels = [("phase", standby.phase.name())];
+        self.labelled(Gauge, "kv_standby_phase", help, once((labels, 1)))?;
+        if !standby.is_closed() {
+            return Ok(());
+        }
+
+        let help = "Whether the standby's copy of its source is incomplete";
+        self.gauge(&["kv_standby_copying"], help, standby.is_copying.into())?;
+        let help = "The newest known revision of the standby's source";
+        self.gauge(&["kv_standby_source_revision"], help, standby.source_revision.get())?;
+        let help = "The time since a mirror or a switch last wrote to the standby";
+        let silence = seconds_since(standby.written_unix_millis);
+        self.gauge(&["kv_standby_silence_seconds"], help, silence)?;
+
+        if standby.is_following() {
+            let help = "For how long the source may have had changes that the standby lacks";
+            let lag = Duration::from_millis(standby.lag_millis(status.unix_millis));
+            let mut encoder =
+                self.0.encode_descriptor("kv_standby_lag_seconds", help, None, Gauge)?;
+            encoder.encode_gauge(&lag.as_secs_f64())?;
+        }
+
+        let help = "The reason that the mirror has reported for making no progress";
+        let problems = standby.problem.iter().map(|problem| ([("cause", problem.name())], 1));
+        self.labelled(Gauge, "kv_standby_problem", help, problems)?;
+
+        let Some(comparison) = standby.comparison else { return Ok(()) };
+        let help = "The keys that differed in the last comparison of the standby with its source";
+        self.gauge(&["kv_standby_comparison_differences"], help, comparison.differences)?;
+        let help = "The revision at which the standby was last compared with its source";
+        self.gauge(&["kv_standby_comparison_revision"], help, comparison.revision.get())?;
+        let help = "The time since the standby was last compared with its source";
+        let age = seconds_since(comparison.unix_millis);
+        self.gauge(&["kv_standby_comparison_age_seconds"], help, age)
     }
 
     fn watches(&mut self, watches: &WatchReport) -> fmt::Result {

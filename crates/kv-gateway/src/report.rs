@@ -7,6 +7,7 @@ use kv_node::operation_counts::OperationCounts;
 use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
+use kv_proto::standby::StandbyStatus;
 use kv_proto::{Alarms, MemberProfiles, MemberRecords};
 
 /// The numbers of a node at one moment. Counters begin at zero with the process.
@@ -51,6 +52,7 @@ pub struct Report {
     pub user_certificate_expires_at: Option<u64>,
     /// `None` if the cluster has no continuous backup.
     pub backup: Option<BackupHealth>,
+    pub standby: StandbyStatus,
 }
 
 impl Report {

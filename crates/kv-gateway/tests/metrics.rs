@@ -12,6 +12,7 @@ use kv_gateway::{
 
 use kv_node::replica::BackupHealth;
 use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, ProblemCause};
+use kv_proto::standby::{Comparison, Problem};
 
 use crate::client::{healthy, serve};
 use crate::text_format::Page;
@@ -133,6 +134,10 @@ fn complete_report() -> Report {
 
     let problem = Some(ArchiveProblem::new(ArchiveTask::Upload, ProblemCause::Full));
     report.backup = Some(BackupHealth { age: Some(Duration::ZERO), is_stale: false, problem });
+
+    let standby = report.standby.standby.get_or_insert_default();
+    standby.problem = Some(Problem::Unreachable);
+    standby.comparison = Some(Comparison::default());
     report
 }
 

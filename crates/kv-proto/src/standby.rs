@@ -150,6 +150,11 @@ impl Standby {
         self.phase != Phase::Open
     }
 
+    /// Returns whether the source may still change, so that the standby can lag.
+    pub fn is_following(&self) -> bool {
+        matches!(self.phase, Phase::Mirroring | Phase::Switching)
+    }
+
     /// Returns for how long the source may have had changes that the standby lacks. The lag keeps
     /// growing when the mirror has died.
     pub fn lag_millis(&self, now_unix_millis: u64) -> u64 {
@@ -185,6 +190,18 @@ pub enum Phase {
     Drained,
     /// The cluster serves the applications. This phase is final.
     Open,
+}
+
+impl Phase {
+    /// Returns the name in metrics and in JSON.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Mirroring => "mirroring",
+            Self::Switching => "switching",
+            Self::Drained => "drained",
+            Self::Open => "open",
+        }
+    }
 }
 
 /// The source of a standby. The order of the fields is the format.
@@ -247,6 +264,21 @@ pub enum Problem {
     MoreOpen,
     #[error("the mirror has failed")]
     Other,
+}
+
+impl Problem {
+    /// Returns the value of the label `cause` in the metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unreachable => "unreachable",
+            Self::Denied => "denied",
+            Self::OtherCluster => "other_cluster",
+            Self::WentBack => "went_back",
+            Self::DoesNotFit => "does_not_fit",
+            Self::MoreOpen => "more_open",
+            Self::Other => "other",
+        }
+    }
 }
 
 /// The result of comparing a standby with its source. The order of the fields is the format.

@@ -59,6 +59,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     // The procedures mostly wait for timeouts, so more of them can run than there are cores.
     tests.arg("-parallel=6").args(arguments);
     tests.env("TEST_SERVER", programs.server).env("TEST_CLI", programs.cli);
+    tests.env("TEST_BACKUP", workspace::build_backup(Profile::Test)?);
     succeed(tests.env("TEST_TOOLS", tools))
 }
 

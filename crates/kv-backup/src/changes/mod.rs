@@ -205,6 +205,10 @@ impl Search<'_> {
             return Ok(());
         }
 
+        if replay.is_copying() {
+            warn!("the list ends while the standby was copying, so it lacks the last changes");
+        }
+
         // Without this line, an empty list would seem to cover times that the archive lacks.
         let reached_millis = if result.is_ok() { end_millis } else { replay.verified.millis };
         let from = self.zone.text(period.clamp(start.millis));
@@ -226,14 +230,22 @@ impl Search<'_> {
             return Ok(end);
         }
 
+        // A copy has only the net differences, so its records are not the changes of the source.
+        if replay.is_copying() {
+            return Ok(position);
+        }
+        if end.revision < feed.history_from() {
+            warn_of_jump(position, end);
+            return Ok(end);
+        }
+
         while position.next < end.next {
             let changes = match feed.read(position, READ_BYTES) {
                 Ok(changes) => changes,
                 Err(FeedError::Failed(error)) => return Err(local(&error)),
                 // A migration from etcd compacts the revisions that it copies in the same entry.
                 Err(FeedError::Compacted(_)) => {
-                    let first = position.revision.next();
-                    warn!("revisions {first} to {} have no history to list", end.revision);
+                    warn_of_jump(position, end);
                     break;
                 }
             };
@@ -247,5 +259,11 @@ impl Search<'_> {
             position = changes.end();
         }
         Ok(end)
+    }
+}
+
+fn warn_of_jump(from: FeedPosition, to: FeedPosition) {
+    if from.revision < to.revision {
+        warn!("revisions {} to {} have no history to list", from.revision.next(), to.revision);
     }
 }

@@ -184,6 +184,7 @@ fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
         // Duplicates may differ in their time: each node dates the cluster's own changes by itself.
         (None, None) => seen.insert((
             record.index,
+            record.action.clone(),
             record.revision,
             record.key.clone(),
             record.key_digest.clone(),

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use kv_client::Client;
-use kv_doctor::{Availability, Finding, Verdict, diagnose, warnings};
+use kv_doctor::{Availability, Finding, StandbyReport, Verdict, diagnose, warnings};
 use serde::Serialize;
 
 use crate::cluster::health;
@@ -20,11 +20,11 @@ pub(crate) fn run(
     let mut observation = health::observe(client)?;
     health::add_configuration(client, &mut observation);
 
-    let health = Verdict::of(&observation).state;
+    let Verdict { state: health, standby, .. } = Verdict::of(&observation);
     let findings = &diagnose(&observation);
     let nodes = observation.cluster.nodes.len();
     let warnings = &warnings(&observation.details);
-    print(&Report { nodes, health, findings, warnings }, format, out)?;
+    print(&Report { nodes, health, standby, findings, warnings }, format, out)?;
 
     match findings.len() {
         0 => Ok(()),
@@ -40,6 +40,9 @@ fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<()
     }
 
     let Report { nodes, findings, warnings, .. } = *report;
+    if let Some(standby) = &report.standby {
+        written(writeln!(out, "{}", escape::visible(standby.to_string().as_bytes())))?;
+    }
     if findings.is_empty() {
         written(writeln!(out, "all {nodes} nodes are healthy"))?;
     }
@@ -61,6 +64,8 @@ fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<()
 struct Report<'a> {
     nodes: usize,
     health: Availability,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<StandbyReport>,
     /// Problems, which fail the command.
     findings: &'a [Finding],
     /// Risks, which do not affect the exit code.

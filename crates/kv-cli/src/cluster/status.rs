@@ -7,7 +7,7 @@ use comfy_table::Table;
 use kv_client::kv_proto::admin::Health;
 use kv_client::kv_proto::{NodeStatus, Role, Sending};
 use kv_client::{Client, ClusterStatus, NodeRow};
-use kv_doctor::{Availability, Finding, Leader, Observation, Survey, Verdict};
+use kv_doctor::{Availability, Finding, Leader, Observation, StandbyReport, Survey, Verdict};
 use serde::Serialize;
 
 use crate::args::commands::Required;
@@ -57,6 +57,7 @@ pub(crate) fn run(
             let table = table(cluster, output::terminal_columns());
             let mut lines = vec![table.to_string(), summary(&observation, &verdict)];
             lines.extend(data_summary(cluster, survey));
+            lines.extend(verdict.standby.as_ref().map(StandbyReport::to_string));
             lines.extend(warnings(cluster, &verdict));
 
             let text = escape::visible(lines.join("\n").as_bytes());
@@ -204,6 +205,8 @@ struct JsonStatus<'a> {
     keys: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     size_in_use: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<&'a StandbyReport>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     findings: &'a [Finding],
 }
@@ -252,6 +255,7 @@ impl<'a> JsonStatus<'a> {
             revision: health.map(|health| health.revision.get()),
             keys: health.map(|health| health.keys),
             size_in_use: health.map(|health| health.size_in_use),
+            standby: verdict.standby.as_ref(),
             findings: &verdict.findings,
         }
     }

@@ -27,6 +27,7 @@ use kv_client::kv_proto::{DiskState, NodeStatus, Setting};
 
 use crate::finding::{Availability, Finding};
 use crate::observation::{Leader, Observation};
+use crate::standby::StandbyReport;
 use crate::survey::WAITING_REMEDY;
 use crate::units::size_text;
 
@@ -50,17 +51,24 @@ pub struct Verdict {
     pub leader: Option<Leader>,
     /// The reasons for the state, the worst first.
     pub findings: Vec<Finding>,
+    /// A closed standby rejects writes by design, so that alone does not change its state.
+    pub standby: Option<StandbyReport>,
 }
 
 impl Verdict {
     pub fn of(seen: &Observation) -> Self {
         let leader = seen.leader();
+        let standby = StandbyReport::of(&seen.details);
 
         let mut findings = Vec::new();
         if leader.is_none() {
             findings.push(no_quorum(seen));
         }
         findings.extend(seen.survey.findings(&seen.cluster));
+        match &standby {
+            Some(standby) => findings.extend(standby.findings()),
+            None => findings.extend(seen.survey.import()),
+        }
         findings.extend(full_disks(seen, leader));
         if leader.is_some() && seen.has_stalled() {
             findings.push(stalled_disks());
@@ -82,7 +90,7 @@ impl Verdict {
 
         findings.sort_by_key(|it| std::cmp::Reverse(it.effect));
         let state = findings.first().map_or(Availability::Available, |worst| worst.effect);
-        Self { state, leader, findings }
+        Self { state, leader, findings, standby }
     }
 }
 

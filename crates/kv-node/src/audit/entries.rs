@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kv_proto::audit::AuditRecord;
 use kv_proto::auth::{AuthCommand, Right};
 use kv_proto::keyring::KeyringCommand;
+use kv_proto::standby::{SourceCluster, Step};
 use kv_proto::{
     ClusterCommand, Command, LeaseCommand, LogCommand, MemberCommand, Origin, RpcError, RpcReply,
     SettingsChange, Source, Write,
@@ -99,6 +100,10 @@ impl EntryRecorder {
             buffer.skip_to(index - 1);
             buffer.recorded_index = index;
 
+            if auth.changes() == 0 {
+                push_earlier_attachment(buffer, store);
+            }
+
             let Some((bytes, reply)) = command else { return };
             let (origin, _) = Origin::split(bytes);
             let is_key_write =
@@ -137,8 +142,9 @@ impl EntryRecorder {
                 let detail = line::detail(detail);
                 buffer.push(&AuditRecord { action: action.into(), detail, ..author.clone() });
             }
-            let cause = command.as_ref().and_then(cause_of_changes).map(Into::into);
-            push_keys(buffer, store, AuditRecord { detail: cause, ..author });
+            if let Some(record) = record_of_keys(command.as_ref(), author) {
+                push_keys(buffer, store, record);
+            }
         });
 
         *leases = store.lease_counts();
@@ -172,6 +178,20 @@ fn follow(buffer: &mut Buffer, store: &Store) {
     }
 }
 
+/// Opens the log of a standby with its attachment, which has preceded the first user.
+fn push_earlier_attachment(buffer: &mut Buffer, store: &Store) {
+    let Some(standby) = store.standby().filter(|it| it.is_closed()) else { return };
+
+    let (action, detail) = describe_attachment(&standby.source);
+    buffer.push(&AuditRecord {
+        time: line::time(standby.attached_unix_millis).into(),
+        index: store.applied_index(),
+        action: action.into(),
+        detail: line::detail(detail),
+        ..AuditRecord::default()
+    });
+}
+
 /// Appends a line for each key that the last entry has changed.
 fn push_keys<'a>(buffer: &mut Buffer, store: &'a Store, mut record: AuditRecord<'a>) {
     for change in store.changed_keys() {
@@ -182,6 +202,23 @@ fn push_keys<'a>(buffer: &mut Buffer, store: &'a Store, mut record: AuditRecord<
         line::set_keys(&mut record, &change.key, last);
         buffer.push(&record);
     }
+}
+
+/// Returns what the records of a command's keys have in common, or `None` if they get no records.
+fn record_of_keys<'a>(
+    command: Option<&LogCommand<'_>>,
+    author: AuditRecord<'a>,
+) -> Option<AuditRecord<'a>> {
+    let Some(LogCommand::Cluster(ClusterCommand::Standby(mirrored))) = command else {
+        let detail = command.and_then(cause_of_changes).map(Into::into);
+        return Some(AuditRecord { detail, ..author });
+    };
+
+    // The mirror is not the author, and the source does not say who is. The keys of a copy may have
+    // been written years ago, so even their time would be wrong.
+    let detail = Some("mirrored".into());
+    let record = AuditRecord { user: None, address: None, detail, ..author };
+    matches!(mirrored.step, Step::Follow { .. }).then_some(record)
 }
 
 fn cause_of_changes(command: &LogCommand<'_>) -> Option<&'static str> {
@@ -226,6 +263,7 @@ fn describe(command: &LogCommand<'_>) -> Option<(&'static str, String)> {
             ("config", describe_settings(change))
         }
         LogCommand::Cluster(ClusterCommand::Auth(command)) => describe_auth(command)?,
+        LogCommand::Cluster(ClusterCommand::Standby(command)) => describe_standby(&command.step)?,
         LogCommand::Cluster(ClusterCommand::Members(command)) => match command {
             MemberCommand::Add { id, raft_address, .. } => {
                 ("member-add", format!("node {id} at {raft_address}"))
@@ -239,6 +277,42 @@ fn describe(command: &LogCommand<'_>) -> Option<(&'static str, String)> {
         },
         _ => return None,
     })
+}
+
+fn describe_standby(step: &Step) -> Option<(&'static str, String)> {
+    Some(match step {
+        Step::Attach(source) => describe_attachment(source),
+        Step::Users { commands, source } => {
+            let names = commands.iter().filter_map(|command| match command {
+                AuthCommand::AddUser { name, .. } => Some(name.as_str()),
+                _ => None,
+            });
+            let names = names.collect::<Vec<_>>().join(", ");
+            let state = if source.is_enabled { "enabled" } else { "disabled" };
+            ("standby-users", format!("[{names}], from a source with authentication {state}"))
+        }
+        Step::Copy { revision, is_last, .. } => {
+            let state = if *is_last { "complete" } else { "incomplete" };
+            ("standby-copy", format!("{state} at revision {revision}"))
+        }
+        Step::Switch => ("standby-switch", String::new()),
+        Step::Drain { revision } => ("standby-drain", format!("at revision {revision}")),
+        Step::Cancel => ("standby-cancel", String::new()),
+        Step::Open => ("standby-open", String::new()),
+        Step::Promote { revision } => ("standby-promote", format!("to revision {revision}")),
+        // A mirror sends these all the time.
+        Step::Stage { .. }
+        | Step::Follow { .. }
+        | Step::Leases { .. }
+        | Step::Progress { .. }
+        | Step::Problem(_)
+        | Step::Compared { .. } => return None,
+    })
+}
+
+fn describe_attachment(source: &SourceCluster) -> (&'static str, String) {
+    let endpoints = source.endpoints.join(",");
+    ("standby-attach", format!("to cluster {:x} at {endpoints}", source.cluster_id))
 }
 
 fn describe_settings(change: &SettingsChange) -> String {

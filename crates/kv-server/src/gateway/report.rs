@@ -25,6 +25,7 @@ use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;
 use crate::secure;
 use crate::startup::PortProtection;
+use crate::system::unix_millis;
 
 /// The parts of a node that have metrics which any thread can read.
 #[derive(Debug)]
@@ -131,6 +132,8 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     report.user_certificate_expires_at = unrenewed.first().map(|it| it.expires_at);
 
     report.backup = node.backup;
+    report.standby.standby = store.standby().cloned();
+    report.standby.unix_millis = unix_millis();
     report.operations = node.operations;
     report.profiles = store.member_profiles();
     report.alarms.clone_from(store.alarms());

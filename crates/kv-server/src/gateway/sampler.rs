@@ -80,6 +80,7 @@ impl Sampler {
                 members: raft.cluster.members().map(member).collect(),
                 alarms: store.alarms().iter().map(|(kind, _)| kind).collect(),
                 is_importing: store.cluster().is_importing,
+                standby: store.standby().map(|standby| standby.phase),
             }),
         }
     }

@@ -13,6 +13,8 @@ pub(super) fn opener(snapshots: Snapshots, timeout: Duration) -> OpenSnapshot {
         let snapshot = snapshots.take_within(timeout).map_err(io::Error::other)?;
         let late = "the state file is not written in time: the disk is slow or full";
         let snapshot = snapshot.ok_or_else(|| io::Error::new(io::ErrorKind::TimedOut, late))?;
+
+        snapshot.check_complete().map_err(io::Error::other)?;
         Ok(Box::new(StoreContent::new(snapshot, is_wanted)?))
     })
 }

@@ -31,6 +31,14 @@ pub(crate) fn check(file: &Path) -> Result<(Summary, u64), OfflineError> {
     let mut verifier = Verifier::default();
     let size_bytes = for_each_piece(file, open(file)?, |piece| verifier.take(piece))?;
     let summary = verifier.finish().map_err(|source| at(file, size_bytes, source))?;
+
+    if summary.is_copying {
+        return Err(OfflineError::Rejected(format!(
+            "{} is from a standby that was still copying its source, so its keys are incomplete: \
+             use another backup",
+            file.display()
+        )));
+    }
     Ok((summary, size_bytes))
 }
 

@@ -173,9 +173,10 @@ impl Worker {
             return Err(read_error(&deadline.timed_out(self.clock.now())));
         };
 
+        snapshot.check_complete().map_err(|why| RpcError::invalid(why.to_string()))?;
         snapshot.remove_secrets();
         if let Some(time) = time {
-            snapshot.set_time(time);
+            snapshot.set_time(time.including_source(snapshot.standby().as_ref()));
         }
 
         debug!("starting a client backup at index {}", snapshot.position().index);

@@ -38,6 +38,8 @@ pub struct Summary {
     pub authorities: Vec<String>,
     /// The ID that tells the cluster apart from separately created ones, if it has one.
     pub timeline: Option<u64>,
+    /// The state is that of a standby whose copy was incomplete.
+    pub is_copying: bool,
 }
 
 /// Validates pieces in order, and accumulates the totals that the last piece must match.
@@ -239,6 +241,7 @@ impl Verifier {
                 .map(str::to_owned)
                 .collect(),
             timeline: state.tables.cluster().and_then(|cluster| cluster.timeline.id()),
+            is_copying: state.tables.standby().is_some_and(|standby| standby.is_copying),
         })
     }
 }

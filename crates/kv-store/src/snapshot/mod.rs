@@ -42,6 +42,14 @@ pub use source::{Snapshot, Snapshots};
 
 use crate::error::StoreError;
 
+/// Why the state of a standby is no backup.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "the standby is still copying its source, so its keys are incomplete: see 'kv-cli migrate \
+     status', and try again after the copy"
+)]
+pub struct IncompleteCopy;
+
 #[derive(Debug)]
 pub enum SnapshotError {
     /// A piece is damaged. Fetch it again: [`Restore::next_piece`].

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use kv_proto::Revision;
 use kv_proto::keyring::Keyring;
+use kv_proto::standby::Standby;
 
+use super::IncompleteCopy;
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::auth::{Auth, Certificates, Table};
 use crate::codec::put_number;
@@ -133,6 +135,16 @@ impl Snapshot {
             Keyring::default(),
             Certificates::default(),
         ))
+    }
+
+    /// Returns `None` if the cluster had never been a standby.
+    pub fn standby(&self) -> Option<Standby> {
+        self.state.tables.standby()
+    }
+
+    /// Fails if the snapshot must not become a backup. Another member may still need it.
+    pub fn check_complete(&self) -> Result<(), IncompleteCopy> {
+        if self.standby().is_some_and(|it| it.is_copying) { Err(IncompleteCopy) } else { Ok(()) }
     }
 
     /// Dates a backup. Call this before the first piece is made.

@@ -1,6 +1,7 @@
 //! The table that dates a backup.
 
 use kv_proto::Revision;
+use kv_proto::standby::Standby;
 
 use crate::codec::{Cursor, put_number};
 
@@ -14,6 +15,19 @@ pub struct RevisionTime {
 }
 
 impl RevisionTime {
+    /// Extends the bound to the source of a closed standby. Clients have seen the revisions of
+    /// that source, which may have gone on long after the mirror stopped.
+    #[must_use]
+    pub fn including_source(self, standby: Option<&Standby>) -> Self {
+        let Some(standby) = standby.filter(|it| it.is_closed()) else { return self };
+
+        let lag_micros = standby.lag_millis(self.unix_micros / 1000) * 1000;
+        Self {
+            revision: self.revision.max(standby.source_revision),
+            unix_micros: self.unix_micros - lag_micros,
+        }
+    }
+
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         put_number(self.revision.get(), &mut out);

@@ -305,7 +305,8 @@ impl<'a> Survivor<'a> {
         let bump = bump_revision.map(Bump::By).or_else(|| match store.cluster().timeline {
             // The survivor has not made the jump of its own restore yet.
             Timeline::Awaited => Bump::read(self.dir.path()),
-            _ => timeline::last_recorded(self.dir.path()).map(Bump::Since),
+            _ => timeline::last_recorded(self.dir.path())
+                .map(|time| Bump::Since(time.including_source(store.standby()))),
         });
         record_bump(stage.tree(), bump, store.revision())?;
 

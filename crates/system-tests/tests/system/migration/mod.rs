@@ -8,5 +8,7 @@ mod fixtures;
 mod known_entries;
 mod native_restore;
 mod released;
+pub(crate) mod scripted_mirror;
+mod standby_reports;
 mod takeover;
 mod takeover_check;

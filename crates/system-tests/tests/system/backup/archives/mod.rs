@@ -19,6 +19,7 @@ mod rivals;
 mod s3;
 mod secrets;
 mod serving;
+mod standby;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
