@@ -42,7 +42,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A catch-up that is this short leaves little for the pause.
 const SHORT_CATCH_UP: Duration = Duration::from_millis(100);
-const MAX_CATCH_UPS: usize = 5;
 
 /// The longest silence of the source, which may be frozen meanwhile.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -210,24 +209,27 @@ impl Switch {
         }
         self.follower.sync_users()?;
 
-        for _ in 0..MAX_CATCH_UPS {
+        // Each round copies what has arrived during the last one, for as long as that pays off.
+        let mut previous = Duration::MAX;
+        loop {
             let began = Instant::now();
             self.follower.sync_leases()?;
-            self.follower.catch_up()?;
             self.follower.report_progress()?;
-            if began.elapsed() < SHORT_CATCH_UP {
-                break;
+
+            let elapsed = began.elapsed();
+            if elapsed < SHORT_CATCH_UP || elapsed > previous / 2 {
+                return Ok(());
             }
+            previous = elapsed;
         }
-        Ok(())
     }
 
     /// Freezes the source, copies the rest, and returns the final revision.
     fn freeze(&mut self, position: u64) -> Result<u64> {
         self.alarms.raise(&mut self.follower.source, position)?;
 
-        let revision = self.follower.catch_up()?;
         self.follower.sync_leases()?;
+        let revision = self.follower.catch_up()?;
 
         self.alarms.expect_no_other(&mut self.follower.source)?;
         if !self.follower.has_current_users()? {
