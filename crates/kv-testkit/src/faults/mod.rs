@@ -13,6 +13,7 @@ mod slow_network;
 mod small_disk;
 mod throttle;
 mod tracer;
+mod tripwire;
 mod uplink;
 
 pub use log_damage::{Damage, damage_log, flip_log_bit};
@@ -23,6 +24,7 @@ pub use slow_network::{Link, SlowNetwork};
 pub use small_disk::SmallDisk;
 pub use throttle::Throttle;
 pub use tracer::{Tracer, with_slow_syncs};
+pub use tripwire::Tripwire;
 pub use uplink::Uplink;
 
 /// A way in which a node or a client fails.

@@ -591,3 +591,37 @@ fn an_import_reads_an_etcd_that_demands_a_certificate() {
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(&*new.kv().get("k").unwrap().unwrap().value, b"v");
 }
+
+#[test]
+fn a_switch_checks_that_the_standby_covers_the_names_that_clients_dial() {
+    let files = Files::new();
+    let named = Files::new();
+    named.pki.issue_with("server", Some(&files.ca), |params| {
+        params.subject_alt_names.push(rcgen::SanType::DnsName("localhost".try_into().unwrap()));
+    });
+    for file in ["ca.crt", "crl", "alice.crt", "alice.key"] {
+        named.pki.write(file, files.pki.read(file));
+    }
+    let source = named.start(1, &[]);
+    let standby = files.start(1, &[]);
+
+    let migrate = |words: &[&str]| {
+        let mut command = programs::cli(&standby.endpoints());
+        let tls = [("cacert", "ca.crt"), ("cert", "bob.crt"), ("key", "bob.key")];
+        command.args(tls.map(|(flag, file)| files.flag(flag, file))).arg("migrate").args(words);
+        command.args(tls.map(|(flag, file)| files.flag(&format!("etcd-{flag}"), file)));
+        command
+    };
+    let url = source.client_address(1).replace("127.0.0.1", "https://localhost");
+    let _mirror = Process::spawn(&mut migrate(&["mirror", "--from-etcd", &url]));
+
+    wait_until("the finding", || {
+        let (code, _, said) = run(&mut migrate(&["switch", "--dry-run"]));
+        assert_ne!(code, Some(0));
+        said.contains(&format!("a client that dials {url} could not use"))
+    });
+
+    let kill = format!("--stop-source=kill -9 {}", source.pid(1));
+    let (code, _, said) = run(&mut migrate(&["switch", "--skip-check=certificates", &kill]));
+    assert_eq!(code, Some(0), "{said}");
+}

@@ -1,0 +1,453 @@
+//! `kv-cli migrate switch`, `promote` and `freeze`. A second cluster stands in for etcd.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use kv_client::{Client, Kv};
+use kv_gateway::etcd::messages::{
+    AlarmRequest, AlarmResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
+    PutResponse,
+};
+use kv_proto::admin::Alarm;
+use kv_proto::auth::AuthCommand;
+use kv_proto::standby::{Phase, Standby, StandbyCommand, Step};
+use kv_proto::{AlarmCommand, LeaseCommand, LeaseId, Revision, Setting};
+use kv_testkit::faults::Tripwire;
+use kv_testkit::semantics::leased;
+use kv_testkit::{
+    Cluster, Process, Signal, TIMEOUT, grpc, programs, run, wait_for_more, wait_for_ok, wait_until,
+};
+
+const LOCK_LEASE: LeaseId = LeaseId::new(7);
+
+const STOP_REQUEST: &str = "stop every member";
+
+/// A source with a lock, and its standby.
+struct Site {
+    mirror: Process,
+    source: Cluster,
+    standby: Cluster,
+}
+
+impl Site {
+    fn new(source_size: usize) -> Self {
+        let source = Cluster::start(source_size);
+        let standby = Cluster::start(1);
+        source.wait_for_features();
+
+        let mut client = source.client();
+        let grant = LeaseCommand::Grant { id: Some(LOCK_LEASE), ttl_millis: 600_000 };
+        client.change_leases(&grant).unwrap();
+        client.put_with(leased(b"lock", LOCK_LEASE)).unwrap();
+
+        let urls = source.endpoints().join(",");
+        let address = standby.client_address(1);
+        let mirror = Process::spawn(&mut migrate(&address, &["mirror", "--from-etcd", &urls]));
+        wait_until("a comparison", || state(&standby.kv()).comparison.is_some());
+        Self { mirror, source, standby }
+    }
+
+    fn migrate(&self, words: &[&str]) -> Command {
+        migrate(&self.standby.client_address(1), words)
+    }
+
+    fn phase(&self) -> Phase {
+        state(&self.standby.kv()).phase
+    }
+
+    fn alarms(&self) -> Vec<u64> {
+        let response: AlarmResponse = wait_for_ok("the alarms", || {
+            let mut client = grpc::Client::connect(&self.source.client_address(1)).unwrap();
+            client.call("/etcdserverpb.Maintenance/Alarm", &AlarmRequest::default())
+        });
+        response.alarms.iter().map(|alarm| alarm.member_id).collect()
+    }
+
+    /// Returns a test for a frozen source that is cheap enough for a tripwire.
+    fn freeze_detector(&self) -> impl Fn() -> bool + Clone + use<> {
+        let source = self.source.kv();
+        move || source.delete("absent").is_err_and(|error| error.to_string().contains("CORRUPT"))
+    }
+
+    fn kill_command(&self, nodes: impl IntoIterator<Item = usize>) -> String {
+        let pids: Vec<_> =
+            nodes.into_iter().map(|node| self.source.pid(node).to_string()).collect();
+        format!("kill -9 {}", pids.join(" "))
+    }
+
+    /// Starts a switch, and returns when it waits for the source to stop.
+    fn drain(&self) -> Process {
+        let switch = Process::spawn(&mut self.migrate(&["switch"]));
+        switch.wait_for_log(STOP_REQUEST);
+        switch
+    }
+
+    /// Starts a command, and cuts it off from the standby at the first moment with this state.
+    fn hold(&self, words: &[&str], phase: Phase, needs_alarm: bool) -> (Process, Tripwire) {
+        let standby = self.standby.kv();
+        let is_frozen = self.freeze_detector();
+        let tripwire = Tripwire::to(self.standby.client_address(1), move || {
+            state(&standby).phase == phase && (!needs_alarm || is_frozen())
+        });
+
+        let process = Process::spawn(&mut migrate(&tripwire.address(), words));
+        tripwire.wait();
+        (process, tripwire)
+    }
+
+    fn wait_for_key(&self, key: &str) {
+        let standby = self.standby.kv();
+        wait_until(key, || standby.get(key).unwrap().is_some());
+    }
+}
+
+fn migrate(address: &str, words: &[&str]) -> Command {
+    let mut command = programs::cli(&[address.to_owned()]);
+    command.arg("migrate").args(words);
+    command
+}
+
+fn state(standby: &Kv) -> Standby {
+    standby.with(Client::standby).unwrap().reply.standby.unwrap_or_default()
+}
+
+/// Returns the command that `output` suggests after `label`.
+#[track_caller]
+fn printed(output: &str, label: &str) -> Command {
+    let (_, rest) = output.split_once(&format!("{label}: kv-cli ")).expect(output);
+    let words = rest.lines().next().unwrap().split(' ').map(|word| word.trim_matches('\''));
+
+    let mut command = programs::command(programs::path("kv-cli"));
+    command.args(words).arg(format!("--timeout={}s", TIMEOUT.as_secs()));
+    command
+}
+
+#[track_caller]
+fn succeeds(mut command: Command) -> String {
+    let (code, out, err) = run(&mut command);
+    assert_eq!(code, Some(0), "{err}");
+    out
+}
+
+#[track_caller]
+fn fails(mut command: Command, reason: &str) -> String {
+    let (code, _, err) = run(&mut command);
+    assert!(code != Some(0) && err.contains(reason), "{code:?}: {err}");
+    err
+}
+
+/// A writer and a lock holder that nobody has told about the switch. They use the first member.
+struct ForgottenClients {
+    counters: Arc<Counters>,
+    thread: JoinHandle<Vec<(String, i64)>>,
+}
+
+#[derive(Default)]
+struct Counters {
+    attempts: AtomicU64,
+    writes: AtomicU64,
+    renewals: AtomicU64,
+    is_stopped: AtomicBool,
+}
+
+impl ForgottenClients {
+    fn start(site: &Site) -> Self {
+        let source = site.source.client_address(1);
+        let standby = site.standby.kv();
+        let counters = Arc::<Counters>::default();
+
+        let shared = Arc::clone(&counters);
+        let thread = thread::spawn(move || Self::work(&source, &standby, &shared));
+        wait_for_more(&counters.writes, 1);
+        Self { counters, thread }
+    }
+
+    /// Returns the keys and revisions of the acknowledged writes.
+    fn work(source: &str, standby: &Kv, counters: &Counters) -> Vec<(String, i64)> {
+        let mut acknowledged = Vec::new();
+        while !counters.is_stopped.load(SeqCst) {
+            thread::sleep(Duration::from_millis(10));
+            let key = format!("late/{}", counters.attempts.fetch_add(1, SeqCst));
+            let was_closed = state(standby).is_closed();
+            let Ok(mut client) = grpc::Client::connect(source) else { continue };
+
+            let put = PutRequest { key: key.clone().into(), ..PutRequest::default() };
+            if let Ok(response) = client.call::<PutResponse>("/etcdserverpb.KV/Put", &put) {
+                assert!(was_closed, "both sides accept writes");
+                acknowledged.push((key, response.header.unwrap().revision));
+                counters.writes.fetch_add(1, SeqCst);
+            }
+
+            let renewal = LeaseKeepAliveRequest { id: LOCK_LEASE.get().cast_signed() };
+            let response = client.call("/etcdserverpb.Lease/LeaseKeepAlive", &renewal);
+            if response.is_ok_and(|response: LeaseKeepAliveResponse| response.ttl > 0) {
+                assert!(was_closed, "the source renews a lock beside an open standby");
+                counters.renewals.fetch_add(1, SeqCst);
+            }
+        }
+        acknowledged
+    }
+
+    /// Checks that the open standby has the lock, the history, and every acknowledged write.
+    fn verify(self, site: &mut Site) {
+        wait_for_more(&self.counters.attempts, 2);
+        self.counters.is_stopped.store(true, SeqCst);
+
+        let kv = site.standby.kv();
+        for (key, revision) in self.thread.join().unwrap() {
+            let pair = kv.get(&key).unwrap().expect(&key);
+            assert_eq!(pair.mod_revision.get().cast_signed(), revision);
+        }
+
+        let lock = kv.get("lock").unwrap().unwrap();
+        assert_eq!(lock.lease, Some(LOCK_LEASE));
+        assert!(kv.oldest_revision().unwrap() <= lock.mod_revision);
+
+        let last = lock.mod_revision.get() + kv.count("late/").unwrap();
+        assert_eq!(kv.put("new", "").unwrap().get(), last + 1);
+        assert!(site.mirror.wait_for_exit().success());
+    }
+}
+
+#[test]
+fn a_switch_that_is_killed_before_the_source_stops_can_be_cancelled_or_run_again() {
+    for (phase, is_frozen) in
+        [(Phase::Switching, false), (Phase::Switching, true), (Phase::Drained, true)]
+    {
+        let mut site = Site::new(1);
+        let clients = ForgottenClients::start(&site);
+        let interrupt = || {
+            let (mut switch, tripwire) = site.hold(&["switch"], phase, is_frozen);
+            switch.kill();
+
+            assert_eq!(site.phase(), phase);
+            assert_eq!(site.alarms().len(), usize::from(is_frozen));
+            wait_for_more(&clients.counters.renewals, 2);
+            (switch.log(), tripwire)
+        };
+
+        let (output, tripwire) = interrupt();
+        tripwire.release();
+        succeeds(printed(&output, "to cancel it"));
+        assert_eq!(site.phase(), Phase::Mirroring);
+        wait_for_more(&clients.counters.writes, 2);
+
+        let _held = interrupt();
+        succeeds(site.migrate(&["switch", "--stop-source", &site.kill_command([1])]));
+        clients.verify(&mut site);
+    }
+}
+
+#[test]
+fn a_switch_that_is_killed_while_the_source_stops_finishes_only_without_any_member() {
+    let mut site = Site::new(3);
+    let clients = ForgottenClients::start(&site);
+    let stop = format!("{} $PPID", site.kill_command([3]));
+    let output = fails(site.migrate(&["switch", "--stop-source", &stop]), "drained");
+
+    // The command states that all members are down, but two of them still renew the lock.
+    let mut promotion = Process::spawn(&mut printed(&output, "has exited"));
+    promotion.wait_for_log("still responds");
+    wait_for_more(&clients.counters.renewals, 2);
+    assert_eq!(site.phase(), Phase::Drained);
+
+    site.source.kill_all();
+    assert!(promotion.wait_for_exit().success());
+    clients.verify(&mut site);
+}
+
+#[test]
+fn a_switch_that_is_killed_after_the_source_has_stopped_keeps_its_drain() {
+    let mut site = Site::new(1);
+    let clients = ForgottenClients::start(&site);
+    site.drain().kill();
+    site.source.kill_all();
+
+    fails(site.migrate(&["switch", "--cancel"]), "migrate promote");
+    let output = fails(site.migrate(&["switch"]), "cannot confirm");
+    assert_eq!(site.phase(), Phase::Drained);
+
+    succeeds(printed(&output, "run"));
+    clients.verify(&mut site);
+}
+
+#[test]
+fn a_switch_that_is_killed_as_the_standby_opens_leaves_the_source_frozen_for_good() {
+    let mut site = Site::new(1);
+    let clients = ForgottenClients::start(&site);
+    let words = ["switch", "--stop-source", &site.kill_command([1])];
+    let (mut switch, tripwire) = site.hold(&words, Phase::Open, false);
+    switch.kill();
+    tripwire.release();
+
+    succeeds(printed(&switch.log(), "has exited"));
+    clients.verify(&mut site);
+
+    site.source.kill(1);
+    site.source.restart(1);
+    fails(printed(&switch.log(), "to cancel it"), "cannot be cancelled");
+    assert!(site.source.kv().put("k", "v").unwrap_err().to_string().contains("CORRUPT"));
+}
+
+#[test]
+fn a_slow_switch_cannot_outlive_its_cancellation_nor_a_slow_cancellation_thaw_a_later_switch() {
+    let site = Site::new(1);
+    let (mut switch, tripwire) = site.hold(&["switch"], Phase::Switching, true);
+    succeeds(site.migrate(&["switch", "--cancel"]));
+    tripwire.release();
+    assert!(!switch.wait_for_exit().success());
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+
+    // This cancellation has the standby's confirmation, and is about to contact the source.
+    let tripwire = Tripwire::to(site.source.client_address(1), || true);
+    let words = ["switch", "--cancel", "--from-etcd", &tripwire.address()];
+    let mut cancel = Process::spawn(&mut site.migrate(&words));
+    tripwire.wait();
+
+    let _switch = site.drain();
+    tripwire.release();
+    cancel.wait_for_exit();
+    assert_eq!((site.phase(), site.alarms().len()), (Phase::Drained, 1));
+}
+
+#[test]
+fn a_change_of_the_users_during_the_freeze_cancels_the_switch() {
+    let site = Site::new(1);
+    let tripwire = Tripwire::to(site.source.client_address(1), site.freeze_detector());
+    let mut switch =
+        Process::spawn(&mut site.migrate(&["switch", "--from-etcd", &tripwire.address()]));
+
+    tripwire.wait();
+    site.source.client().change_auth(AuthCommand::AddRole { name: "new".into() }).unwrap();
+    tripwire.release();
+
+    switch.wait_for_log("users have changed during the switch");
+    site.source.kv().put("after", "").unwrap();
+    site.wait_for_key("after");
+    assert!(!switch.wait_for_exit().success());
+}
+
+#[test]
+fn a_write_behind_a_disarmed_alarm_discards_the_drain() {
+    let site = Site::new(1);
+    let switch = site.drain();
+
+    let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: site.alarms()[0] };
+    site.source.client().change_alarms(disarm).unwrap();
+    site.source.kv().put("thawed", "").unwrap();
+
+    switch.wait_for_log("what has disarmed");
+    assert_eq!(site.phase(), Phase::Mirroring);
+}
+
+#[test]
+fn a_silent_member_keeps_the_standby_closed() {
+    let mut site = Site::new(1);
+    fails(site.migrate(&["switch", "--stop-source", "exit 9"]), "neither side accepts writes");
+
+    let mut switch = site.drain();
+    site.source.signal(1, Signal::STOP);
+    switch.wait_for_log("no response");
+    assert_eq!(site.phase(), Phase::Drained);
+
+    site.source.kill(1);
+    assert!(switch.wait_for_exit().success());
+}
+
+#[test]
+fn a_failed_check_freezes_nothing() {
+    let mut site = Site::new(3);
+    let source = site.source.kv();
+    succeeds(site.migrate(&["switch", "--dry-run"]));
+    fails(site.migrate(&["switch", "--assume-down", "typo"]), "has no member");
+
+    let raise = AlarmCommand::Raise { kind: Alarm::Corrupt, member: 1, clears_itself: false };
+    site.source.client().change_alarms(raise).unwrap();
+    fails(site.migrate(&["switch"]), "repair the source");
+    succeeds(site.migrate(&["switch", "--cancel"]));
+    assert_eq!(site.alarms(), [1]);
+    let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: 1 };
+    site.source.client().change_alarms(disarm).unwrap();
+
+    site.standby.set(Setting::MaxTxnOps, 2);
+    source.txn().put("a", "").put("b", "").put("c", "").commit().unwrap();
+    site.wait_for_key("c");
+    fails(site.migrate(&["switch"]), "config set max-txn-ops");
+
+    let follower = if site.source.leader() == 3 { 2 } else { 3 };
+    site.source.kill(follower);
+    let output = fails(site.migrate(&["switch", "--skip-check=limits"]), "add --assume-down");
+    let member = output.split_whitespace().last().unwrap();
+    succeeds(site.migrate(&[
+        "switch",
+        "--skip-check=limits",
+        "--dry-run",
+        "--assume-down",
+        member,
+    ]));
+
+    site.mirror.kill();
+    send(&site.standby, &Step::Compared { revision: Revision::FRESH, differences: 4 });
+    fails(site.migrate(&["switch"]), "4 keys differed");
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+/// Sends a step in place of a mirror.
+fn send(standby: &Cluster, step: &Step) {
+    wait_for_ok("the step", || {
+        let position = state(&standby.kv()).position;
+        standby.client().change_standby(StandbyCommand::new(position, 1, step.clone()))
+    });
+}
+
+#[test]
+fn a_promotion_without_a_drain_names_the_loss_and_leaves_no_history_to_resume() {
+    let mut site = Site::new(1);
+    site.mirror.kill();
+    let lost = site.source.kv().put("lost", "").unwrap();
+    fails(site.migrate(&["promote"]), "still responds");
+
+    site.source.kill_all();
+    let output = fails(site.migrate(&["promote"]), "may be lost");
+    assert!(output.contains("hold locks"), "{output}");
+    assert_eq!(site.phase(), Phase::Mirroring);
+
+    succeeds(printed(&output, "run"));
+    let kv = site.standby.kv();
+    assert!(kv.oldest_revision().unwrap().get() > lost.get() + 1_000_000_000);
+    assert!(kv.delete("lock").unwrap());
+}
+
+#[test]
+fn an_incomplete_copy_is_promoted_only_on_request() {
+    let mut site = Site::new(1);
+    site.mirror.kill();
+    site.source.kill_all();
+    send(&site.standby, &Step::Copy { part: 0, revision: Revision::new(5), is_last: false });
+    fails(site.migrate(&["promote"]), "add --allow-incomplete");
+
+    let words = ["promote", "--allow-incomplete", "--bump-revision=1000"];
+    let output = fails(site.migrate(&words), "cannot confirm");
+    assert_eq!(succeeds(printed(&output, "run")), "the cluster is open at revision 1005\n");
+}
+
+#[test]
+fn a_frozen_cluster_keeps_its_revision_until_the_freeze_is_cancelled() {
+    let mut cluster = Cluster::start(1);
+    cluster.wait_for_features();
+    cluster.kv().put("k", "v").unwrap();
+
+    let (_, out, err) = run(&mut migrate(&cluster.client_address(1), &["freeze"]));
+    assert_eq!(out, "frozen at revision 2\n");
+    cluster.kill(1);
+    cluster.restart(1);
+    assert!(cluster.kv().put("k", "w").is_err());
+    assert!(cluster.kv().delete("k").is_err());
+
+    succeeds(printed(&err, "run"));
+    assert_eq!(cluster.kv().put("k", "w").unwrap().get(), 3);
+}
