@@ -18,13 +18,12 @@ func migrateBack(c *cluster, to *origin) {
 	takeOver(c)
 
 	c.switchTo(to.server, func() {
-		// Without its followers, the leader has every acknowledged write, and commits no more.
-		leader, _ := c.leader()
-		c.stopTogether(c.except(leader))
+		freeze := []string{*cli.path, "migrate", "freeze", "--endpoints=" + c.endpoints()}
+		Must(Run(append(freeze, c.security.cliFlags()...)...))
 
 		snapshot := c.dataPath("back.db")
-		saveSnapshot(c, leader, snapshot)
-		c.stop(leader)
+		saveSnapshot(c, c.members[0], snapshot)
+		c.stopTogether(c.members)
 		c.restore(to, snapshot)
 	})
 }
