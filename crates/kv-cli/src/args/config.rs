@@ -20,6 +20,9 @@ use crate::output;
 /// The variable that stands for `--config`. `KV_CONFIG` is the file of a server.
 const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
 
+/// Belongs to a server, whose environment the scripts in its container share.
+const SERVER_VERBOSE: &str = "KV_VERBOSE";
+
 /// Finds the options. With `--print-config` or `--generate`, prints what they ask for and exits.
 pub(crate) fn load() -> Result<Args, Failure> {
     let words = etcdctl::translate(env::args_os());
@@ -65,7 +68,8 @@ pub(crate) fn load() -> Result<Args, Failure> {
 
 /// Returns the options, and the record of where each one comes from.
 fn parse(words: &[OsString]) -> Result<(Args, Configuration), ConfigurationError> {
-    let (configuration, connect) = kv_connect::load(env::vars_os(), |variables| {
+    let variables = env::vars_os().filter(|(name, _)| !name.eq_ignore_ascii_case(SERVER_VERBOSE));
+    let (configuration, connect) = kv_connect::load(variables, |variables| {
         Configuration::load(Args::command(), FILE_VARIABLE, words.to_vec(), variables)
     })?;
     let args = Args { connect, ..configuration.options()? };

@@ -31,6 +31,17 @@ fn verbose_shows_connections_redirects_and_retries() {
 }
 
 #[test]
+fn the_verbose_variable_of_a_server_is_ignored() {
+    let cluster = Cluster::start(1);
+    let endpoints = [cluster.client_address(1)];
+
+    for value in ["true", "2"] {
+        let (code, _, said) = run(programs::cli(&endpoints).env("KV_VERBOSE", value).arg("list"));
+        assert_eq!((code, said.as_str()), (Some(0), ""), "{value}");
+    }
+}
+
+#[test]
 fn only_a_timeout_without_a_leader_suggests_a_longer_one() {
     let mut cluster = Cluster::unstarted(3).with_preset_timing().with_flags(&["--demo-mode"]);
     let flags = ["--timeout", "300ms", "--endpoints", &cluster.client_address(1)];
