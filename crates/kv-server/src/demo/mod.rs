@@ -131,7 +131,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
         traffic::start(client, options.timing_mode);
     }
 
-    match prompt(&endpoints, credentials.as_deref(), &variable) {
+    match prompt(&endpoints, credentials.as_deref(), &variable, options.timing_mode) {
         Ok(child) => Ok(wait_for_prompt(child, signals)?),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             stdio::print(&format_args!(
@@ -310,7 +310,12 @@ fn start(
 }
 
 /// Starts `kv-cli`, which is beside this program or in the path.
-fn prompt(endpoints: &str, credentials: Option<&Path>, variable: &str) -> io::Result<Child> {
+fn prompt(
+    endpoints: &str,
+    credentials: Option<&Path>,
+    variable: &str,
+    timing: TimingMode,
+) -> io::Result<Child> {
     let beside = env::current_exe()?.with_file_name("kv-cli");
     let program = if beside.is_file() { beside } else { "kv-cli".into() };
     let credentials = credentials.iter().flat_map(|dir| [Path::new("--credentials"), dir]);
@@ -319,5 +324,11 @@ fn prompt(endpoints: &str, credentials: Option<&Path>, variable: &str) -> io::Re
     for name in CREDENTIAL_VARIABLES {
         prompt.env_remove(name);
     }
+
+    // A slow election and the commit after it outlast the default timeout.
+    if !matches!(timing, TimingMode::Fast) && env::var_os("KV_TIMEOUT").is_none() {
+        prompt.env("KV_TIMEOUT", "30s");
+    }
+
     prompt.args(["--endpoints", endpoints]).args(credentials).env(DEMO_VARIABLE, variable).spawn()
 }

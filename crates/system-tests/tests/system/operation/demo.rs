@@ -62,6 +62,21 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
     assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
 }
 
+#[test]
+fn the_prompt_of_a_slow_demo_has_a_longer_timeout() {
+    let (stdin, mut input) = io::pipe().unwrap();
+    let mut command = server();
+    command.args(["demo", "--port", "0", "--timing-mode", "debug"]);
+    let mut demo = Process::spawn(command.env_remove("KV_TIMEOUT").stdin(stdin));
+
+    writeln!(input, "lock job -- sh -c 'echo timeout=$KV_TIMEOUT'").unwrap();
+    drop(input);
+    let log = demo.wait_for_log("timeout=");
+    demo.wait_for_exit();
+
+    assert!(log.contains("timeout=30"), "{log}");
+}
+
 /// A demo with the real prompt. It ends with its input, also when this is dropped.
 struct Demo {
     process: Process,
