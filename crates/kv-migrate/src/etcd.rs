@@ -342,7 +342,7 @@ impl Etcd {
                 (Problem::Denied, "; it requires a login, so add --etcd-user root")
             }
             _ if message.ends_with("permission denied") => {
-                (Problem::Denied, "; the import needs a user with the role root")
+                (Problem::Denied, "; a migration needs a user with the role root")
             }
             _ if message.contains("authentication failed") => (Problem::Denied, ""),
             Status::UNIMPLEMENTED => (Problem::Other, "; a standby needs etcd 3.5 or later"),

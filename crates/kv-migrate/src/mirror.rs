@@ -3,7 +3,7 @@
 //! A mirror works in *sessions*. Each starts from what the standby has stored, and lasts until
 //! something fails. So a retry, a restart and a takeover from another mirror are the same thing.
 //!
-//! One thread writes. Comparisons and snapshots are read by other threads, on their own connections.
+//! One thread writes. Other threads read comparisons and snapshots, on their own connections.
 
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -44,6 +44,8 @@ pub struct Options {
 /// What the operator may want to know. An event may repeat while its cause lasts.
 #[derive(Debug)]
 pub enum Event<'a> {
+    /// The first read of the users has begun, which may download a snapshot.
+    ReadingUsers,
     Copying,
     /// A copy has reached this revision, where the standby's history now begins.
     Copied(u64),
@@ -118,8 +120,9 @@ impl Mirror<'_> {
         }
 
         self.check_exposure()?;
-        let users = Users::read(&mut self.follower.source)?;
         self.check_login()?;
+        (self.report)(Event::ReadingUsers);
+        let users = Users::read(&mut self.follower.source)?;
 
         match self.follower.standby.send(Step::Attach(cluster)) {
             // Another mirror was faster.
@@ -154,8 +157,8 @@ impl Mirror<'_> {
         {
             return Ok(());
         }
-        let why = "the standby will require a login, as etcd does: add --etcd-user root, or connect \
-                   to the standby with root's client certificate";
+        let why = "the standby will require a login, as etcd does: add --etcd-user root, or \
+                   connect to the standby with root's client certificate";
         Err(Error::Usage(why.into()))
     }
 
@@ -200,31 +203,37 @@ impl Mirror<'_> {
         self.download = None;
         self.follower.sample()?;
         self.check_exposure()?;
-        if self.follower.standby.is_copying() {
-            (self.report)(Event::Copying);
-        }
 
         let mut next_poll = Timer::due();
+        let mut polled_connection = 0;
         let mut next_sample = Timer::due();
         let mut is_reported = true;
         let mut has_caught_up = false;
         loop {
-            if next_poll.is_due() {
-                next_poll = self.poll(&mut cluster)?;
-            }
             if next_sample.is_due() {
                 next_sample = Timer::after(PROGRESS_INTERVAL);
                 self.follower.sample()?;
                 is_reported = false;
             }
+            // A new connection is the first sign that the source has begun to require a login.
+            if next_poll.is_due() || polled_connection != self.follower.source.connection_number() {
+                next_poll = self.poll(&mut cluster)?;
+                polled_connection = self.follower.source.connection_number();
+            }
 
-            let copied = self.follower.copied_revision;
+            let copies = self.follower.needs_copy();
+            if copies {
+                (self.report)(Event::Copying);
+                has_caught_up = false;
+            }
             let reached = self.follower.standby.revision();
             self.follower.step(u64::MAX)?;
-            self.follower.advance_leases()?;
-            if self.follower.copied_revision != copied {
+            if copies {
                 (self.report)(Event::Copied(self.follower.standby.revision()));
             }
+
+            self.follower.advance_leases()?;
+            self.follower.keep_turn()?;
 
             // A report clears the problem, so it needs real progress.
             let is_current = self.follower.is_current();

@@ -39,6 +39,7 @@ pub(super) fn run(args: &MirrorArgs, client: &Client) -> Result<(), Failure> {
 
 fn describe(event: &Event<'_>) -> String {
     match event {
+        Event::ReadingUsers => "reading etcd's users and roles".into(),
         Event::Copying => "copying etcd's keys".into(),
         Event::Copied(revision) => {
             format!("copied revision {revision}; the standby's history begins there")
@@ -51,7 +52,7 @@ fn describe(event: &Event<'_>) -> String {
         Event::Compared(Differences { revision, count, examples }) => {
             let mut text = format!(
                 "warning: {count} keys differ at revision {revision}, which blocks the switch; \
-                 check etcd with 'etcdctl endpoint hashkv --cluster', and mirror into a new cluster:"
+                 check etcd with 'etcdctl endpoint hashkv --cluster', and start a new standby:"
             );
             for (key, how) in examples {
                 text.extend(["\n  ", &escape::abridged(key), ": ", how]);

@@ -54,7 +54,6 @@ impl<'a> Report<'a> {
     fn new(state: &'a Standby, revision: u64, now_unix_millis: u64) -> Self {
         let age = |unix_millis| Duration::from_millis(now_unix_millis.saturating_sub(unix_millis));
         let lag = Duration::from_millis(state.lag_millis(now_unix_millis));
-        let is_following = matches!(state.phase, Phase::Mirroring | Phase::Switching);
 
         let silence = age(state.written_unix_millis);
         let is_abandoned = state.phase == Phase::Mirroring && silence > MAX_SILENCE;
@@ -67,19 +66,12 @@ impl<'a> Report<'a> {
         };
 
         Self {
-            phase: [
-                (Phase::Mirroring, "mirroring"),
-                (Phase::Switching, "switching"),
-                (Phase::Drained, "drained"),
-            ]
-            .into_iter()
-            .find_map(|(phase, name)| (phase == state.phase).then_some(name))
-            .unwrap_or("open"),
+            phase: state.phase.name(),
             source: &state.source.endpoints,
             revision,
             source_revision: state.source_revision.get(),
             is_copying: state.is_copying,
-            lag_seconds: is_following.then_some(lag.as_secs_f64()),
+            lag_seconds: state.is_following().then_some(lag.as_secs_f64()),
             problem,
             comparison: state.comparison.map(|comparison| Comparison {
                 revision: comparison.revision.get(),
@@ -122,5 +114,5 @@ impl<'a> Report<'a> {
 }
 
 fn seconds_text(seconds: u64) -> String {
-    flags::duration_text(Duration::from_secs(seconds))
+    if seconds == 0 { "0s".into() } else { flags::duration_text(Duration::from_secs(seconds)) }
 }

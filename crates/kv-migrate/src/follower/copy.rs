@@ -5,6 +5,7 @@
 //! That lets an interrupted copy resume, and exposes a source that has gone back.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, Step};
@@ -32,6 +33,7 @@ const MAX_ATTEMPTS: usize = 5;
 impl Follower {
     pub(super) fn copy(&mut self) -> Result<()> {
         self.watch = None;
+        self.is_history_lost = false;
 
         // A new standby starts in the past. The watch then brings the history, from which the
         // applications' watches resume after a switch.
@@ -98,16 +100,12 @@ impl Follower {
         // An interrupted copy may have left its last revision incomplete.
         let complete = reached - u64::from(is_copying);
 
-        let mut client = writer::duplicate(self.standby.client())?;
-        let mut source = self.source.another();
-        compare::join(&mut client, reached, &mut source, revision, &mut |joined| {
-            self.keep_turn()?;
-
+        let mut collect = |joined| {
             let (change, known_creation) = match joined {
                 Joined::Both { ours, theirs } if ours == theirs => return Ok(()),
                 Joined::Both { ours, theirs } => (theirs, ours.created),
                 Joined::Theirs(theirs) => (theirs, 0),
-                // The revision of a deletion is unknown. At `revision`, the key has no other change.
+                // A deletion's revision is unknown. At `revision`, the key has no other change.
                 Joined::Ours(Pair { key, .. }) => {
                     (Pair { key, modified: revision, ..Pair::default() }, 0)
                 }
@@ -125,6 +123,18 @@ impl Follower {
             }
 
             sorter.push(change).map_err(|why| cannot_sort(&why))
+        };
+
+        let mut client = writer::duplicate(self.standby.client())?;
+        let mut source = self.source.another();
+        self.while_keeping_turn(|is_cancelled| {
+            compare::join(&mut client, reached, &mut source, revision, &mut |joined| {
+                if is_cancelled.load(Ordering::Relaxed) {
+                    Err(Error::Moved)
+                } else {
+                    collect(joined)
+                }
+            })
         })
     }
 }

@@ -18,6 +18,9 @@ mod users;
 mod watch;
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::standby::{SourceAuth, Step};
@@ -51,10 +54,11 @@ pub struct Follower {
     pub source: Etcd,
     pub standby: Writer,
     watch: Option<Watch>,
+    is_history_lost: bool,
     leases: Leases,
     written_users: Option<SourceAuth>,
     /// The revision of the last copy.
-    pub(crate) copied_revision: Option<u64>,
+    copied_revision: Option<u64>,
     source_revision: u64,
     /// Revisions that the standby has yet to reach, each with a time when the source had no later.
     samples: VecDeque<(u64, Instant)>,
@@ -74,6 +78,7 @@ impl Follower {
             source,
             standby,
             watch: None,
+            is_history_lost: false,
             leases: Leases::default(),
             written_users: None,
             copied_revision: None,
@@ -87,6 +92,7 @@ impl Follower {
     pub fn resume(&mut self) -> Result<()> {
         let position = self.standby.position();
         self.watch = None;
+        self.is_history_lost = false;
         self.standby.refresh()?;
 
         if self.standby.position() != position {
@@ -113,7 +119,7 @@ impl Follower {
     }
 
     fn has_reached(&self, revision: u64) -> bool {
-        !self.standby.is_copying() && self.standby.revision() >= revision
+        !self.needs_copy() && self.standby.revision() >= revision
     }
 
     /// Returns whether the standby has reached the last [`sample`](Self::sample).
@@ -153,11 +159,35 @@ impl Follower {
     }
 
     /// Sends an empty step if the last one is a while ago.
-    fn keep_turn(&mut self) -> Result<()> {
+    pub(crate) fn keep_turn(&mut self) -> Result<()> {
         if self.standby.silence() < MAX_SILENCE {
             return Ok(());
         }
         self.assert_turn()
+    }
+
+    /// Runs a long read on another thread, and keeps the turn meanwhile. If that fails, the read
+    /// sees its flag set, and should stop.
+    fn while_keeping_turn<T: Send>(
+        &mut self,
+        read: impl FnOnce(&AtomicBool) -> Result<T> + Send,
+    ) -> Result<T> {
+        let is_cancelled = &AtomicBool::new(false);
+        let (sender, receiver) = mpsc::channel();
+
+        thread::scope(|scope| {
+            scope.spawn(move || sender.send(read(is_cancelled)).is_ok());
+            loop {
+                self.keep_turn().inspect_err(|_| is_cancelled.store(true, Ordering::Relaxed))?;
+                match receiver.recv_timeout(MAX_SILENCE) {
+                    Ok(result) => return result,
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => {
+                        return Err(Error::other("a read has panicked"));
+                    }
+                }
+            }
+        })
     }
 
     /// Fails if another writer has taken over.
@@ -181,9 +211,14 @@ impl Follower {
         self.standby.send(Step::Compared { revision, differences: found.count })
     }
 
+    /// Returns whether the next step is a copy, which may take long.
+    pub(crate) fn needs_copy(&self) -> bool {
+        self.standby.is_copying() || self.is_history_lost
+    }
+
     /// Applies one batch or one copy. Does not wait for revisions after `target`.
     pub(crate) fn step(&mut self, target: u64) -> Result<()> {
-        if self.standby.is_copying() {
+        if self.needs_copy() {
             return self.copy();
         }
 
@@ -196,7 +231,8 @@ impl Follower {
                 let backlog = self.sample()? - reached;
                 // The backlog of a slow copy must not cause the next copy.
                 if backlog > MAX_BACKLOG && self.copied_revision != Some(reached) {
-                    return self.copy();
+                    self.is_history_lost = true;
+                    return Ok(());
                 }
                 Watch::open(&mut self.source, reached)?
             }
@@ -204,7 +240,7 @@ impl Follower {
 
         match self.follow(&mut watch, target)? {
             History::Available => self.watch = Some(watch),
-            History::Lost => self.copy()?,
+            History::Lost => self.is_history_lost = true,
         }
         Ok(())
     }

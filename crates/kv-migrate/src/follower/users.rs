@@ -50,7 +50,8 @@ impl Follower {
             return Ok(());
         }
 
-        let users = Users::read(&mut self.source)?;
+        let mut source = self.source.another();
+        let users = self.while_keeping_turn(|_| Users::read(&mut source))?;
         self.write_users(users)
     }
 

@@ -569,6 +569,30 @@ fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_clien
 }
 
 #[test]
+fn a_standby_is_not_more_open_than_its_source_without_a_flag() {
+    let files = Files::new();
+    let source = files.start(1, &[]);
+    let server = [files.flag("cert-file", "server.crt"), files.flag("key-file", "server.key")];
+    let trust = [files.flag("cacert", "ca.crt")];
+
+    for (lack, server, client) in [("TLS", &[][..], &[][..]), ("a client cert", &server, &trust)] {
+        let flags: Vec<_> = server.iter().map(String::as_str).collect();
+        let mut standby = Cluster::unstarted(1).with_flags(&flags);
+        standby.start_all();
+
+        let mut command = programs::cli(&standby.endpoints());
+        command.args(client).args(["migrate", "mirror", "--from-etcd", &source.client_address(1)]);
+        let tls = [("etcd-cacert", "ca.crt"), ("etcd-cert", "bob.crt"), ("etcd-key", "bob.key")];
+        command.args(tls.map(|(flag, file)| files.flag(flag, file)));
+
+        let mut mirror = Process::spawn(&mut command);
+        mirror.wait_for_log(&format!("etcd requires {lack}"));
+        assert_eq!(mirror.wait_for_exit().code(), Some(2));
+        Process::spawn(command.arg("--allow-more-open")).wait_for_log("both stores are equal");
+    }
+}
+
+#[test]
 fn an_import_reads_an_etcd_that_demands_a_certificate() {
     let files = Files::new();
     let old = files.start(1, &[]);

@@ -7,6 +7,7 @@ mod etcd_restore;
 mod fixtures;
 mod known_entries;
 mod last_check;
+mod mirror;
 mod native_restore;
 mod released;
 pub(crate) mod scripted_mirror;

@@ -1,0 +1,291 @@
+//! `kv-cli migrate check`, `mirror` and `status`, with another cluster in the place of etcd.
+
+use std::process::Command;
+
+use kv_client::Client;
+use kv_proto::auth::{AuthCommand, ROOT};
+use kv_proto::standby::{Problem, Standby, StandbyCommand, Step};
+use kv_proto::{
+    Compact, Delete, ImportedChange, ImportedPut, KeyValue, LeaseCommand, LeaseId, LeaseQuery,
+    LeaseReply, Range, Revision,
+};
+use kv_testkit::semantics::leased;
+use kv_testkit::users::{self, PASSWORD};
+use kv_testkit::{Cluster, Process, free_address, programs, run, wait_for_ok, wait_until};
+use serde_json::Value;
+
+const EQUAL: &str = "both stores are equal";
+
+struct Stores {
+    source: Cluster,
+    standby: Cluster,
+}
+
+impl Stores {
+    fn start() -> Self {
+        let stores = Self { source: Cluster::start(1), standby: Cluster::start(1) };
+        stores.source.wait_for_features();
+        stores.standby.wait_for_features();
+        stores
+    }
+
+    fn command(&self) -> Command {
+        let mut command = programs::cli(&self.standby.endpoints());
+        command.args(["migrate", "mirror"]);
+        command.env("KV_MIGRATE_FROM_ETCD", self.source.client_address(1));
+        command
+    }
+
+    /// Starts a mirror, and waits for its first comparison.
+    fn mirror(&self) -> Process {
+        let mirror = Process::spawn(&mut self.command());
+        mirror.wait_for_log(EQUAL);
+        mirror
+    }
+
+    fn put(&self, key: &str, value: &str) -> Revision {
+        self.source.client().put(key.as_bytes(), value.as_bytes()).unwrap().header.revision
+    }
+
+    fn compact(&self, revision: Revision) {
+        self.source.client().compact(Compact::Revision(revision)).unwrap();
+    }
+
+    fn state(&self) -> Standby {
+        self.standby.client().standby().unwrap().reply.standby.unwrap()
+    }
+
+    fn status(&self) -> Value {
+        let mut command = programs::cli(&self.standby.endpoints());
+        serde_json::from_str(&run(command.args(["migrate", "status", "-o", "json"])).1).unwrap()
+    }
+
+    #[track_caller]
+    fn assert_equal_at(&self, revision: Revision) {
+        let mirrored = wait_for_ok("the revision", || pairs(&self.standby, revision));
+        assert!(mirrored == pairs(&self.source, revision).unwrap(), "at revision {revision}");
+    }
+
+    /// Writes the first version of a key to the standby, as a mirror would.
+    fn inject(&self, step: &Step, revision: Revision, key: &str, value: &str) {
+        let put = ImportedPut::new(revision, 1, None, value.as_bytes());
+        let mut changes = Vec::new();
+        ImportedChange::new(revision, 0, key.as_bytes(), Some(put)).encode(&mut changes);
+
+        // The last command of a killed mirror may still be in flight.
+        wait_for_ok("the step", || {
+            let command = StandbyCommand::new(self.state().position, 0, step.clone());
+            self.standby.client().change_standby(command.with_changes(changes.clone()))
+        });
+    }
+}
+
+fn pairs(cluster: &Cluster, revision: Revision) -> Result<Vec<KeyValue>, kv_client::Error> {
+    let mut range = Range::prefix(b"");
+    range.options.revision = Some(revision);
+    Ok(cluster.client().range(&range)?.reply.kvs)
+}
+
+fn grant(cluster: &Cluster, id: u64, ttl_millis: u64) -> LeaseId {
+    let id = LeaseId::new(id);
+    cluster.client().change_leases(&LeaseCommand::Grant { id: Some(id), ttl_millis }).unwrap();
+    id
+}
+
+fn ttl_millis(cluster: &Cluster, id: LeaseId) -> Option<u64> {
+    match cluster.client().query_leases(LeaseQuery::TimeToLive { id, keys: false }).unwrap().reply {
+        LeaseReply::Remaining { granted_millis, .. } => Some(granted_millis),
+        _ => None,
+    }
+}
+
+#[test]
+fn a_standby_gets_the_history_and_the_leases_of_its_source() {
+    let stores = Stores::start();
+    let mut source = stores.source.client();
+    stores.put("a", "compacted");
+    let oldest = stores.put("a", "old");
+    stores.compact(oldest);
+    let held = grant(&stores.source, 1, 600_000);
+    source.put_with(leased(b"lock", held)).unwrap();
+    source.delete(b"a").unwrap();
+
+    let _mirror = stores.mirror();
+    assert_eq!(ttl_millis(&stores.standby, held), Some(600_000));
+
+    let without_keys = grant(&stores.source, 2, 700_000);
+    stores.put("b", "new");
+    stores.put("staged", &"x".repeat(900_000));
+    source.change_leases(&LeaseCommand::Revoke { id: held }).unwrap();
+    let all = Delete { range_end: b"z", ..Delete::key(b"a") };
+    let last = source.delete_with(all).unwrap().header.revision;
+
+    for revision in oldest.get()..=last.get() {
+        stores.assert_equal_at(Revision::new(revision));
+    }
+    wait_until("the leases", || {
+        [held, without_keys].map(|id| ttl_millis(&stores.standby, id)) == [None, Some(700_000)]
+    });
+
+    let status = stores.status();
+    assert_eq!(status["phase"], "mirroring");
+    assert_eq!(status["revision"], last.get());
+    assert_eq!(status["comparison"]["differences"], 0);
+    assert_eq!(source.get(b"a").unwrap().header.revision, last, "the mirror only reads");
+}
+
+#[test]
+fn a_mirror_survives_restarts_and_a_dead_member() {
+    let mut stores = Stores::start();
+    let urls = format!("{},{}", free_address(), stores.source.client_address(1));
+    let mut mirror = Process::spawn(stores.command().args(["--from-etcd", &urls]));
+    mirror.wait_for_log(EQUAL);
+    let first = stores.put("a", "1");
+
+    stores.source.kill(1);
+    wait_until("the problem", || stores.state().problem == Some(Problem::Unreachable));
+    stores.source.restart(1);
+    stores.assert_equal_at(stores.put("a", "2"));
+    wait_until("no problem", || stores.state().problem.is_none());
+
+    stores.standby.kill(1);
+    let missed = stores.put("a", "3");
+    stores.standby.restart(1);
+    stores.assert_equal_at(missed);
+
+    mirror.kill();
+    wait_until("the lag to grow", || stores.status()["lag_seconds"].as_f64() > Some(0.6));
+    let _mirror = Process::spawn(stores.command().env_remove("KV_MIGRATE_FROM_ETCD"));
+    stores.assert_equal_at(stores.put("a", "4"));
+    stores.assert_equal_at(first);
+}
+
+#[test]
+fn a_copy_catches_up_after_a_compaction_and_resumes_after_an_interruption() {
+    let stores = Stores::start();
+    let early = stores.put("deleted", "1");
+    stores.mirror().kill();
+
+    stores.source.client().delete(b"deleted").unwrap();
+    stores.put("z", &"x".repeat(600_000));
+    let compacted = stores.put("a", "1");
+    stores.compact(compacted);
+    stores.mirror().kill();
+    stores.assert_equal_at(compacted);
+    assert!(pairs(&stores.standby, early).is_err());
+
+    let revision = stores.put("copied", "1");
+    stores.inject(&Step::Copy { part: 0, revision, is_last: false }, revision, "copied", "1");
+    stores.put("y", &"x".repeat(600_000));
+    let last = stores.put("a", "2");
+    let _mirror = stores.mirror();
+    stores.assert_equal_at(last);
+    assert!(!stores.state().is_copying);
+}
+
+#[test]
+fn one_of_two_mirrors_waits_until_the_other_has_died() {
+    let stores = Stores::start();
+    let mut mirrors = vec![stores.mirror(), Process::spawn(&mut stores.command())];
+    let is_waiting = |mirror: &Process| mirror.log().ends_with("waiting until it stops\n");
+    wait_until("a mirror to wait", || mirrors.iter().any(is_waiting));
+
+    mirrors.sort_by_cached_key(is_waiting);
+    mirrors[0].kill();
+    stores.assert_equal_at(stores.put("a", "1"));
+}
+
+#[test]
+fn a_mirror_stops_at_a_source_with_another_past() {
+    // The source is behind, has caught up with other changes, or has also compacted those.
+    for (puts, compacts) in [(0, false), (2, false), (2, true)] {
+        let stores = Stores::start();
+        stores.mirror().kill();
+        stores.inject(&Step::Follow { part: 0 }, Revision::new(2), "lost", "1");
+        for _ in 0..puts {
+            stores.put("other", "1");
+        }
+        if compacts {
+            stores.compact(Revision::new(3));
+        }
+
+        for _ in 0..2 {
+            let mut mirror = Process::spawn(&mut stores.command());
+            assert_eq!(mirror.wait_for_exit().code(), Some(3), "{}", mirror.log());
+            assert_eq!(stores.state().problem, Some(Problem::WentBack));
+            assert_eq!(stores.status()["revision"], 2);
+        }
+    }
+}
+
+#[test]
+fn a_comparison_names_a_key_that_differs() {
+    let stores = Stores::start();
+    stores.mirror().kill();
+    stores.inject(&Step::Follow { part: 0 }, stores.put("a", "right"), "a", "wrong");
+    stores.inject(&Step::Follow { part: 0 }, stores.put("b", "1"), "b", "1");
+
+    let mirror = Process::spawn(stores.command().arg("--compare-every=100ms"));
+    mirror.wait_for_log("a: its value or its metadata differs");
+    assert_eq!(stores.status()["comparison"]["differences"], 1);
+
+    stores.put("a", "again");
+    mirror.wait_for_log(EQUAL);
+}
+
+#[test]
+fn the_wrong_cluster_on_either_side_is_left_unchanged() {
+    let stores = Stores::start();
+    let itself = ["--from-etcd", &stores.standby.client_address(1)];
+    let (code, _, said) = run(stores.command().args(itself));
+    assert!(code == Some(2) && said.contains("the standby itself"), "{said}");
+
+    stores.put("a", "1");
+    let mut reversed = programs::cli(&stores.source.endpoints());
+    let (code, _, said) = run(reversed.args(["migrate", "mirror"]).args(itself));
+    assert!(code == Some(2) && said.contains("start a new cluster"), "{said}");
+
+    stores.mirror().kill();
+    let (code, _, said) = run(stores.command().args(itself));
+    assert!(code == Some(3) && said.contains("belongs to cluster"), "{said}");
+    assert_eq!(stores.state().problem, Some(Problem::OtherCluster));
+}
+
+#[test]
+fn users_are_mirrored_and_the_mirror_keeps_its_login() {
+    let stores = Stores::start();
+    let mut root = users::enable_auth(&stores.source);
+    let (_, _, said) = run(&mut stores.command());
+    assert!(said.contains("add --etcd-user root"), "{said}");
+
+    let mut command = stores.command();
+    let mirror = Process::spawn(command.arg("--etcd-user=root").env("ETCDCTL_PASSWORD", PASSWORD));
+    mirror.wait_for_log(EQUAL);
+    assert!(stores.standby.client().get(b"a").unwrap_err().rpc_error().unwrap().needs_login());
+
+    // A new hash invalidates the mirror's logins on both sides.
+    root.change_auth(AuthCommand::DeleteUser { name: "ann".into() }).unwrap();
+    root.set_password(ROOT, PASSWORD.into()).unwrap();
+    let mut reader = Client::with_config(stores.standby.endpoints(), users::config(ROOT)).unwrap();
+    wait_until("the deletion", || reader.users().is_ok_and(|users| users == [ROOT]));
+
+    root.put(b"a", b"1").unwrap();
+    wait_until("the key", || reader.get(b"a").is_ok_and(|answer| answer.reply.is_some()));
+}
+
+#[test]
+fn the_check_needs_only_the_source() {
+    let source = Cluster::start(1);
+    source.wait_for_features();
+    source.client().put(b"key", b"value").unwrap();
+    grant(&source, 1, 900_000);
+    grant(&source, 2, 600_000);
+
+    let mut command = programs::cli(&[free_address()]);
+    command.args(["migrate", "check", "--from-etcd", &source.client_address(1)]);
+    let (code, out, said) = run(&mut command);
+    assert_eq!(code, Some(0), "{said}");
+    for fact in ["1, with 8 bytes", "TTL of 600s", "of memory and 5", "users fit"] {
+        assert!(out.contains(fact), "{out}");
+    }
+}
