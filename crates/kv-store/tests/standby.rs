@@ -5,10 +5,10 @@ use kv_proto::auth::{AuthCommand, AuthError, ROOT};
 use kv_proto::standby::{SourceAuth, SourceCluster, StandbyCommand, Step};
 use kv_proto::{
     AlarmCommand, ClusterCommand, Command, FEATURE_LEVEL, Import, ImportedChange, ImportedPut,
-    LeaseCommand, LeaseId, Principal, Put, Range, Revision, RpcError, Write, WriteId,
+    LeaseCommand, LeaseId, Principal, Put, Range, Revision, RpcError, Setting, Write, WriteId,
 };
 use kv_store::snapshot::Restore;
-use kv_store::{Options, Store};
+use kv_store::{Need, Options, Store};
 
 use crate::support::workload::{assert_same, lease_command, tick};
 use crate::support::{Fed, enclose};
@@ -304,4 +304,44 @@ fn mirrored_users_replace_only_those_of_the_source() {
         cancel.encode(&mut bytes).unwrap();
         assert_eq!(fed.apply_bytes(&bytes).result, Err(denial));
     }
+}
+
+#[test]
+fn a_source_without_authentication_has_no_say_over_root_of_a_protected_standby() {
+    let administrators = |names: [&str; 2], salt: &str, is_enabled| {
+        let hash = format!("$2a$04${}", salt.repeat(53));
+        let create = |name: &str| {
+            [
+                AuthCommand::AddUser { name: name.into(), hash: Some(hash.clone().into()) },
+                AuthCommand::GrantRole { user: name.into(), role: ROOT.into() },
+            ]
+        };
+        Step::Users { commands: names.map(create).concat(), source: SourceAuth::new(5, is_enabled) }
+    };
+    let login = |fed: &Fed, name| fed.store.auth().user(name).unwrap().0;
+    let is_root = |fed: &Fed, login| fed.store.authorize(login, Need::Root).is_ok();
+
+    let mut fed = attach(Fed::new());
+    step(&mut fed, administrators([ROOT, "ann"], "a", true));
+    let logins = [ROOT, "ann"].map(|name| login(&fed, name));
+
+    step(&mut fed, administrators([ROOT, "bob"], "b", false));
+    assert_eq!(logins.map(|login| is_root(&fed, login)), [true, true]);
+    assert!(!is_root(&fed, login(&fed, "bob")));
+
+    step(&mut fed, administrators([ROOT, "bob"], "b", true));
+    assert_eq!(logins.map(|login| is_root(&fed, login)), [false, false]);
+    assert!(is_root(&fed, login(&fed, "bob")));
+}
+
+#[test]
+fn an_ended_lease_makes_space_for_one_of_the_same_step() {
+    let mut fed = attach(Fed::new());
+    let limit = [(Setting::MaxLeases, Some(1))].into_iter().collect();
+    administer(&mut fed, &ClusterCommand::Settings(limit)).unwrap();
+    step(&mut fed, Step::Leases { granted: vec![(LEASE, 1000)], ended: Vec::new() });
+
+    let grant = |ended| Step::Leases { granted: vec![(LeaseId::new(8), 1000)], ended };
+    assert!(send(&mut fed, grant(vec![LeaseId::new(9)]), &[]).is_err());
+    step(&mut fed, grant(vec![LEASE]));
 }

@@ -88,7 +88,7 @@ impl Store {
         source: SourceAuth,
     ) -> Result<(), RpcError> {
         let mut names = MirroredNames::decode(self.tables.get(MIRRORED_NAMES));
-        let table = self.replicated.auth.table().mirroring(commands, source, &mut names)?;
+        let table = self.replicated.auth.mirroring(commands, source, &mut names)?;
 
         let bytes = table.encode();
         if bytes.len() > MAX_TABLE_BYTES {

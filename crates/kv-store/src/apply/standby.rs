@@ -5,6 +5,8 @@
 //!
 //! The store does not verify that the source is frozen or gone. `kv-migrate` does that.
 
+use std::collections::BTreeSet;
+
 use kv_proto::auth::AuthCommand;
 use kv_proto::lease::MAX_TTL_MILLIS;
 use kv_proto::standby::{
@@ -281,17 +283,20 @@ impl Store {
         if granted.iter().any(|(id, _)| id.get() == 0) {
             return Err(RpcError::ZeroLeaseId);
         }
-        let leases = &self.replicated.timed.leases;
-        let added = granted.iter().filter(|(id, _)| leases.get(*id).is_none()).count();
-        if added > 0 {
-            self.check_lease_limit(added)?;
+
+        // The deletions of a lease's keys may still be on their way.
+        let mut ended: BTreeSet<LeaseId> = ended.iter().copied().collect();
+        ended.retain(|id| self.count_keys_of_lease(*id) == 0);
+
+        let exists = |id: &LeaseId| self.replicated.timed.leases.get(*id).is_some();
+        ended.retain(exists);
+        let added = granted.iter().filter(|(id, _)| !exists(id) || ended.contains(id)).count();
+        if added > ended.len() {
+            self.check_lease_limit(added - ended.len())?;
         }
 
-        for &id in ended {
-            // The deletions of its keys may still be on their way.
-            if self.count_keys_of_lease(id) == 0 {
-                self.change_table(TableChange::LeaseEnded(id));
-            }
+        for id in ended {
+            self.change_table(TableChange::LeaseEnded(id));
         }
 
         let now = self.replicated.timed.now;

@@ -2,12 +2,16 @@
 //!
 //! A standby may need users that its source lacks, for its backup or its console. So the merge
 //! replaces only the names that the source has, or had at the last merge.
+//!
+//! Anyone can change the users of a source without authentication. Such a source has no say over
+//! who is root in a standby that has authentication or a CA.
 
 use std::collections::BTreeSet;
 
 use kv_proto::auth::{AuthCommand, AuthError, ROOT};
 use kv_proto::standby::SourceAuth;
 
+use super::Auth;
 use super::table::{Table, User, list, text};
 use crate::codec::{Cursor, put_bytes, put_number};
 
@@ -39,21 +43,25 @@ impl MirroredNames {
     }
 }
 
-impl Table {
-    /// Returns this table with the users and roles that `commands` create, and updates `names`.
+impl Auth {
+    /// Returns the table with the users and roles that `commands` create, and updates `names`.
     pub(crate) fn mirroring(
         &self,
         commands: &[AuthCommand],
         version: SourceAuth,
         names: &mut MirroredNames,
-    ) -> Result<Self, AuthError> {
-        let mut source = Self::default();
+    ) -> Result<Table, AuthError> {
+        let mut source = Table::default();
         for command in commands {
             command.validate()?;
             source.change(command)?;
         }
 
-        let mut table = self.clone();
+        if !version.is_enabled && (self.is_enabled() || self.is_secure()) {
+            self.keep_administrators(&mut source, names);
+        }
+
+        let mut table = self.table().clone();
         table.remove_missing(names, &source);
         names.users = source.users.keys().cloned().collect();
         names.roles = source.roles.keys().cloned().collect();
@@ -66,13 +74,29 @@ impl Table {
             table.change(&AuthCommand::Enable)?;
         }
 
-        if table != *self {
+        if table != *self.table() {
             table.changes += 1;
             table.revision = table.revision.saturating_add(1).max(version.revision);
         }
         Ok(table)
     }
 
+    /// Edits `source`, so that the merge neither adds, changes nor removes a user of the role root.
+    fn keep_administrators(&self, source: &mut Table, known: &MirroredNames) {
+        source.users.retain(|name, _| !self.is_root(name));
+        for user in source.users.values_mut() {
+            user.roles.remove(ROOT);
+        }
+
+        for (name, user) in &self.table().users {
+            if known.users.contains(name) && self.is_root(name) {
+                source.users.insert(name.clone(), user.clone());
+            }
+        }
+    }
+}
+
+impl Table {
     /// Removes what the source has deleted. Root stays, because the standby may depend on it.
     fn remove_missing(&mut self, known: &MirroredNames, source: &Self) {
         let keeps_user = |name: &String| {
