@@ -437,7 +437,7 @@ impl KvApplication {
                 | ClusterCommand::LimitMemory { .. },
             )) => Feature::Other,
             Ok(LogCommand::Cluster(ClusterCommand::Standby(command))) => {
-                self.prepare_standby_step(&command.step, status)?;
+                self.prepare_standby_step(&command.step, status);
                 Feature::Other
             }
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
@@ -459,16 +459,14 @@ impl KvApplication {
         Ok(None)
     }
 
-    fn prepare_standby_step(
-        &mut self,
-        step: &Step,
-        status: &dyn Fn() -> NodeStatus,
-    ) -> Result<(), RpcError> {
+    fn prepare_standby_step(&mut self, step: &Step, status: &dyn Fn() -> NodeStatus) {
         match step {
             Step::Attach(_) => {
                 let status = status();
-                self.require_leadership(&status)?;
-                if let Some(commands) = &mut self.commands {
+                // A follower must not redirect yet: its leader may be too old for the command.
+                if status.raft.role == RoleKind::Leader
+                    && let Some(commands) = &mut self.commands
+                {
                     commands.request_level(STANDBY_LEVEL, &status.raft.cluster);
                 }
             }
@@ -476,7 +474,6 @@ impl KvApplication {
             Step::Open | Step::Promote { .. } => self.ticks.note_lease(),
             _ => {}
         }
-        Ok(())
     }
 
     /// Checks a membership change. Returns a leadership transfer in its place if the change would
