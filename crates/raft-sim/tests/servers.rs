@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raft_sim::server::campaign::{Campaign, ENOUGH_SEEDS, Summary};
-use raft_sim::server::{DriverMutation, Mistake, Plan, run};
+use raft_sim::server::{DriverMutation, Mistake, Plan, Tally, run};
 
 fn campaign(seeds: u64, mistake: Option<Mistake>) -> Summary {
     Campaign { from: 0, seeds, time: Duration::MAX, jobs: 2, mistake }.run()
@@ -27,8 +27,8 @@ fn no_seed_breaks_a_rule_and_everything_is_reached() {
 
 #[test]
 fn a_seed_is_all_that_a_run_depends_on() {
-    for seed in 0..8 {
-        let plan = Plan::draw(seed);
+    for plan in (0..8).map(Plan::draw).chain(standbys().take(1)) {
+        let seed = plan.seed;
         let first = run(&plan, true);
         let second = run(&plan, true);
 
@@ -36,6 +36,51 @@ fn a_seed_is_all_that_a_run_depends_on() {
         assert_eq!(differing, None, "seed {seed}");
         assert_eq!(first.steps, second.steps, "seed {seed}");
     }
+}
+
+fn standbys() -> impl Iterator<Item = Plan> {
+    (0..u64::MAX).map(Plan::draw).filter(|plan| plan.standby.is_some())
+}
+
+#[test]
+fn a_standby_equals_its_source_until_it_opens() {
+    let mut tally = Tally::default();
+    for plan in standbys().take(12) {
+        let report = run(&plan, false);
+        assert_eq!(report.result, Ok(()), "seed {}", plan.seed);
+        tally.add(&report.tally);
+    }
+
+    for path in [
+        "copies continued",
+        "copies repeated",
+        "drains cancelled",
+        "leases mirrored",
+        "power losses",
+        "revisions followed",
+        "snapshots installed",
+        "staged revisions",
+        "standbys opened",
+        "standbys promoted",
+        "steps after the opening",
+        "steps rejected",
+        "users mirrored",
+        "watches ended by a jump",
+        "writes before the opening",
+        "writes refused for room",
+        "writes rejected for their feature level",
+    ] {
+        assert!(tally.count(path) > 0, "never reached: {path}");
+    }
+}
+
+#[test]
+fn a_mirror_that_loses_changes_is_noticed() {
+    let violation = standbys().take(5).find_map(|mut plan| {
+        plan.standby.as_mut()?.loses_changes = true;
+        run(&plan, false).result.err()
+    });
+    assert_eq!(violation.map(|it| it.rule), Some("a standby equals its source"));
 }
 
 fn rule_broken_by(mutation: DriverMutation, seeds: u64) -> &'static str {

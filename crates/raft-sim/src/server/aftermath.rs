@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv_proto::Setting;
-use kv_proto::levels::DEFAULT_LEVEL;
+use kv_proto::levels::{DEFAULT_LEVEL, STANDBY_LEVEL};
 use kv_proto::write_id::MAX_VALID_MILLIS;
 
 use super::clients::Fate;
@@ -37,8 +37,9 @@ impl World {
 
     /// Waits for the maintenance that a leader does without a request.
     fn check_upkeep(&mut self) -> Checked {
+        let level = if self.plan.standby.is_some() { STANDBY_LEVEL } else { DEFAULT_LEVEL };
         self.wait_for("the feature level rises after an upgrade", MINUTE, |world| {
-            world.ledger.copy().cluster().feature_level == DEFAULT_LEVEL
+            world.ledger.copy().cluster().feature_level == level
         })?;
         self.wait_for("an enabled cluster has a key for tokens", MINUTE, |world| {
             let auth = world.ledger.copy().auth();
@@ -120,7 +121,7 @@ impl World {
     }
 
     /// Runs until `is_reached` holds. The `rule` is broken if that takes longer than `limit`.
-    fn wait_for(
+    pub(super) fn wait_for(
         &mut self,
         rule: &'static str,
         limit: Duration,

@@ -221,7 +221,8 @@ impl World {
         timeout: Duration,
     ) -> usize {
         let number = self.clients.asked.len();
-        self.ledger.open(number, what, sender, self.now);
+        let call = what.call(number as u64, &self.mirrors);
+        self.ledger.open(number, what, call, sender, self.now);
 
         self.clients.asked.push(Asked {
             number,

@@ -69,10 +69,10 @@ impl World {
     ) -> Checked {
         let id = number as u64;
         let timeout = self.clients.timeout(number);
-        let Some(body) = what.body(id) else {
+        let Some(body) = what.body(id, &self.mirrors) else {
             // No real client can send this request, so it bypasses admission.
             let waiter = RequestId { connection: CONNECTION, request: id, ..RequestId::default() };
-            let request = Request { waiter, timeout, call: what.call(id) };
+            let request = Request { waiter, timeout, call: what.call(id, &self.mirrors) };
             return self.turn(node_index, vec![Event::Requests(vec![request])]);
         };
         if route == Route::Direct {

@@ -17,7 +17,8 @@
 //! killed, paused or shut down. Disks are slow, nearly full or full: on one node, on a majority, or
 //! on all. Bits flip in the state of one node at a time (`damage`). Logs are compacted so early
 //! that nodes need snapshots. An operator adds, replaces and removes members, and upgrades nodes of
-//! an older release. An administrator changes permissions and passwords.
+//! an older release. An administrator changes permissions and passwords. From seed 1000 on, every
+//! fifth cluster begins as a standby with two competing mirrors.
 //!
 //! # What is checked
 //!
@@ -38,6 +39,8 @@
 //! 10. History, alarms and the feature level follow the settings and the members (`ledger`,
 //!     `upgrade`, `aftermath`).
 //! 11. On slow hardware, the cluster elects a leader that stays and serves (`slow_hardware`).
+//! 12. A standby equals its source at every complete revision. It accepts only its mirrors' steps
+//!     before it opens, and none afterwards (`ledger`). Rule 3 exempts an incomplete copy.
 //!
 //! With 150 seeds or more, a path that was never reached fails the run.
 //!
@@ -58,6 +61,7 @@
 //! | `node`, `host` | a process and its disk; the clock and queues that `kv-node` is given |
 //! | `threads`, `applying`, `snapshots` | a server's threads and snapshot transfers, as steps |
 //! | `workload`, `sessions`, `users` | choose the next request |
+//! | `source`, `mirrors` | the store that a standby copies, and the steps that copy it |
 //! | `request`, `read` | the kinds of requests, and their encoding |
 //! | `clients`, `entrance` | send a request through admission, and track it until its response |
 //! | `operator`, `faults`, [`Mistake`] | membership changes, injected faults, and injected bugs |
@@ -82,6 +86,7 @@ mod faults;
 mod full_disks;
 mod host;
 mod ledger;
+mod mirrors;
 mod node;
 mod operator;
 mod plan;
@@ -92,6 +97,7 @@ mod schedule;
 mod sessions;
 mod slow_hardware;
 mod snapshots;
+mod source;
 mod threads;
 mod upgrade;
 mod users;
@@ -102,7 +108,7 @@ mod world;
 
 pub use self::driver_mutations::{DriverMutation, Mistake};
 pub use self::faults::ServerFault;
-pub use self::plan::{Plan, Sizes, Workload};
+pub use self::plan::{Plan, Sizes, StandbyPlan, Workload};
 
 pub use raft_node_sim::Tally;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_node::apply::Thresholds;
 use kv_node::maintenance::Policy;
 use kv_node::reads::ReadLimits;
+use kv_proto::levels::STANDBY_LEVEL;
 use kv_proto::{ClusterSettings, FEATURE_LEVEL, Setting};
 use raft_core::Limits;
 use raft_node::replica::{FullDiskBudget, LogRetention};
@@ -46,8 +47,22 @@ pub struct Plan {
     pub levels: Vec<u32>,
     /// The mean time of a slice of background work. Long ones let sweeps and reads meet faults.
     pub slice_time: Duration,
+    /// Set if the cluster begins as a standby.
+    pub standby: Option<StandbyPlan>,
     /// An injected bug, to test that the simulation finds it.
     pub mistake: Option<Mistake>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct StandbyPlan {
+    /// The number of requests that the source executes before the mirrors start.
+    pub earlier_writes: u64,
+    /// Every switch before this time is cancelled.
+    pub opens_after: Duration,
+    /// Whether a promotion opens the standby, instead of a switch.
+    pub promotes: bool,
+    /// An injected bug: the mirrors follow only the first change of each revision.
+    pub loses_changes: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -102,6 +117,10 @@ pub struct Sizes {
 /// The size of the log's reserve, in bytes.
 const RESERVE: usize = 128 << 10;
 
+/// From this seed on, every fifth one runs a standby. The hunts for mistakes use the lower seeds,
+/// and need their clients' writes.
+const FIRST_STANDBY_SEED: u64 = 1000;
+
 impl Plan {
     /// Draws a plan. The order of the draws defines what each seed means.
     pub fn draw(seed: u64) -> Self {
@@ -150,8 +169,22 @@ impl Plan {
                 memory_bytes: rng.chance(100).then(|| rng.pick(&[4 << 10, 16 << 10])),
                 keeps_extra_log: false,
             },
+            standby: None,
             mistake: None,
         };
+
+        if seed >= FIRST_STANDBY_SEED && seed.is_multiple_of(5) {
+            plan.standby = Some(StandbyPlan {
+                earlier_writes: rng.pick(&[0, 50]),
+                opens_after: plan.span * rng.pick(&[2, 3, 8]) / 4,
+                promotes: rng.chance(300),
+                loses_changes: false,
+            });
+            plan.has_long_silence = false;
+            for level in &mut plan.levels {
+                *level = (*level).max(STANDBY_LEVEL - 1);
+            }
+        }
 
         // At level 0, each replica compacts by number at its own pace, so none is like the ledger.
         if plan.levels.contains(&0) {

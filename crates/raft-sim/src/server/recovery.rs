@@ -6,7 +6,7 @@
 //!    nodes have disk space, and a linearizable read otherwise. `full_disks` has the one exception.
 //! 2. Once all nodes have space: a write succeeds, every node serves a linearizable read, and every
 //!    request has its response. All nodes have applied the same log, and report healthy disks.
-//!    Every membership change that was begun is finished.
+//!    Every membership change that was begun is finished, and a standby has opened.
 
 use std::time::Duration;
 
@@ -133,6 +133,7 @@ impl World {
                     if has_majority { ProbeRequest::Write } else { ProbeRequest::Read(None) };
                 self.send_probe(&mut recovery, request)?
             }
+            Phase::Write if self.ledger.standby().is_closed() => false,
             Phase::Write => self.send_probe(&mut recovery, ProbeRequest::Write)?,
             Phase::Read(node_index) if !self.nodes[*node_index].is_used => true,
             Phase::Read(node_index) => {

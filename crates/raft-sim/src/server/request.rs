@@ -12,6 +12,7 @@ use kv_store::Auth;
 use raft_core::NodeId;
 
 use super::entrance::decode;
+use super::mirrors::Mirrors;
 use super::node::{client_address, raft_address};
 use super::read::{Read, Selection};
 use super::users::{NAMES, Password, UserChange};
@@ -47,6 +48,8 @@ pub(super) enum ClientRequest {
     },
     Users(UserChange),
     Set(Setting, u64),
+    /// The command with this index in [`Mirrors::sent`].
+    Standby(usize),
     Login {
         user: u8,
         password: Password,
@@ -115,6 +118,11 @@ impl ClientRequest {
         !self.changes_members() && !matches!(self, Self::Compact(_))
     }
 
+    /// Whether a closed standby must reject the request.
+    pub(super) fn needs_open_cluster(self) -> bool {
+        matches!(self, Self::Write(_) | Self::Identified(_) | Self::Renew(_))
+    }
+
     /// Whether the request enters the log.
     pub(super) fn is_write(self) -> bool {
         !self.is_local()
@@ -142,12 +150,12 @@ impl ClientRequest {
     }
 
     /// Returns the call that admission makes of this request while authentication is disabled.
-    pub(super) fn call(self, number: u64) -> Call {
+    pub(super) fn call(self, number: u64, mirrors: &Mirrors) -> Call {
         if let Self::SkipTime { millis } = self {
             return Call::Write(encoded(|out| ClusterCommand::Tick { millis }.encode(out)).into());
         }
 
-        let body = self.body(number).unwrap_or_default();
+        let body = self.body(number, mirrors).unwrap_or_default();
         let operation = Operation::Rpc(0, RpcRequest::new(0, 0, decode(&body)));
         match admit(Caller::Local, operation, &Limits::default(), &Auth::default(), &|| 0) {
             Ok(Admitted::Request(request)) => request.call,
@@ -157,7 +165,7 @@ impl ClientRequest {
 
     /// Encodes the request, if a real client can send it. Where possible, a command contains the
     /// request's `number`, so that few commands in the log are equal.
-    pub(super) fn body(self, number: u64) -> Option<Vec<u8>> {
+    pub(super) fn body(self, number: u64, mirrors: &Mirrors) -> Option<Vec<u8>> {
         Some(match self {
             Self::SkipTime { .. } => return None,
             Self::Write(change) => change.body(number, None),
@@ -183,6 +191,9 @@ impl ClientRequest {
             Self::Set(setting, value) => {
                 let change = [(setting, Some(value))].into_iter().collect();
                 cluster_write(&ClusterCommand::Settings(change))
+            }
+            Self::Standby(index) => {
+                cluster_write(&ClusterCommand::Standby(mirrors.sent[index].clone().into()))
             }
             Self::Login { user, password } => {
                 let user = NAMES[usize::from(user)].into();

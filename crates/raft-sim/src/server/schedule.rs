@@ -22,6 +22,8 @@ pub(super) enum ScheduledEvent {
     Ask(usize),
     /// This watcher fetches its responses.
     Watch(usize),
+    /// This mirror takes its turn.
+    Mirror(usize),
     /// The client of this request waits no longer.
     ClientTimeout(usize),
     /// The next piece of a snapshot arrives.

@@ -142,6 +142,12 @@ impl World {
             return Ok(());
         }
 
+        // Until the opening, the users come from the source.
+        if self.ledger.standby().is_closed() {
+            self.schedule_after(Duration::from_millis(200), ScheduledEvent::Administer);
+            return Ok(());
+        }
+
         let Users { rng, last_password, certificates, last_serial, .. } = &mut self.users;
         *last_password += 1;
         let rights = self.ledger.rights().current();

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use kv_proto::auth::AuthError;
+use kv_proto::levels::STANDBY_LEVEL;
 use kv_proto::{Consistency, FEATURE_LEVEL, LeaseReply, Outcome, RpcError, RpcReply};
 use kv_store::Applied;
 use raft_core::NodeId;
@@ -16,6 +17,7 @@ use super::read::{Read, Selection};
 use super::request::ClientRequest;
 use super::users::Credential;
 use super::world::World;
+use crate::node::index_of;
 use crate::violation::{Checked, Violation, check};
 
 const LINEARIZABLE: &str = "the history of the clients is linearizable";
@@ -77,6 +79,11 @@ impl World {
             }
             (ClientRequest::Read(read), Ok(RpcReply::Range(reply))) => {
                 let revision = read.revision.unwrap_or(response.revision);
+                // A copy in progress may add to a revision, even between two slices of a read.
+                if self.ledger.standby().incomplete_from(revision) == Some(revision) {
+                    return Ok(());
+                }
+
                 let is_right = read.selection.is_result(self.ledger.history().at(revision), reply);
                 check(is_right, "a read shows one state that there was", detail)?;
 
@@ -164,7 +171,8 @@ impl World {
     /// A read keeps its revision from one slice or page to the next, unless a snapshot replaces the
     /// state. Otherwise it is "busy" only after it has waited for memory.
     fn check_pin(&self, asked: &Asked, error: &RpcError) -> Checked {
-        let (ClientRequest::Read(_), Some(process)) = (asked.what, &self.nodes[asked.at].process)
+        let (ClientRequest::Read(read), Some(process)) =
+            (asked.what, &self.nodes[asked.at].process)
         else {
             return Ok(());
         };
@@ -176,6 +184,13 @@ impl World {
             RpcError::Busy if waited < asked.timeout / 2 => Some(asked.invoked),
             _ => None,
         };
+
+        // No pin survives the jump of a standby.
+        let revision = read.revision.unwrap_or(asked.base);
+        let jump = self.ledger.standby().jumps_from(revision.next()).next();
+        if jump.is_some_and(|jump| jump <= self.revision_of(asked.at)) {
+            return Ok(());
+        }
 
         // A node that is short of space or memory gives its pins up.
         let may_be_lost = pinned_since.is_none_or(|since| process.installed_at >= since)
@@ -191,6 +206,12 @@ impl World {
         let deposed = self.process(asked.at).map_or(0, |it| it.deposed_at) >= asked.invoked;
         let stops = self.process(asked.at).is_some_and(|it| it.is_stopping);
         let is_late = self.now.since(asked.since) >= asked.timeout;
+
+        if let (ClientRequest::Standby(_), RpcError::NotLeader { leader, .. }) = (what, error) {
+            let level = self.nodes[index_of(NodeId::new(*leader))].level;
+            let rule = "no step of a mirror is redirected to an older release";
+            check(level >= STANDBY_LEVEL, rule, || format!("#{number} goes to node {leader}"))?;
+        }
 
         let fate = match error {
             RpcError::NotLeader { .. } | RpcError::NoLeader | RpcError::Busy => Some(Fate::Refused),

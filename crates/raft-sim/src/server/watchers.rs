@@ -5,6 +5,7 @@
 //! 2. The revision of a response never falls, and no event at or below it comes later.
 //! 3. A watch ends as compacted only if a revision that it needs is compacted.
 //! 4. A watch ends before the first event after its user has lost the right.
+//! 5. A watch ends if a standby jumps over revisions that the watch has not reported.
 //!
 //! The *ledger* is the reference model against which the simulation checks nodes and responses.
 
@@ -69,7 +70,9 @@ impl Watchers {
 
     /// Returns whether every watcher has all its events.
     pub(super) fn are_caught_up(&self, ledger: &Ledger) -> bool {
-        self.all.iter().flatten().all(|watcher| watcher.missing(ledger).next().is_none())
+        self.all.iter().flatten().all(|watcher| {
+            watcher.missing(ledger).next().is_none() && watcher.next_jump(ledger).is_none()
+        })
     }
 
     /// Passes the responses of all hubs to their watchers, and drops those of abandoned watches.
@@ -124,6 +127,8 @@ impl World {
             self.nodes.iter().any(|it| it.was_small) || self.plan.policy.memory_bytes.is_some();
         let compacted = self.ledger.copy().compacted_revision();
         let oldest = if was_full { compacted.next() } else { compacted };
+        let jump = self.ledger.standby().jumps_from(oldest).next_back();
+        let oldest = jump.map_or(oldest, Revision::next);
 
         while let Some(watcher) = &mut self.watchers.all[slot]
             && let Some(WatchUpdate { id, header, reply, .. }) = watcher.unfetched.pop_front()
@@ -232,6 +237,11 @@ impl Watcher {
             .skip(self.received)
     }
 
+    /// Returns the first revision that the watch needs, and that a standby has without its events.
+    fn next_jump(&self, ledger: &Ledger) -> Option<Revision> {
+        ledger.standby().jumps_from(self.watch.options.from?).next()
+    }
+
     /// Checks a response with this revision in its header. The store has events from `oldest` on.
     fn take(
         &mut self,
@@ -250,6 +260,7 @@ impl Watcher {
             let may_fail = match RpcError::from(error.clone()) {
                 // The node has not caught up with its cluster in time.
                 RpcError::Timeout { .. } => is_first,
+                RpcError::Importing => ledger.standby().incomplete_from(self.base).is_some(),
                 error => {
                     let mut states = ledger.rights().since_revision(self.base);
                     error.is_denial() && states.any(|it| !it.permits(self.sender, self.needs()))
@@ -269,6 +280,10 @@ impl Watcher {
             }
             WatchReply::Ended(end) => {
                 tally.reach("watches compacted");
+                if self.reported > Some(Revision::ZERO) && self.next_jump(ledger).is_some() {
+                    tally.reach("watches ended by a jump");
+                }
+
                 let lost = from.next()..=oldest;
                 let is_lost =
                     matches!(end, WatchEnd::Compacted { compacted } if lost.contains(compacted));
@@ -287,6 +302,9 @@ impl Watcher {
             }
             _ => tally.reach("answers with progress"),
         }
+
+        let passes_jump = self.next_jump(ledger).is_some_and(|jump| jump <= revision);
+        check(!passes_jump, "a watch misses nothing silently", detail)?;
 
         let next = self.missing(ledger).next();
         let next = next.map_or(ledger.copy().revision().next(), |event| event.kv.mod_revision);

@@ -13,6 +13,7 @@ use super::clients::Clients;
 use super::faults;
 use super::host::{SimClock, lock};
 use super::ledger::Ledger;
+use super::mirrors::Mirrors;
 use super::node::{End, Node, NodeFailure, broken, client_address};
 use super::plan::Plan;
 use super::recovery::Recovery;
@@ -48,6 +49,7 @@ pub(super) struct World {
     pub(super) sessions: Sessions,
     pub(super) users: Users,
     pub(super) watchers: Watchers,
+    pub(super) mirrors: Mirrors,
     pub(super) rng: Rng,
     /// Draws the changes of the members.
     pub(super) operator: Rng,
@@ -83,6 +85,7 @@ impl World {
             sessions: Sessions::new(plan),
             users: Users::new(plan),
             watchers: Watchers::new(plan),
+            mirrors: Mirrors::new(plan),
             rng: faults::rng(plan.seed),
             operator: Rng::new(plan.seed, "operator"),
             transfers: BTreeMap::new(),
@@ -101,6 +104,9 @@ impl World {
     pub(super) fn run(&mut self) -> Checked {
         for at in 0..self.nodes.len() {
             self.start(at)?;
+        }
+        if let Some(standby) = self.plan.standby {
+            self.attach(standby)?;
         }
         for client in 0..self.clients.count() {
             self.think(client);
@@ -166,6 +172,7 @@ impl World {
             }
             ScheduledEvent::Ask(client) => self.ask(client)?,
             ScheduledEvent::Watch(watcher) => self.watch(watcher)?,
+            ScheduledEvent::Mirror(mirror) => self.mirror(mirror)?,
             ScheduledEvent::ClientTimeout(number) => self.time_out(number),
             ScheduledEvent::Piece(transfer) => self.deliver_piece(transfer)?,
             ScheduledEvent::Operate => self.operate()?,

@@ -35,6 +35,12 @@ impl History {
         self.created_at.insert(revision, now);
     }
 
+    /// Adds a state that no events lead to. It replaces an incomplete one of the same revision.
+    pub(super) fn jump(&mut self, revision: Revision, pairs: Vec<KeyValue>, now: Time) {
+        self.states.insert(revision, pairs);
+        self.created_at.entry(revision).or_insert(now);
+    }
+
     /// Returns how long ago the first node reached a revision.
     pub(super) fn age(&self, revision: Revision, now: Time) -> Duration {
         self.created_at.get(&revision).map_or(Duration::ZERO, |at| now.since(*at))

@@ -75,6 +75,7 @@ impl Leases {
                 }
             } else if let Some(until) = self.promised.remove(&id)
                 && what != Some(ClientRequest::Write(Change::Revoke(id)))
+                && !matches!(what, Some(ClientRequest::Standby(_)))
             {
                 tally.reach("leases ended");
                 check(now >= until, "a lease lives as long as its client counts on it", || {
@@ -91,6 +92,13 @@ impl Leases {
         let is_same = self.granted.get(&id).is_some_and(|granted| *granted < sent);
         if let Some(until) = self.promised.get_mut(&id).filter(|_| is_same) {
             *until = (sent + ttl).max(*until);
+        }
+    }
+
+    /// Notes that the opening of a standby has renewed all leases.
+    pub(super) fn promise_all(&mut self, until: Duration) {
+        for promised in self.promised.values_mut() {
+            *promised = until.max(*promised);
         }
     }
 

@@ -2,22 +2,26 @@
 //! committed log, and the *single copy*: a store that applies each entry exactly once.
 //!
 //! `requests` checks that responses are linearizable. The single copy is a real store, so `leases`,
-//! `outcomes` and `rights` check its rules in turn, and `history` remembers what it has compacted.
+//! `outcomes`, `rights` and `standby` check its rules in turn, and `history` remembers what it has
+//! compacted.
 
 mod history;
 mod leases;
 mod outcomes;
 mod requests;
 mod rights;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_node::replica::Call;
 use kv_node::snapshots::{read_members, write_members};
 use kv_proto::levels::{OWN_REVISION_LEVEL, PROOF_LEVEL};
+use kv_proto::standby::Step;
 use kv_proto::{
     ClusterSettings, Compact, LeaseId, Limits, LogCommand, MemberRecord, MemberRecords, Principal,
-    Proof, Revision, RpcError, RpcReply, Setting, Wanted, Write,
+    Proof, Revision, RpcError, RpcReply, Setting, Wanted, Write, WriteOutcome,
 };
 use kv_store::{Applied, Position, Retention, Store};
 use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
@@ -26,14 +30,16 @@ use self::history::History;
 use self::leases::Leases;
 pub(super) use self::outcomes::KEPT_MILLIS;
 use self::outcomes::Outcomes;
-use self::requests::{Origin, Requests};
+use self::requests::{Origin, Requests, standby_command};
 pub(super) use self::rights::{ALL_KEYS, Needs, RightsHistory};
+use self::standby::StandbyModel;
 use super::Tally;
 use super::clients::Fate;
 use super::node::bootstrap_members;
 use super::plan::Plan;
 use super::read::Selection;
 use super::request::ClientRequest;
+use super::source::{self, Source};
 use super::users::{Credential, Sender};
 use crate::violation::{Checked, Violation, check};
 
@@ -49,8 +55,10 @@ pub(super) struct Ledger {
     leases: Leases,
     outcomes: Outcomes,
     rights: RightsHistory,
+    standby: StandbyModel,
     flags: ClusterSettings,
-    has_memory_limit: bool,
+    /// Whether a leader may shorten even a history without a limit on its size.
+    bounds_history: bool,
     /// The settings that were in force in the term of the last entry, the current ones last.
     settings: Vec<ClusterSettings>,
     /// A new feature level that was not checked yet.
@@ -80,8 +88,9 @@ impl Ledger {
             leases: Leases::default(),
             outcomes: Outcomes::default(),
             rights: RightsHistory::default(),
+            standby: StandbyModel::new(),
             flags: sizes.flags(),
-            has_memory_limit: plan.policy.memory_bytes.is_some(),
+            bounds_history: plan.policy.memory_bytes.is_some() || plan.standby.is_some(),
             settings: vec![sizes.flags()],
             rise: None,
             leaders: BTreeMap::new(),
@@ -142,12 +151,23 @@ impl Ledger {
         let leases_before = self.leases.count();
         let level = self.copy.cluster().feature_level;
         let had_alarm = !self.copy.alarms().is_empty();
+        let was_closed = self.standby.is_closed();
         let needed = LogCommand::feature_level(command);
 
         let response = self.copy.apply(at, command).map_err(broken)?;
         let revision = self.copy.revision();
         let origin = self.requests.origin(command);
         self.follow_level(level, needed, origin)?;
+
+        if let Some(step) = standby_command(command) {
+            self.standby.observe(&step, &response, &self.copy, tally)?;
+            if let (Step::Copy { .. }, Ok(_)) = (&step.step, &response.result) {
+                self.history.jump(revision, self.standby.pairs.clone(), now);
+            }
+        }
+        if was_closed {
+            self.standby.check_content(&self.copy)?;
+        }
 
         // A tick may create several revisions. Those that a new timeline skips are compacted.
         for created in before.next().max(self.copy.compacted_revision()).get()..=revision.get() {
@@ -162,12 +182,20 @@ impl Ledger {
 
         self.check_alarm(had_alarm, before, tally)?;
         self.requests.observe(command, &response, &self.copy)?;
+        if was_closed && let Some(early) = origin.filter(|it| it.what.needs_open_cluster()) {
+            tally.reach("writes before the opening");
+            let rule = "a standby accepts no write before it opens";
+            let not_applied = Ok(RpcReply::Outcome(WriteOutcome::NotApplied));
+            let is_rejected = response.result.is_err() || response.result == not_applied;
+            return check(is_rejected, rule, || format!("{early:?}"));
+        }
+
         let is_denied = response.result.as_ref().is_err_and(RpcError::is_denial);
         self.leases.observe(&self.copy, origin.filter(|_| !is_denied), now, tally)?;
         self.leases.check_keys(self.history.at(revision))?;
 
         // A command without an origin is the leader's own, and the rules for clients do not apply.
-        let Some(Origin { what, .. }) = origin else {
+        let Some(Origin { what, sent }) = origin else {
             if revision != before {
                 tally.reach("keys expired");
             }
@@ -182,6 +210,15 @@ impl Ledger {
             && self.rights.push(revision, change, self.copy.auth())
         {
             tally.reach("authorities replaced");
+        }
+        match standby_command(command).filter(|_| response.result.is_ok()).map(|it| it.step) {
+            Some(Step::Users { source, .. }) => {
+                self.rights.replace(revision, &source::users(source), source.is_enabled);
+            }
+            Some(Step::Open | Step::Promote { .. }) => {
+                self.leases.promise_all(sent + Duration::from_millis(source::TTL_MILLIS));
+            }
+            _ => {}
         }
         if let (ClientRequest::Set(..), Ok(_)) = (what, &response.result) {
             tally.reach("settings changed");
@@ -239,7 +276,7 @@ impl Ledger {
         let are_too_many = limits(Setting::KeepRevisions).any(|kept| behind >= kept);
         let is_old =
             limits(Setting::KeepTime).any(|kept| kept > 0 && age >= Duration::from_millis(kept));
-        let may_lack_space = self.has_memory_limit || self.setting(Setting::KeepSize) < u64::MAX;
+        let may_lack_space = self.bounds_history || self.setting(Setting::KeepSize) < u64::MAX;
 
         if !(are_too_many || is_old) && may_lack_space {
             tally.reach("compactions for space");
@@ -308,6 +345,14 @@ impl Ledger {
         &self.copy
     }
 
+    pub(super) fn standby(&self) -> &StandbyModel {
+        &self.standby
+    }
+
+    pub(super) fn source_mut(&mut self) -> &mut Source {
+        &mut self.standby.source
+    }
+
     pub(super) fn history(&self) -> &History {
         &self.history
     }
@@ -326,7 +371,14 @@ impl Ledger {
     }
 
     /// Begins to collect the responses that a new request may get.
-    pub(super) fn open(&mut self, number: usize, what: ClientRequest, sender: Sender, now: Time) {
+    pub(super) fn open(
+        &mut self,
+        number: usize,
+        what: ClientRequest,
+        call: Call,
+        sender: Sender,
+        now: Time,
+    ) {
         let origin = Origin { what, sent: self.leases.real_time(now) };
 
         // Below `PROOF_LEVEL`, only the node that receives a write checks the key of its token.
@@ -338,7 +390,7 @@ impl Ledger {
             }
             sender => sender,
         };
-        self.requests.open(number, origin, sender, &self.copy);
+        self.requests.open(number, origin, call, sender, &self.copy);
     }
 
     /// Returns whether this response to an open request is linearizable.

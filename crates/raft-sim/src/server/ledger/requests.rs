@@ -5,11 +5,14 @@
 //! write at every entry with its command. The client must get one of these. The request has then
 //! taken effect at one moment between its start and its end, in one order for all keys and leases.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_node::replica::{Call, Query};
-use kv_proto::{LeaseCommand, LogCommand, Principal, RpcReply, Transaction, Write};
+use kv_proto::levels::STANDBY_LEVEL;
+use kv_proto::standby::StandbyCommand;
+use kv_proto::{ClusterCommand, LeaseCommand, LogCommand, Principal, RpcReply, Transaction, Write};
 use kv_store::{Applied, Store};
 
 use crate::server::clients::Fate;
@@ -52,8 +55,14 @@ pub(super) struct Origin {
 }
 
 impl Requests {
-    pub(super) fn open(&mut self, number: usize, origin: Origin, sender: Sender, copy: &Store) {
-        let call = origin.what.call(number as u64);
+    pub(super) fn open(
+        &mut self,
+        number: usize,
+        origin: Origin,
+        call: Call,
+        sender: Sender,
+        copy: &Store,
+    ) {
         let responses = match &call {
             Call::Read(Query::Auth(_)) => return,
             Call::Read(query) => vec![read(copy, query)],
@@ -76,12 +85,12 @@ impl Requests {
     }
 
     pub(super) fn origin(&self, command: &[u8]) -> Option<Origin> {
-        self.commands.get(bare(command)).map(|sent| sent.origin)
+        self.commands.get(&*bare(command)).map(|sent| sent.origin)
     }
 
     /// Returns everybody who has sent this command.
     pub(super) fn senders(&self, command: &[u8]) -> &[Sender] {
-        self.commands.get(bare(command)).map_or(&[], |sent| &sent.senders)
+        self.commands.get(&*bare(command)).map_or(&[], |sent| &sent.senders)
     }
 
     /// Notes that the single copy has applied a command.
@@ -114,7 +123,7 @@ impl Requests {
     fn use_up(&mut self, command: &[u8]) -> Checked {
         // The copies of a command that leaders issue as well cannot be counted.
         let sent =
-            self.commands.get_mut(bare(command)).filter(|it| it.origin.what.is_client_only());
+            self.commands.get_mut(&*bare(command)).filter(|it| it.origin.what.is_client_only());
         let Some(Sent { origin, copies, .. }) = sent else { return Ok(()) };
 
         let rule = "a request enters the log at most once, and never if it was refused";
@@ -140,9 +149,28 @@ fn is_equivalent(allowed: &Applied, received: &Applied) -> bool {
     }
 }
 
-/// Strips the envelope that names the sender.
-fn bare(command: &[u8]) -> &[u8] {
-    Principal::split(command).1
+/// Strips the envelope that names the sender, and the time that a node adds to a mirror's step.
+fn bare(command: &[u8]) -> Cow<'_, [u8]> {
+    let Some(mut step) = standby_command(command) else {
+        return Principal::split(command).1.into();
+    };
+    step.unix_millis = 0;
+
+    let mut bytes = Vec::new();
+    ClusterCommand::Standby(step).encode(&mut bytes).expect("it was encoded before");
+    bytes.into()
+}
+
+pub(super) fn standby_command(command: &[u8]) -> Option<Box<StandbyCommand>> {
+    // Most commands need not be decoded.
+    if LogCommand::feature_level(Principal::split(command).1) < STANDBY_LEVEL {
+        return None;
+    }
+
+    match LogCommand::decode(command) {
+        Ok(LogCommand::Cluster(ClusterCommand::Standby(step))) => Some(step),
+        _ => None,
+    }
 }
 
 /// Returns the response that a renewal may get without a log entry, while leases are frozen.

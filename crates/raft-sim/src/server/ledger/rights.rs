@@ -76,25 +76,7 @@ impl RightsHistory {
     /// the change has dropped a CA.
     pub(super) fn push(&mut self, revision: Revision, change: UserChange, auth: &Auth) -> bool {
         let mut rights = self.current();
-        let users = &mut rights.users;
-        match change {
-            UserChange::AddUser(user, password) | UserChange::SetPassword(user, password) => {
-                users[usize::from(user)].password = Some(password);
-            }
-            UserChange::AddRole(user) => users[usize::from(user)].role_exists = true,
-            UserChange::GrantRole(user) => users[usize::from(user)].has_role = true,
-            UserChange::Permit { user, is_wide, right } => {
-                let user = &mut users[usize::from(user)];
-                let permission = if is_wide { &mut user.wide } else { &mut user.narrow };
-                *permission = right;
-            }
-            UserChange::Enable(is_enabled) => rights.is_enabled = is_enabled,
-            UserChange::Keyring(KeyringChange::Revoke { serial }) => rights.revoked |= 1 << serial,
-            UserChange::Keyring(KeyringChange::RevokeUser(user)) => {
-                users[usize::from(user)].revocations += 1;
-            }
-            UserChange::Keyring(_) => {}
-        }
+        rights.apply(change);
 
         // The steps of a rotation have tests of their own. Here only their effect matters.
         let number =
@@ -111,6 +93,15 @@ impl RightsHistory {
 
         self.0.push((revision, rights));
         has_dropped
+    }
+
+    /// Notes that a mirror has replaced all users by those that `changes` create.
+    pub(super) fn replace(&mut self, revision: Revision, changes: &[UserChange], is_enabled: bool) {
+        let mut rights = Rights { is_enabled, ..Rights::default() };
+        for change in changes {
+            rights.apply(*change);
+        }
+        self.0.push((revision, rights));
     }
 
     /// Returns the number of the current state.
@@ -154,6 +145,28 @@ impl RightsHistory {
 }
 
 impl Rights {
+    fn apply(&mut self, change: UserChange) {
+        let users = &mut self.users;
+        match change {
+            UserChange::AddUser(user, password) | UserChange::SetPassword(user, password) => {
+                users[usize::from(user)].password = Some(password);
+            }
+            UserChange::AddRole(user) => users[usize::from(user)].role_exists = true,
+            UserChange::GrantRole(user) => users[usize::from(user)].has_role = true,
+            UserChange::Permit { user, is_wide, right } => {
+                let user = &mut users[usize::from(user)];
+                let permission = if is_wide { &mut user.wide } else { &mut user.narrow };
+                *permission = right;
+            }
+            UserChange::Enable(is_enabled) => self.is_enabled = is_enabled,
+            UserChange::Keyring(KeyringChange::Revoke { serial }) => self.revoked |= 1 << serial,
+            UserChange::Keyring(KeyringChange::RevokeUser(user)) => {
+                users[usize::from(user)].revocations += 1;
+            }
+            UserChange::Keyring(_) => {}
+        }
+    }
+
     /// Returns whether the sender has a valid credential and the needed rights. User 0 is root.
     pub(in crate::server) fn permits(&self, sender: Sender, needs: Needs) -> bool {
         let has_ca = self.authorities.0 > 0;
@@ -254,7 +267,8 @@ impl Needs {
             }
             ClientRequest::Users(
                 UserChange::Keyring(_) | UserChange::SetPassword(0, _) | UserChange::GrantRole(0),
-            ) => Self::AlwaysRoot,
+            )
+            | ClientRequest::Standby(_) => Self::AlwaysRoot,
             ClientRequest::Compact(_)
             | ClientRequest::AddMember { .. }
             | ClientRequest::RemoveMember { .. }
