@@ -34,6 +34,7 @@ mod salvage;
 mod snapshot;
 mod space;
 mod standby;
+mod standby_format;
 mod steps;
 mod support;
 mod sweeps;
