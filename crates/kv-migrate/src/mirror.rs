@@ -55,6 +55,8 @@ pub enum Event<'a> {
     Compared(&'a Differences),
     Retrying(&'a Error),
     WaitingForSwitch,
+    /// The source has accepted writes after its drain, so the mirror has cancelled the switch.
+    Thawed,
     WaitingForMirror,
 }
 
@@ -183,9 +185,26 @@ impl Mirror<'_> {
                 }
                 self.session(state.source)?;
             }
+            Phase::Drained if !is_recent && self.is_drain_outdated()? => {
+                self.follower.standby.send(Step::Cancel)?;
+                (self.report)(Event::Thawed);
+            }
             _ => (self.report)(Event::WaitingForSwitch),
         }
         Ok(state.phase)
+    }
+
+    /// Somebody may disarm the alarm of an abandoned switch. A promotion would then trust the
+    /// drain, and lose every later write without a warning.
+    fn is_drain_outdated(&mut self) -> Result<bool> {
+        let Follower { source, standby, .. } = &mut self.follower;
+        // A drained source is about to stop, so a failure is no problem.
+        let Ok(header) = source.header() else { return Ok(false) };
+
+        // The read may have taken as long as a cancellation and another switch.
+        standby.refresh()?;
+        let is_drained = standby.state().is_some_and(|state| state.phase == Phase::Drained);
+        Ok(is_drained && header.revision.cast_unsigned() > standby.revision())
     }
 
     /// A source that has gone back soon passes the standby's revision again, with other changes.

@@ -61,6 +61,9 @@ fn describe(event: &Event<'_>) -> String {
         }
         Event::Retrying(error) => format!("warning: {error}; retrying"),
         Event::WaitingForSwitch => "a switch is in progress; waiting for its result".into(),
+        Event::Thawed => {
+            "warning: etcd's CORRUPT alarm was disarmed, so the switch is cancelled".into()
+        }
         Event::WaitingForMirror => {
             "another process writes to the standby; waiting until it stops".into()
         }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use kv_client::Client;
@@ -18,6 +18,8 @@ use crate::output::{self, Format};
 
 /// The minimum time between two reports of what a switch waits for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+const CANCELLED: &str = "the switch is cancelled, and the source accepts writes";
 
 #[derive(Serialize)]
 struct Outcome {
@@ -43,6 +45,7 @@ pub(super) fn switch(
     })?;
     if args.cancel {
         run.cancel()?;
+        run.warn_about_moved_urls()?;
         let text = "the switch is cancelled: the source accepts writes, and the mirror can resume";
         return run.print(text, false, format, out);
     }
@@ -71,12 +74,26 @@ pub(super) fn switch(
     output::note(&run.ways_out());
     if phase != Phase::Drained {
         run.drain()?;
+    } else if !survey.serving.is_empty() {
+        run.switch.confirm_alarm()?;
     }
+
+    let mut unfinished = None;
     if phase != Phase::Drained || !survey.serving.is_empty() {
-        run.stop_source(args.stop_source.as_deref())?;
+        unfinished = run.stop_source(args.stop_source.as_deref(), &survey)?;
     }
     run.open()?;
-    run.print_open(format, out)
+    run.print_open(format, out)?;
+
+    if let Some(mut child) = unfinished {
+        output::written(out.flush())?;
+        if !child.wait().is_ok_and(|status| status.success()) {
+            output::warn(
+                "the command of --stop-source has failed: keep the source from restarting",
+            );
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn promote(
@@ -103,7 +120,16 @@ pub(super) fn promote(
                 run.command("switch")
             )));
         }
+        if run.switch.is_mirror_in_contact()? {
+            return Err(Failure::Source(
+                "the mirror still reads the source, so the source is running: stop all its members \
+                 first, or run 'kv-cli migrate switch' with the mirror's flags, on its host"
+                    .into(),
+            ));
+        }
         announce(run.switch.loss()?, args.allow_incomplete)?;
+    } else if !survey.serving.is_empty() {
+        run.switch.confirm_alarm()?;
     }
 
     if !survey.doubts.is_empty() {
@@ -207,13 +233,19 @@ impl<'a> Run<'a> {
                 self.frozen_at = Some(frozen_at);
                 Ok(())
             }
-            Err(error) if self.switch.retreat().is_ok() => Err(Failure::from(error)
-                .with_advice("the switch is cancelled, and the source accepts writes")),
+            Err(error) if self.switch.retreat().is_ok() => {
+                Err(Failure::from(error).with_advice(CANCELLED))
+            }
             Err(error) => Err(self.left_frozen(error)),
         }
     }
 
-    fn stop_source(&mut self, command: Option<&str>) -> Result<(), Failure> {
+    /// Returns the operator's command if it has replaced the source, and may still be running.
+    fn stop_source(
+        &mut self,
+        command: Option<&str>,
+        before: &Survey,
+    ) -> Result<Option<Child>, Failure> {
         // An interrupted switch may have been thawed since. Then the source must keep running.
         self.switch.confirm_drain()?;
 
@@ -221,19 +253,42 @@ impl<'a> Run<'a> {
         output::note(&format!("the source is frozen, and drained at revision {revision}"));
         let Some(command) = command else {
             output::note("stop every member of the source now, and keep it from restarting");
-            return Ok(());
+            return Ok(None);
         };
 
         // Standard output is reserved for the result.
-        let why = match Command::new("sh").args(["-c", command]).stdout(io::stderr()).status() {
-            Ok(status) if status.success() => return Ok(()),
-            Ok(status) => status.to_string(),
-            Err(error) => error.to_string(),
-        };
-        Err(Failure::Source(format!(
-            "the command of --stop-source has failed ({why}), and neither side accepts writes;\n{}",
-            self.ways_out()
-        )))
+        let child = Command::new("sh").args(["-c", command]).stdout(io::stderr()).spawn();
+        let mut child = child.map_err(|error| self.stop_failed(&error.to_string(), before))?;
+
+        // The command may hang, or run a gateway in the foreground.
+        let mut report_at = Some(Instant::now() + REPORT_INTERVAL);
+        while !self.switch.is_source_replaced() {
+            match child.try_wait() {
+                Ok(None) => {}
+                Ok(Some(status)) if status.success() => return Ok(None),
+                Ok(Some(status)) => return Err(self.stop_failed(&status.to_string(), before)),
+                Err(error) => {
+                    return Err(self.left_frozen(kv_migrate::Error::other(error.to_string())));
+                }
+            }
+            if report_at.take_if(|time| *time < Instant::now()).is_some() {
+                output::note("waiting: the command of --stop-source is still running");
+            }
+            self.switch.wait(Duration::ZERO)?;
+        }
+        Ok(Some(child))
+    }
+
+    /// Cancels if the command has stopped nothing, so that a typo does not cause an outage.
+    fn stop_failed(&mut self, why: &str, before: &Survey) -> Failure {
+        let text = format!("the command of --stop-source has failed ({why})");
+
+        // This needs new connections, because a member that is shutting down serves its old ones.
+        let is_intact = self.switch.survey(&self.args.assume_down).is_ok_and(|now| now == *before);
+        if is_intact && self.frozen_at.is_some() && self.switch.retreat().is_ok() {
+            return Failure::Source(text).with_advice(CANCELLED);
+        }
+        Failure::Source(format!("{text}, and neither side accepts writes;\n{}", self.ways_out()))
     }
 
     /// Waits until the source is gone, and opens the drained standby.
@@ -272,6 +327,17 @@ impl<'a> Run<'a> {
             )),
             _ => error.into(),
         })
+    }
+
+    fn warn_about_moved_urls(&mut self) -> Result<(), Failure> {
+        self.switch.survey(&[])?;
+        for url in self.switch.moved_urls() {
+            output::warn(&format!(
+                "{url} still leads to the standby, where clients can neither write nor renew \
+                 leases: stop that gateway, or change the balancer back"
+            ));
+        }
+        Ok(())
     }
 
     fn left_frozen(&self, error: kv_migrate::Error) -> Failure {

@@ -45,10 +45,14 @@ impl Alarms {
         Ok(())
     }
 
+    /// Returns whether a switch of this standby keeps the source frozen.
+    pub(super) fn is_raised(self, source: &mut Etcd) -> Result<bool> {
+        Ok(list(source)?.into_iter().any(|member| self.is_own(member)))
+    }
+
     /// Fails if the source is really corrupt, or if another standby is about to replace it.
     pub(super) fn expect_no_other(self, source: &mut Etcd) -> Result<()> {
-        let own = self.first..self.first + POSITIONS;
-        let Some(member) = list(source)?.into_iter().find(|member| !own.contains(member)) else {
+        let Some(member) = list(source)?.into_iter().find(|member| !self.is_own(*member)) else {
             return Ok(());
         };
 
@@ -58,6 +62,10 @@ impl Alarms {
             "repair the source first"
         };
         Err(Error::other(format!("the source has a CORRUPT alarm for member {member}: {remedy}")))
+    }
+
+    fn is_own(self, member: u64) -> bool {
+        (self.first..self.first + POSITIONS).contains(&member)
     }
 
     fn member(self, position: u64) -> u64 {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kv_client::kv_proto::admin::Alarm;
 use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby};
 use kv_client::kv_proto::{ClusterSettings, Setting};
 
@@ -46,6 +47,15 @@ pub(super) fn equality(standby: &Standby) -> Result<()> {
         ))),
         _ => Ok(()),
     }
+}
+
+/// Fails if the standby would open with an alarm. The mirror of a quiet source does not notice one.
+pub(super) fn alarms(raised: &[Alarm]) -> Result<()> {
+    let Some(alarm) = raised.first() else { return Ok(()) };
+    Err(Error::other(format!(
+        "the standby has a {} alarm, so it would reject writes: see 'kv-cli doctor'",
+        alarm.name()
+    )))
 }
 
 /// Fails if the standby would reject a write that the source has accepted.

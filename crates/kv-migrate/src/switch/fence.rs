@@ -109,6 +109,17 @@ impl Fence {
         self.serving().is_empty() && self.doubts().is_empty()
     }
 
+    /// Returns whether the source is gone, and has no address left to start again on.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_closed() && self.moved().len() == self.addresses.len()
+    }
+
+    /// Returns the addresses at which the standby responds.
+    pub(super) fn moved(&self) -> Vec<String> {
+        let moved = self.addresses.iter().filter(|(_, it)| it.latest == Some(Sighting::Standby));
+        moved.map(|(url, _)| url.clone()).collect()
+    }
+
     /// Returns the addresses at which the source responds.
     pub(super) fn serving(&self) -> Vec<String> {
         let is_serving = |it: &Evidence| matches!(it.latest, Some(Sighting::Source { .. }));

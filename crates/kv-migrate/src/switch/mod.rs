@@ -46,6 +46,12 @@ const SHORT_CATCH_UP: Duration = Duration::from_millis(100);
 /// The longest silence of the source, which may be frozen meanwhile.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A mirror that lags by less than this may still be reading the source.
+const CONTACT_MILLIS: u64 = 5000;
+
+/// How long a mirror's report may take to arrive, which makes it look newer.
+const REPORT_DELAY_MILLIS: u64 = 1000;
+
 /// Added to the revision by a promotion, as by a restore, because clocks differ.
 const MARGIN_REVISIONS: u64 = 1_000_000_000;
 
@@ -131,6 +137,9 @@ impl Switch {
         self.source.members = self.follower.source.cluster()?.members;
         self.alarms.expect_no_other(&mut self.follower.source)?;
         self.wait_for_mirror()?;
+
+        let health = self.follower.standby.call(|it| it.health(it.endpoints().current()))?;
+        checks::alarms(&health.reply.map(|health| health.alarms).unwrap_or_default())?;
 
         if !waivers.limits {
             let [_, settings] = self.follower.standby.call(Client::settings)?.reply;
@@ -294,6 +303,25 @@ impl Switch {
         Ok(Survey { serving: fence.serving(), doubts: fence.doubts() })
     }
 
+    /// Returns whether the source is gone, and the standby has all its addresses.
+    pub fn is_source_replaced(&self) -> bool {
+        self.fence.as_ref().is_some_and(Fence::is_replaced)
+    }
+
+    /// Returns the URLs of the source that lead to the standby.
+    pub fn moved_urls(&self) -> Vec<String> {
+        self.fence.as_ref().map(Fence::moved).unwrap_or_default()
+    }
+
+    /// Discards the drain of an earlier process, and fails, if its alarm has been disarmed.
+    pub fn confirm_alarm(&mut self) -> Result<()> {
+        // A source without a quorum cannot list its alarms, but cannot write either.
+        if matches!(self.alarms.is_raised(&mut self.follower.source), Ok(false)) {
+            return self.discard_drain("accepts writes");
+        }
+        Ok(())
+    }
+
     /// Fails if the switch was cancelled, or if the source has accepted writes since the drain.
     pub fn confirm_drain(&mut self) -> Result<()> {
         let position = self.follower.standby.position();
@@ -307,16 +335,20 @@ impl Switch {
 
     fn expect_frozen(&mut self) -> Result<()> {
         let latest = self.fence()?.highest_revision();
-        let drained = self.revision();
-        if latest <= drained {
+        if latest <= self.revision() {
             return Ok(());
         }
+        self.discard_drain(&format!("has reached {latest}"))
+    }
 
-        // A later promotion must not trust the drain.
+    /// Keeps a later promotion from trusting the drain. Always fails.
+    fn discard_drain(&mut self, evidence: &str) -> Result<()> {
+        let drained = self.revision();
         self.return_to_mirror()?;
         Err(Error::other(format!(
-            "the source was drained at revision {drained}, but has reached {latest}, so the \
-             standby is mirroring again: find out what has disarmed the source's CORRUPT alarm"
+            "the source was drained at revision {drained}, but {evidence}, so the standby is \
+             mirroring again: find out what has disarmed the source's CORRUPT alarm, and switch \
+             again"
         )))
     }
 
@@ -325,6 +357,26 @@ impl Switch {
         self.expect_gone()?;
         self.expect_frozen()?;
         self.follower.standby.send(Step::Open)
+    }
+
+    /// Returns whether a mirror still reads the source, which this process may be unable to reach.
+    pub fn is_mirror_in_contact(&mut self) -> Result<bool> {
+        let began_unix_millis = self.follower.standby.unix_millis();
+        let began = Instant::now();
+
+        while began.elapsed() < Duration::from_millis(CONTACT_MILLIS) {
+            self.follower.standby.refresh()?;
+            let state = self.state()?;
+            let lag_millis = state.lag_millis(self.follower.standby.unix_millis());
+            if state.problem.is_some() || lag_millis > CONTACT_MILLIS {
+                break;
+            }
+            if state.current_unix_millis > Some(began_unix_millis + REPORT_DELAY_MILLIS) {
+                return Ok(true);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(false)
     }
 
     /// Returns what a promotion may lose.

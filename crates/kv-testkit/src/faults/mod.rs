@@ -19,6 +19,7 @@ mod uplink;
 pub use log_damage::{Damage, damage_log, flip_log_bit};
 pub use name_server::NameServer;
 pub(crate) use peers::PeerRelays;
+pub use relay::Relay;
 #[cfg(target_os = "linux")]
 pub use slow_network::{Link, SlowNetwork};
 pub use small_disk::SmallDisk;

@@ -11,19 +11,33 @@ use kv_proto::FrameReader;
 
 /// Forwards the connections of a local port to another address. Dropping it closes the port.
 #[derive(Debug)]
-pub(super) struct Relay {
+pub struct Relay {
     pub(super) port: u16,
     is_closed: Arc<AtomicBool>,
     accepted: Arc<AtomicU64>,
 }
 
 impl Relay {
+    /// Forwards everything, like `etcd gateway`.
+    pub fn forward(listener: TcpListener, target: String) -> Self {
+        Self::listen(listener, target, |caller, node| {
+            carry_both_ways(caller, node, || false, || copy(node, caller, || false))
+        })
+    }
+
     /// Connects each caller with `target`, and passes both sockets to `carry`, the caller's first.
     pub(super) fn start(
         target: String,
         carry: impl Fn(&TcpStream, &TcpStream) -> io::Result<()> + Clone + Send + 'static,
     ) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::listen(TcpListener::bind("127.0.0.1:0").unwrap(), target, carry)
+    }
+
+    fn listen(
+        listener: TcpListener,
+        target: String,
+        carry: impl Fn(&TcpStream, &TcpStream) -> io::Result<()> + Clone + Send + 'static,
+    ) -> Self {
         let port = listener.local_addr().unwrap().port();
         let relay = Self { port, is_closed: Arc::default(), accepted: Arc::default() };
 
@@ -50,7 +64,7 @@ impl Relay {
         self.accepted.load(Ordering::SeqCst)
     }
 
-    pub(super) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 }

@@ -1,5 +1,7 @@
 //! `kv-cli migrate switch`, `promote` and `freeze`. A second cluster stands in for etcd.
 
+use std::io;
+use std::net::TcpListener;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -14,9 +16,9 @@ use kv_gateway::etcd::messages::{
 };
 use kv_proto::admin::Alarm;
 use kv_proto::auth::AuthCommand;
-use kv_proto::standby::{Phase, Standby, StandbyCommand, Step};
+use kv_proto::standby::{Phase, Problem, Standby, StandbyCommand, Step};
 use kv_proto::{AlarmCommand, LeaseCommand, LeaseId, Revision, Setting};
-use kv_testkit::faults::Tripwire;
+use kv_testkit::faults::{Relay, Tripwire};
 use kv_testkit::semantics::leased;
 use kv_testkit::{
     Cluster, Process, Signal, TIMEOUT, grpc, programs, run, wait_for_more, wait_for_ok, wait_until,
@@ -97,6 +99,20 @@ impl Site {
         let process = Process::spawn(&mut migrate(&tripwire.address(), words));
         tripwire.wait();
         (process, tripwire)
+    }
+
+    /// Does what `etcdctl alarm disarm` does.
+    fn disarm(&self) {
+        let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: self.alarms()[0] };
+        self.source.client().change_alarms(disarm).unwrap();
+    }
+
+    /// Kills a member of the source, and forwards its address to the standby.
+    fn replace(&mut self, node: usize) -> Relay {
+        self.source.kill(node);
+        let address = self.source.client_address(node);
+        let listener = wait_for_ok("the address", || TcpListener::bind(&address));
+        Relay::forward(listener, self.standby.client_address(1))
     }
 
     fn wait_for_key(&self, key: &str) {
@@ -333,11 +349,12 @@ fn a_change_of_the_users_during_the_freeze_cancels_the_switch() {
 
 #[test]
 fn a_write_behind_a_disarmed_alarm_discards_the_drain() {
-    let site = Site::new(1);
+    let mut site = Site::new(1);
     let switch = site.drain();
+    // Otherwise the mirror could notice the write first.
+    site.mirror.kill();
 
-    let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: site.alarms()[0] };
-    site.source.client().change_alarms(disarm).unwrap();
+    site.disarm();
     site.source.kv().put("thawed", "").unwrap();
 
     switch.wait_for_log("what has disarmed");
@@ -345,10 +362,88 @@ fn a_write_behind_a_disarmed_alarm_discards_the_drain() {
 }
 
 #[test]
+fn the_mirror_discards_an_abandoned_drain_once_the_source_writes_again() {
+    let site = Site::new(1);
+    site.drain().kill();
+    site.disarm();
+
+    site.source.kv().put("thawed", "").unwrap();
+    site.wait_for_key("thawed");
+    assert_eq!(site.phase(), Phase::Mirroring);
+}
+
+#[test]
+fn a_switch_is_not_resumed_without_its_alarm() {
+    let site = Site::new(1);
+    for words in [&["switch", "--stop-source", &site.kill_command([1])][..], &["promote"]] {
+        site.drain().kill();
+        site.disarm();
+
+        fails(site.migrate(words), "what has disarmed");
+        assert_eq!(site.phase(), Phase::Mirroring);
+    }
+}
+
+#[test]
+fn a_failed_stop_command_cancels_the_switch_only_if_it_has_stopped_nothing() {
+    let site = Site::new(1);
+    fails(site.migrate(&["switch", "--stop-source", "./typo"]), "the switch is cancelled");
+    site.source.kv().put("after", "").unwrap();
+
+    let stop = format!("{}; exit 9", site.kill_command([1]));
+    fails(site.migrate(&["switch", "--stop-source", &stop]), "neither side accepts writes");
+    assert_eq!(site.phase(), Phase::Drained);
+}
+
+#[test]
+fn a_stop_command_that_hangs_does_not_delay_a_standby_that_has_all_addresses() {
+    let mut site = Site::new(1);
+    let (input, keyboard) = io::pipe().unwrap();
+    let mut switch = Process::spawn(site.migrate(&["switch", "--stop-source=cat"]).stdin(input));
+    switch.wait_for_log("drained at");
+
+    let _gateway = site.replace(1);
+    wait_until("the opening", || site.phase() == Phase::Open);
+
+    drop(keyboard);
+    assert!(switch.wait_for_exit().success());
+}
+
+#[test]
+fn a_cancellation_names_the_addresses_that_still_lead_to_the_standby() {
+    let mut site = Site::new(3);
+    site.drain().kill();
+    let gateway = site.replace(if site.source.leader() == 3 { 2 } else { 3 });
+
+    let (code, _, err) = run(&mut site.migrate(&["switch", "--cancel"]));
+    assert_eq!(code, Some(0), "{err}");
+    assert!(err.contains(&format!("{} still leads", gateway.address())), "{err}");
+}
+
+#[test]
+fn no_statement_promotes_a_standby_whose_mirror_still_reads_the_source() {
+    let mut site = Site::new(1);
+    let output = site.drain().log();
+    succeeds(printed(&output, "to cancel it"));
+
+    // The test plays a mirror on another host, which alone can reach the source.
+    site.mirror.kill();
+    site.source.kill_all();
+    let progress = Step::Progress { source_revision: Revision::FRESH, lag_millis: Some(0) };
+    send(&site.standby, &progress);
+
+    let mut promotion = Process::spawn(&mut printed(&output, "has exited"));
+    wait_until("the promotion to exit", || {
+        send(&site.standby, &progress);
+        promotion.exit_status().is_some()
+    });
+    assert!(promotion.log().contains("still reads the source"), "{}", promotion.log());
+    assert_eq!(site.phase(), Phase::Mirroring);
+}
+
+#[test]
 fn a_silent_member_keeps_the_standby_closed() {
     let mut site = Site::new(1);
-    fails(site.migrate(&["switch", "--stop-source", "exit 9"]), "neither side accepts writes");
-
     let mut switch = site.drain();
     site.source.signal(1, Signal::STOP);
     switch.wait_for_log("no response");
@@ -372,6 +467,10 @@ fn a_failed_check_freezes_nothing() {
     assert_eq!(site.alarms(), [1]);
     let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: 1 };
     site.source.client().change_alarms(disarm).unwrap();
+
+    succeeds(site.migrate(&["freeze"]));
+    fails(site.migrate(&["switch", "--dry-run"]), "the standby has a CORRUPT alarm");
+    succeeds(site.migrate(&["freeze", "--cancel"]));
 
     site.standby.set(Setting::MaxTxnOps, 2);
     source.txn().put("a", "").put("b", "").put("c", "").commit().unwrap();
@@ -412,6 +511,7 @@ fn a_promotion_without_a_drain_names_the_loss_and_leaves_no_history_to_resume() 
     fails(site.migrate(&["promote"]), "still responds");
 
     site.source.kill_all();
+    send(&site.standby, &Step::Problem(Problem::Unreachable));
     let output = fails(site.migrate(&["promote"]), "may be lost");
     assert!(output.contains("hold locks"), "{output}");
     assert_eq!(site.phase(), Phase::Mirroring);
@@ -428,6 +528,7 @@ fn an_incomplete_copy_is_promoted_only_on_request() {
     site.mirror.kill();
     site.source.kill_all();
     send(&site.standby, &Step::Copy { part: 0, revision: Revision::new(5), is_last: false });
+    send(&site.standby, &Step::Problem(Problem::Unreachable));
     fails(site.migrate(&["promote"]), "add --allow-incomplete");
 
     let words = ["promote", "--allow-incomplete", "--bump-revision=1000"];
