@@ -16,14 +16,19 @@ use crate::writer::Totals;
 #[derive(Debug)]
 pub struct StoreContent<F> {
     current: Current,
+    /// The file of a standby replaces its source, whose clients may have no login.
+    is_login_local: bool,
     is_wanted: F,
 }
 
 impl<F: Fn() -> bool> StoreContent<F> {
     /// Reads the snapshot once. This and every later read fail as soon as `is_wanted` is false.
     pub fn new(snapshot: Snapshot, is_wanted: F) -> io::Result<Self> {
+        let is_login_local =
+            snapshot.standby().is_some_and(|it| it.is_closed() && !it.source_auth.is_enabled);
+
         let current = Current::find(snapshot, &is_wanted).map_err(io::Error::other)?;
-        Ok(Self { current: current.ok_or(io::ErrorKind::BrokenPipe)?, is_wanted })
+        Ok(Self { current: current.ok_or(io::ErrorKind::BrokenPipe)?, is_login_local, is_wanted })
     }
 }
 
@@ -90,7 +95,7 @@ impl<F: Fn() -> bool> Content for StoreContent<F> {
         };
 
         Auth {
-            is_enabled: auth.is_enabled(),
+            is_enabled: auth.is_enabled() && !self.is_login_local,
             revision: auth.revision(),
             users: auth.users().into_iter().map(user).collect(),
             roles: auth.roles().into_iter().map(role).collect(),

@@ -287,12 +287,13 @@ impl Mirror<'_> {
         if version.is_enabled && !mirrored.is_enabled {
             // No further key may arrive before the standby requires a login too.
             self.download = None;
+            self.is_exposure_checked = self.options.allows_more_open;
+            self.check_exposure()?;
             self.check_login()?;
             self.follower.sync_users()?;
             (self.report)(Event::UsersCopied);
         } else if version != mirrored && self.download.is_none() {
-            let mut source = self.follower.source.another();
-            self.download = Some(spawn("users", move || Users::read(&mut source))?);
+            self.start_download()?;
         } else if version == mirrored && self.follower.is_current() {
             self.backoff = RETRY_PAUSE;
         }
@@ -303,6 +304,22 @@ impl Mirror<'_> {
             self.follower.list_leases()?;
         }
         Ok(Timer::after((started.elapsed() * 10).clamp(POLL_INTERVAL, 5 * POLL_INTERVAL)))
+    }
+
+    fn start_download(&mut self) -> Result<()> {
+        let mut client = writer::duplicate(self.follower.standby.client())?;
+        let mut source = self.follower.source.another();
+        let checks_exposure = !self.options.allows_more_open;
+
+        self.download = Some(spawn("users", move || {
+            let users = Users::read(&mut source)?;
+            // The source may have enabled authentication since the last poll.
+            if checks_exposure {
+                exposure::check(&mut source, &mut client)?;
+            }
+            Ok(users)
+        })?);
+        Ok(())
     }
 
     fn finish_download(&mut self) -> Result<()> {

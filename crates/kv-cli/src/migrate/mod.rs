@@ -10,12 +10,18 @@ mod switch;
 use std::io::Write;
 
 use kv_client::Client;
+use kv_client::kv_proto::ExitCode;
 use kv_migrate::{Etcd, Writer};
 
 use crate::args::invocation::Invocation;
 use crate::args::migrate::{MigrateAction, SourceArgs};
 use crate::failure::Failure;
 use crate::output::Format;
+
+/// The mirror cannot copy a change of its own password, because that change ends its login.
+const STALE_PASSWORD_ADVICE: &str = "the standby rejects the login of --etcd-user too. If that \
+    password was changed in etcd, the standby still has the old password: start the mirror once \
+    with --user and the old password, and keep the new one for --etcd-user";
 
 pub(crate) fn run(
     action: &MigrateAction,
@@ -38,7 +44,12 @@ pub(crate) fn run(
 /// Reads the standby's status, and prepares the client of its source.
 fn connect(args: &SourceArgs, client: &Client) -> Result<(Etcd, Writer), Failure> {
     let access = args.access()?;
-    let standby = Writer::new(client, &access)?;
+    let standby = match Writer::new(client, &access).map_err(Failure::from) {
+        Err(failure) if failure.exit_code() == ExitCode::NotPermitted && access.login.is_some() => {
+            return Err(failure.with_advice(STALE_PASSWORD_ADVICE));
+        }
+        result => result?,
+    };
 
     let known = standby.state().map(|state| &state.source);
     let urls = match known {

@@ -7,6 +7,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use etcd_messages::StatusResponse;
 use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, Step};
 
@@ -30,6 +31,9 @@ const RUN_BYTES: usize = 8 << 20;
 /// An attempt fails if the source compacts the revision that it reads.
 const MAX_ATTEMPTS: usize = 5;
 
+/// Allows for a Quorate source, where one entry can expire many leases, each with a revision.
+const MAX_UNLOGGED_REVISIONS: u64 = 100_000;
+
 impl Follower {
     pub(super) fn copy(&mut self) -> Result<()> {
         self.watch = None;
@@ -49,11 +53,31 @@ impl Follower {
 
         for _ in 0..MAX_ATTEMPTS {
             let current = self.sample()?;
+            self.check_jump(current)?;
             if self.copy_at(current)? == Scan::Complete {
                 return Ok(());
             }
         }
         Err(Error::other("etcd compacts faster than its keys can be read: compact it less often"))
+    }
+
+    /// Fails if the source has gained more revisions than its Raft log ever had entries.
+    ///
+    /// A restored etcd keeps its cluster ID. With `--bump-revision` it otherwise looks compacted,
+    /// and the keys that it has lost look deleted.
+    fn check_jump(&mut self, current: u64) -> Result<()> {
+        let reached = self.standby.revision();
+        // The revision of an incomplete copy may be older than the source's log.
+        if self.standby.is_copying() {
+            return Ok(());
+        }
+
+        let status: StatusResponse = self.source.ask("Maintenance/Status", &())?;
+        if (current - reached).saturating_sub(status.raft_index) > MAX_UNLOGGED_REVISIONS {
+            let evidence = format!("its revision has jumped from {reached} to {current}");
+            return Err(Error::went_back(&evidence));
+        }
+        Ok(())
     }
 
     /// Bisects the revisions, because etcd has no cheap call that names the compacted one.

@@ -51,7 +51,8 @@ impl Watch {
                 Some(self.stream.poll(STALL_TIMEOUT)?.ok_or_else(|| grpc::silence(STALL_TIMEOUT))?)
             } else {
                 check(&head)?;
-                self.stream.poll(deadline.saturating_duration_since(Instant::now()))?
+                let wait = deadline.saturating_duration_since(Instant::now());
+                self.stream.poll(wait).map_err(ended)?
             };
             let Some(WatchResponse { canceled, compact_revision, cancel_reason, events, .. }) =
                 part
@@ -82,6 +83,12 @@ impl Watch {
         }
         Ok(())
     }
+}
+
+/// Rewords a failure, so that [`Etcd::failed`] does not take it for a final denial. A watch has the
+/// identity of its start, so only a new connection shows whether the source rejects the mirror.
+fn ended(Status { code, message }: Status) -> Status {
+    Status { code, message: format!("the watch has ended ({message})") }
 }
 
 fn check(response: &WatchResponse) -> Result<(), Status> {

@@ -593,6 +593,34 @@ fn a_standby_is_not_more_open_than_its_source_without_a_flag() {
 }
 
 #[test]
+fn a_mirror_stops_when_its_source_requires_a_login_in_addition_to_a_certificate() {
+    let files = Files::new();
+    let source = files.start(1, &[]);
+    let mut standby = Cluster::start(1);
+    kv_testkit::users::enable_auth(&standby);
+    standby.stop(1);
+    let server = [files.flag("cert-file", "server.crt"), files.flag("key-file", "server.key")];
+    let mut standby = standby.with_flags(&[&server[0], &server[1]]);
+    standby.restart(1);
+
+    let mut command = programs::cli(&standby.endpoints());
+    command.args([&files.flag("cacert", "ca.crt"), "--user=root"]);
+    command.env("KV_PASSWORD", kv_testkit::users::PASSWORD);
+    command.args(["migrate", "mirror", "--from-etcd", &source.client_address(1)]);
+    let tls = [("etcd-cacert", "ca.crt"), ("etcd-cert", "bob.crt"), ("etcd-key", "bob.key")];
+    let mut mirror = Process::spawn(command.args(tls.map(|(flag, file)| files.flag(flag, file))));
+    mirror.wait_for_log("both stores are equal");
+
+    let mut bob = Client::with_config(source.endpoints(), files.config("bob")).unwrap();
+    bob.add_user("bob", None).unwrap();
+    grant_root(&mut bob, "bob");
+    enable_authentication(&mut bob);
+
+    mirror.wait_for_log("etcd requires a client certificate");
+    assert_eq!(mirror.wait_for_exit().code(), Some(2));
+}
+
+#[test]
 fn an_import_reads_an_etcd_that_demands_a_certificate() {
     let files = Files::new();
     let old = files.start(1, &[]);

@@ -14,6 +14,8 @@ use kv_testkit::users::{self, PASSWORD};
 use kv_testkit::{Cluster, Process, free_address, programs, run, wait_for_ok, wait_until};
 use serde_json::Value;
 
+use super::scripted_mirror::ScriptedMirror;
+
 const EQUAL: &str = "both stores are equal";
 
 struct Stores {
@@ -186,7 +188,7 @@ fn a_copy_catches_up_after_a_compaction_and_resumes_after_an_interruption() {
 #[test]
 fn one_of_two_mirrors_waits_until_the_other_has_died() {
     let stores = Stores::start();
-    let mut mirrors = vec![stores.mirror(), Process::spawn(&mut stores.command())];
+    let mut mirrors = [stores.mirror(), Process::spawn(&mut stores.command())];
     let is_waiting = |mirror: &Process| mirror.log().ends_with("waiting until it stops\n");
     wait_until("a mirror to wait", || mirrors.iter().any(is_waiting));
 
@@ -215,6 +217,24 @@ fn a_mirror_stops_at_a_source_with_another_past() {
             assert_eq!(stores.state().problem, Some(Problem::WentBack));
             assert_eq!(stores.status()["revision"], 2);
         }
+    }
+}
+
+#[test]
+fn a_source_that_was_restored_with_a_bumped_revision_deletes_nothing() {
+    // Only a scripted source can jump and keep its cluster ID, as etcd does.
+    let stores = Stores::start();
+    let mut source = ScriptedMirror::attach(stores.source.client());
+    source.finish_copy(1, &[]);
+    source.follow(&[(2, "saved", Some("1")), (3, "lost", Some("1"))]);
+    stores.mirror().kill();
+    source.finish_copy(1_000_000_002, &[(4, "lost", None)]);
+
+    for _ in 0..2 {
+        let mut mirror = Process::spawn(&mut stores.command());
+        assert_eq!(mirror.wait_for_exit().code(), Some(3), "{}", mirror.log());
+        assert_eq!(stores.state().problem, Some(Problem::WentBack));
+        assert!(stores.standby.client().get(b"lost").unwrap().reply.is_some());
     }
 }
 
@@ -271,6 +291,26 @@ fn users_are_mirrored_and_the_mirror_keeps_its_login() {
 
     root.put(b"a", b"1").unwrap();
     wait_until("the key", || reader.get(b"a").is_ok_and(|answer| answer.reply.is_some()));
+}
+
+#[test]
+fn the_advice_after_a_change_of_the_mirrors_own_password_works() {
+    let stores = Stores::start();
+    let mut root = users::enable_auth(&stores.source);
+    let command = |password| {
+        let mut command = stores.command();
+        command.arg("--etcd-user=root").env("ETCDCTL_PASSWORD", password);
+        command
+    };
+    Process::spawn(&mut command(PASSWORD)).wait_for_log(EQUAL);
+    root.set_password(ROOT, "new".into()).unwrap();
+
+    let (code, _, said) = run(&mut command("new"));
+    assert!(code == Some(6) && said.contains("--user and the old password"), "{said}");
+
+    Process::spawn(command("new").arg("--user=root").env("KV_PASSWORD", PASSWORD))
+        .wait_for_log("copied etcd's users");
+    Process::spawn(&mut command("new")).wait_for_log(EQUAL);
 }
 
 #[test]

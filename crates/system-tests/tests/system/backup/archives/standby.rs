@@ -5,10 +5,11 @@ use std::io::Write;
 use std::path::Path;
 
 use kv_client::BackupOptions;
-use kv_proto::standby::Step;
+use kv_proto::Revision;
+use kv_proto::standby::{SourceAuth, Step};
 use kv_store::Store;
 use kv_testkit::http::post;
-use kv_testkit::{Cluster, TIMEOUT, programs, run, wait_until};
+use kv_testkit::{Cluster, TIMEOUT, programs, run, users, wait_until};
 
 use super::keys::changes;
 use super::{Archive, pairs_at, put};
@@ -66,6 +67,39 @@ fn every_revision_of_a_batch_and_a_time_restore_in_both_formats() {
     put(&mut client, "written");
     assert_eq!(client.standby().unwrap().reply.standby, None);
     wait_until("the lease to expire", || everything(&mut client).kvs.len() == 2);
+}
+
+#[test]
+fn a_restored_etcd_requires_a_login_only_if_its_clients_have_needed_one() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    let mut mirror = ScriptedMirror::attach(users::enable_auth(&cluster));
+    mirror.finish_copy(5, &[(3, "a", Some("1"))]);
+
+    let password_file = cluster.directory().join("password");
+    fs::write(&password_file, users::PASSWORD).unwrap();
+    let login = ["--user=root", "--password-file", password_file.to_str().unwrap()];
+    let mut archiver = archive.start(&cluster.client_address(1), &login);
+    archive.wait_for(5);
+
+    for (revision, is_enabled) in [(6, true), (8, false)] {
+        let source = SourceAuth::new(revision, is_enabled);
+        mirror.send(Step::Users { commands: vec![], source });
+        mirror.follow(&[(revision, "a", Some("2")), (revision + 1, "a", None)]);
+    }
+    mirror.send(Step::Promote { revision: Revision::new(10) });
+    archive.wait_for(10);
+    archiver.stop();
+
+    for (revision, requires_login) in [("6", true), ("8", false), ("10", true)] {
+        let file = cluster.directory().join(format!("{revision}.db"));
+        let flags = ["--revision", revision, "--format=etcd", "--output", file.to_str().unwrap()];
+        let (code, _, said) = run(&mut archive.command("restore", &flags));
+        assert_eq!(code, Some(0), "{said}");
+
+        let mut etcd = etcd_file::Reader::open(File::open(&file).unwrap()).unwrap();
+        assert_eq!(etcd.auth().unwrap().is_enabled, requires_login, "at revision {revision}");
+    }
 }
 
 #[test]
