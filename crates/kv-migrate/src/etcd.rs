@@ -3,7 +3,8 @@
 use std::fmt;
 use std::io::{self, Seek, Write};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use addresses::Address;
 use etcd_file::{Auth, Reader};
@@ -11,7 +12,7 @@ use etcd_messages::{
     AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, AuthenticateRequest,
     AuthenticateResponse, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
-    ResponseHeader, SnapshotResponse,
+    ResponseHeader, SnapshotResponse, StatusResponse,
 };
 use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, SourceAuth, SourceCluster, SourceMember};
@@ -95,6 +96,7 @@ pub struct Etcd {
     /// The longest silence within a small call.
     timeout: Duration,
     cluster_id: Option<u64>,
+    is_paced: bool,
     /// The index of the endpoint that was tried last.
     current: usize,
     /// The number of attempts to connect.
@@ -127,6 +129,7 @@ impl Etcd {
             access: access.clone(),
             timeout: BULK_TIMEOUT,
             cluster_id: None,
+            is_paced: false,
             current: 0,
             connections: 0,
             session: None,
@@ -160,6 +163,12 @@ impl Etcd {
         self.timeout = timeout;
     }
 
+    /// Makes a read of many pages leave the source idle for half of the time. For each page, etcd
+    /// counts all remaining keys under a lock that its writes need.
+    pub(crate) fn pace_reads(&mut self) {
+        self.is_paced = true;
+    }
+
     /// Makes later connections fail unless they reach this cluster.
     pub fn expect_cluster(&mut self, cluster_id: u64) {
         self.cluster_id = Some(cluster_id);
@@ -187,6 +196,10 @@ impl Etcd {
             Err(Status { code: Status::OUT_OF_RANGE, .. }) => Ok(false),
             Err(status) => Err(self.failed(&status)),
         }
+    }
+
+    pub(crate) fn status(&mut self) -> Result<StatusResponse> {
+        self.ask("Maintenance/Status", &())
     }
 
     /// Returns the cluster's ID and its members.
@@ -361,6 +374,7 @@ impl Etcd {
     /// Reads the range of `request` page by page.
     fn read_pages(&mut self, mut request: RangeRequest, take: &mut TakePair<'_>) -> Result<Scan> {
         loop {
+            let started = Instant::now();
             let has_more = match self.retry(|etcd| etcd.read_page(&mut request, take)) {
                 Ok(taken) => taken?,
                 Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(Scan::Compacted),
@@ -368,6 +382,10 @@ impl Etcd {
             };
             if !has_more {
                 return Ok(Scan::Complete);
+            }
+
+            if self.is_paced {
+                thread::sleep(started.elapsed());
             }
         }
     }

@@ -341,6 +341,7 @@ impl Mirror<'_> {
             if checks_exposure {
                 exposure::check(&mut source, &mut client)?;
             }
+            source.pace_reads();
             compare::differences(&mut client, &mut source, revision)
         })?);
         Ok(())

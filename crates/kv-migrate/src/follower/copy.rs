@@ -7,20 +7,20 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use etcd_messages::StatusResponse;
 use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, Step};
 
-use super::Follower;
 use super::batch::Batch;
 use super::sorter::Sorter;
+use super::{Follower, MAX_BACKLOG};
 use crate::compare::{self, Joined};
 use crate::error::{Error, Result};
 use crate::source::{Pair, Scan};
 use crate::{survey, writer};
 
-/// The maximum number of past revisions that a new standby gets. See [`super::MAX_BACKLOG`].
-const MAX_FIRST_HISTORY: u64 = 25_000;
+/// A new standby gets past revisions only from a database of up to this size. A few revisions can
+/// hold most of a database, and their replay blocks etcd's writes: see [`MAX_BACKLOG`].
+const MAX_REPLAYED_BYTES: i64 = 16 << 20;
 
 /// Up to this size, a copy is applied in one step, so that the standby is never incomplete.
 const MAX_ATOMIC_BYTES: usize = 16 << 20;
@@ -41,7 +41,8 @@ impl Follower {
 
         // A new standby starts in the past. The watch then brings the history, from which the
         // applications' watches resume after a switch.
-        if self.standby.is_copying() && self.standby.revision() == Revision::FRESH.get() {
+        let is_new = self.standby.is_copying() && self.standby.revision() == Revision::FRESH.get();
+        if is_new && self.source.status()?.db_size_in_use <= MAX_REPLAYED_BYTES {
             let oldest = self.oldest_revision()?;
             match self.copy_at(oldest) {
                 Ok(Scan::Complete) => return Ok(()),
@@ -72,7 +73,7 @@ impl Follower {
             return Ok(());
         }
 
-        let status: StatusResponse = self.source.ask("Maintenance/Status", &())?;
+        let status = self.source.status()?;
         if (current - reached).saturating_sub(status.raft_index) > MAX_UNLOGGED_REVISIONS {
             let evidence = format!("its revision has jumped from {reached} to {current}");
             return Err(Error::went_back(&evidence));
@@ -83,7 +84,7 @@ impl Follower {
     /// Bisects the revisions, because etcd has no cheap call that names the compacted one.
     fn oldest_revision(&mut self) -> Result<u64> {
         let mut readable = self.sample()?;
-        let mut oldest = readable.saturating_sub(MAX_FIRST_HISTORY).max(Revision::FRESH.get());
+        let mut oldest = readable.saturating_sub(MAX_BACKLOG).max(Revision::FRESH.get());
         while oldest < readable {
             let middle = oldest.midpoint(readable);
             if self.source.is_readable(middle)? {

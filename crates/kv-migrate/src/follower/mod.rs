@@ -39,7 +39,7 @@ use crate::writer::{self, Writer};
 
 /// The maximum number of revisions that a watch replays. etcd reads the whole remaining backlog
 /// for every thousand revisions that it sends, and blocks its writes meanwhile.
-const MAX_BACKLOG: u64 = 100_000;
+const MAX_BACKLOG: u64 = 25_000;
 
 /// How long changes are collected for one step.
 const BATCH_TIME: Duration = Duration::from_millis(50);

@@ -137,6 +137,17 @@ fn a_standby_gets_the_history_and_the_leases_of_its_source() {
 }
 
 #[test]
+fn a_large_source_need_not_replay_its_history() {
+    let stores = Stores::start();
+    let value = "x".repeat(1 << 20);
+    let revisions: Vec<_> = (0..18).map(|_| stores.put("large", &value)).collect();
+
+    let _mirror = stores.mirror();
+    stores.assert_equal_at(revisions[17]);
+    assert_eq!(stores.state().history_from, revisions[17].next());
+}
+
+#[test]
 fn a_mirror_survives_restarts_and_a_dead_member() {
     let mut stores = Stores::start();
     let urls = format!("{},{}", free_address(), stores.source.client_address(1));

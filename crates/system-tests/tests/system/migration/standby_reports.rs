@@ -37,7 +37,7 @@ fn expect(cluster: &Cluster, state: &str, text: &str, mut refresh: impl FnMut())
         assert!(all.iter().all(|(_, said)| !said.contains("import")), "{all:?}");
 
         let agrees = |(found, said): &(Value, String)| found == state && said.contains(text);
-        if all.iter().all(agrees) { Ok(()) } else { Err(all) }
+        if all.iter().all(agrees) { Ok(()) } else { Err(all.to_vec()) }
     });
 }
 
