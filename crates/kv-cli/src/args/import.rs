@@ -6,10 +6,6 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use flags::whole;
-use kv_migrate::Access;
-
-use crate::auth::password;
-use crate::failure::Failure;
 
 /// The flags that import no file. They would ignore the flags for files, such as `--dry-run`.
 const MIGRATIONS: [&str; 3] = ["from_etcd", "from_snapshot", "abort"];
@@ -123,18 +119,4 @@ pub(crate) struct EtcdArgs {
     /// Read the password for --etcd-user from the first line of this file
     #[arg(long, value_name = "FILE", requires = "etcd_user")]
     pub(crate) etcd_password_file: Option<PathBuf>,
-}
-
-impl EtcdArgs {
-    /// Reads the password, or asks for it.
-    pub(crate) fn access(&self) -> Result<Access, Failure> {
-        let password_file = self.etcd_password_file.as_deref();
-        let login = self.etcd_user.as_ref().map(|user| password::for_etcd(user, password_file));
-        Ok(Access {
-            ca_file: self.etcd_cacert.clone(),
-            cert_file: self.etcd_cert.clone(),
-            key_file: self.etcd_key.clone(),
-            login: login.transpose()?,
-        })
-    }
 }

@@ -4,11 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use kv_migrate::Access;
 
 use crate::args::import::EtcdArgs;
 use crate::args::switch::{PromoteArgs, SwitchArgs};
-use crate::failure::Failure;
 
 /// The actions of `migrate`.
 #[derive(Debug, Subcommand)]
@@ -85,10 +83,10 @@ pub(crate) struct SourceArgs {
 }
 
 impl SourceArgs {
-    /// Reads the password, or asks for it.
-    pub(crate) fn access(&self) -> Result<Access, Failure> {
+    /// Returns the flags that `import` has too.
+    pub(crate) fn credentials(&self) -> EtcdArgs {
         let Self { etcd_cacert, etcd_cert, etcd_key, etcd_user, etcd_password_file, .. } =
             self.clone();
-        EtcdArgs { etcd_cacert, etcd_cert, etcd_key, etcd_user, etcd_password_file }.access()
+        EtcdArgs { etcd_cacert, etcd_cert, etcd_key, etcd_user, etcd_password_file }
     }
 }

@@ -8,9 +8,11 @@ use std::path::Path;
 use kv_client::Credentials;
 use kv_client::kv_proto::auth::{AuthError, MAX_PASSWORD_BYTES, Secret};
 use kv_connect::password::{self, LoginArgs, first_line};
+use kv_migrate::Access;
 
 use super::shown;
 use crate::args::auth::NewPassword;
+use crate::args::import::EtcdArgs;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::output;
@@ -28,8 +30,20 @@ pub(super) fn for_user(user: &str, args: &LoginArgs, input: Input) -> Result<Cre
     }
 }
 
-/// Returns the name and the password for `import --etcd-user`.
-pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, String), Failure> {
+/// Completes the credentials for etcd with the password, for which it may prompt.
+pub(crate) fn etcd_access(args: &EtcdArgs) -> Result<Access, Failure> {
+    let password_file = args.etcd_password_file.as_deref();
+    let login = args.etcd_user.as_ref().map(|user| for_etcd(user, password_file));
+    Ok(Access {
+        ca_file: args.etcd_cacert.clone(),
+        cert_file: args.etcd_cert.clone(),
+        key_file: args.etcd_key.clone(),
+        login: login.transpose()?,
+    })
+}
+
+/// Returns the name and the password for `--etcd-user`.
+fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, String), Failure> {
     let variable = env::var("ETCDCTL_PASSWORD").ok().filter(|password| !password.is_empty());
     let password = match (file, variable, user.split_once(':')) {
         (Some(file), ..) => from_file(file)?,

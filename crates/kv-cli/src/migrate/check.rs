@@ -8,6 +8,7 @@ use kv_migrate::survey::Survey;
 use serde::Serialize;
 
 use crate::args::migrate::SourceArgs;
+use crate::auth::password::etcd_access;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -31,7 +32,7 @@ struct Report<'a> {
 }
 
 pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let mut source = Etcd::new(&args.from_etcd, &args.access()?)?;
+    let mut source = Etcd::new(&args.from_etcd, &etcd_access(&args.credentials())?)?;
     // Fails for a release that cannot be mirrored.
     source.auth_version()?;
     let survey = Survey::of(&mut source)?;

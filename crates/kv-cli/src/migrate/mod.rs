@@ -15,6 +15,7 @@ use kv_migrate::{Etcd, Writer};
 
 use crate::args::invocation::Invocation;
 use crate::args::migrate::{MigrateAction, SourceArgs};
+use crate::auth::password::etcd_access;
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -43,7 +44,7 @@ pub(crate) fn run(
 
 /// Reads the standby's status, and prepares the client of its source.
 fn connect(args: &SourceArgs, client: &Client) -> Result<(Etcd, Writer), Failure> {
-    let access = args.access()?;
+    let access = etcd_access(&args.credentials())?;
     let standby = match Writer::new(client, &access).map_err(Failure::from) {
         Err(failure) if failure.exit_code() == ExitCode::NotPermitted && access.login.is_some() => {
             return Err(failure.with_advice(STALE_PASSWORD_ADVICE));

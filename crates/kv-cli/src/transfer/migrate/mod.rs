@@ -36,6 +36,7 @@ use serde::Serialize;
 use self::snapshot::Snapshot;
 use self::users::Users;
 use crate::args::import::MigrationArgs;
+use crate::auth::password::etcd_access;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::output::progress::ProgressBar;
@@ -77,7 +78,7 @@ pub(crate) fn run(
     let mut observer = None;
     let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
         (Some(address), _) => {
-            let etcd = Etcd::new(std::slice::from_ref(address), &args.etcd.access()?)?;
+            let etcd = Etcd::new(std::slice::from_ref(address), &etcd_access(&args.etcd)?)?;
             observer = Some(etcd.another());
             Box::new(etcd)
         }
