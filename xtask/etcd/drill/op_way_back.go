@@ -24,7 +24,7 @@ func migrateBack(c *cluster, to *origin) {
 		snapshot := c.dataPath("back.db")
 		saveSnapshot(c, c.members[0], snapshot)
 		c.stopTogether(c.members)
-		c.restore(to, snapshot)
+		c.restore(to, snapshot, "--bump-revision=1", "--mark-compacted")
 	})
 }
 
