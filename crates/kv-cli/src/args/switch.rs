@@ -1,6 +1,7 @@
 //! Arguments of `migrate switch` and `migrate promote`.
 
 use clap::{Args, ValueEnum};
+use flags::whole;
 
 use super::migrate::SourceArgs;
 
@@ -27,13 +28,14 @@ pub(crate) struct SwitchArgs {
 pub(crate) enum Check {
     Certificates,
     Limits,
+    Logins,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PromoteArgs {
     /// Raise the revision by this number, which must exceed the lost revisions [default: one for
     /// each microsecond of lag, plus 1000000000; none after a drain]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..1 << 62))]
+    #[arg(long, value_name = "N", value_parser = whole(1_u64..=1 << 61))]
     pub(crate) bump_revision: Option<u64>,
     /// Open the standby even if its copy is incomplete
     #[arg(long)]

@@ -220,6 +220,7 @@ impl<'a> Run<'a> {
         let waivers = Waivers {
             limits: skipped.contains(&Check::Limits),
             certificates: skipped.contains(&Check::Certificates),
+            logins: skipped.contains(&Check::Logins),
         };
         self.switch.check(waivers).map_err(|error| match phase {
             Phase::Mirroring => error.into(),

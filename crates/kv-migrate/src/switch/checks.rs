@@ -76,6 +76,18 @@ pub(super) fn limits(standby: &Standby, settings: &ClusterSettings) -> Result<()
     Ok(())
 }
 
+/// For a standby that requires a login: fails if the applications have needed none so far.
+pub(super) fn logins(standby: &Standby) -> Result<()> {
+    if standby.source_auth.is_enabled {
+        return Ok(());
+    }
+
+    let why = "the standby requires a login and the source does not, so a switch could lock the \
+               applications out: run 'kv-cli auth disable', or give each application a user and \
+               add --skip-check logins";
+    Err(Error::Usage(why.into()))
+}
+
 /// Connects to each node of the standby like a client that has dialled a URL of the source.
 pub(super) fn certificates(
     source: &SourceCluster,

@@ -62,6 +62,8 @@ pub struct Waivers {
     pub limits: bool,
     /// The standby may be unusable under the source's URLs.
     pub certificates: bool,
+    /// The standby may require a login although the source does not.
+    pub logins: bool,
 }
 
 /// The members of the source, as this process sees them.
@@ -144,6 +146,9 @@ impl Switch {
         if !waivers.limits {
             let [_, settings] = self.follower.standby.call(Client::settings)?.reply;
             checks::limits(self.state()?, &settings)?;
+        }
+        if !waivers.logins && self.follower.standby.call(Client::auth_status)?.is_enabled {
+            checks::logins(self.state()?)?;
         }
         if !waivers.certificates {
             let nodes = self.follower.standby.call(Client::cluster_status)?.nodes;

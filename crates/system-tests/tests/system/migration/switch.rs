@@ -20,6 +20,7 @@ use kv_proto::standby::{Phase, Problem, Standby, StandbyCommand, Step};
 use kv_proto::{AlarmCommand, LeaseCommand, LeaseId, Revision, Setting};
 use kv_testkit::faults::{Relay, Tripwire};
 use kv_testkit::semantics::leased;
+use kv_testkit::users::{self, PASSWORD};
 use kv_testkit::{
     Cluster, Process, Signal, TIMEOUT, grpc, programs, run, wait_for_more, wait_for_ok, wait_until,
 };
@@ -493,6 +494,25 @@ fn a_failed_check_freezes_nothing() {
     send(&site.standby, &Step::Compared { revision: Revision::FRESH, differences: 4 });
     fails(site.migrate(&["switch"]), "4 keys differed");
     assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+#[test]
+fn a_switch_does_not_lock_out_applications_without_a_login() {
+    let mut site = Site::new(1);
+    site.mirror.kill();
+    let mut root = users::enable_auth(&site.standby);
+    let as_root = |words: &[&str]| {
+        let mut command = site.migrate(words);
+        command.env("KV_USER", "root").env("KV_PASSWORD", PASSWORD);
+        command
+    };
+    let _mirror = Process::spawn(&mut as_root(&["mirror"]));
+
+    fails(as_root(&["switch", "--dry-run"]), "the standby requires a login");
+    succeeds(as_root(&["switch", "--dry-run", "--skip-check=logins"]));
+
+    root.change_auth(AuthCommand::Disable).unwrap();
+    succeeds(site.migrate(&["switch", "--dry-run"]));
 }
 
 /// Sends a step in place of a mirror.
