@@ -4,12 +4,13 @@ use kv_client::Client;
 use kv_proto::audit::AuditFilter;
 use serde_json::Value;
 
-use crate::{Cluster, wait_for};
+use crate::{Cluster, wait_for, wait_for_ok};
 
 /// Returns the records of a node, oldest first, once it has applied what the leader has.
 #[track_caller]
 pub fn records(cluster: &Cluster, root: &mut Client, node: usize) -> Vec<Value> {
-    let nodes = root.cluster_status().unwrap().nodes.into_iter();
+    // On a busy machine, the login can outlast the short timeout of a status request.
+    let nodes = wait_for_ok("the status", || root.cluster_status()).nodes.into_iter();
     let committed = nodes.filter_map(|it| Some(it.status.ok()?.applied_index)).max().unwrap();
 
     // A node that has just restarted may reject the call until it has caught up.
