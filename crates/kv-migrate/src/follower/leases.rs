@@ -21,7 +21,7 @@ pub(super) struct Leases {
     present: BTreeSet<u64>,
     /// Whether `present` includes what earlier writers have granted.
     is_loaded: bool,
-    /// Those whose TTL this follower has read. Any other ID may have been granted anew.
+    /// Those whose TTL this follower has read. Any other ID may have been granted again.
     verified: BTreeSet<u64>,
     /// The leases of the last list whose TTL is still to be read.
     unread: Vec<u64>,
