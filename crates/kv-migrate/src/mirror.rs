@@ -249,6 +249,8 @@ impl Mirror<'_> {
             self.follower.step(u64::MAX)?;
             if copies {
                 (self.report)(Event::Copied(self.follower.standby.revision()));
+                // The source has moved on during the copy, and may soon compact its revision.
+                self.follower.sample()?;
             }
 
             self.follower.advance_leases()?;
@@ -360,7 +362,11 @@ impl Mirror<'_> {
                 self.next_comparison = Timer::after(self.options.compare_every);
                 (self.report)(Event::Compared(&found));
             }
-            Ok(None) => {}
+            Ok(None) => {
+                let why = "a compaction has overtaken the comparison (if this repeats, keep more \
+                           history in both stores)";
+                (self.report)(Event::Retrying(&Error::other(why)));
+            }
             Err(error @ Error::Source(Problem::MoreOpen, _)) => return Err(error),
             Err(error) => (self.report)(Event::Retrying(&error)),
         }

@@ -148,6 +148,30 @@ fn a_large_source_need_not_replay_its_history() {
 }
 
 #[test]
+fn the_first_comparison_includes_the_writes_during_the_copy() {
+    let stores = Stores::start();
+    let value = "x".repeat(1 << 20);
+    for number in 0..18 {
+        stores.put(&number.to_string(), &value);
+    }
+
+    let mirror = Process::spawn(&mut stores.command());
+    mirror.wait_for_log("copying");
+    let mut during_copy = Revision::FRESH;
+    wait_until("the copy", || {
+        let revision = stores.put("a", "1");
+        let is_copying = stores.state().is_copying;
+        if is_copying {
+            during_copy = revision;
+        }
+        !is_copying
+    });
+
+    mirror.wait_for_log(EQUAL);
+    assert!(stores.state().comparison.unwrap().revision >= during_copy);
+}
+
+#[test]
 fn a_mirror_survives_restarts_and_a_dead_member() {
     let mut stores = Stores::start();
     let urls = format!("{},{}", free_address(), stores.source.client_address(1));
