@@ -61,10 +61,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let seed = options.seed.unwrap_or_else(clock);
     soak.args([format!("--seed={seed}"), format!("--duration={}s", options.duration.as_secs())]);
-    // The program has its own default for the allocator, which the caller may replace.
-    if let Some(tunables) = std::env::var_os("GLIBC_TUNABLES") {
-        soak.env("GLIBC_TUNABLES", tunables);
-    }
 
     println!("seed {seed}, in {}", work.display());
     if !soak.status().context(|| "cannot run unshare".into())?.success() {

@@ -65,10 +65,11 @@ func newGroup(name string) string {
 	return group
 }
 
-func (m *machine) disk() string          { return path(m.name) }
-func (m *machine) data() string          { return path(m.name, "data") }
-func (m *machine) raftAddress() string   { return m.host + ":8080" }
-func (m *machine) clientAddress() string { return m.host + ":9080" }
+func (m *machine) disk() string           { return path(m.name) }
+func (m *machine) data() string           { return path(m.name, "data") }
+func (m *machine) raftAddress() string    { return m.host + ":8080" }
+func (m *machine) clientAddress() string  { return m.host + ":9080" }
+func (m *machine) metricsAddress() string { return m.host + ":9081" }
 
 // newDisk mounts an empty file system, in place of any earlier one.
 func (m *machine) newDisk() {
@@ -90,10 +91,6 @@ func (m *machine) start() {
 	enter := []string{"-c", `echo $$ > "$0/cgroup.procs" && exec "$@"`, m.group,
 		"nsenter", "--net=/run/netns/" + m.name}
 	command := exec.Command("sh", append(enter, m.command...)...)
-	// By default, each of glibc's arenas keeps the freed memory of its largest burst, which looks
-	// like a leak. The caller's environment comes last, so that it can override this.
-	tunables := "GLIBC_TUNABLES=glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold=32768"
-	command.Env = append([]string{tunables}, os.Environ()...)
 	m.process = Start(command, path(m.name+".log"))
 }
 

@@ -9,18 +9,16 @@
 // A run first injects each fault once. With the default duration, these periods follow:
 //
 //   - Minutes 0 to 60 fill the caches and buffers, under pauses, partitions and full disks.
-//   - Minutes 60 to 80 measure the means of memory, descriptors and disk use, under the same
-//     faults.
-//   - In minutes 80 to 100, each mean may have grown by at most 5 %. A shorter run skips this
-//     check.
+//   - Minutes 60 to 80 and 80 to 100 have the same faults. Growth of the live heap, descriptors or
+//     disk use between these two is a leak. A shorter run skips this comparison.
 //   - Minutes 100 to 140 add kills, flipped bits and member replacements.
 //
 // Full disks make the nodes cut their logs, so the soak does not test log retention. After a
 // failure, the logs and disks are kept.
 //
 // It fails if an acknowledged write, a watch event or a live lease is lost, if the cluster does not
-// recover from a fault by itself, if the backup cannot be restored, or if a process still grows
-// after its first hour.
+// recover from a fault by itself, if the backup cannot be restored, or if a process leaks or has
+// too much resident memory (see bounds.go). The processes run with the allocator's shipped settings.
 //
 // A killed process loses nothing that it has written to the kernel, so this does not test
 // fdatasync. Nor does it disturb clocks.
@@ -112,7 +110,7 @@ func soak() {
 		strikeAndRecover(chaos, traffic, []fault{single})
 	}
 
-	growing := measureGrowth(chaos, traffic, period)
+	violations := checkResources(chaos, traffic, period)
 
 	chaos.random = rand.New(rand.NewPCG(*seed, 0))
 	disturb(chaos, traffic, faults, crashPeriods*period)
@@ -122,29 +120,32 @@ func soak() {
 	checkBackup(site, revision)
 	log.Printf("faults: %v; exits that the supervisor has handled: %d", chaos.counts, site.exits)
 
-	// Growth fails the run last, so that it cannot hide a loss of data.
-	Expect(growing == nil, "these still grow: %q", growing)
+	// These fail the run last, so that they cannot hide a loss of data.
+	Expect(violations == nil, "resources are out of bounds: %q", violations)
 }
 
-// measureGrowth runs the periods without restarts. It returns the resources that still grow.
-func measureGrowth(chaos *chaos, traffic *traffic, period time.Duration) []string {
+// checkResources runs the periods without restarts. It returns the violations of the bounds.
+func checkResources(chaos *chaos, traffic *traffic, period time.Duration) (violations []string) {
 	// A restart would hide a leak.
 	survivable := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.endsProcesses })
 
-	var periods [warmUpPeriods + comparedPeriods][]sample
+	var periods [warmUpPeriods + comparedPeriods]samples
 	for number := range periods {
 		// The faults decide how much is written and buffered, so each period gets the same ones.
 		chaos.random = rand.New(rand.NewPCG(*seed, 1))
-		chaos.sampler = new(sampler)
+		chaos.sampler = &sampler{samples: samples{}}
 		disturb(chaos, traffic, survivable, period)
+
 		periods[number] = chaos.sampler.samples
+		periods[number].logMeans(chaos.measured())
+		violations = append(violations, findExcess(periods[number])...)
 	}
 	chaos.sampler = nil
 
 	if *duration < minDuration {
-		return nil
+		return violations
 	}
-	return findGrowth(periods[warmUpPeriods], periods[warmUpPeriods+1])
+	return append(violations, findLeaks(periods[warmUpPeriods], periods[warmUpPeriods+1])...)
 }
 
 // disturb injects faults for this long, and waits for the recovery from each.

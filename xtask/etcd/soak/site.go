@@ -58,8 +58,7 @@ func (s *site) found() {
 		s.settle()
 	}
 
-	// Both must fill during the warm-up, or their growth would look like a leak.
-	Must(s.cli("config", "set", "cache-size", "8MiB"))
+	// The audit log must fill during the warm-up, or its growth would look like a leak.
 	Must(s.cli("config", "set", "audit-size", "1MiB"))
 
 	Check(os.WriteFile(path("password"), []byte(password), 0o600))
@@ -69,7 +68,9 @@ func (s *site) found() {
 	Must(s.cli("cert", "client", "apiserver", "--out", path("apiserver")))
 
 	Check(os.Mkdir(path("archive"), 0o755))
-	s.archiver.command = []string{*backupBinary, "run", path("archive"),
+	// kv-backup has no metrics, but can log the size of its heap.
+	s.archiver.command = []string{"env", "RUST_LOG=warn,kv_backup=info,allocator=trace",
+		*backupBinary, "run", path("archive"),
 		"--credentials", path("root"), "--endpoints", strings.Join(s.endpoints(), ","),
 		"--recipient", Must(Run(*backupBinary, "keygen", path("key"))),
 		"--keep", "5m", "--full-interval", fullInterval}
@@ -84,7 +85,8 @@ func (s *site) close() {
 
 func (s *site) add(m *machine, flags ...string) {
 	m.newDisk()
-	m.command = append([]string{*serverBinary, "--bind", m.raftAddress(), "--data-dir", m.data()}, flags...)
+	m.command = append([]string{*serverBinary, "--bind", m.raftAddress(), "--data-dir", m.data(),
+		"--metrics-bind", m.metricsAddress()}, flags...)
 	m.start()
 	s.members = append(s.members, m)
 }
