@@ -8,6 +8,7 @@
 //!
 //! - [`unbounded`] and [`bounded`] create one queue to one thread.
 //! - A [`Parker`] creates several queues to the same thread. Each of them wakes it.
+//! - If that thread runs a [`Task`], a sender can do a little of its work instead of waking it.
 //!
 //! Invariants:
 //! 1. An item that was sent before the receiver went to sleep, or while it sleeps, wakes it. So
@@ -19,9 +20,11 @@
 
 mod parker;
 mod queue;
+mod task;
 
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 #[expect(deprecated, reason = "programs that use the earlier names go on working")]
 pub use parker::{Bell, Ringer};
 pub use parker::{Parker, Sender, Unparker};
 pub use queue::{Receiver, bounded, unbounded};
+pub use task::Task;

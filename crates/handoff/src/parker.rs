@@ -1,14 +1,19 @@
 //! [`Parker`]: puts one thread to sleep until any of its queues has an item.
 
+use std::any::Any;
+use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::{SendError, TrySendError};
 use crossbeam_utils::sync;
 
+use crate::task::{Slot, Task};
+
 /// Parks one thread. Every queue created from it wakes the thread, and so does every [`Unparker`].
 #[derive(Debug, Default)]
 pub struct Parker {
     parker: sync::Parker,
+    slot: Arc<Slot>,
 }
 
 /// The former name of [`Parker`].
@@ -51,7 +56,7 @@ impl Parker {
     }
 
     fn sender<T>(&self, queue: crossbeam_channel::Sender<T>) -> Sender<T> {
-        Sender { queue, wakeup: WakeOnDrop(self.unparker()) }
+        Sender { queue, wakeup: WakeOnDrop(self.unparker()), slot: Arc::clone(&self.slot) }
     }
 
     /// Sleeps until the thread is woken. Returns immediately if there was a wakeup since the last
@@ -63,6 +68,17 @@ impl Parker {
     /// Like [`wait`](Self::wait), but returns at `deadline` at the latest.
     pub fn wait_until(&self, deadline: Instant) {
         self.parker.park_deadline(deadline);
+    }
+
+    /// Runs the steps of `task` until it finishes, and returns it. Between two steps, the thread
+    /// sleeps, and [`Sender::send_and_run`] runs steps in its place.
+    ///
+    /// # Panics
+    ///
+    /// If a step panics, on whichever thread.
+    pub fn run<T: Task>(&self, task: T) -> T {
+        let task: Box<dyn Any> = self.slot.run(Box::new(task), &self.parker);
+        *task.downcast().expect("the slot returns the task that it was given")
     }
 }
 
@@ -90,6 +106,7 @@ pub struct Sender<T> {
     // Fields are dropped in this order. The queue must be disconnected before the receiver wakes:
     // otherwise it would find an empty queue, and sleep again for ever.
     wakeup: WakeOnDrop,
+    slot: Arc<Slot>,
 }
 
 /// Wakes the receiver when a sender is dropped: it may have been the last one.
@@ -104,7 +121,11 @@ impl Drop for WakeOnDrop {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self { queue: self.queue.clone(), wakeup: self.wakeup.clone() }
+        Self {
+            queue: self.queue.clone(),
+            wakeup: self.wakeup.clone(),
+            slot: Arc::clone(&self.slot),
+        }
     }
 }
 
@@ -117,6 +138,21 @@ impl<T> Sender<T> {
     pub fn send(&self, item: T) -> Result<(), SendError<T>> {
         self.queue.send(item)?;
         self.wakeup.0.unpark();
+        Ok(())
+    }
+
+    /// Like [`send`](Self::send), but if the receiver sleeps in [`Parker::run`], runs a few steps
+    /// of its task on this thread instead of waking it. The caller must hold no lock that a step
+    /// takes.
+    ///
+    /// # Errors
+    ///
+    /// If the receiver was dropped. The error returns the item.
+    pub fn send_and_run(&self, item: T) -> Result<(), SendError<T>> {
+        self.queue.send(item)?;
+
+        let WakeOnDrop(Unparker(owner)) = &self.wakeup;
+        self.slot.step(owner);
         Ok(())
     }
 
