@@ -77,7 +77,7 @@ pub(crate) fn lint_clients() -> Result<(), Failure> {
 
 /// Lints the soak and the drill, checks their format, and runs their unit tests.
 pub(crate) fn check_go() -> Result<(), Failure> {
-    let packages = ["./drill", "./harness", "./soak"];
+    let packages = ["./drill", "./harness", "./load", "./soak"];
     succeed(go(".").arg("vet").args(packages))?;
     succeed(go(".").args(["test", "-vet=off"]).args(packages))?;
 

@@ -23,8 +23,8 @@ const (
 )
 
 // Returns the client that Kubernetes itself uses.
-func connectAsKubernetes(member string) kubernetes.Client {
-	return kubernetes.Client{Client: connect(member)}
+func connectAsKubernetes(members ...string) kubernetes.Client {
+	return kubernetes.Client{Client: connect(members...)}
 }
 
 // Stores an object that has this revision, or 0 if it is new. Returns its new revision.

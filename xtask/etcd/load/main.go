@@ -1,7 +1,7 @@
 // Command load puts load on etcd's API with etcd's own client, for `cargo xtask bench --client go`.
 //
 // Its flags, workloads and output are those of the lean generator in xtask/peers/etcd, which
-// explains them. Only this generator has TLS, and the workloads quiet and fill.
+// explains them. Only this generator has TLS, and the workloads quiet, fill and control-plane.
 package main
 
 import (
@@ -24,12 +24,14 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 )
 
 var (
 	endpoints = flag.String("endpoints", "", "the members, HOST:PORT, separated by commas")
 	workload  = flag.String("workload", "",
-		"put, get, get-stale, update, create, list, list-paged, quiet or fill")
+		"put, get, get-stale, update, create, list, list-paged, quiet, fill or control-plane")
 	connections = flag.Int("connections", 100, "number of connections")
 	inFlight    = flag.Int("in-flight", 10, "number of pending requests on each connection")
 	total       = flag.Int64("total", 0, "number of requests to measure, instead of --seconds")
@@ -47,6 +49,8 @@ var (
 // Like those of an API server, all requests have a deadline, and so a grpc-timeout header.
 const timeout = 30 * time.Second
 
+const retryPause = 200 * time.Millisecond
+
 // A worker executes its next request, and checks the response.
 type worker func(context.Context)
 
@@ -55,7 +59,13 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("load: ")
 
-	members := leaderFirst(strings.Split(*endpoints, ","))
+	members := strings.Split(*endpoints, ",")
+	if *workload == "control-plane" {
+		serveCommands(members)
+		return
+	}
+
+	members = leaderFirst(members)
 	if *follower {
 		members = append(members[1:], members[0])
 	}
@@ -83,11 +93,21 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func connect(member string) *clientv3.Client {
-	config := clientv3.Config{Endpoints: []string{member}, Logger: zap.NewNop()}
+func connect(members ...string) *clientv3.Client {
+	// gRPC's default backoff grows to minutes, which would count towards a member's restart.
+	reconnect := grpc.WithConnectParams(grpc.ConnectParams{
+		Backoff:           backoff.Config{BaseDelay: retryPause, Multiplier: 1, MaxDelay: retryPause},
+		MinConnectTimeout: timeout,
+	})
+	config := clientv3.Config{Logger: zap.NewNop(), DialOptions: []grpc.DialOption{reconnect}}
+
+	scheme := ""
 	if *caFile != "" {
-		config.Endpoints = []string{"https://" + member}
+		scheme = "https://"
 		config.TLS = mutualTLS()
+	}
+	for _, member := range members {
+		config.Endpoints = append(config.Endpoints, scheme+member)
 	}
 	return must(clientv3.New(config))
 }

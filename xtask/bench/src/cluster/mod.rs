@@ -4,7 +4,9 @@
 //! start reading.
 
 pub(crate) mod bad_days;
+pub(crate) mod control_plane;
 pub(crate) mod growth;
+pub(crate) mod large_site;
 pub(crate) mod leases;
 pub(crate) mod memory;
 pub(crate) mod quiet;
@@ -25,6 +27,7 @@ mod server;
 mod client;
 mod etcd_load;
 mod shape;
+mod site;
 mod system;
 mod values;
 

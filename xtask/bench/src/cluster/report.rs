@@ -169,7 +169,7 @@ fn print_ratios(ours: &Figures, system: &str, other: &Figures) {
 }
 
 /// Formats a ratio, or a dash if a figure is missing.
-fn ratio(ours: f64, other: f64) -> String {
+pub(super) fn ratio(ours: f64, other: f64) -> String {
     if other > 0.0 { format!("{:.2}x", ours / other) } else { "-".into() }
 }
 

@@ -72,17 +72,34 @@ impl Server {
         tls: Option<&Certificates>,
     ) -> Result<(), Failure> {
         for node in cluster.numbers() {
-            let command = self.command(cluster, node, tls);
+            let mut command = self.command(cluster, node, tls);
+
+            // Large values would reach the default quota of 2 GiB, and a long run without
+            // compactions would reach any quota.
+            command.args(["--quota-backend-bytes", "8589934592", "--auto-compaction-retention=1m"]);
             cluster.spawn_as(node, command);
         }
+        self.wait_for_features(cluster, tls)
+    }
 
+    pub(super) fn wait_for_features(
+        &self,
+        cluster: &Cluster,
+        tls: Option<&Certificates>,
+    ) -> Result<(), Failure> {
         match self {
             Self::Quorate(_) => wait_for_write_ids(cluster, tls),
             Self::Etcd(_) => Ok(()),
         }
     }
 
-    fn command(&self, cluster: &Cluster, node: usize, tls: Option<&Certificates>) -> Command {
+    /// Returns the command of a member, with etcd's defaults for the quota and the history.
+    pub(super) fn command(
+        &self,
+        cluster: &Cluster,
+        node: usize,
+        tls: Option<&Certificates>,
+    ) -> Command {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let peer = format!("{scheme}://{}", cluster.raft_address(node));
         let client = format!("{scheme}://{}", cluster.client_address(node));
@@ -101,12 +118,8 @@ impl Server {
         command.arg("--data-dir").arg(cluster.data_dir(node));
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--initial-cluster", &members.join(","), "--initial-cluster-state", "new"]);
+        command.args(["--initial-cluster", &members.join(",")]);
         command.args(["--log-level", "error"]);
-
-        // Large values would reach the default quota of 2 GiB, and a long run without compactions
-        // would reach any quota.
-        command.args(["--quota-backend-bytes", "8589934592", "--auto-compaction-retention=1m"]);
 
         if let Some(certificates) = tls {
             certificates.add_server_flags(&mut command);

@@ -42,6 +42,23 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
     usage.ok_or_else(|| Failure::new(format!("/proc/{pid} does not look as Linux has it")))
 }
 
+/// Returns the bytes that a process has read from disks, and those of the pages it has dirtied.
+pub(super) fn disk_bytes(pid: u32) -> Option<(u64, u64)> {
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    let field = |label| io.lines().find_map(|line| line.strip_prefix(label))?.parse().ok();
+    field("read_bytes: ").zip(field("write_bytes: "))
+}
+
+/// Returns the ID of each thread of a process, and how often it was switched onto a core.
+pub(super) fn context_switches(pid: u32) -> impl Iterator<Item = (u32, u64)> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| {
+        let id = thread.file_name().to_str()?.parse().ok()?;
+        let fields = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        Some((id, fields.split_whitespace().nth(2)?.parse().ok()?))
+    })
+}
+
 /// The CPU time of each thread of a process in nanoseconds, for work of less than a clock tick.
 pub(super) struct ThreadTimes(HashMap<OsString, u64>);
 

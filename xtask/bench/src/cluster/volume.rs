@@ -50,18 +50,22 @@ impl Volume {
         Ok(Self { mount_point: mount_point.to_owned() })
     }
 
-    /// Syncs the file system, so that delayed writes count, and returns the device's counters.
     pub(super) fn sync_and_count(&self) -> Result<Writes, Failure> {
-        let failed = || format!("cannot count the writes to {}", self.mount_point.display());
-        let root = File::open(&self.mount_point).context(failed)?;
-        syncfs(&root).context(failed)?;
-
-        let device = root.metadata().context(failed)?.dev();
-        let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-        let stat = fs::read_to_string(&path).context(failed)?;
-        Writes::parse(&stat)
-            .ok_or_else(|| Failure::new(format!("{path} counts no flushes: use a newer kernel")))
+        sync_and_count(&self.mount_point)
     }
+}
+
+/// Syncs a file system, so that delayed writes count, and returns its device's counters.
+pub(super) fn sync_and_count(directory: &Path) -> Result<Writes, Failure> {
+    let failed = || format!("cannot count the writes to {}", directory.display());
+    let root = File::open(directory).context(failed)?;
+    syncfs(&root).context(failed)?;
+
+    let device = root.metadata().context(failed)?.dev();
+    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+    let stat = fs::read_to_string(&path).context(failed)?;
+    Writes::parse(&stat)
+        .ok_or_else(|| Failure::new(format!("{path} counts no flushes: use a newer kernel")))
 }
 
 impl Drop for Volume {

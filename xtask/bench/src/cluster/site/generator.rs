@@ -1,0 +1,60 @@
+//! The process of the Go generator, which responds to each line of JSON with one line.
+
+use std::io::{self, BufRead, BufReader, PipeWriter, Write};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use kv_testkit::Process;
+use serde_json::Value;
+use xtask::failure::{Context, Failure};
+
+use crate::cluster::certificates::Certificates;
+use crate::cluster::etcd_load::EtcdLoad;
+
+const EXITED: &str = "the load generator has exited";
+
+pub(super) struct Generator {
+    process: Process,
+    commands: PipeWriter,
+    responses: Receiver<String>,
+}
+
+impl Generator {
+    pub(super) fn start(
+        load: &EtcdLoad,
+        endpoints: &[String],
+        certificates: &Certificates,
+    ) -> Result<Self, Failure> {
+        let mut command = load.command();
+        command.args(["--workload=control-plane", "--endpoints", &endpoints.join(",")]);
+        certificates.add_client_flags(&mut command);
+
+        let failed = || "cannot start the load generator".to_owned();
+        let (stdin, commands) = io::pipe().context(failed)?;
+        let (output, stdout) = io::pipe().context(failed)?;
+        let child = command.stdin(stdin).stdout(stdout).spawn().context(failed)?;
+
+        let (sender, responses) = mpsc::channel();
+        let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+        thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
+        Ok(Self { process: Process::adopt(child), commands, responses })
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    pub(super) fn send(&mut self, command: &Value) -> Result<(), Failure> {
+        writeln!(self.commands, "{command}").context(|| EXITED.into())
+    }
+
+    /// Returns `None` if the command is still running after `timeout`.
+    pub(super) fn receive(&self, timeout: Duration) -> Result<Option<String>, Failure> {
+        match self.responses.recv_timeout(timeout) {
+            Ok(line) => Ok(Some(line)),
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => Err(Failure::new(EXITED)),
+        }
+    }
+}
