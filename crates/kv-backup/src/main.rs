@@ -53,6 +53,9 @@ use crate::archive::encryption;
 use crate::args::{Action, Args};
 use crate::failure::{Failure, visible};
 
+#[global_allocator]
+static ALLOCATOR: allocator::Counting = allocator::Counting;
+
 fn main() -> ExitCode {
     // Archives, keys and restored files are as private as a node's data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -72,6 +75,7 @@ fn execute(args: Args) -> Result<(), Failure> {
         return Err(Failure::usage("a command is required: see 'kv-backup --help'"));
     };
     start_logging(&action);
+    allocator::return_freed_memory();
 
     let out = &mut io::stdout();
     match action {

@@ -596,6 +596,7 @@ impl Page<'_> {
                 process.resident_bytes,
             ),
             ("process_virtual_memory_bytes", "The process's virtual memory", process.virtual_bytes),
+            ("kv_heap_bytes", "Memory that is allocated and not yet freed", process.heap_bytes),
             ("process_open_fds", "Open files and sockets", process.open_files),
             ("process_max_fds", "The limit on open files and sockets", process.max_open_files),
         ];

@@ -1,4 +1,4 @@
-//! What the operating system knows of this process.
+//! What the operating system and the allocator know of this process.
 
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,6 +12,7 @@ pub(crate) struct Process {
     pub(crate) cpu_seconds: f64,
     pub(crate) virtual_bytes: Option<u64>,
     pub(crate) resident_bytes: Option<u64>,
+    pub(crate) heap_bytes: Option<u64>,
     pub(crate) open_files: Option<u64>,
     pub(crate) max_open_files: Option<u64>,
     /// In seconds since 1970.
@@ -27,6 +28,7 @@ impl Process {
             cpu_seconds: cpu_time.unwrap_or_default().as_secs_f64(),
             virtual_bytes: memory_bytes(StatmColumn::Size),
             resident_bytes: memory_bytes(StatmColumn::Resident),
+            heap_bytes: allocator::live_bytes(),
             open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64),
             max_open_files: getrlimit(Resource::Nofile).current,
             started_at,

@@ -141,6 +141,10 @@ fn complete_report() -> Report {
     report
 }
 
+/// Without it, the reference would lack `kv_heap_bytes`.
+#[global_allocator]
+static ALLOCATOR: allocator::Counting = allocator::Counting;
+
 /// `UPDATE_REFERENCE=1` rewrites the page.
 #[test]
 fn the_reference_has_every_metric() {

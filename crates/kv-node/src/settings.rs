@@ -74,8 +74,8 @@ impl CacheSizes {
         let all = settings.get(Setting::CacheSize);
         let all = usize::try_from(all.unwrap_or(0)).unwrap_or(usize::MAX);
 
-        // Any burst of writes fills `recent`, whether or not anybody reads the values, and the
-        // allocator keeps that memory. The other caches grow only when they are used.
+        // Any burst of writes fills `recent`, whether or not anybody reads the values. The other
+        // caches grow only when they are used.
         Self { recent: all / 8, read: all / 8 * 5, events: all / 4 }
     }
 }

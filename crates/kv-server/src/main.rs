@@ -27,6 +27,9 @@ const USAGE: u8 = 2;
 /// The exit code for all other failures.
 const FAILURE: u8 = 1;
 
+#[global_allocator]
+static ALLOCATOR: allocator::Counting = allocator::Counting;
+
 fn main() -> ExitCode {
     // `kv-server etcd` takes etcd's flags, which are translated before they are parsed.
     let Translation { arguments, notes, is_quiet } =
@@ -121,6 +124,8 @@ fn run_node(options: NodeOptions, configuration: &Configuration) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
+    allocator::return_freed_memory();
 
     let data_dir = options.member.data_dir.clone();
     ownership::warn_of_start_as_root(&data_dir);

@@ -13,6 +13,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
     ("addresses", &[]),
+    ("allocator", &[]),
     ("durable-fs", &[]),
     ("pacing", &[]),
     ("platform", &[]),
@@ -79,11 +80,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "kv-gateway",
-        &["kv-proto", "kv-node", "wire", "wire-tls", "pacing", "etcd-file", "etcd-messages"],
+        &[
+            "allocator",
+            "kv-proto",
+            "kv-node",
+            "wire",
+            "wire-tls",
+            "pacing",
+            "etcd-file",
+            "etcd-messages",
+        ],
     ),
     (
         "kv-server",
         &[
+            "allocator",
             "wire",
             "wire-tls",
             "handoff",
@@ -128,6 +139,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kv-backup",
         &[
+            "allocator",
             "kv-client",
             "kv-connect",
             "kv-doctor",

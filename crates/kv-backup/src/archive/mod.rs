@@ -66,15 +66,6 @@ const PATIENCE: Duration = Duration::from_mins(2);
 /// The number of objects that are read concurrently.
 const READ_AHEAD: usize = 6;
 
-/// Returns a buffer for an object, whose memory returns to the system when it is dropped.
-///
-/// glibc maps only blocks of 32 MiB or more separately for certain (`M_MMAP_THRESHOLD` in
-/// mallopt(3)). It keeps smaller ones in the arena of their thread, and each full backup and each
-/// pruning has new threads. Pages that are never written take no memory.
-pub(crate) fn object_buffer() -> Vec<u8> {
-    Vec::with_capacity(32 << 20)
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Archive {
     pub(crate) storage: Storage,

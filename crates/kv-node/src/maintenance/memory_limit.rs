@@ -14,7 +14,7 @@ use kv_store::Store;
 use super::running_members::RunningMembers;
 
 /// What a node needs besides its state while it is busy or catching up: buffers for the log, the
-/// store and the network, which the allocator does not return.
+/// store and the network.
 const OTHER_BYTES: u64 = 128 << 20;
 
 /// A limit enters the log when the state has reached 1/16 of it.

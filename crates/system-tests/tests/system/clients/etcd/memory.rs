@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use kv_gateway::etcd::messages::WatchRequestRequestUnion::CreateRequest;
 use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeResponse, WatchCreateRequest};
-use kv_proto::Setting;
+use kv_proto::{Operation, Put, Setting, Transaction};
 use kv_testkit::etcd::long_list::{KEYS, all, begin_json, filled, finish_json, pairs, pairs_of};
 use kv_testkit::etcd::watch::{HUGE_KEYS, ask, events, keys, next, write_huge_revision};
 use kv_testkit::etcd::{PUT, RANGE, Served, connect, put, range};
-use kv_testkit::http::begin_post;
-use kv_testkit::{Cluster, peak_memory_bytes};
+use kv_testkit::http::{begin_post, metrics};
+use kv_testkit::{Cluster, memory_bytes, peak_memory_bytes, wait_until};
 
 use crate::clients::resident_kib;
 
@@ -141,4 +141,40 @@ fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
     // Whole responses would take 300 MB. The allocator keeps some memory for each thread.
     let grown_bytes = peak_memory_bytes(cluster.pid(1)) - before_bytes;
     assert!(grown_bytes < 80 << 20, "{} MiB more", grown_bytes >> 20);
+}
+
+#[test]
+fn the_memory_of_lists_and_of_an_emptied_cache_returns_to_the_system() {
+    const PODS: usize = 4000;
+    const POD_BYTES: usize = 10_000;
+    let mut served = Served::start(1);
+    served.cluster.set(Setting::CacheSize, 1 << 30);
+
+    let pid = served.cluster.pid(1);
+    let address = served.cluster.client_address(1);
+    let resident_bytes = || memory_bytes(pid, "RssAnon:");
+    let heap_bytes = || metrics(&address).value("kv_heap_bytes");
+    let before_bytes = resident_bytes();
+
+    // Long keys are allocated between the cached values, and outlive them.
+    let keys: Vec<_> = (0..PODS).map(|number| format!("pods/{number:040}")).collect();
+    let value = vec![7; POD_BYTES];
+    let mut client = served.cluster.client();
+    for batch in keys.chunks(20) {
+        let puts = batch.iter().map(|key| Operation::Put(Put::new(key.as_bytes(), &value)));
+        client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
+    }
+    assert!(resident_bytes() > (PODS * POD_BYTES) as u64);
+
+    served.cluster.set(Setting::CacheSize, 1 << 20);
+    for _ in 0..4 {
+        assert_eq!(served.range(&range("pods/", "pods0")).kvs.len(), PODS);
+    }
+
+    wait_until("the memory to return", || {
+        // The cache evicts when it gets a write.
+        client.put(b"lease", b"").unwrap();
+        resident_bytes() < before_bytes + (30 << 20)
+    });
+    assert!((1e5..30e6).contains(&heap_bytes()), "{} bytes", heap_bytes());
 }
