@@ -277,6 +277,28 @@ fn watches_of_different_speeds_share_each_previous_pair_and_each_encoding() {
 }
 
 #[test]
+fn events_stay_cached_for_a_slow_watch_but_not_after_all_watches_have_them() {
+    const KEYS: u64 = 40;
+    let mut node = Node::new();
+    let watches = [(); 2].map(|()| node.watch(Watch::prefix(b"")));
+    node.settle();
+    (0..KEYS).for_each(|key| node.put(&key.to_string(), 100_000));
+
+    let encodings_after = |node: &mut Node, watch| {
+        for event in node.fetch(watch).0 {
+            event.native();
+        }
+        node.hub.watches().report().encodings
+    };
+    for watch in &watches {
+        assert_eq!(encodings_after(&mut node, watch), KEYS);
+    }
+
+    let late = node.watch(from_start(Watch::prefix(b"")));
+    assert!(encodings_after(&mut node, &late) > KEYS + KEYS / 2);
+}
+
+#[test]
 fn a_compaction_ends_a_watch_only_if_its_client_lags_for_long() {
     for (pause_seconds, survives) in [(0, true), (25, true), (45, false)] {
         let mut node = Node::new();

@@ -19,6 +19,10 @@ use super::shared_event::SharedEvent;
 /// The memory of a cached change besides its pairs and their encoding.
 const CHANGE_BYTES: usize = 512;
 
+/// How much is kept of the events that every watch has passed. Only a new watch can need them, and
+/// a client that reconnects has usually missed few.
+const REPORTED_BYTES: usize = 2 << 20;
+
 /// A change that belongs to some watch.
 #[derive(Debug)]
 pub(super) struct Found {
@@ -134,9 +138,20 @@ impl EventCache {
 
     /// Evicts the changes that were added first, as long as they are older than `revision`.
     pub(super) fn evict_before(&mut self, revision: Revision) {
-        while let Some(number) = self.order.pop_front_if(|number| {
-            self.changes.get(number).is_none_or(|(found, _)| found.revision < revision)
-        }) {
+        self.shrink_before(revision, 0);
+    }
+
+    /// Evicts most changes before `revision`, which every watch has reached.
+    pub(super) fn evict_reported(&mut self, revision: Revision) {
+        self.shrink_before(revision, REPORTED_BYTES);
+    }
+
+    fn shrink_before(&mut self, revision: Revision, kept_bytes: usize) {
+        while self.bytes > kept_bytes
+            && let Some(number) = self.order.pop_front_if(|number| {
+                self.changes.get(number).is_none_or(|(found, _)| found.revision < revision)
+            })
+        {
             self.bytes -= self.changes.remove(&number).map_or(0, |(_, bytes)| bytes);
         }
     }

@@ -311,7 +311,12 @@ impl Hub {
         let scans = self.scans.values().filter(|scan| !scan.keys.is_empty());
         let unplaced = self.unplaced.iter().filter_map(|id| self.watches.get(id));
         let reported = scans.map(|it| it.reported).chain(unplaced.map(|it| it.at));
-        self.kept.follow(reported.map(|at| at.revision).chain(self.stalled_at).min());
+        let slowest = reported.map(|at| at.revision).chain(self.stalled_at).min();
+
+        self.kept.follow(slowest);
+        if let Some(revision) = slowest {
+            self.cache.evict_reported(revision);
+        }
     }
 
     /// Lets time pass for the history that is kept for slow clients. Call it every five seconds.
