@@ -22,20 +22,27 @@ const OVERHEAD_BYTES: usize = 96;
 /// The assumed size of a value, to choose the initial capacity.
 const USUAL_BYTES: usize = 512;
 
+/// Beyond this size, a value is cached only when it is read for the second time. Kubernetes reads
+/// many objects just once, which would fill a cache of any size.
+const EAGER_BYTES: u64 = 4 << 20;
+
+/// A value, or `None` for one that has been read once.
+type Entry = Option<Bytes>;
+
 /// Values by the numbers of their records. Records never change, so no entry is ever outdated.
 #[derive(Debug)]
 pub(crate) struct ReadCache {
     /// Without a random seed, so that a simulation can be replayed. No client chooses the keys.
-    values: Cache<u64, Bytes, Weight, BuildHasherDefault<DefaultHasher>>,
+    values: Cache<u64, Entry, Weight, BuildHasherDefault<DefaultHasher>>,
     max_bytes: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Weight;
 
-impl Weighter<u64, Bytes> for Weight {
-    fn weight(&self, _: &u64, value: &Bytes) -> u64 {
-        size_bytes(value) as u64
+impl Weighter<u64, Entry> for Weight {
+    fn weight(&self, _: &u64, entry: &Entry) -> u64 {
+        entry.as_ref().map_or(OVERHEAD_BYTES, size_bytes) as u64
     }
 }
 
@@ -66,7 +73,7 @@ impl ReadCache {
 
     /// Returns the value of the record `seq` if it is cached.
     pub(crate) fn get(&self, seq: u64) -> Option<Bytes> {
-        self.values.get(&seq)
+        self.values.get(&seq).flatten()
     }
 
     /// Removes the values of records that have become garbage.
@@ -80,10 +87,11 @@ impl ReadCache {
         }
     }
 
-    /// Adds a value, and evicts less used ones for it.
+    /// Adds a value that is likely to be read again, and evicts less used ones for it.
     pub(crate) fn keep(&self, seq: u64, value: &Bytes) {
         if size_bytes(value) <= self.max_bytes.load(Ordering::Relaxed) / LARGEST_PART {
-            self.values.insert(seq, value.clone());
+            let is_admitted = self.values.contains_key(&seq) || self.values.weight() < EAGER_BYTES;
+            self.values.insert(seq, is_admitted.then(|| value.clone()));
         }
     }
 }
@@ -147,6 +155,17 @@ mod tests {
 
         let often = (0..200).filter(|seq| cache.get(*seq).is_some()).count();
         assert!(often > 190, "{often} of 200 are left");
+    }
+
+    #[test]
+    fn a_large_cache_fills_only_with_values_that_are_read_again() {
+        let cache = ReadCache::up_to(80 << 20);
+        let read_all = || (0..1_000).for_each(|seq| cache.keep(seq, &value(seq, 10_000)));
+
+        read_all();
+        assert!(kept_bytes(&cache, 1_000) < 5_000_000);
+        read_all();
+        assert!(kept_bytes(&cache, 1_000) > 10_000_000);
     }
 
     #[test]
