@@ -43,28 +43,20 @@ tests:
       - { series: 'kv_disk_full{job="quorate", instance="bad"}', values: 1+0x60 }
       - { series: 'kv_disk_free_bytes{job="quorate", instance="good"}', values: 9000-1x60 }
       - { series: 'kv_disk_free_bytes{job="quorate", instance="bad"}', values: 9000-100x60 }
-      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate", instance="good"}', values: 80+0x60 }
-      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate", instance="bad"}', values: 95+0x60 }
-      - { series: 'etcd_server_quota_backend_bytes{job="quorate", instance="good"}', values: 100+0x60 }
-      - { series: 'etcd_server_quota_backend_bytes{job="quorate", instance="bad"}', values: 100+0x60 }
+      - { series: 'kv_limit_used{job="quorate", instance="good", resource="memory"}', values: 80+0x60 }
+      - { series: 'kv_limit_used{job="quorate", instance="bad", resource="memory"}', values: 95+0x60 }
+      - { series: 'kv_limit_max{job="quorate", instance="good", resource="memory"}', values: 100+0x60 }
+      - { series: 'kv_limit_max{job="quorate", instance="bad", resource="memory"}', values: 100+0x60 }
+      - { series: 'kv_limit_near{job="quorate", instance="bad", resource="memory", remedy="delete keys"}', values: 1+0x60 }
+      - { series: 'kv_limit_expiry_timestamp_seconds{job="quorate", instance="good", resource="ca", port="client"}', values: 9000000+0x60 }
+      - { series: 'kv_limit_expiry_timestamp_seconds{job="quorate", instance="bad", resource="ca", port="client"}', values: 500000+0x60 }
+      - { series: 'kv_limit_near{job="quorate", instance="bad", resource="ca", port="client", remedy="renew it"}', values: 1+0x60 }
       - { series: 'kv_alarm_nospace{job="quorate", instance="good"}', values: 0+0x60 }
       - { series: 'kv_alarm_nospace{job="quorate", instance="bad"}', values: 1+0x60 }
       - { series: 'kv_state_corrupt{job="quorate", instance="good"}', values: 0+0x60 }
       - { series: 'kv_state_corrupt{job="quorate", instance="bad"}', values: 1+0x60 }
-      - { series: 'kv_client_connections{job="quorate", instance="good", protocol="http"}', values: 40+0x60 }
-      - { series: 'kv_client_connections{job="quorate", instance="bad", protocol="http"}', values: 50+0x60 }
-      - { series: 'kv_client_connections{job="quorate", instance="good", protocol="native"}', values: 40+0x60 }
-      - { series: 'kv_client_connections{job="quorate", instance="bad", protocol="native"}', values: 45+0x60 }
-      - { series: 'kv_client_connections_limit{job="quorate", instance="good"}', values: 100+0x60 }
-      - { series: 'kv_client_connections_limit{job="quorate", instance="bad"}', values: 100+0x60 }
-      - { series: 'kv_tls_expiry_timestamp_seconds{job="quorate", instance="good", port="client"}', values: 700000+0x60 }
-      - { series: 'kv_tls_expiry_timestamp_seconds{job="quorate", instance="bad", port="client"}', values: 500000+0x60 }
       - { series: 'kv_tls_files_invalid{job="quorate", instance="good", port="client"}', values: 0+0x60 }
       - { series: 'kv_tls_files_invalid{job="quorate", instance="bad", port="client"}', values: 1+0x60 }
-      - { series: 'kv_user_certificate_expiry_timestamp_seconds{job="quorate", instance="good"}', values: 2700000+0x60 }
-      - { series: 'kv_user_certificate_expiry_timestamp_seconds{job="quorate", instance="bad"}', values: 2500000+0x60 }
-      - { series: 'kv_authority_expiry_timestamp_seconds{job="quorate", instance="good"}', values: 32000000+0x60 }
-      - { series: 'kv_authority_expiry_timestamp_seconds{job="quorate", instance="bad"}', values: 31000000+0x60 }
       - { series: 'kv_rejoin_timestamp_seconds{job="quorate", instance="good"}', values: -83000+0x60 }
       - { series: 'kv_rejoin_timestamp_seconds{job="quorate", instance="bad"}', values: -82000+0x60 }
     promql_expr_test:
@@ -82,14 +74,11 @@ tests:
           - { labels: '{alertname="QuorateFailingCalls", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFull", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFillingUp", instance="bad"}', value: 1 }
-          - { labels: '{alertname="QuorateQuotaNearlyReached", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateLimitNear", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateNoSpaceAlarm", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateNodeRejoined", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateStateCorrupt", instance="bad"}', value: 1 }
-          - { labels: '{alertname="QuorateConnectionsNearLimit", instance="bad"}', value: 1 }
-          - { labels: '{alertname="QuorateCertificateExpiring", instance="bad"}', value: 1 }
-          - { labels: '{alertname="QuorateUserCertificateExpiring", instance="bad"}', value: 1 }
-          - { labels: '{alertname="QuorateAuthorityExpiring", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateExpiryNear", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateTlsFilesInvalid", instance="bad"}', value: 1 }
 
   # Each job is a cluster.

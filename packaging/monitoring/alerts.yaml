@@ -85,21 +85,27 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within four hours."
           description: Enlarge the disk, or keep less history.
-      - alert: QuorateQuotaNearlyReached
-        expr: |
-          etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.9
-          and on (job, instance) kv_build_info
+      # The node decides what is near, and supplies the remedy.
+      - alert: QuorateLimitNear
+        expr: kv_limit_near * ignoring (remedy) group_left () (kv_limit_used / kv_limit_max)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit for {{ $labels.resource }}."
+          description: "Remedy: {{ $labels.remedy }}."
+      - alert: QuorateExpiryNear
+        expr: kv_limit_near * ignoring (remedy) group_left () kv_limit_expiry_timestamp_seconds
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Compact the history, delete keys, or raise the quota.
+          summary: "A {{ $labels.resource }} of {{ $labels.instance }} is valid only until {{ $value | humanizeTimestamp }}."
+          description: "Remedy: {{ $labels.remedy }}."
       - alert: QuorateNoSpaceAlarm
         expr: kv_alarm_nospace == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} rejects writes because of the NOSPACE alarm."
-          description: Compact the history or raise the quota. If the alarm stays, run etcdctl alarm disarm.
+          description: Run kv-cli doctor, which names the limit that was reached, and its remedy.
       - alert: QuorateNodeRejoined
         expr: time() - kv_rejoin_timestamp_seconds < 86400
         labels: { severity: warning }
@@ -163,34 +169,6 @@ groups:
         annotations:
           summary: "The switch to {{ $labels.job }} is unfinished, so its source may be frozen."
           description: Finish it with `kv-cli migrate switch`, or run `kv-cli migrate switch --cancel`.
-      - alert: QuorateConnectionsNearLimit
-        expr: sum without (protocol) (kv_client_connections) / kv_client_connections_limit > 0.9
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its client connections."
-          description: Look for a client that leaks connections, or raise the limit on open files.
-      - alert: QuorateCertificateExpiring
-        expr: kv_tls_expiry_timestamp_seconds - time() < 7 * 86400
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: "The {{ $labels.port }} certificate of {{ $labels.instance }} has less than a week left."
-          description: Replace the file. The node reloads it without a restart.
-      - alert: QuorateUserCertificateExpiring
-        expr: kv_user_certificate_expiry_timestamp_seconds - time() < 30 * 86400
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: "A user's certificate in the cluster of {{ $labels.instance }} has less than a month left."
-          description: Find it with `kv-cli cert list`, and renew it with `kv-cli cert client`.
-      - alert: QuorateAuthorityExpiring
-        expr: kv_authority_expiry_timestamp_seconds - time() < 365 * 86400
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: "The certificate authority in the cluster of {{ $labels.instance }} has less than a year left."
-          description: Run `kv-cli cert rotate`, and give every client new credentials.
       - alert: QuorateTlsFilesInvalid
         expr: kv_tls_files_invalid == 1
         for: 10m

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use kv_client::{ClusterStatus, NodeRow};
 use kv_doctor::{
-    Details, Endpoint, Finding, Metrics, Observation, Survey, Verdict, diagnose, setting_text,
-    warnings,
+    Details, Endpoint, Finding, LimitRow, Metrics, Observation, Survey, Verdict, diagnose,
+    limit_rows, setting_text, warnings,
 };
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
@@ -48,7 +48,7 @@ pub(crate) fn overview(node: &impl Node) -> Result {
         let metrics = details.and_then(|it| it.metrics.as_ref());
         let number = |name| metrics?.number(name);
         let used = number("kv_store_size_bytes").zip(number("kv_log_size_bytes"));
-        let sync = metrics.and_then(|it| it.quantile("kv_log_sync_seconds", 0.99));
+        let sync = metrics.and_then(Metrics::sync_p99_seconds);
 
         json!({
             "id": member.id.to_string(),
@@ -72,11 +72,13 @@ pub(crate) fn overview(node: &impl Node) -> Result {
         })
     });
 
+    let near_limits = limit_rows(&seen).into_iter().filter_map(|row| row.finding());
     let content = seen.survey.reference();
     Ok(json!({
         "state": verdict.state,
         "standby": verdict.standby.as_ref().map(ToString::to_string),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
+        "nearLimits": near_limits.map(|it| finding(&it)).collect::<Value>(),
         "leader": verdict.leader.map(|it| json!({ "id": it.id.to_string(), "term": it.term })),
         "content": content.map(|it| json!({ "keys": it.keys, "revision": it.revision.get() })),
         "members": rows.collect::<Value>(),
@@ -135,7 +137,17 @@ pub(crate) fn doctor(node: &impl Node) -> Result {
 
     let findings = [diagnose(&seen), warnings(&seen.details)];
     let rows: Value = findings.iter().flatten().map(finding).collect();
-    Ok(json!({ "findings": rows, "nodes": seen.cluster.nodes.len() }))
+    let limits: Value = limit_rows(&seen).iter().map(limit).collect();
+    Ok(json!({ "findings": rows, "limits": limits, "nodes": seen.cluster.nodes.len() }))
+}
+
+fn limit(row: &LimitRow) -> Value {
+    json!({
+        "node": row.node.map(|id| id.to_string()),
+        "text": row.text,
+        "usedPercent": row.used_percent,
+        "isNear": row.is_near,
+    })
 }
 
 fn finding(it: &Finding) -> Value {

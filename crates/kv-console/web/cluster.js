@@ -17,6 +17,7 @@ import { badge, empty, loaded, problem, visible } from "./widgets.js";
  * @property {State} state
  * @property {string | null} standby
  * @property {Finding[]} findings
+ * @property {Finding[]} nearLimits
  * @property {{ id: string, term: number } | null} leader
  * @property {{ keys: number, revision: number } | null} content
  * @property {Member[]} members
@@ -122,13 +123,13 @@ export const clusterPage = {
 
   render({ isDemo, isPaced, isRoot }) {
     if (cluster.value === null) return problem(cluster.error) ?? empty("Loading…");
-    const { members, findings, standby } = cluster.value;
+    const { members, findings, nearLimits, standby } = cluster.value;
     const controls = isDemo && isRoot && renderControls(members);
     const picture =
       isPaced && isRoot
         ? renderRaft(members, controls)
         : controls && renderRoles(members, controls);
-    const problems = [problem(cluster.error), reasons(findings)];
+    const problems = [problem(cluster.error), reasons([...findings, ...nearLimits])];
     const graphs = trends.value && renderGraphs(trends.value, members);
     const hasEventsAbove = controls && !isPaced;
     return [

@@ -53,7 +53,10 @@ function note(...text) {
   return h("p.muted", {}, text);
 }
 
-/** @type {Resource<{ nodes: number, findings: { place: string, problem: string, remedy: string }[] }>} */
+/**
+ * @type {Resource<{ nodes: number, findings: { place: string, problem: string, remedy: string }[],
+ *   limits: { node: string | null, text: string, usedPercent: number | null, isNear: boolean }[] }>}
+ */
 const findings = new Resource("doctor");
 
 const doctor = subject("Doctor", findings, 10, (report) =>
@@ -67,6 +70,22 @@ const doctor = subject("Doctor", findings, 10, (report) =>
         })),
       ),
 );
+
+const limits = subject("Limits", findings, 10, (report) => [
+  note("What can run out or expire. Doctor has the remedy for each limit that is near."),
+  table(
+    ["Place", "State", "Used", "Limit"],
+    report.limits.map(({ node, text, usedPercent, isNear }, index) => ({
+      id: String(index),
+      cells: [
+        node === null ? "cluster" : `node ${node}`,
+        isNear ? badge("near", "warn") : badge("ok", "good"),
+        usedPercent === null ? "" : `${usedPercent}%`,
+        visible(text),
+      ],
+    })),
+  ),
+]);
 
 /**
  * @type {Resource<{ hasMore: boolean, leases: { id: string, ttlMillis: number,
@@ -362,7 +381,9 @@ const slow = subject("Slow requests", slowList, 3, (reports) => {
   ];
 });
 
-const SUBJECTS = new Map(Object.entries({ doctor, leases, locks, settings, users, audit, slow }));
+const SUBJECTS = new Map(
+  Object.entries({ doctor, limits, leases, locks, settings, users, audit, slow }),
+);
 
 let last = { subject: doctor, at: 0, authChanges: -1 };
 

@@ -6,14 +6,13 @@ use std::time::Duration;
 use flags::setting_text;
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::Setting;
-use kv_client::kv_proto::certificates::{RENEWAL_WARNING_SECONDS, ROTATION_WARNING_SECONDS};
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 
 use crate::backup;
 use crate::finding::Finding;
+use crate::limits::{LimitRow, limit_rows};
 use crate::metrics::Metrics;
 use crate::observation::{Details, Observation};
-use crate::units::size_text;
 use crate::verdict::Verdict;
 
 /// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
@@ -24,12 +23,6 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// A cluster with more leader changes per day is unstable.
 const LEADER_CHANGES_PER_DAY: f64 = 10.0;
-
-/// A limit is reported when this fraction of it is used.
-const NEARLY_REACHED: f64 = 0.9;
-
-/// A certificate that expires sooner must be renewed. Automatic renewal usually comes earlier.
-const RENEWAL_DAYS: f64 = 7.0;
 
 /// How long a rejoin is reported. The alert `QuorateNodeRejoined` uses the same period.
 const RECENT_REJOIN_HOURS: f64 = 24.0;
@@ -43,6 +36,7 @@ const PORTS: [(&str, &str); 2] = [
 /// Finds everything that is wrong: the reasons for the verdict, and then the risks.
 pub fn diagnose(seen: &Observation) -> Vec<Finding> {
     let mut findings = Verdict::of(seen).findings;
+    findings.extend(limit_rows(seen).iter().filter_map(LimitRow::finding));
     findings.extend(examine(&seen.cluster, &seen.details));
     findings
 }
@@ -58,14 +52,12 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
             examine_clock(node, &mut findings);
             examine_disk(node.id, metrics, &mut findings);
             examine_leader_changes(node.id, metrics, &mut findings);
-            examine_limits(node, metrics, &mut findings);
             examine_capped_flags(node.id, metrics, &mut findings);
-            examine_certificates(node.id, metrics, &mut findings);
+            examine_tls_files(node.id, metrics, &mut findings);
         }
     }
 
     examine_settings(details, &mut findings);
-    examine_issued_certificates(details, &mut findings);
     findings.extend(backup::failure(details));
     findings
 }
@@ -164,26 +156,6 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
                 None,
                 format!("the nodes disagree on --{setting}: {}", values.join(", ")),
                 format!("set a cluster-wide value: kv-cli config set {setting} VALUE"),
-            ));
-        }
-    }
-}
-
-/// Looks for limits that a node has nearly reached.
-#[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
-fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let Some(settings) = &details.settings else { return };
-    for (setting, what) in [(Setting::MaxLeases, "leases"), (Setting::MaxWatches, "watches")] {
-        let limit = settings.limit(setting);
-        let used = metrics.number(&format!("kv_{what}")).unwrap_or_default();
-        if used > NEARLY_REACHED * limit as f64 {
-            findings.push(Finding::new(
-                Some(details.id),
-                format!("{used} of at most {limit} {what} are in use"),
-                format!(
-                    "look for a leaking client, or raise the limit: kv-cli config set {setting} \
-                     VALUE"
-                ),
             ));
         }
     }
@@ -301,20 +273,9 @@ fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {
     metrics.number(&format!("{name}{{port=\"{port}\"}}"))
 }
 
-/// Looks for certificates that will soon, or at the next start, cut a node off.
-fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+/// Looks for files that will fail a node's next start.
+fn examine_tls_files(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     for (port, _) in PORTS {
-        if let Some(expiry) = of_port(metrics, "kv_tls_expiry_timestamp_seconds", port)
-            && let Some(days) = metrics.days_until(expiry)
-            && days < RENEWAL_DAYS
-        {
-            findings.push(Finding::new(
-                Some(id),
-                format!("the certificate of the {port} port {}", expires_in(days)),
-                "replace its files; the node reloads them without a restart",
-            ));
-        }
-
         if of_port(metrics, "kv_tls_files_invalid", port) > Some(0.0) {
             findings.push(Finding::new(
                 Some(id),
@@ -323,36 +284,6 @@ fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
             ));
         }
     }
-}
-
-/// Looks for expiring user and CA certificates, which a secure cluster cannot renew by itself.
-fn examine_issued_certificates(details: &[Details], findings: &mut Vec<Finding>) {
-    let kinds = [
-        (
-            ("kv_user_certificate_expiry_timestamp_seconds", RENEWAL_WARNING_SECONDS),
-            "the certificate of a user",
-            "find it with 'kv-cli cert list', and renew it with 'kv-cli cert client', or revoke it",
-        ),
-        (
-            ("kv_authority_expiry_timestamp_seconds", ROTATION_WARNING_SECONDS),
-            "the cluster's certificate authority",
-            "run 'kv-cli cert rotate', and give every client new credentials",
-        ),
-    ];
-
-    for ((name, warning_seconds), what, remedy) in kinds {
-        let all = details.iter().filter_map(|it| it.metrics.as_ref());
-        let days = all.filter_map(|it| it.days_until(it.number(name)?)).reduce(f64::min);
-        let warning_days = Duration::from_secs(warning_seconds).as_secs_f64() / 86_400.0;
-
-        if let Some(days) = days.filter(|days| *days < warning_days) {
-            findings.push(Finding::new(None, format!("{what} {}", expires_in(days)), remedy));
-        }
-    }
-}
-
-fn expires_in(days: f64) -> String {
-    if days < 0.0 { "has expired".into() } else { format!("expires in {days:.1} days") }
 }
 
 fn examine_clock(node: &Details, findings: &mut Vec<Finding>) {
@@ -370,7 +301,7 @@ fn examine_clock(node: &Details, findings: &mut Vec<Finding>) {
 }
 
 fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    if let Some(sync) = metrics.quantile("kv_log_sync_seconds", 0.99)
+    if let Some(sync) = metrics.sync_p99_seconds()
         && sync > SLOW_SYNC.as_secs_f64()
     {
         findings.push(Finding::new(
@@ -379,29 +310,15 @@ fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
             "move the data directory to a faster disk: every write waits for a sync",
         ));
     }
-
-    if let Some(free) = metrics.number("kv_disk_free_bytes")
-        && let Some(used) = metrics.number("kv_store_size_bytes")
-        && free < used
-    {
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a size")]
-        let free = size_text(free as u64);
-        findings.push(Finding::new(
-            Some(id),
-            format!("only {free} of disk space is free, less than the size of the store"),
-            "free some space, or move the data directory to a larger disk",
-        ));
-    }
 }
 
 fn examine_leader_changes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    if let Some(changes) = metrics.number("kv_raft_leader_changes_total")
-        && let Some(days) = metrics.days_since_start()
-        && changes > LEADER_CHANGES_PER_DAY * days.max(1.0)
+    if let Some(changes) = metrics.daily_leader_changes()
+        && changes > LEADER_CHANGES_PER_DAY
     {
         findings.push(Finding::new(
             Some(id),
-            format!("{changes} leader changes in {days:.1} days"),
+            format!("{changes:.0} leader changes in a day"),
             "the network or a disk is too slow for the election timeout: see the manual, \
              docs/operate/configure.md#timing",
         ));
@@ -414,20 +331,33 @@ mod tests {
     use crate::metrics::Offset;
 
     #[test]
-    fn an_open_port_is_a_warning_and_an_expiring_certificate_a_problem() {
+    fn an_open_port_is_a_warning() {
         let page = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:00:00 GMT\r\n\r\n\
                     kv_port_unprotected{port=\"client\"} 0\n\
-                    kv_port_unprotected{port=\"raft\"} 1\n\
-                    kv_tls_expiry_timestamp_seconds{port=\"client\"} 172800\n";
+                    kv_port_unprotected{port=\"raft\"} 1\n";
         let nodes = [Details { metrics: Some(Metrics::parse(page)), ..Details::default() }];
         let problems =
             |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
 
         let open = "warning: the raft port is open to anyone on the network";
         assert_eq!(problems(warnings(&nodes)), [open]);
+    }
 
-        let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, &nodes);
-        assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
+    #[test]
+    fn the_whole_uptime_counts_only_for_a_node_that_reports_no_recent_window() {
+        let count_problems = |page: &str| {
+            let metrics = Some(Metrics::new(page, Some(std::time::UNIX_EPOCH)));
+            let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+            examine(&cluster, &[Details { metrics, ..Details::default() }]).len()
+        };
+        let bad_past = "kv_log_sync_seconds_bucket{le=\"0.5\"} 9\nkv_log_sync_seconds_count 9\n\
+                        kv_raft_leader_changes_total 50\nprocess_start_time_seconds 0\n";
+        let good_present = "kv_recent_log_sync_p99_seconds 0\nkv_recent_leader_changes 0";
+        let bad_present = "kv_recent_log_sync_p99_seconds 0.5\nkv_recent_leader_changes 11";
+
+        assert_eq!(count_problems(bad_past), 2);
+        assert_eq!(count_problems(&[bad_past, good_present].concat()), 0);
+        assert_eq!(count_problems(bad_present), 2);
     }
 
     #[test]

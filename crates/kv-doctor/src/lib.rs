@@ -7,6 +7,7 @@
 mod backup;
 mod checks;
 mod finding;
+mod limits;
 mod metrics;
 mod observation;
 mod standby;
@@ -17,6 +18,7 @@ mod verdict;
 pub use checks::{diagnose, warnings};
 pub use finding::{Availability, Finding};
 pub use flags::setting_text;
+pub use limits::{LimitRow, limit_rows};
 pub use metrics::{Metrics, Offset};
 pub use observation::{Details, Leader, Observation};
 pub use standby::StandbyReport;

@@ -49,6 +49,33 @@ impl Metrics {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
     }
 
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+    pub(crate) fn integer(&self, name: &str) -> Option<u64> {
+        self.number(name).map(|value| value as u64)
+    }
+
+    /// Returns the upper bound of the 99th percentile of recent log syncs, if there were any.
+    pub fn sync_p99_seconds(&self) -> Option<f64> {
+        match self.number("kv_recent_log_sync_p99_seconds") {
+            Some(seconds) => (seconds > 0.0).then_some(seconds),
+            // Releases up to 0.3.0 report only their whole uptime.
+            None => self.quantile("kv_log_sync_seconds", 0.99),
+        }
+    }
+
+    /// Returns the number of leader changes in the last day.
+    pub(crate) fn daily_leader_changes(&self) -> Option<f64> {
+        self.number("kv_recent_leader_changes").or_else(|| {
+            // Releases up to 0.3.0 allow only an average over their whole uptime.
+            Some(self.number("kv_raft_leader_changes_total")? / self.days_since_start()?.max(1.0))
+        })
+    }
+
+    /// Returns the time on the node's clock.
+    pub(crate) fn unix_seconds(&self) -> Option<u64> {
+        Some(self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
+    }
+
     /// Returns the label's value in the first sample of a metric that has only this label.
     pub(crate) fn label(&self, name: &str, label: &str) -> Option<&str> {
         let prefix = format!("{name}{{{label}=\"");
@@ -56,7 +83,7 @@ impl Metrics {
     }
 
     /// Returns the upper bound of a quantile of a histogram without other labels.
-    pub fn quantile(&self, name: &str, quantile: f64) -> Option<f64> {
+    fn quantile(&self, name: &str, quantile: f64) -> Option<f64> {
         let total = self.number(&format!("{name}_count")).filter(|count| *count > 0.0)?;
 
         let bucket_prefix = format!("{name}_bucket{{le=\"");
@@ -85,7 +112,7 @@ impl Metrics {
     }
 
     /// Returns for how many days the node has been running, by its own clock.
-    pub fn days_since_start(&self) -> Option<f64> {
+    fn days_since_start(&self) -> Option<f64> {
         let began = self.number("process_start_time_seconds")?;
         let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some((now.as_secs_f64() - began) / 86_400.0)

@@ -127,9 +127,13 @@ impl Observation {
         self.up().filter(|node| !self.cut_off.contains(&node.member.id))
     }
 
+    pub(crate) fn details_of(&self, id: u64) -> Option<&Details> {
+        self.details.iter().find(|it| it.id == id)
+    }
+
     /// Returns a metric of a node. The name includes the labels.
     pub(crate) fn metric(&self, id: u64, name: &str) -> Option<f64> {
-        self.details.iter().find(|it| it.id == id)?.metrics.as_ref()?.number(name)
+        self.details_of(id)?.metrics.as_ref()?.number(name)
     }
 
     /// Returns the members that must respond to a node after a rollback of its disk.

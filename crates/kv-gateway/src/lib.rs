@@ -41,6 +41,7 @@ mod health;
 mod http2;
 mod incoming;
 mod leader;
+mod limits;
 mod message_limit;
 mod metrics;
 mod metrics_port;
@@ -69,8 +70,8 @@ pub use node::{
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{
-    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
-    RequestReport, StoreReport,
+    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport,
+    RecentReport, Report, RequestReport, StoreReport,
 };
 pub use settings::{MemberRules, Settings};
 pub use waiting::Waiting;

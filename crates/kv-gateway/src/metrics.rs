@@ -10,6 +10,7 @@ use std::iter::once;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
+use kv_limits::Limit;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
@@ -22,10 +23,11 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram, Un
 use prometheus_client::registry::Registry;
 
 use crate::etcd::{CLUSTER_VERSION, CODE_NAMES, Meters, VERSION};
+use crate::limits;
 use crate::process::Process;
 use crate::report::{
-    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
-    StoreReport,
+    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport,
+    RecentReport, Report, StoreReport,
 };
 
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
@@ -108,6 +110,8 @@ impl Collector for Numbers {
         page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
+        page.limits(&limits::table(&self.report, &self.process))?;
+        page.recent(self.report.recent)?;
         page.process(&self.process)
     }
 }
@@ -373,6 +377,11 @@ impl Page<'_> {
         let help = "TLS handshakes of clients that failed or timed out";
         self.counter(&["kv_client_handshakes_rejected"], help, clients.rejected_handshakes)?;
 
+        let help = "The memory of requests in flight, without those that lack a required login";
+        self.gauge(&["kv_request_memory_bytes"], help, clients.request_memory_bytes)?;
+        let help = "The budget for that memory, max-request-memory";
+        self.gauge(&["kv_request_memory_limit_bytes"], help, clients.max_request_memory_bytes)?;
+
         self.counter(
             &["kv_client_received_bytes", "etcd_network_client_grpc_received_bytes"],
             "Bytes received from clients",
@@ -578,6 +587,38 @@ impl Page<'_> {
         )
     }
 
+    fn limits(&mut self, table: &[Limit]) -> fmt::Result {
+        let mut gauge = |name, help, value: fn(&Limit) -> Option<u64>| {
+            let values = table.iter().filter_map(|it| Some((limit_labels(it), value(it)?)));
+            self.labelled(Gauge, name, help, values)
+        };
+
+        let help = "The use of a resource that can run out, in bytes or as a count";
+        gauge("kv_limit_used", help, |it| it.used_and_max().map(|(used, _)| used))?;
+        let help = "The use at which the resource runs out";
+        gauge("kv_limit_max", help, |it| it.used_and_max().map(|(_, max)| max))?;
+        let help = "When a certificate, CA or revocation list in use expires, since the Unix epoch";
+        gauge("kv_limit_expiry_timestamp_seconds", help, Limit::expires_at_unix_seconds)?;
+
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let near = table.iter().filter(|it| it.is_near(now)).map(|limit| {
+            let mut labels = limit_labels(limit);
+            labels.push(("remedy", limit.resource.remedy()));
+            (labels, 1)
+        });
+        let help = "A resource that will soon run out or expire, or already has";
+        self.labelled(Gauge, "kv_limit_near", help, near)
+    }
+
+    fn recent(&mut self, recent: RecentReport) -> fmt::Result {
+        let help = "Leader changes in the last day, including changes to no leader";
+        self.gauge(&["kv_recent_leader_changes"], help, recent.leader_changes)?;
+
+        let name = "kv_recent_log_sync_p99_seconds";
+        let help = "An upper bound for 99% of the log syncs in the last ten minutes";
+        self.0.encode_descriptor(name, help, None, Gauge)?.encode_gauge(&recent.sync_p99_seconds)
+    }
+
     fn process(&mut self, process: &Process) -> fmt::Result {
         let mut encoder = self.0.encode_descriptor(
             "process_cpu_seconds",
@@ -607,6 +648,15 @@ impl Page<'_> {
         }
         Ok(())
     }
+}
+
+fn limit_labels(limit: &Limit) -> Vec<(&'static str, &str)> {
+    let labels = [
+        ("resource", Some(limit.resource.name())),
+        ("port", limit.port.as_deref()),
+        ("subject", limit.subject.as_deref()),
+    ];
+    labels.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 /// The label with the id of another node.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kv_limits::Limit;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
@@ -44,6 +45,9 @@ pub struct Report {
     pub leases: LeaseReport,
     /// The protection of the client port and the Raft port.
     pub ports: Vec<PortReport>,
+    /// The certificates, CAs and revocation lists in use: at most one of each for a port.
+    pub port_expiries: Vec<Limit>,
+    pub recent: RecentReport,
     /// Authentication is enabled, but a server can join without root's consent.
     pub has_unprotected_joins: bool,
     /// If the cluster issues certificates: when its CA expires, in seconds since 1970.
@@ -79,6 +83,14 @@ pub struct PortReport {
     pub expires_at_unix_seconds: Option<u64>,
     /// With TLS: whether a file has changed, and cannot be used.
     pub has_invalid_files: Option<bool>,
+}
+
+/// What health checks read instead of the counters, which cover the whole uptime.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct RecentReport {
+    /// The upper bound of the 99th percentile of log syncs, or 0 without any.
+    pub sync_p99_seconds: f64,
+    pub leader_changes: u64,
 }
 
 /// The part of the node in consensus.
@@ -176,6 +188,7 @@ pub struct StoreReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseReport {
     pub live: u64,
+    pub max: u64,
     pub granted: u64,
     pub renewed: u64,
     /// Leases that were revoked or have expired.
@@ -189,6 +202,14 @@ pub struct ClientReport {
     pub http_connections: u64,
     /// The maximum number of connections of both kinds together.
     pub max_connections: u64,
+    /// What counts towards that maximum: also the connections whose handshake is in progress.
+    pub accepted_connections: u64,
+    /// New clients are refused when the process has this many open files and sockets.
+    pub max_descriptors: u64,
+    pub max_watches: u64,
+    /// What requests have taken of `max-request-memory`, and that setting.
+    pub request_memory_bytes: u64,
+    pub max_request_memory_bytes: u64,
     /// Connections that were refused, because there were too many.
     pub refused_connections: u64,
     /// TLS handshakes that failed, or were given up.

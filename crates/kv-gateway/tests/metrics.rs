@@ -10,6 +10,7 @@ use kv_gateway::{
     StoreReport,
 };
 
+use kv_limits::{Limit, Resource};
 use kv_node::replica::BackupHealth;
 use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, ProblemCause};
 use kv_proto::standby::{Comparison, Problem};
@@ -101,6 +102,23 @@ fn each_number_has_our_name_and_that_of_etcd() {
     assert!(page.value("process_start_time_seconds") > 1e9);
 }
 
+#[test]
+fn a_limit_is_near_above_nine_tenths_and_any_subject_leaves_the_page_valid() {
+    for (live, is_near) in [(90, false), (91, true)] {
+        let mut report = report();
+        report.leases.live = live;
+        report.leases.max = 100;
+        report.clients.max_watches = u64::MAX;
+        report.port_expiries = vec![Limit::expiry(Resource::Ca, 1).named("\"a\\\n, b\"")];
+
+        let text = serve(move || (Some(report.clone()), None)).get("/metrics").1;
+        Page::read(&text);
+        assert_eq!(text.contains("kv_limit_near{resource=\"leases\",remedy="), is_near);
+        assert!(text.contains("kv_limit_near{resource=\"ca\",subject=\"a, b\",remedy="));
+        assert!(!text.contains("resource=\"watches\""), "they are unlimited");
+    }
+}
+
 /// A node that has just started, without peers and clients.
 #[test]
 fn empty_numbers_are_a_correct_page_too() {
@@ -129,6 +147,7 @@ fn complete_report() -> Report {
     let has_invalid_files = Some(false);
     report.ports =
         vec![PortReport { expires_at_unix_seconds, has_invalid_files, ..PortReport::default() }];
+    report.port_expiries = vec![Limit::expiry(Resource::Ca, 1).of_port("raft").named("CN=ca")];
     report.authority_expires_at = Some(1);
     report.user_certificate_expires_at = Some(1);
 

@@ -86,7 +86,6 @@ struct Budget {
     settings: SettingsInForce,
     with_login: Pool,
     without_login: Pool,
-    node_bytes: Option<u64>,
     state_bytes: AtomicU64,
 }
 
@@ -125,18 +124,16 @@ impl Login {
 
 impl Default for RequestMemory {
     fn default() -> Self {
-        Self::new(SettingsInForce::new(&ClusterSettings::default()), None)
+        Self::new(SettingsInForce::new(&ClusterSettings::default()))
     }
 }
 
 impl RequestMemory {
-    /// Creates the budget of a node whose whole memory is `node_bytes`, if that is limited.
-    pub fn new(settings: SettingsInForce, node_bytes: Option<u64>) -> Self {
+    pub fn new(settings: SettingsInForce) -> Self {
         Self(Arc::new(Budget {
             settings,
             with_login: Pool::default(),
             without_login: Pool::default(),
-            node_bytes,
             state_bytes: AtomicU64::new(0),
         }))
     }
@@ -169,15 +166,20 @@ impl RequestMemory {
     /// Returns the node's memory that the state, the caches and the requests leave free. A response
     /// that must be built as a whole may take all of it, because only one is built at a time.
     pub fn free_bytes(&self) -> u64 {
-        let Some(node_bytes) = self.0.node_bytes else { return u64::MAX };
+        let Some(node_bytes) = self.0.settings.memory_bytes() else { return u64::MAX };
 
         let used = [
             IDLE_NODE_BYTES,
             self.0.state_bytes.load(Relaxed),
             self.0.settings.get(Setting::CacheSize),
-            self.0.with_login.used_bytes.load(Relaxed) as u64,
+            self.used_bytes(),
         ];
         used.into_iter().fold(node_bytes, u64::saturating_sub).max(MIN_FREE_BYTES)
+    }
+
+    /// Returns what callers with a login have taken of the budget.
+    pub fn used_bytes(&self) -> u64 {
+        self.0.with_login.used_bytes.load(Relaxed) as u64
     }
 
     pub(crate) fn set_state_bytes(&self, bytes: u64) {
@@ -285,12 +287,14 @@ impl Drop for Reservation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::NodeMemory;
 
     const MIB: usize = 1 << 20;
 
     fn memory_of_8_mib() -> RequestMemory {
         let settings = [(Setting::MaxRequestMemory, 8 << 20), (Setting::CacheSize, 8 << 20)];
-        RequestMemory::new(SettingsInForce::new(&settings.into_iter().collect()), Some(512 << 20))
+        let memory = NodeMemory { bytes: Some(512 << 20), ..NodeMemory::default() };
+        RequestMemory::new(SettingsInForce::with_memory(&settings.into_iter().collect(), memory))
     }
 
     /// Returns as many requests of this size as the budget admits.

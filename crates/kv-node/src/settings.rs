@@ -4,8 +4,8 @@
 //! The apply thread learns of a change from the store, and passes the values on: to the store, the
 //! event loop, the sender of snapshots, and the watches. Other threads read them here.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kv_proto::{ClusterSettings, Limits, Setting};
 
@@ -15,25 +15,57 @@ use crate::request_limits::RequestLimits;
 #[derive(Clone, Debug)]
 pub struct SettingsInForce {
     /// The values that count where the cluster has set none.
-    own: ClusterSettings,
+    flags: ClusterSettings,
+    memory: Arc<Mutex<NodeMemory>>,
     /// By the numbers of the settings.
     current: Arc<[AtomicU64]>,
     /// The applied feature level, on which the limits of requests depend.
     feature_level: Arc<AtomicU32>,
 }
 
+/// The memory that a node may use, which can change while the node runs.
+#[derive(Clone, Debug, Default)]
+pub struct NodeMemory {
+    /// `None` if it is unknown.
+    pub bytes: Option<u64>,
+    /// The defaults that depend on it.
+    pub defaults: ClusterSettings,
+}
+
 impl SettingsInForce {
     /// Starts with the flags, and the defaults of all other settings.
     pub fn new(flags: &ClusterSettings) -> Self {
-        let defaults = Setting::ALL.iter().filter_map(|it| Some((*it, it.default_value()?)));
-        let own = flags.or(&defaults.collect());
-        let current = Setting::ALL.iter().map(|it| own.limit(*it).into()).collect();
-        Self { own, current, feature_level: Arc::default() }
+        Self::with_memory(flags, NodeMemory::default())
+    }
+
+    pub fn with_memory(flags: &ClusterSettings, memory: NodeMemory) -> Self {
+        let settings = Self {
+            flags: flags.clone(),
+            memory: Arc::new(Mutex::new(memory)),
+            current: Setting::ALL.iter().map(|_| AtomicU64::default()).collect(),
+            feature_level: Arc::default(),
+        };
+        settings.follow(&settings.values(&ClusterSettings::default()));
+        settings
     }
 
     /// Returns the values in force when the cluster has set these.
     pub fn values(&self, set: &ClusterSettings) -> ClusterSettings {
-        set.or(&self.own)
+        let fixed = Setting::ALL.iter().filter_map(|it| Some((*it, it.default_value()?)));
+        set.or(&self.flags).or(&self.memory().defaults).or(&fixed.collect())
+    }
+
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.memory().bytes
+    }
+
+    /// The apply thread puts the change into force in its next round.
+    pub fn resize_memory(&self, memory: NodeMemory) {
+        *self.memory() = memory;
+    }
+
+    fn memory(&self) -> MutexGuard<'_, NodeMemory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Puts the [`values`](Self::values) into force for all threads.

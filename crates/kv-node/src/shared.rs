@@ -41,7 +41,7 @@ impl SharedState {
         Self {
             activity: Activity::new(clock.now(), auth.clone()),
             audit: AuditLog::new(Arc::clone(&clock)),
-            request_memory: RequestMemory::new(settings.clone(), None),
+            request_memory: RequestMemory::new(settings.clone()),
             clock,
             settings,
             memory,

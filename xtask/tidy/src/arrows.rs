@@ -64,7 +64,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kv-connect", &["kv-client", "addresses", "durable-fs", "flags"]),
     ("kv-migrate", &["kv-client", "wire", "etcd-file", "etcd-messages", "addresses"]),
     ("kv-undo", &["kv-proto", "flags"]),
-    ("kv-doctor", &["kv-client", "flags"]),
+    ("kv-limits", &["kv-proto"]),
+    ("kv-doctor", &["kv-client", "kv-limits", "flags"]),
     (
         "kv-console",
         &[
@@ -81,6 +82,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kv-gateway",
         &[
+            "kv-limits",
             "allocator",
             "kv-proto",
             "kv-node",
@@ -114,6 +116,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "etcd-file",
             "kv-console",
             "kv-gateway",
+            "kv-limits",
             "kv-node",
         ],
     ),

@@ -23,13 +23,14 @@ use std::net::SocketAddr;
 
 use kv_client::NodeRow;
 use kv_client::kv_proto::admin::Alarm;
-use kv_client::kv_proto::{DiskState, NodeStatus, Setting};
+use kv_client::kv_proto::{DiskState, NodeStatus};
+use kv_limits::{Limit, Resource};
 
 use crate::finding::{Availability, Finding};
+use crate::limits::{LimitRow, table_of};
 use crate::observation::{Leader, Observation};
 use crate::standby::StandbyReport;
 use crate::survey::WAITING_REMEDY;
-use crate::units::size_text;
 
 /// A node that is this many entries behind does not keep up.
 const MAX_LAG_ENTRIES: u64 = 10_000;
@@ -123,7 +124,7 @@ fn full_disks(seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
         Finding::new(
             None,
             "writes fail because the leader or a majority of nodes is out of disk space",
-            "delete keys and compact, or free disk space: writes resume automatically",
+            format!("{}: writes resume automatically", Resource::Disk.remedy()),
         )
         .causing(Availability::RejectsWrites)
     })
@@ -144,7 +145,8 @@ fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Fin
         _ => (
             ": a client has reported a corrupt state".into(),
             "replace the node that 'etcdctl alarm list' names if its state is wrong, then run \
-             'etcdctl alarm disarm'",
+             'etcdctl alarm disarm'"
+                .into(),
         ),
     };
 
@@ -152,52 +154,34 @@ fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Fin
     Finding::new(None, problem, remedy).causing(Availability::RejectsWrites)
 }
 
-/// Returns the voter whose memory limit applies. A leader of version 0.2.0 does not report it.
-#[expect(clippy::cast_precision_loss, clippy::float_cmp, reason = "the metric is rounded alike")]
-fn smallest_voter(seen: &Observation, leader: Option<Leader>) -> Option<u64> {
-    let reported = seen.metric(leader?.id, "kv_store_memory_limit_node")?;
-    seen.voters().map(|node| node.member.id).find(|id| *id as f64 == reported)
-}
-
 /// Returns the cause of the `NOSPACE` alarm, which the alarm does not record, and its remedy.
 #[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "they are sizes")]
-fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, &'static str) {
-    let exceeds = |(used, limit): &(u64, u64)| *used as f64 > CLEARING_FRACTION * *limit as f64;
+fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, String) {
+    const DISARM: &str = "run 'etcdctl alarm disarm'";
+    let holds_alarm = |limit: &Limit| {
+        let exceeds = |(used, max)| used as f64 > CLEARING_FRACTION * max as f64;
+        matches!(limit.resource, Resource::Quota | Resource::Memory)
+            && limit.used_and_max().is_some_and(exceeds)
+    };
 
-    let bytes = |name| Some(seen.metric(leader?.id, name)? as u64);
-    let memory = bytes("kv_store_memory_bytes").zip(bytes("kv_store_memory_limit_bytes"));
+    // The leader raises and clears the alarm, by its own values.
+    if let Some(node) = leader.and_then(|it| seen.details_of(it.id)) {
+        if let Some(limit) = table_of(node, seen).into_iter().find(holds_alarm) {
+            let cause = format!(": {}", LimitRow::new(&limit, node, seen).text);
+            return (cause, format!("{}; if the alarm stays, {DISARM}", limit.resource.remedy()));
+        }
 
-    let settings = seen.details.iter().find_map(|it| it.settings.as_ref());
-    let size = seen.survey.reference().map(|it| it.size_in_use);
-    let quota = size.zip(settings.map(|it| it.limit(Setting::Quota)));
-
-    let texts = |(used, limit)| (size_text(used), size_text(limit));
-    if let Some((used, limit)) = quota.filter(exceeds).map(texts) {
-        (
-            format!(": the store takes {used}, and its quota is {limit}"),
-            "delete keys and compact, or run 'kv-cli config set quota SIZE'; if the alarm stays, \
-             run 'etcdctl alarm disarm'",
-        )
-    } else if let Some((used, limit)) = memory.filter(exceeds).map(texts) {
-        let voter = smallest_voter(seen, leader)
-            .map_or_else(|| "the smallest voter".into(), |id| format!("node {id}"));
-        (
-            format!(": the keys take {used} of memory, and {voter} allows {limit}"),
-            "delete keys, or restart that node with more memory",
-        )
-    } else if quota.is_some() && memory.is_some() {
-        (
-            ", although the store is within its quota and its memory limit".into(),
-            "run 'etcdctl alarm disarm'",
-        )
-    } else {
-        (
-            String::new(),
-            "delete keys and compact, raise the quota with 'kv-cli config set', or add memory if \
-             the nodes' logs ask for it; if the alarm stays, run 'etcdctl alarm disarm'",
-        )
+        if node.settings.is_some() && seen.metric(node.id, "kv_store_memory_bytes").is_some() {
+            let cause = ", although the store is within its quota and its memory limit";
+            return (cause.into(), DISARM.into());
+        }
     }
+
+    let remedy = format!(
+        "delete keys and compact, raise the quota with 'kv-cli config set', or add memory if the \
+         nodes' logs ask for it; if the alarm stays, {DISARM}"
+    );
+    (String::new(), remedy)
 }
 
 fn unresponsive_node(row: &NodeRow, reason: &str) -> Finding {
@@ -270,7 +254,7 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
         ),
         DiskState::Full => report(
             "the disk is full, so writes that add data or a snapshot are rejected",
-            "delete keys and compact, or free some disk space; the node resumes automatically",
+            Resource::Disk.remedy(),
         ),
     }
 
@@ -283,13 +267,14 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
         );
     }
 
-    let connections =
-        |protocol| seen.metric(id, &format!("kv_client_connections{{protocol=\"{protocol}\"}}"));
-    let open: f64 = ["native", "http"].into_iter().filter_map(connections).sum();
-    if let Some(limit) = seen.metric(id, "kv_client_connections_limit").filter(|it| open >= *it) {
+    let table = seen.details_of(id).map(|it| table_of(it, seen)).unwrap_or_default();
+    let connections = table.iter().find(|it| it.resource == Resource::Connections);
+    if let Some((open, max)) = connections.and_then(Limit::used_and_max)
+        && open >= max
+    {
         report(
-            &format!("it refuses new clients, because all {limit} connections are in use"),
-            "look for a client that leaks connections, or raise the node's open file limit",
+            &format!("it refuses new clients, because all {max} connections are in use"),
+            Resource::Connections.remedy(),
         );
     }
 }

@@ -1,6 +1,6 @@
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::admin::Health;
-use kv_client::kv_proto::{Difference, Member, Role};
+use kv_client::kv_proto::{Difference, Member, Role, Setting};
 
 use super::*;
 use crate::{Details, Endpoint, Metrics, Survey, diagnose};

@@ -45,7 +45,7 @@ use self::removals::Removals;
 use self::replay_limit::ReplayLimit;
 pub use self::revision_times::SavedTimes;
 use self::revision_times::{Moment, RevisionTimes};
-use crate::maintenance::{MemoryLimit, Policy, Reporting, Upkeep};
+use crate::maintenance::{MemoryLimit, Policy, Reporting, Upkeep, state_memory_bytes};
 use crate::peers::Peers;
 use crate::reads::{ReadCounts, ReadLimits, Readers, Reads};
 use crate::replica::{Event, Notice, RequestId};
@@ -177,6 +177,7 @@ impl<H: Host> Applier<H> {
 
         applier.notices.send(Notice::CompleteState(applier.completeness.is_complete()));
         applier.adopt_store();
+        applier.follow_node_memory();
         applier.follow_cluster();
         applier.publish_completeness();
         applier
@@ -405,6 +406,14 @@ impl<H: Host> Applier<H> {
         }
     }
 
+    /// Follows the node's memory with its own limit, and with the defaults that depend on it.
+    fn follow_node_memory(&mut self) {
+        let Some(node_bytes) = self.shared.settings.memory_bytes() else { return };
+        if self.memory_limit.resize(state_memory_bytes(node_bytes)) {
+            self.follow_settings();
+        }
+    }
+
     fn follow_memory_limit(&mut self, voters: &[u64]) {
         let store = self.state.store_mut();
         self.shared.request_memory.set_state_bytes(store.memory_bytes());
@@ -549,6 +558,8 @@ impl<H: Host> Applier<H> {
         self.retain_for_archive(now);
 
         if self.upkeep.starts_round(now) {
+            self.follow_node_memory();
+
             // No log entry tells that a voter has stopped or returned.
             if let Ok(membership) = self.membership() {
                 self.follow_memory_limit(&membership.voters);

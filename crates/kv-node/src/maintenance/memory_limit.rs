@@ -28,13 +28,18 @@ pub(crate) struct MemoryLimit {
 
 /// Returns the limit for the state of a node with this much memory. It leaves enough to delete
 /// every key, which takes another quarter.
-pub fn state_memory_bytes(node_bytes: u64) -> u64 {
+pub(crate) fn state_memory_bytes(node_bytes: u64) -> u64 {
     (node_bytes.saturating_sub(OTHER_BYTES) / 3 * 2).max(node_bytes / 4)
 }
 
 impl MemoryLimit {
     pub(crate) fn new(own: u64, bytes: Option<u64>) -> Self {
         Self { own, bytes: bytes.unwrap_or(u64::MAX) }
+    }
+
+    /// Sets this node's limit. Returns whether it has changed.
+    pub(crate) fn resize(&mut self, bytes: u64) -> bool {
+        std::mem::replace(&mut self.bytes, bytes) != bytes
     }
 
     /// Returns the running voter with the lowest known limit, and that limit.

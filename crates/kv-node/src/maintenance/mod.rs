@@ -19,8 +19,7 @@ use raft_core::Time;
 pub use self::compare::{Comparison, compare};
 pub(crate) use self::digest_history::DigestHistory;
 use self::history_reach::HistoryReach;
-pub(crate) use self::memory_limit::MemoryLimit;
-pub use self::memory_limit::state_memory_bytes;
+pub(crate) use self::memory_limit::{MemoryLimit, state_memory_bytes};
 use self::revision_ages::RevisionAges;
 pub use self::running_members::RunningMembers;
 use crate::replica::Notice;
@@ -35,7 +34,7 @@ pub struct Policy {
     pub keeps_alarms: bool,
     /// The minimum time between two compactions by the number or size of revisions.
     pub compaction_interval: Duration,
-    /// The [memory for its state](state_memory_bytes), if that is limited.
+    /// The memory for the state of a node whose whole memory is unknown, as in a simulation.
     pub memory_bytes: Option<u64>,
     /// The log may grow to the size of the state, unless the cluster has set `log-keep-entries`.
     pub keeps_extra_log: bool,

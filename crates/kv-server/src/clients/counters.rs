@@ -1,7 +1,7 @@
 //! [`ClientCounters`]: counts the requests of clients for the metrics, and logs slow ones.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kv_node::replica::Request;
@@ -12,6 +12,7 @@ use pacing::LogThrottle;
 use raft_node::Histogram;
 
 use super::Reply;
+use super::permits::Permits;
 use super::slow_requests::SlowRequests;
 
 /// The shortest time between two warnings about slow requests.
@@ -27,6 +28,7 @@ pub(crate) struct ClientCounters {
     slow_after: Duration,
     slow_warnings: Mutex<LogThrottle>,
     pub(crate) slow: SlowRequests,
+    pub(super) permits: Arc<Permits>,
     pub(crate) connections: AtomicU64,
     pub(crate) refused_connections: AtomicU64,
     pub(crate) rejected_handshakes: AtomicU64,
@@ -76,6 +78,7 @@ impl ClientCounters {
             slow_warnings: Mutex::new(LogThrottle::new(SLOW_PAUSE)),
             // The console's list has a lower threshold than the log.
             slow: SlowRequests::new(slow_after / 3),
+            permits: Arc::default(),
             connections: AtomicU64::new(0),
             refused_connections: AtomicU64::new(0),
             rejected_handshakes: AtomicU64::new(0),
@@ -85,6 +88,11 @@ impl ClientCounters {
             requests: Default::default(),
             failures: Default::default(),
         }
+    }
+
+    /// Returns the number of accepted connections that the gateway does not count.
+    pub(crate) fn permits_taken(&self) -> usize {
+        self.permits.taken()
     }
 
     /// Notes in requests when they have arrived.

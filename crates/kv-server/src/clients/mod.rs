@@ -200,7 +200,8 @@ impl Clients {
         };
 
         let (to_threads, accepted): (Vec<_>, Vec<_>) = (0..count).map(|_| unbounded()).unzip();
-        let mut acceptor = Acceptor::new(listeners, to_threads);
+        let permits = Arc::clone(&common.counters.permits);
+        let mut acceptor = Acceptor::new(listeners, to_threads, permits);
         let mut entrance = Entrance::default();
 
         let mut threads = Vec::new();

@@ -87,15 +87,16 @@ pub(super) struct Acceptor {
     /// These queues need no bound, because each connection in them holds a permit.
     to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
     next_thread: usize,
-    permits: Permits,
+    permits: Arc<Permits>,
 }
 
 impl Acceptor {
     pub(super) fn new(
         listeners: Vec<Listener>,
         to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
+        permits: Arc<Permits>,
     ) -> Self {
-        Self { listeners, to_threads, next_thread: 0, permits: Permits::default() }
+        Self { listeners, to_threads, next_thread: 0, permits }
     }
 }
 

@@ -3,9 +3,10 @@
 //! Nodes may have different values, because no command's result depends on them: buffers are
 //! local, and only the leader acts on `keep-memory`, by proposing a compaction in the log.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use kv_node::settings::NodeMemory;
 use kv_proto::{ClusterSettings, Setting};
 
 const MIB: u64 = 1 << 20;
@@ -22,9 +23,51 @@ const MIN_KEEP_BYTES: u64 = 64 * MIB;
 /// The minimum default for requests, and for responses: several of the largest ones.
 const MIN_IN_FLIGHT_BYTES: u64 = 32 * MIB;
 
-/// Returns the memory that this process may use, if the system reports it.
-pub(super) fn available_bytes() -> Option<u64> {
-    memory_bytes(Path::new("/"))
+/// The files that report the machine's memory, and the limits of this process's control groups.
+///
+/// They are found only once, because a machine with containers has thousands of mounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemorySources(Vec<Source>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Source {
+    path: PathBuf,
+    /// What precedes the number in its line.
+    prefix: &'static str,
+    unit_bytes: u64,
+}
+
+impl MemorySources {
+    /// `root` is the root of the file system.
+    pub(super) fn find(root: &Path) -> Self {
+        let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
+        let groups = read("proc/self/cgroup");
+        let mounts = read("proc/self/mountinfo");
+
+        let machine =
+            Source { path: root.join("proc/meminfo"), prefix: "MemTotal:", unit_bytes: 1024 };
+        let of_groups = mounts.lines().filter_map(|mount| group_sources(root, mount, &groups));
+        Self(of_groups.flatten().chain([machine]).filter(|it| it.bytes().is_ok()).collect())
+    }
+
+    /// Returns the lowest current value. Returns `None` if any file cannot be read, for example
+    /// for lack of descriptors: that must not look like a lifted limit.
+    pub(crate) fn bytes(&self) -> Option<u64> {
+        let values: io::Result<Vec<_>> = self.0.iter().map(Source::bytes).collect();
+        values.ok()?.into_iter().flatten().min()
+    }
+}
+
+impl Source {
+    /// Returns `None` if the file sets no limit, which it spells "max".
+    fn bytes(&self) -> io::Result<Option<u64>> {
+        match fs::read_to_string(&self.path) {
+            Ok(text) => Ok(field(&text, self.prefix).map(|it| it.saturating_mul(self.unit_bytes))),
+            // The file appears when the group's memory controller is enabled.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 /// Returns how much of the page cache a node may fill in advance. `memory_bytes` is its limit, of
@@ -40,7 +83,11 @@ pub(crate) fn read_ahead_bytes(memory_bytes: Option<u64>, index_bytes: u64) -> u
     own_bytes.min(unused_kib.saturating_mul(1024)) / 2
 }
 
-pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
+pub(crate) fn node_memory(bytes: Option<u64>) -> NodeMemory {
+    NodeMemory { bytes, defaults: memory_defaults(bytes) }
+}
+
+fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
     let memory_bytes = memory_bytes.unwrap_or(ASSUMED_BYTES);
     let fraction = |divisor: u64| (memory_bytes / divisor / MIB).max(1) * MIB;
 
@@ -59,20 +106,8 @@ pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
     defaults.into_iter().collect()
 }
 
-/// Returns the lowest of the machine's memory and the limits of the control groups of this process.
-/// `root` is the root of the file system.
-fn memory_bytes(root: &Path) -> Option<u64> {
-    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let machine_kib = field(&read("proc/meminfo"), "MemTotal:");
-    let groups = read("proc/self/cgroup");
-    let mounts = read("proc/self/mountinfo");
-
-    let limits = mounts.lines().filter_map(|mount| group_limit(root, mount, &groups));
-    limits.chain(machine_kib.map(|kib| kib.saturating_mul(1024))).min()
-}
-
-/// Returns the limit of this process in the control groups of one line of `mountinfo`, if any.
-fn group_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
+/// Returns the files that limit this process in the control groups of one line of `mountinfo`.
+fn group_sources(root: &Path, mount: &str, groups: &str) -> Option<Vec<Source>> {
     // The format is `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`.
     let (location, kind) = mount.split_once(" - ")?;
     let mut location = location.split(' ');
@@ -83,9 +118,11 @@ fn group_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
     let has = |list: &str, controller| list.split(',').any(|name| name == controller);
     // Version 2 has one hierarchy, which lists no controllers.
     let (controller, files) = match (kind.next()?, kind.nth(1)?) {
-        ("cgroup2", _) => ("", ["memory.max", "memory.high"].as_slice()),
+        ("cgroup2", _) => ("", [("memory.max", ""), ("memory.high", "")]),
         ("cgroup", options) if has(options, "memory") => {
-            ("memory", ["memory.limit_in_bytes"].as_slice())
+            // Version 1 also reports the limit of the parents that are not mounted.
+            let inherited = ("memory.stat", "hierarchical_memory_limit ");
+            ("memory", [("memory.limit_in_bytes", ""), inherited])
         }
         _ => return None,
     };
@@ -97,15 +134,12 @@ fn group_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
     let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
     let top = root.join(mount_point.trim_start_matches('/'));
 
-    // The limits of the parents apply too. "max" stands for none.
-    let limits = group.ancestors().flat_map(|group| {
+    // The limits of the parents apply too.
+    let sources = group.ancestors().flat_map(|group| {
         let directory = top.join(group);
-        let read = move |file| fs::read_to_string(directory.join(file)).unwrap_or_default();
-        // Version 1 also reports the limit of the parents that are not mounted.
-        let inherited = field(&read("memory.stat"), "hierarchical_memory_limit ");
-        files.iter().filter_map(move |file| read(file).trim().parse().ok()).chain(inherited)
+        files.map(|(file, prefix)| Source { path: directory.join(file), prefix, unit_bytes: 1 })
     });
-    limits.min()
+    Some(sources.collect())
 }
 
 /// Returns the number that follows `name` at the start of a line.
@@ -135,7 +169,7 @@ mod tests {
         for (path, text) in files {
             write(&format!("sys/fs/cgroup/{path}"), text);
         }
-        memory_bytes(root.path()).map(|bytes| bytes / MIB)
+        MemorySources::find(root.path()).bytes().map(|bytes| bytes / MIB)
     }
 
     #[test]
@@ -160,7 +194,24 @@ mod tests {
         assert_eq!(mebibytes(V1, "4:memory:/elsewhere", &[(limit, half)]), Some(512));
         let of_pod = ("memory/memory.stat", "rss 1\nhierarchical_memory_limit 1073741824");
         assert_eq!(mebibytes(V1, groups, &[none, of_pod]), Some(1024));
-        assert_eq!(memory_bytes(Path::new("/no/such/root")), None);
+        assert_eq!(MemorySources::find(Path::new("/no/such/root")).bytes(), None);
+    }
+
+    #[test]
+    fn a_limit_may_appear_later_and_a_failed_read_does_not_lift_it() {
+        let root = tempfile::tempdir().unwrap();
+        let [parent, own] = ["parent", "own"].map(|name| root.path().join(name));
+        let source = |path: &Path| Source { path: path.to_owned(), prefix: "", unit_bytes: 1 };
+        let sources = MemorySources(vec![source(&parent), source(&own)]);
+
+        fs::write(&parent, "900").unwrap();
+        assert_eq!(sources.bytes(), Some(900));
+        fs::write(&own, "500").unwrap();
+        assert_eq!(sources.bytes(), Some(500));
+
+        fs::remove_file(&own).unwrap();
+        fs::create_dir(&own).unwrap();
+        assert_eq!(sources.bytes(), None);
     }
 
     #[test]

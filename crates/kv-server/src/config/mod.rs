@@ -28,7 +28,7 @@ pub use client_bind::{ClientBind, ListenAddress};
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use loopback_name::{LoopbackName, is_loopback_name};
-pub(crate) use memory::{memory_defaults, read_ahead_bytes};
+pub(crate) use memory::{MemorySources, node_memory, read_ahead_bytes};
 pub(crate) use options::EtcdOptions;
 pub use options::NodeOptions;
 pub use origins::Origins;

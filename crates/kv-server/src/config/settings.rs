@@ -18,6 +18,7 @@ use raft_node::replica::LogRetention;
 use super::announcement::Announcement;
 use super::client_bind::{ClientBind, ListenAddress};
 use super::loopback_name::{LoopbackName, Port};
+use super::memory::MemorySources;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::TlsSettings;
@@ -80,8 +81,10 @@ pub struct Settings {
     pub allowed_origins: Vec<String>,
     /// The number of threads that serve HTTP.
     pub(crate) client_threads: usize,
-    /// The memory that the node may use, if it is known.
+    /// The memory that the node may use at its start, if it is known.
     pub(crate) memory_bytes: Option<u64>,
+    /// Empty if `--memory` fixes the amount.
+    pub(crate) memory_sources: MemorySources,
     pub(crate) token_max_age: Option<Duration>,
     /// After this time without a leader, a node that has not caught up serves etcd's clients.
     pub(crate) wait_for_leader: Duration,
@@ -281,6 +284,11 @@ impl Settings {
             addresses.iter().map(|address| resolve("--metrics-bind", address)).collect()
         };
 
+        let memory_sources = match options.memory {
+            Some(_) => MemorySources::default(),
+            None => MemorySources::find(Path::new("/")),
+        };
+
         Ok(Self {
             node_id,
             raft_bind,
@@ -297,7 +305,8 @@ impl Settings {
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
             token_max_age: options.auth_token_max_age,
             wait_for_leader: options.wait_for_leader.unwrap_or(timing.time_to_find_leader()),
-            memory_bytes: options.memory.or_else(super::memory::available_bytes),
+            memory_bytes: options.memory.or_else(|| memory_sources.bytes()),
+            memory_sources,
             members,
             listed,
             contacts,

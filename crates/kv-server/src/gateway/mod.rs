@@ -2,6 +2,7 @@
 //!
 //! The gateway has no other access to the node, and every operation here passes [`admit`].
 
+mod recent;
 mod report;
 mod report_thread;
 mod sampler;
@@ -32,6 +33,7 @@ use kv_proto::{
 use kv_store::{Need, Pins};
 use log::debug;
 
+pub(crate) use self::recent::Recent;
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
 pub(crate) use self::sampler::Sampler;

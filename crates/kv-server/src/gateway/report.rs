@@ -10,6 +10,7 @@ use kv_gateway::{
     Report, RequestReport, StoreReport,
 };
 use kv_node::replica::Inspection;
+use kv_node::request_memory::RequestMemory;
 use kv_node::watches::Watches;
 use kv_proto::Setting;
 use kv_store::LeaseCounts;
@@ -19,6 +20,7 @@ use raft_node::replica::{DiskState, NodeStatus};
 use raft_node::{Histogram, Meters};
 use raft_storage::{Disk, FileDisk};
 
+use super::Recent;
 use crate::clients::{Bounds, ClientCounters};
 use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::last_rejoin;
@@ -41,6 +43,8 @@ pub(crate) struct Reporter {
     pub(crate) ports: PortProtection,
     pub(crate) joins: Arc<JoinGuard>,
     pub(crate) capped_flags: Vec<Setting>,
+    pub(crate) request_memory: RequestMemory,
+    pub(crate) recent: Arc<Recent>,
 }
 
 impl Reporter {
@@ -72,6 +76,8 @@ impl Reporter {
             clients: self.clients(),
             watches: self.watches.report(),
             ports: self.ports.report(),
+            port_expiries: self.ports.expiries(),
+            recent: self.recent.report(),
             has_unprotected_joins: self.joins.is_unprotected(),
             ..Report::default()
         }
@@ -100,6 +106,11 @@ impl Reporter {
             connections: count(&self.clients.connections),
             http_connections: self.http.open() as u64,
             max_connections: self.bounds.max_connections as u64,
+            accepted_connections: (self.clients.permits_taken() + self.http.open()) as u64,
+            max_descriptors: self.bounds.first_reserved_descriptor.unsigned_abs().into(),
+            max_watches: self.bounds.settings.get(Setting::MaxWatches),
+            request_memory_bytes: self.request_memory.used_bytes(),
+            max_request_memory_bytes: self.bounds.settings.get(Setting::MaxRequestMemory),
             refused_connections: count(&self.clients.refused_connections),
             rejected_handshakes: count(&self.clients.rejected_handshakes),
             received_bytes: count(&self.clients.received_bytes),
@@ -196,7 +207,8 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
 
     report.commits = durations(commits);
     let LeaseCounts { live, granted, renewed, ended, expired } = store.lease_counts();
-    report.leases = LeaseReport { live, granted, renewed, ended, expired };
+    let max = store.settings().limit(Setting::MaxLeases);
+    report.leases = LeaseReport { live, max, granted, renewed, ended, expired };
     report
 }
 

@@ -1,4 +1,4 @@
-//! [`Sampler`]: shows the node to the console's [`Trends`] once a second.
+//! [`Sampler`]: shows the node to the console's [`Trends`], and to [`Recent`], once a second.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +13,7 @@ use kv_proto::{Caller, Consistency};
 use raft_core::{NodeId, PeerStatus};
 use raft_node::replica::DiskState;
 
+use super::{Recent, Reporter};
 use crate::clients::ClientCounters;
 use crate::config::Timing;
 use crate::system::unix_millis;
@@ -23,6 +24,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Sampler {
     pub(super) trends: Trends,
+    recent: Arc<Recent>,
     clients: Arc<ClientCounters>,
     shared: SharedState,
     /// A member that has not responded for this long counts as silent.
@@ -31,14 +33,11 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    pub(crate) fn new(
-        clients: &Arc<ClientCounters>,
-        shared: &SharedState,
-        timing: &Timing,
-    ) -> Self {
+    pub(crate) fn new(reporter: &Reporter, shared: &SharedState, timing: &Timing) -> Self {
         Self {
             trends: Trends::default(),
-            clients: Arc::clone(clients),
+            recent: Arc::clone(&reporter.recent),
+            clients: Arc::clone(&reporter.clients),
             shared: shared.clone(),
             silence: timing.election_timeout_max + SAMPLE_INTERVAL,
             started_at: Instant::now(),
@@ -55,6 +54,7 @@ impl Sampler {
         let this = Arc::clone(self);
         inspect(Caller::Local, events, Consistency::Stale, SAMPLE_INTERVAL, move |node| {
             let now = Moment { unix_millis: unix_millis(), uptime: this.started_at.elapsed() };
+            this.recent.record(now.uptime, node.replica.status.counters.leader_changes);
             this.trends.record(now, this.situation(&node), || this.totals(&node));
         });
     }

@@ -46,7 +46,7 @@ use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
-use crate::config::Announcement;
+use crate::config::{Announcement, MemorySources, node_memory};
 use crate::log_messages;
 use crate::output::halt::Halt;
 use crate::secure::reset;
@@ -75,6 +75,7 @@ pub(crate) struct Maintenance {
     pub(crate) news: NodeNews,
     /// etcd's flags, once the cluster has learned them.
     pub(crate) given: Option<GivenUrls>,
+    pub(crate) memory_sources: MemorySources,
     pub(crate) halt: Halt,
 }
 
@@ -138,6 +139,8 @@ impl Maintenance {
         let mut connections = Connections::new(self.calls.clone(), self.timeout());
 
         while stop.recv_timeout(self.interval()) == Err(RecvTimeoutError::Timeout) {
+            self.follow_memory();
+
             // A node may learn only after its start that authentication is enabled.
             self.joins.warn_of_bypass(&self.shared.auth.get());
 
@@ -210,6 +213,15 @@ impl Maintenance {
                 self.news.changed_flags = None;
             }
             Err(why) => debug!("cannot apply the changed flags to the cluster yet: {why}"),
+        }
+    }
+
+    /// A container, a systemd unit or a virtual machine can be resized while the node runs.
+    fn follow_memory(&self) {
+        let Some(bytes) = self.memory_sources.bytes() else { return };
+        if self.shared.settings.memory_bytes() != Some(bytes) {
+            info!("the memory of this node has changed to {} MiB", bytes >> 20);
+            self.shared.settings.resize_memory(node_memory(Some(bytes)));
         }
     }
 

@@ -18,7 +18,6 @@ use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
 use kv_node::replica::{Event, KvApplication, Notice, RequestId};
 use kv_node::reply::{Replies, Reply};
-use kv_node::request_memory::RequestMemory;
 use kv_node::settings::SettingsInForce;
 use kv_node::shared::SharedState;
 use kv_node::watches::Watches;
@@ -40,9 +39,9 @@ use crate::cluster::changed_flags::ChangedFlags;
 use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::round_trips::RoundTrips;
-use crate::config::{ClientPortTls, Settings, memory_defaults};
+use crate::config::{ClientPortTls, Settings, node_memory};
 use crate::console::{Console, Members};
-use crate::gateway::{GatewayEntrance, ReportThread, Reporter, Sampler, request_timeout};
+use crate::gateway::{GatewayEntrance, Recent, ReportThread, Reporter, Sampler, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
 use crate::snapshots::StateFile;
@@ -122,9 +121,8 @@ impl<'a> Wiring<'a> {
         let gate = Gate::closed(settings.timing.time_to_find_leader());
 
         let log_entries = [(Setting::LogKeepEntries, settings.log_retention.entries)];
-        let defaults =
-            memory_defaults(settings.memory_bytes).or(&log_entries.into_iter().collect());
-        let in_force = SettingsInForce::new(&settings.flags.or(&defaults));
+        let flags = settings.flags.or(&log_entries.into_iter().collect());
+        let in_force = SettingsInForce::with_memory(&flags, node_memory(settings.memory_bytes));
         let bounds = Bounds {
             max_connections: open_files.clients,
             first_reserved_descriptor: open_files.first_reserved,
@@ -136,7 +134,6 @@ impl<'a> Wiring<'a> {
         let clock = Arc::new(SystemClock(node.clock));
         let shared = SharedState {
             tokens: Tokens::with_max_age(settings.token_max_age),
-            request_memory: RequestMemory::new(in_force.clone(), settings.memory_bytes),
             ..SharedState::new(clock, in_force, http.response_memory().clone())
         };
 
@@ -308,6 +305,8 @@ impl<'a> Wiring<'a> {
             ports,
             joins: Arc::clone(&self.joins),
             capped_flags: self.settings.announcement.capped_flags.clone(),
+            request_memory: self.shared.request_memory.clone(),
+            recent: Arc::new(Recent::new(Arc::clone(&core.engine.meters().log_syncs))),
         })
     }
 
@@ -326,7 +325,7 @@ impl<'a> Wiring<'a> {
             reporter: Arc::clone(&reporter),
             round_trips: core.calls.round_trips.clone(),
             steps: queues.steps,
-            sampler: Arc::new(Sampler::new(&reporter.clients, &self.shared, timing)),
+            sampler: Arc::new(Sampler::new(&reporter, &self.shared, timing)),
             events: events.clone(),
             shared: self.shared.clone(),
         };
@@ -380,6 +379,7 @@ impl<'a> Wiring<'a> {
             announcement: settings.announcement.clone(),
             events: events.clone(),
             given: None,
+            memory_sources: settings.memory_sources.clone(),
             joins: Arc::clone(&self.joins),
             news,
             halt: settings.halt.clone(),
@@ -511,7 +511,7 @@ fn policy(settings: &Settings) -> Policy {
     Policy {
         keeps_alarms: settings.etcd.keep_alarms,
         compaction_interval: settings.etcd.compaction_interval.unwrap_or_default(),
-        memory_bytes: settings.memory_bytes.map(kv_node::maintenance::state_memory_bytes),
+        memory_bytes: None,
         keeps_extra_log: settings.flags.get(Setting::LogKeepEntries).is_none(),
     }
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use addresses::Address;
 use kv_gateway::PortReport;
+use kv_limits::{Limit, Resource};
 use wire_tls::{ServerTls, Step};
 
 use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhere};
@@ -107,6 +108,14 @@ impl PortProtection {
             "the client port is unprotected: TLS encrypts it, but anyone who reaches it has full \
              access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file",
         )
+    }
+
+    pub(crate) fn expiries(&self) -> Vec<Limit> {
+        let expiry = |port: &Port| {
+            let at = port.tls.as_ref()?.expires_at_unix_seconds()?;
+            Some(Limit::expiry(Resource::Certificate, at).of_port(port.name))
+        };
+        self.all.iter().filter_map(expiry).collect()
     }
 
     pub(crate) fn report(&self) -> Vec<PortReport> {

@@ -44,7 +44,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         http,
         watches: Watches::none(),
         auth: SharedAuth::default(),
-        request_memory: RequestMemory::new(bounds.settings.clone(), None),
+        request_memory: RequestMemory::new(bounds.settings.clone()),
         timeline: KnownTimeline::default(),
         tls: None,
         joins: None,

@@ -7,6 +7,7 @@ mod demo;
 mod failed_starts;
 mod health;
 mod hosts;
+mod limits;
 mod logging;
 mod own_name;
 mod resources;

@@ -1,0 +1,149 @@
+//! [`LimitRow`]: the limits of all nodes, merged and put into words.
+
+mod table;
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use kv_limits::{Limit, Measure, Resource};
+
+pub(crate) use self::table::table_of;
+use crate::finding::Finding;
+use crate::metrics::Metrics;
+use crate::observation::{Details, Observation};
+use crate::units::size_text;
+
+#[derive(Debug)]
+pub struct LimitRow {
+    pub resource: Resource,
+    /// `None` for a limit of the whole cluster.
+    pub node: Option<u64>,
+    /// One sentence with the use and the limit, or the remaining time.
+    pub text: String,
+    /// `None` for an expiry.
+    pub used_percent: Option<u64>,
+    pub is_near: bool,
+}
+
+/// Returns the limits of the cluster, and then those of each node.
+pub fn limit_rows(seen: &Observation) -> Vec<LimitRow> {
+    let mut rows = Vec::new();
+    for node in &seen.details {
+        rows.extend(table_of(node, seen).iter().map(|limit| LimitRow::new(limit, node, seen)));
+    }
+
+    // Every node reports the cluster's limits. The worst report counts.
+    rows.sort_by_key(|it| (it.node, it.resource, Reverse((it.is_near, it.used_percent))));
+    rows.dedup_by(|next, first| next.node.is_none() && next.resource == first.resource);
+    rows
+}
+
+impl LimitRow {
+    pub(crate) fn new(limit: &Limit, node: &Details, seen: &Observation) -> Self {
+        let now = node.metrics.as_ref().and_then(Metrics::unix_seconds).unwrap_or_default();
+        let text = match limit.measure {
+            Measure::Usage { used, max } => {
+                usage_text(limit.resource, used, max, smallest_voter(node, seen))
+            }
+            Measure::Expiry { unix_seconds } => expiry_text(limit, unix_seconds.checked_sub(now)),
+        };
+        let percent = |(used, max): (u64, u64)| used.saturating_mul(100) / max.max(1);
+
+        Self {
+            resource: limit.resource,
+            node: (!limit.resource.is_cluster_wide()).then_some(node.id),
+            text,
+            used_percent: limit.used_and_max().map(percent),
+            is_near: limit.is_near(now),
+        }
+    }
+
+    /// Returns the problem to report, if the limit is near.
+    pub fn finding(&self) -> Option<Finding> {
+        let problem = match self.used_percent {
+            Some(percent) => format!("at {percent}% of a limit: {}", self.text),
+            None => self.text.clone(),
+        };
+        self.is_near.then(|| Finding::new(self.node, problem, self.resource.remedy()))
+    }
+}
+
+/// Returns the voter whose memory limit applies. A node of version 0.2.0 does not report it.
+#[expect(clippy::cast_precision_loss, clippy::float_cmp, reason = "the metric is rounded alike")]
+fn smallest_voter(node: &Details, seen: &Observation) -> Option<u64> {
+    let reported = seen.metric(node.id, "kv_store_memory_limit_node")?;
+    seen.voters().map(|node| node.member.id).find(|id| *id as f64 == reported)
+}
+
+fn usage_text(resource: Resource, used: u64, max: u64, smallest_voter: Option<u64>) -> String {
+    let used_size = size_text(used);
+    let max_size = size_text(max);
+
+    match resource {
+        Resource::Memory => {
+            let voter = smallest_voter
+                .map_or_else(|| "the smallest voter".into(), |id| format!("node {id}"));
+            format!("the keys take {used_size} of memory, and {voter} allows {max_size}")
+        }
+        Resource::Quota => format!("the store takes {used_size}, and its quota is {max_size}"),
+        Resource::Disk => format!(
+            "the node needs {used_size} of disk space including reserves, and has {max_size}"
+        ),
+        Resource::Descriptors => format!("{used} of at most {max} file descriptors are in use"),
+        _ => format!("{used} of at most {max} {} are in use", resource.name()),
+    }
+}
+
+fn expiry_text(limit: &Limit, remaining_seconds: Option<u64>) -> String {
+    let what = match limit.resource {
+        Resource::Ca => "the CA",
+        Resource::RevocationList => "the revocation list",
+        Resource::ClusterCa => "the cluster's certificate authority",
+        Resource::UserCertificate => "the certificate of a user",
+        _ => "the certificate",
+    };
+    let subject = limit.subject.as_ref().map(|it| format!(" \"{it}\"")).unwrap_or_default();
+    let port = limit.port.as_ref().map(|it| format!(" of the {it} port")).unwrap_or_default();
+
+    let Some(seconds) = remaining_seconds else {
+        return format!("{what}{subject}{port} has expired");
+    };
+    let days = Duration::from_secs(seconds).as_secs_f64() / 86_400.0;
+    format!("{what}{subject}{port} expires in {days:.1} days")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::UNIX_EPOCH;
+
+    use kv_client::ClusterStatus;
+
+    use super::*;
+    use crate::survey::Survey;
+
+    #[test]
+    fn released_and_current_nodes_are_judged_alike_and_the_cluster_only_once() {
+        let released = "kv_store_memory_bytes 95\nkv_store_memory_limit_bytes 100\n\
+                        kv_tls_expiry_timestamp_seconds{port=\"client\"} 172800";
+        let current = "kv_limit_used{resource=\"memory\"} 91\n\
+                       kv_limit_max{resource=\"memory\"} 100\n\
+                       kv_limit_expiry_timestamp_seconds{resource=\"ca\",subject=\"a, b\"} 86400";
+        let nodes = [(1, current), (2, released)].map(|(id, page)| Details {
+            id,
+            metrics: Some(Metrics::new(page, Some(UNIX_EPOCH))),
+            ..Details::default()
+        });
+        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+
+        let rows = limit_rows(&Observation::new(cluster, Survey::default(), nodes.into()));
+
+        let found: Vec<_> = rows.iter().map(|it| (it.node, it.text.as_str())).collect();
+        let expected = [
+            (None, "the keys take 95 bytes of memory, and the smallest voter allows 100 bytes"),
+            (Some(1), "the CA \"a, b\" expires in 1.0 days"),
+            (Some(2), "the certificate of the client port expires in 2.0 days"),
+        ];
+        assert_eq!(found, expected);
+        assert!(rows.iter().all(|it| it.is_near));
+    }
+}
