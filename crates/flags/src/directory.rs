@@ -2,22 +2,22 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::TypedValueParser;
 
-/// Returns a parser for a directory that the program creates if it is missing.
+use crate::NewPath;
+
+/// Returns a parser for a data directory, which the program creates if it is missing.
 ///
-/// It rejects quotes, `~` and `$VARIABLE`, which reach a program from config files, unit files and
-/// `docker --env-file`, because no shell has processed them. They are not expanded instead: a node
-/// that already has its data under the literal name would start empty. Such a node keeps working.
+/// In addition to the check of [`NewPath`], it rejects quotes and `$VARIABLE`, which reach a
+/// program from config files, unit files and `docker --env-file`, because no shell has processed
+/// them. A node that already has its data under the literal name keeps working.
 pub fn directory() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| {
+    NewPath::Directory.parser().try_map(|path| {
         let text = path.to_string_lossy();
         let has_variable = text.split('/').any(|part| part.starts_with('$')) || text.contains("${");
 
         let mistake = if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
             "the quotes would be part of the name: remove them"
-        } else if text.starts_with('~') {
-            "'~' is expanded only by a shell: write the full path"
         } else if has_variable {
             "environment variables are expanded only by a shell: write the full path"
         } else {

@@ -19,11 +19,13 @@
 //! This crate is internal: its API may change in any release.
 
 mod bare_number;
+mod compressed;
 pub mod configuration;
 mod directory;
 mod duration;
 mod generate;
 mod markdown;
+mod new_path;
 mod setting;
 mod shell;
 mod size;
@@ -31,10 +33,12 @@ mod unhelpful;
 mod whole;
 
 pub use bare_number::{bare_duration_warning, bare_size_warning};
+pub use compressed::{SIGNATURE_BYTES, check_uncompressed};
 pub use configuration::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
 pub use directory::directory;
 pub use duration::{duration, duration_text, time_text};
 pub use generate::Generated;
+pub use new_path::NewPath;
 pub use setting::{UNLIMITED, setting_text};
 pub use shell::{shell_path, shell_word};
 pub use size::Size;

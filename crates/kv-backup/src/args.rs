@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Command, CommandFactory, Parser, Subcommand, ValueEnum};
-use flags::{Configuration, ConfigurationError, ConfigurationFlags, whole};
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, NewPath, whole};
 use kv_client::kv_proto::FEATURE_LEVEL;
 use kv_connect::{COMMON, ConnectArgs, Fallbacks};
 
@@ -66,6 +66,7 @@ pub(crate) enum Action {
     /// Create an age key for encrypted archives, and print its recipient
     Keygen {
         /// The new file for the secret key
+        #[arg(value_parser = NewPath::File.parser())]
         file: PathBuf,
     },
 }
@@ -112,7 +113,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) location: Location,
 
     /// The file to write; without it, --format jsonl writes to standard output
-    #[arg(short, long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE", value_parser = NewPath::File.parser())]
     pub(crate) output: Option<PathBuf>,
 
     /// The moment, such as '2026-12-26 14:05' (local time), 2026-12-26T13:05:00Z or '10m ago'
@@ -166,7 +167,7 @@ pub(crate) struct ReplayArgs {
 
     /// Rebuild the state, unencrypted, in this directory [default: beside the output file, or
     /// TMPDIR]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = NewPath::Directory.parser())]
     pub(crate) work_dir: Option<PathBuf>,
 }
 

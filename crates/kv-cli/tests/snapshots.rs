@@ -228,3 +228,15 @@ fn a_place_that_cannot_be_written_is_named() {
     assert_eq!(code, 2, "{err}");
     assert!(err.contains("/nowhere/at/all/backup.partial"), "{err}");
 }
+
+#[test]
+fn a_stream_that_the_server_cuts_short_is_a_failure() {
+    let mut cut = pieces(5);
+    cut.pop();
+    let server = sends(cut.clone());
+
+    let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
+    command.args(["--endpoints", &server.address, "snapshot", "save", "-"]);
+    let output = command.output().expect("the program runs");
+    assert_eq!((output.status.code(), output.stdout), (Some(4), cut.concat()));
+}

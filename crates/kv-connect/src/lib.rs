@@ -28,6 +28,7 @@ use std::path::PathBuf;
 pub use args::{ConnectArgs, Fallbacks, duration};
 pub use environment::Environment;
 pub use inherited::load;
+pub use state_file::create_state_directory;
 
 /// The heading of these options in a help text.
 pub const COMMON: &str = "Global options";

@@ -24,6 +24,7 @@
 
 pub(crate) mod abandoned;
 pub(crate) mod encryption;
+mod endpoint;
 pub(crate) mod format;
 mod ownership;
 pub(crate) mod pruned;

@@ -8,9 +8,10 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 use std::{env, fs, io};
 
+use flags::NewPath;
 use futures_lite::{StreamExt, stream};
 use kv_client::kv_proto::log_feed::ProblemCause;
-use log::warn;
+use log::{info, warn};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -21,8 +22,8 @@ use object_store::{
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
 
-use super::ownership;
 use super::storage_error::{causes, demands_checksum, explain};
+use super::{endpoint, ownership};
 use crate::failure::Failure;
 
 /// How long the storage may be silent, including the retries of the library.
@@ -49,6 +50,10 @@ pub(crate) struct Location {
     /// The region of the bucket [default: AWS_REGION, or us-east-1]
     #[arg(long, value_name = "NAME", help_heading = "S3")]
     s3_region: Option<String>,
+
+    /// Send requests to BUCKET.HOST instead of HOST/BUCKET, as some servers require
+    #[arg(long, env = "KV_BACKUP_S3_VIRTUAL_HOSTED", help_heading = "S3")]
+    s3_virtual_hosted: bool,
 
     /// Without AWS_ACCESS_KEY_ID, use the role of this pod, container or instance. That may ask the
     /// cloud's metadata service
@@ -105,10 +110,17 @@ impl Location {
 
     /// Opens the storage, and first creates a directory that does not exist.
     pub(crate) fn open_or_create(&self) -> Result<Storage, Failure> {
-        if let Backend::Directory(path) = self.backend()?
-            && !path.exists()
-        {
-            create_directory(&path).map_err(|why| unusable_directory(&path, &why))?;
+        if let Backend::Directory(path) = self.backend()? {
+            if !path.exists() {
+                create_directory(&path).map_err(|why| unusable_directory(&path, &why))?;
+            }
+
+            // The name may have been meant as a remote one, although it has passed the check.
+            if path.is_relative()
+                && let Ok(full) = std::path::absolute(&path)
+            {
+                info!("the archive is the directory {} on this machine", full.display());
+            }
         }
         self.open()
     }
@@ -125,6 +137,11 @@ impl Location {
             Some(("file", path)) if path.starts_with('/') => Ok(Backend::Directory(path.into())),
             // A typo must not put the backups into a local directory named "s3:".
             None if !url.is_empty() && !url.to_lowercase().starts_with("s3:") => {
+                NewPath::Directory.check(url.as_ref()).map_err(|why| {
+                    Failure::usage(format!(
+                        "the archive must be a directory or s3://BUCKET/PREFIX; {why}"
+                    ))
+                })?;
                 Ok(Backend::Directory(url.into()))
             }
             _ => Err(Failure::usage(
@@ -150,12 +167,13 @@ impl Location {
         }
 
         let prefix = Path::parse(prefix).map_err(|why| Failure::usage(why.to_string()))?;
-        let builder = self.configure(variables)?.with_bucket_name(bucket);
+        let builder = self.configure(bucket, variables)?.with_bucket_name(bucket);
         Ok(Backend::Bucket(Box::new(Bucket { builder, prefix, with_checksums: OnceLock::new() })))
     }
 
     fn configure(
         &self,
+        bucket: &str,
         variables: impl Iterator<Item = (String, String)>,
     ) -> Result<AmazonS3Builder, Failure> {
         use AmazonS3ConfigKey as Key;
@@ -186,20 +204,14 @@ impl Location {
         if let Some(region) = &self.s3_region {
             builder = builder.with_region(region.trim());
         }
+        if let Some(endpoint) = &self.s3_endpoint {
+            builder = builder.with_config(Key::S3Endpoint, endpoint.trim());
+        }
+        builder = endpoint::resolve(builder, bucket, self.s3_virtual_hosted)?;
 
-        let configured = [Key::S3Endpoint, Key::Endpoint].map(|it| builder.get_config_value(&it));
-        let endpoint = self.s3_endpoint.clone().or(configured.into_iter().flatten().next());
-        if let Some(endpoint) = endpoint.as_deref().map(str::trim) {
+        if let Some(endpoint) = builder.get_config_value(&Key::S3Endpoint) {
             let is_plaintext = endpoint.starts_with("http://");
-            let has_host = endpoint.parse::<http::Uri>().is_ok_and(|it| it.host().is_some());
-            let has_scheme = is_plaintext || endpoint.starts_with("https://");
-            if !has_scheme || !has_host || endpoint.contains('@') {
-                return Err(Failure::usage(
-                    "the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT]",
-                ));
-            }
-
-            builder = builder.with_config(Key::S3Endpoint, endpoint).with_allow_http(is_plaintext);
+            builder = builder.with_allow_http(is_plaintext);
             if is_plaintext && !self.instance_credentials {
                 // The library fails on a machine without CA certificates, even if it needs none.
                 let key = Key::Client(ClientConfigKey::NoSystemCertificates);
@@ -530,12 +542,13 @@ pub(crate) mod tests {
             url: url.into(),
             s3_endpoint: None,
             s3_region: None,
+            s3_virtual_hosted: false,
             instance_credentials: false,
         }
     }
 
     fn configure(variables: &[(&str, &str)]) -> Result<AmazonS3Builder, Failure> {
-        location("s3://b").configure(variables.iter().map(|it| (it.0.into(), it.1.into())))
+        location("s3://b").configure("b", variables.iter().map(|it| (it.0.into(), it.1.into())))
     }
 
     /// Returns a bucket on loopback. `respond` maps the head of a request to a status and a body.

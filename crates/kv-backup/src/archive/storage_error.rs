@@ -34,6 +34,10 @@ pub(super) fn explain(error: &Error) -> Failure {
             let remedy = "check the credentials, and their permissions for the bucket";
             Failure::new(ExitCode::NotPermitted, format!("{name}: {remedy}"))
         }
+        // The codes of Alibaba's OSS and Tencent's COS.
+        (Some("SecondLevelDomainForbidden" | "PathStyleDomainForbidden"), _) => {
+            Failure::usage(with_remedy("pass --s3-virtual-hosted"))
+        }
         (Some("NotImplemented"), _) => Failure::usage(with_remedy(
             "without conditional writes, set AWS_CONDITIONAL_PUT=disabled",
         )),

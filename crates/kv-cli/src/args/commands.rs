@@ -240,7 +240,8 @@ pub(crate) enum CertAction {
         /// The name of the user
         name: String,
         /// The directory to write [default: ./NAME]
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = flags::NewPath::Directory.parser())]
+        #[arg(value_hint = clap::ValueHint::DirPath)]
         out: Option<PathBuf>,
     },
     /// List the certificates of users, with the one that expires next at the top
@@ -778,8 +779,8 @@ pub(crate) enum SnapshotAction {
     /// backup is a consistent snapshot that includes every write acknowledged before it started.
     /// FILE is created only after the backup has been verified and synced to disk.
     Save {
-        /// Path of the backup; must not exist unless --force is given
-        #[arg(value_hint = clap::ValueHint::FilePath)]
+        /// Path of the backup, or - for standard output; must not exist unless --force is given
+        #[arg(value_hint = clap::ValueHint::FilePath, value_parser = flags::NewPath::File.parser())]
         file: PathBuf,
         /// Overwrite an existing file
         #[arg(long)]

@@ -1,8 +1,8 @@
 //! The history of the prompt. A session recalls every line without a password. The file gets only
 //! the lines without a value, because any value may be a secret.
 
+use std::iter;
 use std::path::{Path, PathBuf};
-use std::{fs, iter};
 
 use log::warn;
 use rustyline::history::{DefaultHistory, History};
@@ -52,7 +52,7 @@ impl HistoryFile {
 }
 
 fn append(path: &Path, text: &str) -> rustyline::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    path.parent().map_or(Ok(()), kv_connect::create_state_directory)?;
 
     let mut added = DefaultHistory::new();
     added.add(text)?;

@@ -289,7 +289,7 @@ impl Session {
                 let consistency = if stale { Consistency::Stale } else { Consistency::default() };
                 let args =
                     snapshot::SaveArgs { file, force, backup: BackupOptions { consistency } };
-                snapshot::run(client, &args, format, &mut out)
+                snapshot::run(client, &args, format, input, &mut out)
             }
             Action::Bench(args) => bench::run(&args, client, format, &mut out),
             Action::Quit => Ok(()),

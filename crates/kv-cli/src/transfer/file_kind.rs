@@ -15,11 +15,18 @@ pub(super) enum FileKind {
 
 impl FileKind {
     /// Fails with the right command if the file at `path`, which begins with `start`, is of another
-    /// known kind.
+    /// known kind, or compressed.
     pub(super) fn expect(self, path: &Path, start: &[u8]) -> Result<(), Failure> {
+        let is_backup = kv_store::snapshot::is_snapshot(start);
+        if !is_backup && let Err(why) = flags::check_uncompressed(start) {
+            let name =
+                if path.as_os_str() == "-" { "the input".into() } else { path.to_string_lossy() };
+            return Err(Failure::Usage(format!("{name} {why}")));
+        }
+
         let (kind, what, command) = if etcd_file::is_database(start) {
             (Self::EtcdSnapshot, "an etcd snapshot", "kv-cli import --from-snapshot")
-        } else if kv_store::snapshot::is_snapshot(start) {
+        } else if is_backup {
             (Self::Backup, "a backup from 'kv-cli snapshot save'", "kv-server restore --snapshot")
         } else if start.starts_with(br#"{"key":"#) {
             (Self::Export, "a file from 'kv-cli export'", "kv-cli import")

@@ -7,10 +7,14 @@
 //! 2. An existing FILE is replaced only with `--force`, in one atomic step.
 //! 3. Only the owner can read the file.
 //! 4. Progress is shown only on a terminal.
+//! 5. With `-` as FILE, standard output gets the snapshot and nothing else. What is written cannot
+//!    be withdrawn, so only the exit code says whether it is complete.
 //!
 //! A snapshot consists of numbered *pieces*, each with its own checksum.
 
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use durable_fs::{AtomicWrite, Draft};
@@ -19,6 +23,7 @@ use kv_store::snapshot::{SnapshotError, Summary, Verifier};
 use serde::Serialize;
 
 use crate::failure::Failure;
+use crate::input::Input;
 use crate::output::progress::ProgressBar;
 use crate::output::{self, Format, size};
 
@@ -42,12 +47,69 @@ pub(crate) fn run(
     client: &Client,
     args: &SaveArgs,
     format: Format,
+    input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let file = &args.file;
+    let progress = match format {
+        Format::Text | Format::Table => ProgressBar::on_terminal(),
+        Format::Json => ProgressBar::hidden(),
+    };
+
+    if matches!(file.to_str(), Some("-" | "/dev/stdout")) {
+        let saved = stream(client, args, input, progress)?;
+        // The backup is complete, even if nobody reads its summary.
+        let _ = report(&mut io::stderr(), format, file, &saved);
+        return Ok(());
+    }
+
+    let saved = save(client, args, progress)?;
+    report(out, format, file, &saved).map_err(Failure::Output)
+}
+
+/// Writes a backup to standard output.
+fn stream(
+    client: &Client,
+    args: &SaveArgs,
+    input: Input,
+    progress: ProgressBar,
+) -> Result<Saved, Failure> {
+    if input == Input::Taken || io::stdout().is_terminal() {
+        return Err(Failure::Usage(
+            "a snapshot is binary, and needs standard output to itself: specify a file name, or \
+             run a separate command, as in: kv-cli snapshot save - | gzip > FILE"
+                .into(),
+        ));
+    }
+
+    // For other commands, a closed pipe is a success. So this one avoids both `Failure::Output` and
+    // the session's buffer, whose last flush would report that failure instead.
+    let truncated = |error: io::Error| {
+        Failure::Save(format!("the snapshot on standard output is truncated: {error}; discard it"))
+    };
+    let mut out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(truncated)?);
+    let saved = fetch(client, args, progress, |bytes| out.write_all(bytes).map_err(truncated))?;
+
+    // A network file system may report a full disk only now.
+    if out.metadata().is_ok_and(|it| it.is_file()) {
+        out.sync_all().map_err(truncated)?;
+    }
+    Ok(saved)
+}
+
+/// Writes a backup to its file.
+fn save(client: &Client, args: &SaveArgs, progress: ProgressBar) -> Result<Saved, Failure> {
     let file = &args.file;
     if file.is_dir() {
         let file = file.display();
         return Err(Failure::Usage(format!("{file} is a directory: specify a file name")));
+    }
+    // The rename would replace a pipe or a device, and not write to it.
+    if file.metadata().is_ok_and(|it| !it.is_file()) {
+        return Err(Failure::Usage(format!(
+            "{} is not a regular file: specify - instead, and redirect standard output",
+            file.display()
+        )));
     }
     if !args.force && file.symlink_metadata().is_ok() {
         return Err(Failure::Usage(format!(
@@ -57,26 +119,17 @@ pub(crate) fn run(
     }
 
     let mut partial = PartialFile::create(file)?;
-    let progress = match format {
-        Format::Text | Format::Table => ProgressBar::on_terminal(),
-        Format::Json => ProgressBar::hidden(),
-    };
-    let saved = fetch(client, args, &mut partial, progress)?;
+    let saved = fetch(client, args, progress, |bytes| partial.append(bytes))?;
     partial.draft.commit().map_err(|error| write_failed(&error))?;
-
-    let written = match format {
-        Format::Text | Format::Table => print(out, file, &saved),
-        Format::Json => output::json(out, &JsonSaved::new(file, &saved)),
-    };
-    written.map_err(Failure::Output)
+    Ok(saved)
 }
 
-/// Streams a backup into the partial file, and verifies it on the way.
+/// Verifies each piece of a backup, and passes it to `write`.
 fn fetch(
     client: &Client,
     args: &SaveArgs,
-    partial: &mut PartialFile,
     mut progress: ProgressBar,
+    mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<Saved, Failure> {
     let backup = client.backup(args.backup)?;
     let address = backup.address().to_owned();
@@ -86,7 +139,7 @@ fn fetch(
     for piece in backup {
         let piece = piece?;
         verifier.take(&piece.bytes).map_err(|error| invalid_snapshot(&address, &error))?;
-        partial.append(&piece.bytes)?;
+        write(&piece.bytes)?;
         size_bytes += piece.bytes.len() as u64;
         progress.show(size_bytes, piece.done, piece.total);
     }
@@ -96,7 +149,7 @@ fn fetch(
 }
 
 fn invalid_snapshot(address: &str, error: &SnapshotError) -> Failure {
-    Failure::Save(format!("{address} sent an invalid snapshot, and nothing was saved: {error}"))
+    Failure::Save(format!("{address} sent an invalid snapshot, so the backup failed: {error}"))
 }
 
 /// Maximum number of partial files next to one target.
@@ -180,6 +233,13 @@ fn write_failed(error: &io::Error) -> Failure {
 /// Formats a size in bytes, and large ones also in a suitable unit.
 fn exact_size(bytes: u64) -> String {
     if bytes < 1 << 10 { size(bytes) } else { format!("{}, {bytes} bytes", size(bytes)) }
+}
+
+fn report(out: &mut impl Write, format: Format, file: &Path, saved: &Saved) -> io::Result<()> {
+    match format {
+        Format::Text | Format::Table => print(out, file, saved),
+        Format::Json => output::json(out, &JsonSaved::new(file, saved)),
+    }
 }
 
 fn print(out: &mut impl Write, file: &Path, saved: &Saved) -> io::Result<()> {

@@ -53,6 +53,8 @@ impl FromStr for ClientBind<Address> {
                 if path.is_empty() {
                     return Err(format!("expected a path, as in {scheme}:/run/kv.sock"));
                 }
+                flags::NewPath::File.check(path.as_ref())?;
+
                 Ok(Self {
                     address: ListenAddress::Unix(path.into()),
                     accepts_plaintext: scheme == "unix",

@@ -108,7 +108,15 @@ impl Options {
             file.is_some_and(|file| Service::of_this_machine().reads(&file)) && !dir.exists();
 
         match (found.origin("data-dir"), path_in(variables, DEFAULT_DIR_VARIABLE)) {
-            (None, Some(default)) => *dir = default,
+            (None, Some(default)) => {
+                // A subcommand names its own directory.
+                if options.command.is_none() {
+                    flags::NewPath::Directory.check(&default).map_err(|why| {
+                        ConfigurationError::VariableOrFile(format!("{DEFAULT_DIR_VARIABLE}: {why}"))
+                    })?;
+                }
+                *dir = default;
+            }
             // As the parser's default, the directory also appears in `--print-config`.
             (None, None) if follows_service => {
                 return load(parser.mut_arg("data_dir", |flag| flag.default_value(STATE_DIR)));

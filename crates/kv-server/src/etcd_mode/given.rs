@@ -60,7 +60,16 @@ impl EtcdFlags {
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
-        self.get("data-dir").map_or_else(|| format!("{}.etcd", self.name()).into(), Into::into)
+        if let Some(given) = self.get("data-dir") {
+            return given.into();
+        }
+
+        // A name is not a mistyped path, whatever it looks like.
+        let default = PathBuf::from(format!("{}.etcd", self.name()));
+        match flags::NewPath::Directory.check(&default) {
+            Ok(()) => default,
+            Err(_) => PathBuf::from(".").join(default),
+        }
     }
 
     fn read_variables(&mut self, variables: &[(OsString, OsString)]) -> Result<(), String> {

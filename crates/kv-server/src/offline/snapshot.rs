@@ -4,9 +4,10 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use kv_store::snapshot::{SnapshotError, Summary, Verifier, read_piece};
+use kv_store::snapshot::{SnapshotError, Summary, Verifier, is_snapshot, read_piece};
 
 use super::OfflineError;
 
@@ -42,6 +43,17 @@ pub(crate) fn check(file: &Path) -> Result<(Summary, u64), OfflineError> {
     Ok((summary, size_bytes))
 }
 
+/// Fails for a pipe, such as that of a decompressor. A second pass would find it truncated.
+pub(crate) fn reject_pipe(file: &Path) -> Result<(), OfflineError> {
+    if file.metadata().is_ok_and(|it| it.file_type().is_fifo()) {
+        return Err(OfflineError::Rejected(format!(
+            "{} is a pipe, but a restore reads the snapshot twice: write it to a file first",
+            file.display()
+        )));
+    }
+    Ok(())
+}
+
 pub(crate) fn open(file: &Path) -> Result<File, OfflineError> {
     File::open(file).map_err(|error| OfflineError::io("read", file, error))
 }
@@ -70,6 +82,12 @@ pub(crate) fn for_each_piece(
 /// Fails if the file has another known format. A good file in another format must not be called
 /// damaged: its owner might throw it away.
 fn reject_other_formats(file: &Path, start: &[u8]) -> Result<(), OfflineError> {
+    if is_snapshot(start) {
+        return Ok(());
+    }
+    flags::check_uncompressed(start)
+        .map_err(|why| OfflineError::Rejected(format!("{} {why}", file.display())))?;
+
     let (what, command) = if etcd_file::is_database(start) {
         ("an etcd snapshot", "kv-cli import --from-snapshot")
     } else if start.starts_with(br#"{"key":"#) {

@@ -29,7 +29,8 @@ impl Snapshot {
         let file = File::open(path).map_err(|error| failed(error.into()))?;
 
         let mut start = Vec::new();
-        (&file).take(32).read_to_end(&mut start).map_err(|error| failed(error.into()))?;
+        let mut head = (&file).take(flags::SIGNATURE_BYTES);
+        head.read_to_end(&mut start).map_err(|error| failed(error.into()))?;
         FileKind::EtcdSnapshot.expect(path, &start)?;
 
         let mut reader = Reader::open(file).map_err(failed)?;
