@@ -3,6 +3,7 @@
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use handoff::Parker;
 use kv_node::watches::{
     ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner, WatchUpdate,
 };
@@ -44,7 +45,7 @@ impl Node {
             searcher: Box::new(move |search| _ = sender.send(search)),
             history_readers: 2,
         };
-        let (hub, reader) = WatchRunner::new(&store, options, Time::ZERO).unwrap();
+        let (hub, reader) = WatchRunner::new(&store, options, &Parker::new(), Time::ZERO).unwrap();
         hub.exhaust_shared_memory();
 
         Self {
@@ -441,6 +442,31 @@ fn stalled_watches_resume_even_if_those_before_them_are_cancelled() {
 
     assert!(updates.try_iter().take(30).all(|it| matches!(it.reply, SharedReply::Ended(_))));
     assert_eq!(node.revisions(&updates).len(), 10);
+}
+
+#[test]
+fn a_write_takes_the_hub_one_step() {
+    let mut node = Node::new();
+    let updates = node.watch(Watch::key("key"));
+    node.fetch(&updates);
+
+    node.put("key", 0);
+    node.step_hub();
+
+    assert_eq!(updates.try_iter().count(), 1);
+    assert!(!node.hub.due_in(node.now).is_zero());
+}
+
+#[test]
+fn a_step_is_short_only_with_few_changes_for_few_watches() {
+    for (watches, changes, is_short) in [(200, 3, true), (200, 10, false), (1, 100, false)] {
+        let mut node = Node::new();
+        let _updates: Vec<_> = (0..watches).map(|_| node.watch(Watch::key("key"))).collect();
+        node.settle();
+
+        (0..changes).for_each(|_| node.put("key", 0));
+        assert_eq!(node.hub.is_step_short(), is_short, "{watches} watches, {changes} changes");
+    }
 }
 
 /// After a change of rights, the hub authorizes the user of every watch again.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crossbeam_channel::{Receiver, SendError, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, SendError, Sender, bounded};
 use kv_activity::Report;
 use kv_proto::{ClusterSettings, Header, Principal, RpcError, Source, Watch, WatchEnd};
 use kv_store::{ChangeSearch, Changes, Feed, FeedError, Store};
@@ -66,7 +66,7 @@ pub struct WatchReport {
 /// A handle that sends messages to the hub.
 #[derive(Clone, Debug)]
 pub struct Watches {
-    pub(super) messages: Sender<Message>,
+    pub(super) messages: handoff::Sender<Message>,
     pub(super) signal: Arc<Signal>,
 }
 
@@ -117,7 +117,7 @@ pub(super) enum Message {
 impl Watches {
     /// Returns a handle that rejects every watch, for a store without a file.
     pub fn none() -> Self {
-        Self { messages: unbounded().0, signal: Arc::default() }
+        Self { messages: handoff::unbounded().0, signal: Arc::default() }
     }
 
     /// Executes a call about the watch that has the number `id` at this client. Replies go to
@@ -154,10 +154,11 @@ impl Watches {
         self.send(Message::Open);
     }
 
-    /// Must be called after entries were applied, the last of them in this term.
+    /// Must be called after entries were applied, the last of them in this term. May run a
+    /// [short step](super::WatchRunner::is_step_short) of the hub.
     pub fn applied(&self, term: u64) {
         if self.signal.applied(term) {
-            self.send(Message::Applied);
+            let _ = self.messages.send_and_run(Message::Applied);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, Select, Sender, unbounded};
 use kv_store::{Feed, FeedError, FeedPosition, Lookup, StoreError};
 
 use super::handle::{Message, Signal};
@@ -43,11 +43,11 @@ pub(super) struct HistoryJobs {
 #[derive(Clone, Debug)]
 pub struct HistoryReader {
     jobs: Receiver<Job>,
-    messages: Sender<Message>,
+    messages: handoff::Sender<Message>,
 }
 
 impl HistoryJobs {
-    pub(super) fn new(readers: usize, messages: Sender<Message>) -> (Self, HistoryReader) {
+    pub(super) fn new(readers: usize, messages: handoff::Sender<Message>) -> (Self, HistoryReader) {
         let (sender, jobs) = unbounded();
         (Self { jobs: sender, readers: readers.max(1) }, HistoryReader { jobs, messages })
     }
@@ -82,7 +82,14 @@ impl HistoryJobs {
 impl HistoryReader {
     /// Runs jobs until the hub is gone.
     pub fn serve(&self) {
-        self.jobs.iter().for_each(|job| self.run(job));
+        // Unlike `recv`, a selection sleeps without yielding first. On a busy machine, each yield
+        // would put this thread behind all others.
+        let mut selection = Select::new();
+        selection.recv(&self.jobs);
+
+        while let Ok(job) = selection.select().recv(&self.jobs) {
+            self.run(job);
+        }
     }
 
     pub fn has_work(&self) -> bool {
@@ -99,7 +106,7 @@ impl HistoryReader {
     fn run(&self, job: Job) {
         if let Some(result) = job.run() {
             // An error means that the watches have ended.
-            let _ = self.messages.send(result);
+            let _ = self.messages.send_and_run(result);
         }
     }
 }

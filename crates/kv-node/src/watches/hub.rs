@@ -16,7 +16,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crossbeam_channel::Sender;
+use handoff::Sender;
 use kv_activity::Report;
 use kv_proto::{
     ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Source,
@@ -57,6 +57,10 @@ const MAX_REVISION_BYTES: usize = 1 << 20;
 
 /// The size of a reply without events.
 const PROGRESS_BYTES: usize = 64;
+
+/// The limits of a short step. They keep it below a millisecond.
+const FEW_CHANGES: u64 = 32;
+const FEW_EVENTS: u64 = 1024;
 
 /// A census of more watches is a sample.
 const CENSUS_WATCHES: usize = 4096;
@@ -274,6 +278,15 @@ impl Hub {
             ..WatchReport::default()
         });
         has_more || !self.unplaced.is_empty()
+    }
+
+    /// Returns whether few events are due, even if every change belongs to every watch.
+    pub(super) fn has_few_events(&self) -> bool {
+        let end = self.feed.end().next;
+        let behind = self.scans.values().map(|scan| end.saturating_sub(scan.reported.next));
+        let changes = behind.max().unwrap_or(0).max(1);
+
+        changes <= FEW_CHANGES && changes * self.watches.len() as u64 <= FEW_EVENTS
     }
 
     /// Resumes as many stalled watches of a client as fill its window. Any others would only stall
@@ -684,7 +697,7 @@ impl Hub {
             None => self.live.contains(&id) || end.next - scan.matched.next <= SHARED_CHANGES,
         };
         if reads_all && let Some(changes) = self.feed.read_memory(scan.matched, STEP_BYTES) {
-            return self.take_changes(id, &changes);
+            return self.take_changes(id, &changes) && !self.is_live_at(id, end);
         }
 
         // The other scans continue while another thread works for this one.
@@ -705,6 +718,11 @@ impl Hub {
         let search = || ChangeSearch::new(scan.keys.ranges(), scan.matched.next..end.next);
         let search = is_intact.then(search);
         self.search(id, search)
+    }
+
+    /// Returns whether a scan is live and has reached `end`. Later changes wake the hub anyway.
+    fn is_live_at(&self, id: ScanId, end: FeedPosition) -> bool {
+        self.live.contains(&id) && self.scans.get(&id).is_some_and(|scan| scan.reported == end)
     }
 
     /// Submits the next slice of a search, or gives the scan its route. Returns whether it has one.

@@ -1,4 +1,4 @@
-//! Watches: one thread reports the changes of the store to all clients that watch them.
+//! Watches: one hub reports the changes of the store to all clients that watch them.
 //!
 //! ```text
 //!   apply thread -- "entries are applied" --> Hub -- replies --> clients, gateway

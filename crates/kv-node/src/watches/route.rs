@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crossbeam_channel::Sender;
+use handoff::Sender;
 use kv_store::{ChangeSearch, Changes, Feed, FeedError, FeedPosition, Store};
 
 use super::handle::Message;

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, unbounded};
+use crossbeam_channel::Receiver;
+use handoff::Parker;
 use kv_proto::{ClusterSettings, Header, RpcError};
 use kv_store::{Store, StoreError};
 use raft_core::Time;
@@ -18,6 +19,9 @@ use crate::activity::Activity;
 
 /// The maximum number of messages that are handled before the next changes are reported.
 const MESSAGES_TOGETHER: usize = 1024;
+
+/// The maximum number of messages in a short step.
+const FEW_MESSAGES: usize = 4;
 
 /// How often a watch without events reports its progress, if its client has asked for that.
 /// Kubernetes has its etcd do it as often.
@@ -44,8 +48,6 @@ pub struct WatchRunner {
     gate: Gate,
     watches: Watches,
     inbox: Receiver<Message>,
-    /// The message that has ended a [`wait`](Self::wait).
-    first: Option<Message>,
     /// When the idle watches of native clients next report their progress.
     progress_at: Time,
     /// When those on the streams of etcd's API do.
@@ -56,11 +58,17 @@ pub struct WatchRunner {
 
 impl WatchRunner {
     /// Returns `None` for a store without a file. The reader is to be cloned for each thread.
-    pub fn new(store: &Store, options: WatchOptions, now: Time) -> Option<(Self, HistoryReader)> {
+    /// Messages wake `parker`.
+    pub fn new(
+        store: &Store,
+        options: WatchOptions,
+        parker: &Parker,
+        now: Time,
+    ) -> Option<(Self, HistoryReader)> {
         let WatchOptions { identity, is_complete, settings, searcher, history_readers, activity } =
             options;
 
-        let (messages, inbox) = unbounded();
+        let (messages, inbox) = parker.unbounded();
         let signal = Arc::new(Signal::default());
         signal.applied(store.position().term);
         let (history, reader) = HistoryJobs::new(history_readers, messages.clone());
@@ -79,7 +87,6 @@ impl WatchRunner {
             gate: Gate::new(is_complete),
             watches,
             inbox,
-            first: None,
             progress_at: now + PROGRESS_INTERVAL,
             stream_progress_at: now + PROGRESS_INTERVAL,
             stream_progress_interval: PROGRESS_INTERVAL,
@@ -113,19 +120,16 @@ impl WatchRunner {
         self.gate.deadline().map_or(progress_at, |at| at.min(progress_at)).since(now)
     }
 
-    /// Blocks until the next step is due.
-    pub fn wait(&mut self, now: Time) {
-        // Even a wait with a timeout of zero would yield the processor.
-        if self.first.is_none() && !self.due_in(now).is_zero() {
-            self.first = self.inbox.recv_timeout(self.due_in(now)).ok();
-        }
+    /// Returns whether the next step has so little to do that the apply thread can afford it.
+    pub fn is_step_short(&self) -> bool {
+        self.inbox.len() <= FEW_MESSAGES && self.hub.has_few_events()
     }
 
     /// Handles the messages, and reports the next changes. Returns false once the watches have
     /// [ended](Watches::end_all). After an error the node must stop; until then, it rejects calls.
     pub fn step(&mut self, now: Time) -> Result<bool, StoreError> {
-        let Self { hub, gate, inbox, first, .. } = self;
-        for message in first.take().into_iter().chain(inbox.try_iter().take(MESSAGES_TOGETHER)) {
+        let Self { hub, gate, inbox, .. } = self;
+        for message in inbox.try_iter().take(MESSAGES_TOGETHER) {
             if let Message::Stop = message {
                 hub.end_all(&RpcError::ShuttingDown);
                 gate.fail_all(&RpcError::ShuttingDown);

@@ -1,16 +1,22 @@
 //! [`WatchThread`]: runs the hub of the watches, and its history readers.
+//!
+//! At an ordinary rate, waking the hub's thread would cost more than reporting the events. So the
+//! apply thread and the history readers run its short steps themselves.
 
 use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::thread::{self, JoinHandle, ThreadId};
+use std::time::{Duration, Instant};
 
+use handoff::{Parker, Task};
+use kv_node::clock::SharedClock;
 use kv_node::shared::SharedState;
 use kv_node::watches::{Searcher, WatchOptions, WatchRunner, Watches};
 use kv_proto::Header;
 use kv_store::Store;
 use log::error;
+use raft_core::Time;
 
 use crate::output::halt::Halt;
 
@@ -46,7 +52,8 @@ impl WatchThread {
             WatchOptions { identity, is_complete, settings, searcher, history_readers, activity };
 
         let clock = Arc::clone(&shared.clock);
-        let (mut runner, reader) = WatchRunner::new(store, options, clock.now())
+        let parker = Parker::new();
+        let (mut runner, reader) = WatchRunner::new(store, options, &parker, clock.now())
             .ok_or_else(|| io::Error::other("the store has no file"))?;
         if let Some(interval) = stream_progress_interval {
             runner.set_stream_progress_interval(interval, clock.now());
@@ -54,13 +61,10 @@ impl WatchThread {
 
         // If a thread cannot be started, dropping this value stops the earlier ones.
         let mut started = Self { watches: runner.watches().clone(), threads: Vec::new() };
-        let run = move || loop {
-            runner.wait(clock.now());
-            match runner.step(clock.now()) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => halt.store_failed(&error),
-            }
+        let run = move || {
+            let owner = thread::current().id();
+            let due_at = (clock.now(), Instant::now());
+            parker.run(HubTask { runner, clock, halt, owner, due_at });
         };
         started.threads.push(thread::Builder::new().name("watch".into()).spawn(run)?);
 
@@ -84,5 +88,37 @@ impl Drop for WatchThread {
                 error!("a thread of the watches panicked");
             }
         }
+    }
+}
+
+struct HubTask {
+    runner: WatchRunner,
+    clock: SharedClock,
+    halt: Halt,
+    owner: ThreadId,
+    /// When the next step is due, on the node's clock and on the system's.
+    due_at: (Time, Instant),
+}
+
+impl Task for HubTask {
+    fn step(&mut self) -> Option<Instant> {
+        let is_owner = thread::current().id() == self.owner;
+        if !is_owner && !self.runner.is_step_short() {
+            return Some(Instant::now());
+        }
+
+        let now = self.clock.now();
+        match self.runner.step(now) {
+            Ok(true) => {}
+            Ok(false) => return None,
+            Err(error) => self.halt.store_failed(&error),
+        }
+
+        // Converting the same deadline again could move it forward, which would wake the owner.
+        let due_in = self.runner.due_in(now);
+        if is_owner || self.due_at.0 != now + due_in {
+            self.due_at = (now + due_in, Instant::now() + due_in);
+        }
+        Some(self.due_at.1)
     }
 }

@@ -385,7 +385,8 @@ impl Node {
             searcher: searcher(&to_loop),
             history_readers: 2,
         };
-        let (hub, history) = WatchRunner::new(&store, options, now).expect("it has a file");
+        let (hub, history) =
+            WatchRunner::new(&store, options, &handoff::Parker::new(), now).expect("it has a file");
         hub.exhaust_shared_memory();
 
         let reports = Reports::new(version(&store));
