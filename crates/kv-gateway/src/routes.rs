@@ -44,10 +44,14 @@ impl<N: Node> Service for Routes<N> {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
         let token = etcd::grpc_token(&head.fields);
         let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
-        let login = login_of(sender.as_deref());
-        stream.charge_to(self.etcd.calls().request_memory().reserve(login));
+        let charge = || {
+            let login = login_of(sender.as_deref());
+            stream.charge_to(self.etcd.calls().request_memory().reserve(login));
+            login
+        };
 
         if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() || !self.gate().is_open() {
+            charge();
             let routes = Arc::clone(self);
             let body = stream.clone();
             return stream.respond_later(async move { routes.serve_rare(head, body).await });
@@ -55,10 +59,15 @@ impl<N: Node> Service for Routes<N> {
 
         // The most frequent calls need no task, if the node knows their sender already.
         let call = GrpcCall::new(head, stream.clone(), self.etcd.calls().message_limit());
-        if login == Login::Valid
+        let is_free = stream.is_free();
+        if (is_free || charge() == Login::Valid)
             && sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some()
         {
             return;
+        }
+        if is_free {
+            // The task may decompress the request.
+            charge();
         }
 
         let routes = Arc::clone(self);

@@ -71,7 +71,8 @@ impl<N: Node> Etcd<N> {
         }
 
         if is_stream(path) {
-            let (responder, body) = Responder::new(Format::Grpc, self.meters(), &metered);
+            let create = if path == WATCH { Responder::for_watches } else { Responder::new };
+            let (responder, body) = create(Format::Grpc, self.meters(), &metered);
             let requests = Requests::grpc(path, call.messages, self.meters(), &metered);
             self.spawn_stream(path.to_owned(), requests, responder, limits, metered);
             return grpc::respond(body);

@@ -21,6 +21,10 @@ use crate::watches::Unfetched;
 /// The maximum number of messages that wait for a client to take them.
 const MAX_WAITING: usize = 4;
 
+/// The same for watches, whose bytes the node limits. A stream moves only this many messages in each
+/// turn, and a busy thread has few turns.
+const MAX_WAITING_OF_WATCHES: usize = 64;
+
 /// The messages that a client sends.
 #[derive(Debug)]
 pub(super) struct Requests {
@@ -121,7 +125,20 @@ impl AsRef<[u8]> for Counted {
 impl Responder {
     /// Creates a responder, and the HTTP body in which its messages arrive.
     pub(super) fn new(format: Format, meters: &Meters, call: &Metered) -> (Self, Body) {
-        let (frames, body): (_, Receiver<_>) = channel(MAX_WAITING);
+        Self::with_capacity(MAX_WAITING, format, meters, call)
+    }
+
+    pub(super) fn for_watches(format: Format, meters: &Meters, call: &Metered) -> (Self, Body) {
+        Self::with_capacity(MAX_WAITING_OF_WATCHES, format, meters, call)
+    }
+
+    fn with_capacity(
+        capacity: usize,
+        format: Format,
+        meters: &Meters,
+        call: &Metered,
+    ) -> (Self, Body) {
+        let (frames, body): (_, Receiver<_>) = channel(capacity);
         let sent_bytes = meters.sent_bytes.clone();
         let sent_messages = call.messages().sent;
         (Self { frames, format, sent_bytes, sent_messages }, Body::Stream(body))
@@ -183,7 +200,7 @@ impl Responder {
 
     /// Waits until the connection has taken everything that was sent.
     pub(super) async fn drained(&self) -> Result<()> {
-        let drained = self.frames.reserve_many(MAX_WAITING).await;
+        let drained = self.frames.reserve_many(self.frames.max_capacity()).await;
         drained.map(drop).map_err(|_| Status::new(Code::Cancelled, "context canceled"))
     }
 

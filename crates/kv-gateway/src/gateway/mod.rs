@@ -106,7 +106,12 @@ fn runtime<N: Node>(
     routes: &Routes<N>,
     responses: UnboundedReceiver<Responses>,
 ) -> io::Result<Runtime> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // Responses and events come from other threads. By default, the tasks that they wake would get
+    // one turn in 31, and new requests all others.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .global_queue_interval(2)
+        .enable_all()
+        .build()?;
 
     let etcd = Arc::clone(routes.etcd());
     runtime.spawn(async move { etcd.calls().dispatcher().submit().await });

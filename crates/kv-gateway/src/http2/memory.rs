@@ -42,6 +42,10 @@ impl Memory {
         Self { own_bytes: 0, login: Login::Valid, sums: Arc::clone(&self.sums) }
     }
 
+    pub(super) fn login(&self) -> Login {
+        self.login
+    }
+
     pub(crate) fn set_login(&mut self, login: Login) {
         if login != self.login {
             self.sum().fetch_sub(self.own_bytes, Ordering::Relaxed);

@@ -7,6 +7,8 @@
 //!   `hpack` and `head` are the formats that it reads and writes.
 //! * [`serve`] moves the bytes, and passes each request to the [`Service`], which may start a task
 //!   for it. All responses that are ready at the same moment leave in one write.
+//! * A task with more content than the output holds writes to the socket itself. If it waited for
+//!   another turn, a busy thread would accept writes faster than it sends their events.
 //! * [`Memory`] limits the bytes that open streams and unsent responses hold.
 //!
 //! A connection is closed if it floods the server with stream resets, sends endless headers, or
@@ -31,7 +33,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -90,9 +92,13 @@ pub(crate) async fn serve(
     head_timeout: Duration,
     stop: impl Future,
 ) -> io::Result<()> {
-    let session = SharedSession(Arc::new(Mutex::new(Session::new(memory, service.limits()))));
+    let socket = Arc::new(Mutex::new(socket.into()));
+    let session = Arc::new(SharedSession {
+        session: Mutex::new(Session::new(memory, service.limits())),
+        socket: Arc::downgrade(&socket),
+    });
     let mut connection = Connection {
-        socket: socket.into(),
+        socket,
         input: Vec::new(),
         session,
         pings: service.ping_interval().map(Pings::new),
@@ -131,20 +137,58 @@ pub(crate) async fn serve(
 
 /// A session that its connection shares with the tasks of its requests. All of them run on one
 /// thread, so that none waits for the lock.
-#[derive(Clone, Debug)]
-struct SharedSession(Arc<Mutex<Session>>);
+#[derive(Debug)]
+struct SharedSession {
+    session: Mutex<Session>,
+    /// A request that outlives its connection must not keep the socket open.
+    socket: Weak<Mutex<Socket>>,
+}
 
 impl SharedSession {
     fn lock(&self) -> MutexGuard<'_, Session> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.session)
+    }
+
+    fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(socket) = self.socket.upgrade() else { return Poll::Ready(Ok(())) };
+        let mut socket = lock(&socket);
+        let mut session = self.lock();
+
+        let mut written = 0;
+        while !session.output().is_empty() {
+            let rest = &session.output()[written..];
+            let polled = Pin::new(&mut *socket).poll_write(context, rest);
+            if let Poll::Ready(Ok(count @ 1..)) = polled {
+                written += count;
+                // TLS takes the output in pieces. Removing each piece would move all later ones.
+                if count < rest.len() {
+                    continue;
+                }
+            }
+
+            session.on_written(std::mem::take(&mut written));
+            match polled? {
+                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(_) => {}
+                Poll::Pending => {
+                    session.on_socket_full();
+                    return Poll::Pending;
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 struct Connection<S> {
-    socket: Socket,
+    socket: Arc<Mutex<Socket>>,
     /// The beginning of the next frame.
     input: Vec<u8>,
-    session: SharedSession,
+    session: Arc<SharedSession>,
     pings: Option<Pings>,
     service: Arc<S>,
     head_timeout: Duration,
@@ -157,7 +201,7 @@ struct Connection<S> {
 impl<S: Service> Connection<S> {
     /// Moves bytes in both directions. Is ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let _ = self.poll_flush(context)?;
+        let _ = self.session.poll_flush(context)?;
         self.poll_upload_timer(context);
 
         let mut session = self.session.lock();
@@ -212,43 +256,16 @@ impl<S: Service> Connection<S> {
 
     /// Reads once, and starts the requests that have arrived. Returns the number of new bytes.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        ready!(self.socket.poll_read_ready(context))?;
+        ready!(lock(&self.socket).poll_read_ready(context))?;
         INPUT.with_borrow_mut(|input| {
             let kept = self.input.len();
             let mut space = ReadBuf::new(&mut input[kept..kept + READ_BYTES]);
-            ready!(Pin::new(&mut self.socket).poll_read(context, &mut space))?;
+            ready!(Pin::new(&mut *lock(&self.socket)).poll_read(context, &mut space))?;
             let count = space.filled().len();
 
             input[..kept].copy_from_slice(&self.input);
             Poll::Ready(self.receive(&input[..kept + count]).map(|()| count))
         })
-    }
-
-    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut session = self.session.lock();
-        let mut written = 0;
-        while !session.output().is_empty() {
-            let rest = &session.output()[written..];
-            let polled = Pin::new(&mut self.socket).poll_write(context, rest);
-            if let Poll::Ready(Ok(count @ 1..)) = polled {
-                written += count;
-                // TLS takes the output in pieces. Removing each piece would move all later ones.
-                if count < rest.len() {
-                    continue;
-                }
-            }
-
-            session.on_written(std::mem::take(&mut written));
-            match polled? {
-                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(_) => {}
-                Poll::Pending => {
-                    session.on_socket_full();
-                    return Poll::Pending;
-                }
-            }
-        }
-        Poll::Ready(Ok(()))
     }
 
     /// Takes the whole frames of the input, and starts the requests in them.
@@ -260,7 +277,7 @@ impl<S: Service> Connection<S> {
         self.input = input[taken..].to_vec();
 
         for (id, head) in requests {
-            let session = self.session.clone();
+            let session = Arc::clone(&self.session);
             let wants_body = head.method != Method::HEAD;
             self.service.begin(head, StreamHandle { session, id, wants_body });
         }
@@ -278,18 +295,22 @@ impl<S: Service> Connection<S> {
         io::Error::new(io::ErrorKind::InvalidData, reason)
     }
 
-    async fn close(&mut self) -> io::Result<()> {
-        poll_fn(|context| self.poll_flush(context)).await?;
-        self.socket.shutdown().await?;
+    async fn close(self) -> io::Result<()> {
+        poll_fn(|context| self.session.poll_flush(context)).await?;
+
+        let Some(Ok(mut socket)) = Arc::into_inner(self.socket).map(Mutex::into_inner) else {
+            return Ok(());
+        };
+        socket.shutdown().await?;
         // A socket that is closed with unread bytes is reset, and its last frames may be lost.
-        tokio::io::copy(&mut self.socket, &mut tokio::io::sink()).await.map(drop)
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.map(drop)
     }
 }
 
 /// One stream of a connection, through which a service reads the request and responds.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamHandle {
-    session: SharedSession,
+    session: Arc<SharedSession>,
     id: StreamId,
     wants_body: bool,
 }
@@ -372,7 +393,15 @@ impl StreamHandle {
     fn send_data(&self, content: Bytes) -> impl Future<Output = ()> {
         let is_sent = self.session.lock().send_data(self.id, content);
         poll_fn(move |context| {
-            if is_sent { Poll::Ready(()) } else { self.session.lock().poll_sent(self.id, context) }
+            if is_sent {
+                return Poll::Ready(());
+            }
+
+            if self.session.lock().needs_flush() {
+                // The output has woken the connection, which handles a full or broken socket.
+                let _ = self.session.poll_flush(context);
+            }
+            self.session.lock().poll_sent(self.id, context)
         })
     }
 
@@ -384,6 +413,12 @@ impl StreamHandle {
     /// Waits for [`poll_data`](Self::poll_data). Loses nothing if it is cancelled.
     pub(crate) fn data(&self) -> impl Future<Output = Option<io::Result<Bytes>>> {
         poll_fn(|context| self.poll_data(context))
+    }
+
+    /// Returns whether [charging](Self::charge_to) would change nothing: the request is complete
+    /// and small, and its connection has had a login.
+    pub(crate) fn is_free(&self) -> bool {
+        self.session.lock().is_free(self.id)
     }
 
     /// Charges the request to this reservation. If that fails, now or later, reading the request

@@ -10,6 +10,16 @@
 //! 2. `memory` has the `head_bytes` and `response_bytes` of all streams, and `content_bytes` is the
 //!    sum of their `content_bytes`.
 //! 3. A stream with unsent bytes and space in its own window is in `sendable`.
+//!
+//! # Window probes
+//!
+//! Go's gRPC sends a ping whenever it receives content, unless the last one is unacknowledged. It
+//! enlarges its windows only if the bytes until the acknowledgement set a record for bandwidth.
+//! Prompt acknowledgements cost both sides a wakeup for each response. They also let a quiet moment
+//! set a record that a busy client never beats, so that its watches keep a small window.
+//!
+//! So this *probe* is acknowledged only when a window is used up, or another ping follows. The
+//! client has no timeout for it. All other pings are acknowledged immediately (section 6.7).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -18,7 +28,7 @@ use std::task::{Context, Poll, Waker};
 
 use hyper::body::{Buf, Bytes};
 use hyper::{HeaderMap, StatusCode};
-use kv_node::request_memory::{Exhausted, Login, Reservation};
+use kv_node::request_memory::{Exhausted, Login, Reservation, SMALL_REQUEST_BYTES};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
@@ -63,6 +73,9 @@ pub(super) const STOPPING: &str = "the node is shutting down";
 /// The payloads of pings, which tell their acknowledgements apart.
 const STOP_PING: [u8; 8] = [0; 8];
 const KEEPALIVE_PING: [u8; 8] = [1; 8];
+
+/// The payload by which Go's gRPC recognizes its window probe.
+pub(super) const WINDOW_PROBE: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
@@ -113,6 +126,8 @@ pub(super) struct Session {
     /// The bytes that the client still takes on all streams together.
     window_bytes: i64,
     initial_window_bytes: i64,
+    /// The window probe that is not acknowledged yet.
+    probe: Option<[u8; 8]>,
     /// Streams that wait for their turn to send.
     sendable: VecDeque<StreamId>,
     output: Vec<u8>,
@@ -219,6 +234,7 @@ impl Session {
             block: Vec::new(),
             window_bytes: DEFAULT_WINDOW_BYTES.into(),
             initial_window_bytes: DEFAULT_WINDOW_BYTES.into(),
+            probe: None,
             sendable: VecDeque::new(),
             output,
             is_socket_full: false,
@@ -255,6 +271,11 @@ impl Session {
     /// then produce no further ones.
     pub(super) fn on_socket_full(&mut self) {
         self.is_socket_full = true;
+    }
+
+    /// Returns whether the output is full, although the socket may take more.
+    pub(super) fn needs_flush(&self) -> bool {
+        !self.is_socket_full && self.output.len() >= FULL_OUTPUT_BYTES
     }
 
     pub(super) fn takes_input(&self) -> bool {
@@ -409,7 +430,7 @@ impl Session {
             frame::RST_STREAM => self.cancel(stream),
             frame::WINDOW_UPDATE => self.on_window_update(stream, frame.number().into())?,
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
-            frame::PING if !frame.has(frame::ACK) => self.put(kind, frame::ACK, 0, frame.payload),
+            frame::PING if !frame.has(frame::ACK) => self.on_ping(frame.payload),
             // The client has seen the first GOAWAY, so the last stream is now known (section 6.8).
             frame::PING if self.is_stop_announced && frame.payload == STOP_PING => {
                 self.go_away(Code::NoError, STOPPING);
@@ -419,6 +440,23 @@ impl Session {
             _ => {}
         }
         Ok(())
+    }
+
+    fn on_ping(&mut self, payload: &[u8]) {
+        // Acknowledgements keep the order of their pings.
+        self.acknowledge_probe();
+
+        if payload == WINDOW_PROBE {
+            self.probe = Some(WINDOW_PROBE);
+        } else {
+            self.put(frame::PING, frame::ACK, 0, payload);
+        }
+    }
+
+    fn acknowledge_probe(&mut self) {
+        if let Some(payload) = self.probe.take() {
+            self.put(frame::PING, frame::ACK, 0, &payload);
+        }
     }
 
     /// Takes a part of a field block.
@@ -580,7 +618,7 @@ impl Session {
             if !stream.has_lost_content {
                 stream.unread.extend_from_slice(content);
                 // Waiting would not help: incomplete requests may hold all of the memory.
-                if self.hold(id, content.len()).is_err() {
+                if stream.hold(content.len(), &mut self.content_bytes).is_err() {
                     self.drop_content(id);
                 }
             }
@@ -635,6 +673,12 @@ impl Session {
 
 // The memory of requests.
 impl Session {
+    pub(super) fn is_free(&self, id: StreamId) -> bool {
+        let is_small =
+            |it: &Stream| it.is_request_complete && it.content_bytes <= SMALL_REQUEST_BYTES;
+        self.memory.login() == Login::Valid && self.streams.get(&id).is_some_and(is_small)
+    }
+
     /// Charges a request to this reservation from now on, with the content that it has already.
     pub(super) fn charge_to(&mut self, id: StreamId, reservation: Reservation) {
         // One login is enough: a client logs in again on the same connection, without a token.
@@ -652,9 +696,7 @@ impl Session {
     /// Counts more memory for a request. After an error, the caller must release it or fail.
     pub(super) fn hold(&mut self, id: StreamId, bytes: usize) -> Result<(), Exhausted> {
         let stream = self.streams.get_mut(&id).ok_or(Exhausted)?;
-        stream.content_bytes += bytes;
-        self.content_bytes += bytes;
-        stream.resize_reservation(self.content_bytes)
+        stream.hold(bytes, &mut self.content_bytes)
     }
 
     pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
@@ -881,11 +923,20 @@ impl Session {
                 self.memory.remove(take(&mut stream.response_bytes));
                 wake(&mut stream.writer);
             }
+            if stream.window_bytes == 0 || self.window_bytes == 0 {
+                self.acknowledge_probe();
+            }
         }
     }
 }
 
 impl Stream {
+    fn hold(&mut self, bytes: usize, connection_bytes: &mut usize) -> Result<(), Exhausted> {
+        self.content_bytes += bytes;
+        *connection_bytes += bytes;
+        self.resize_reservation(*connection_bytes)
+    }
+
     fn resize_reservation(&mut self, connection_bytes: usize) -> Result<(), Exhausted> {
         let Some(reservation) = &mut self.reservation else { return Ok(()) };
 

@@ -6,12 +6,13 @@ use h2::client::SendRequest;
 use hyper::Request;
 use hyper::header::HeaderValue;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::frame::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
     SETTINGS, WINDOW_UPDATE,
 };
+use super::session::WINDOW_PROBE;
 use super::*;
 
 /// Responds with the fields and the content of the request.
@@ -156,6 +157,47 @@ async fn a_stop_waits_for_requests_under_way_and_takes_no_others() {
 
     sender.send_data("last".into(), true).unwrap();
     assert_eq!(response.await.unwrap().into_body().data().await.unwrap().unwrap(), "last");
+}
+
+/// Sends ten events to each client, and reports whether that has taken one turn.
+struct Backlogged(tokio::sync::mpsc::UnboundedSender<bool>);
+
+impl Service for Backlogged {
+    fn limits(&self) -> Limits {
+        LIMITS
+    }
+
+    fn begin(self: &Arc<Self>, _: Head, stream: StreamHandle) {
+        let events = vec![Bytes::from(vec![0; 20_000]); 10];
+        let (_, nothing_more) = tokio::sync::mpsc::channel(1);
+        stream.respond(Response::new(Body::Parts(events.into_iter(), nothing_more)));
+
+        // This task has its turn right after that of the response.
+        let verdict = self.0.clone();
+        tokio::spawn(async move { verdict.send(!stream.is_open()) });
+    }
+}
+
+#[tokio::test]
+async fn a_stream_sends_its_backlog_in_one_turn_if_its_client_has_space() {
+    let listener = TcpSocket::new_v4().unwrap();
+    listener.set_send_buffer_size(200_000).unwrap();
+    listener.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let listener = listener.listen(1).unwrap();
+    let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (socket, _) = listener.accept().await.unwrap();
+    socket.writable().await.unwrap();
+
+    let input = frames([
+        (HEADERS, END_HEADERS | END_STREAM, 1, POST),
+        (WINDOW_UPDATE, 0, 0, &[1, 0, 0, 0]),
+        (WINDOW_UPDATE, 0, 1, &[1, 0, 0, 0]),
+    ]);
+    let (sender, mut verdict) = tokio::sync::mpsc::unbounded_channel();
+    let service = Arc::new(Backlogged(sender));
+    tokio::spawn(serve(socket, input, service, Memory::default(), NEVER, pending::<()>()));
+
+    assert_eq!(verdict.recv().await, Some(true));
 }
 
 /// `POST /` with `http`, from the static table.
@@ -304,6 +346,43 @@ fn a_malformed_request_is_reset() {
     assert_eq!(resets(&late), [(1, Code::StreamClosed as u32)]);
 }
 
+/// Returns the payloads of the pings that the output acknowledges.
+fn acknowledged_pings(session: &Session) -> Vec<&[u8]> {
+    let mut output = session.output();
+    let frames = std::iter::from_fn(|| Frame::take(&mut output).unwrap());
+    frames.filter(|it| it.kind == PING && it.has(frame::ACK)).map(|it| it.payload).collect()
+}
+
+#[test]
+fn a_window_probe_is_acknowledged_when_either_window_is_used_up() {
+    for enlarged in [0, 1] {
+        let mut session = Session::new(Memory::default(), LIMITS);
+        let input = frames([
+            (HEADERS, END_HEADERS, 1, POST),
+            (WINDOW_UPDATE, 0, enlarged, &[1, 0, 0, 0]),
+            (PING, 0, 0, &WINDOW_PROBE),
+        ]);
+        session.receive(&input, &mut Vec::new()).unwrap();
+
+        session.send_data(1, vec![0; 40_000].into());
+        assert!(acknowledged_pings(&session).is_empty());
+
+        session.send_data(1, vec![0; 40_000].into());
+        assert_eq!(acknowledged_pings(&session), [WINDOW_PROBE]);
+    }
+}
+
+#[test]
+fn a_window_probe_delays_no_other_ping() {
+    let mut session = Session::new(Memory::default(), LIMITS);
+    let pings = [WINDOW_PROBE, WINDOW_PROBE, [0; 8]];
+
+    let input = frames(pings.iter().map(|payload| (PING, 0, 0, payload.as_slice())));
+    session.receive(&input, &mut Vec::new()).unwrap();
+
+    assert_eq!(acknowledged_pings(&session), pings);
+}
+
 #[test]
 fn a_client_that_fetches_no_answers_is_not_read() {
     let mut session = Session::new(Memory::default(), LIMITS);
@@ -363,6 +442,26 @@ fn streams_without_a_login_have_a_small_limit_of_their_own() {
     });
     assert!(first <= 512 && (8..=16).contains(&second), "{first}, {second}");
     assert_eq!(user, 1500);
+}
+
+#[test]
+fn only_a_small_complete_request_after_a_login_is_free() {
+    use kv_node::request_memory::Login;
+
+    for (login, flags, bytes, is_free) in [
+        (Login::Valid, END_STREAM, SMALL_REQUEST_BYTES, true),
+        (Login::Valid, END_STREAM, SMALL_REQUEST_BYTES + 1, false),
+        (Login::Valid, 0, 1, false),
+        (Login::Missing, END_STREAM, 1, false),
+    ] {
+        let mut memory = Memory::default();
+        memory.set_login(login);
+        let mut session = Session::new(memory, LIMITS);
+
+        let input = frames([(HEADERS, END_HEADERS, 1, POST), (DATA, flags, 1, &vec![0; bytes])]);
+        session.receive(&input, &mut Vec::new()).unwrap();
+        assert_eq!(session.is_free(1), is_free, "{login:?}, {flags}, {bytes}");
+    }
 }
 
 #[test]
