@@ -82,7 +82,8 @@ pub enum Body {
     Heartbeat {
         /// The leader's commit index, capped at what this follower is known to hold.
         commit: Index,
-        /// Increases with every broadcast; the reply echoes it.
+        /// Increases with every broadcast; the reply echoes it. A
+        /// [commit notice](crate::Raft::announce_commit) repeats an earlier round.
         round: u64,
     },
     /// The reply to [`Body::Heartbeat`]: "you led when I received round `round`". Round 0

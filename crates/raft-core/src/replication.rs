@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use crate::api::{Action, DropReason, Event, ReadLog, ReadPurpose};
 use crate::entry::Entries;
-use crate::message::Body;
+use crate::message::{Body, Message};
 use crate::node::Raft;
 use crate::role::Role;
 use crate::rollback::NO_ROUND;
@@ -329,6 +329,32 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_at = leader.heartbeat_at.min(self.now);
         }
+    }
+
+    /// Returns a message to send to a follower that [lacks a commit](Self::has_unannounced_commit).
+    /// Call it until it returns `None`. This is optional, and may change the
+    /// [deadline](Self::deadline).
+    ///
+    /// The message is a heartbeat of a round that the follower has confirmed already. So it begins
+    /// no round, and its reply is not needed.
+    pub fn announce_commit(&mut self) -> Option<Message> {
+        let term = self.term();
+        let Role::Leader(leader) = &mut self.role else { return None };
+        let (commit, peer) = leader.peers.iter_mut().find_map(|peer| {
+            // As in any heartbeat, the follower may commit only what is known to match.
+            let known = self.commit.min(peer.matched);
+            (peer.announced < known).then_some((known, peer))
+        })?;
+
+        // There may be no round to repeat, and only a step can hold a message back for the disk.
+        if peer.round == NO_ROUND || self.writes.hard_state_pending().is_some() {
+            self.hasten_heartbeat();
+            return None;
+        }
+
+        peer.announced = commit;
+        let body = Body::Heartbeat { commit, round: peer.round };
+        Some(Message { from: self.config.id, to: peer.id, term, body })
     }
 
     /// Sends heartbeats to all peers, as a new round.

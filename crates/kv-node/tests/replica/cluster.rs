@@ -39,6 +39,8 @@ pub(crate) struct Cluster {
     nodes: BTreeMap<u64, Node>,
     /// Messages in transit, in the order of sending.
     network: VecDeque<Message>,
+    /// The messages that were sent, while a test records them.
+    recorded: Option<Vec<Message>>,
     cut_off: BTreeSet<u64>,
     are_entries_lost: bool,
     /// The votes that are delayed, while votes are delayed.
@@ -82,6 +84,7 @@ impl Cluster {
             now: Time::ZERO,
             nodes,
             network: VecDeque::new(),
+            recorded: None,
             cut_off: BTreeSet::new(),
             are_entries_lost: false,
             late_votes: None,
@@ -409,6 +412,15 @@ impl Cluster {
         self.settle();
     }
 
+    /// Returns the messages that `action` causes from and to a node.
+    pub(crate) fn messages_of(&mut self, node: u64, action: impl FnOnce(&mut Self)) -> Vec<Body> {
+        self.recorded = Some(Vec::new());
+        action(self);
+
+        let sent = self.recorded.take().into_iter().flatten();
+        sent.filter(|it| it.from.get() == node || it.to.get() == node).map(|it| it.body).collect()
+    }
+
     pub(crate) fn lose_entries(&mut self) {
         self.are_entries_lost = true;
     }
@@ -464,7 +476,12 @@ impl Cluster {
         for effect in effects {
             let node = self.node(id);
             match effect {
-                Effect::Send(message) => self.network.push_back(message),
+                Effect::Send(message) => {
+                    if let Some(recorded) = &mut self.recorded {
+                        recorded.push(message.clone());
+                    }
+                    self.network.push_back(message);
+                }
 
                 Effect::Persist(write) => {
                     node.log_writes += 1;

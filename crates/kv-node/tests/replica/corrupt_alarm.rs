@@ -49,8 +49,15 @@ fn the_alarm_counts_before_it_is_committed() {
 #[test]
 fn a_new_leader_respects_an_alarm_that_it_has_not_applied() {
     let mut cluster = with_an_expiring_lease();
+
+    // The followers store the alarm, but get no notice of its commit.
+    cluster.hold_disk(2);
+    cluster.hold_disk(3);
     change_alarm(&mut cluster, 2, RAISE);
     cluster.cut_off(1);
+    cluster.release_disk(2);
+    cluster.release_disk(3);
+
     cluster.lose_entries();
     let leader = cluster.wait_for_other_leader(1);
     assert!(cluster.store(leader).alarms().is_empty());

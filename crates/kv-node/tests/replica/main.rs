@@ -2,6 +2,7 @@
 //! clock, disk or sockets.
 
 mod cluster;
+mod commit_notices;
 mod commit_record;
 mod corrupt_alarm;
 mod disk;

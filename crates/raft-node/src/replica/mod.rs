@@ -27,11 +27,13 @@
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, `write_queue` their order, and `member_change` membership changes; `transfer`
 //! transfers leadership; `application` has the program's own part. `log_retention` and `catch_up`
-//! decide how much of the log is kept. `commit_record` stores the commit index when writes pause.
+//! decide how much of the log is kept. When writes pause, `commit_notices` tells the followers the
+//! commit index, and `commit_record` stores it.
 
 mod application;
 mod apply_backlog;
 mod catch_up;
+mod commit_notices;
 mod commit_record;
 pub mod disk_health;
 mod event;
@@ -69,6 +71,7 @@ use apply_backlog::ApplyBacklog;
 pub use apply_backlog::ApplyLimits;
 pub(crate) use catch_up::Pace;
 use catch_up::{Budget, CatchUp};
+use commit_notices::{ConfirmedRound, NoticeTimer};
 use commit_record::CommitRecord;
 use disk_health::DiskHealth;
 pub use disk_health::{DiskNotice, DiskState};
@@ -95,10 +98,6 @@ use write_queue::WriteQueue;
 
 /// How long a stopping server waits for requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// How long a commit waits for an append that announces it, before it gets a heartbeat. Under load,
-/// and for a client that writes in a loop, the append comes first.
-const ANNOUNCEMENT_DELAY: Duration = Duration::from_micros(500);
 
 /// The ticket for the transfer of leadership by a server that stops. Tickets of requests count up
 /// from 1.
@@ -154,8 +153,8 @@ pub struct Replica<A: Application> {
     is_snapshot_accepted: bool,
 
     stop_by: Option<Time>,
-    /// When a heartbeat tells the followers of the latest commit.
-    announce_at: Option<Time>,
+    notice_timer: NoticeTimer,
+    confirmed_round: ConfirmedRound,
     transfers: Transfers,
     backlog: ApplyBacklog,
     step_aside: StepAside,
@@ -217,7 +216,8 @@ impl<A: Application> Replica<A> {
             catch_up: CatchUp::default(),
             is_snapshot_accepted: false,
             stop_by: None,
-            announce_at: None,
+            notice_timer: NoticeTimer::default(),
+            confirmed_round: ConfirmedRound::default(),
             transfers: Transfers::default(),
             backlog: ApplyBacklog::new(election_timeout_max),
             step_aside: StepAside::default(),
@@ -271,7 +271,7 @@ impl<A: Application> Replica<A> {
             election,
             self.repair.deadline(),
             self.write_queue.deadline(),
-            self.announce_at,
+            self.notice_timer.deadline(),
             self.commit_record.deadline(),
         ];
         own.into_iter().flatten().fold(self.raft.deadline(), Time::min)
@@ -423,21 +423,6 @@ impl<A: Application> Replica<A> {
         if self.stop_by.is_some_and(|by| is_idle || now >= by) {
             self.give_up_all(now, effects);
             effects.push(Effect::Stop);
-        }
-    }
-
-    /// Tells the followers of a commit that no append follows. Their watches and reads wait for it.
-    fn announce_commit(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
-        let at = self.announce_at.take().unwrap_or(now + ANNOUNCEMENT_DELAY);
-        if !self.raft.has_unannounced_commit() {
-            return;
-        }
-
-        if now < at {
-            self.announce_at = Some(at);
-        } else {
-            self.raft.hasten_heartbeat();
-            self.step(now, Input::Wake, effects);
         }
     }
 
@@ -615,6 +600,10 @@ impl<A: Application> Replica<A> {
         self.raft.step(now, input, &mut actions);
 
         for action in actions.drain(..) {
+            if matches!(&action, Action::Send(message) if !self.confirmed_round.admit(message)) {
+                continue;
+            }
+
             self.counters.count(&action);
             match action {
                 Action::Send(message) => effects.push(Effect::Send(message)),
