@@ -43,6 +43,7 @@ mod permits;
 mod renewals;
 mod slow_requests;
 mod socket_options;
+mod submission;
 mod thread;
 mod unread;
 mod uploads;
@@ -78,6 +79,7 @@ pub(crate) use counters::ClientCounters;
 pub(crate) use first_bytes::{Protocol, protocol};
 pub(crate) use handshakes::{REQUIRES_TLS, plaintext_rejection};
 pub use listener::Listener;
+pub(crate) use submission::submit;
 
 use crate::cluster::join_guard::JoinGuard;
 use crate::config::ClientPortTls;

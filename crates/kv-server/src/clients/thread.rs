@@ -37,7 +37,7 @@ use super::renewals::Renewals;
 use super::unread::Unread;
 use super::{
     Accepted, ClientCounters, Closing, FIRST_BYTES_TIMEOUT, Listener, Services, WARNING_PAUSE,
-    keepalive, socket_options,
+    keepalive, socket_options, submit,
 };
 
 /// How long a stopping server takes to send the remaining replies.
@@ -319,10 +319,10 @@ impl ClientThread {
         self.counters.arrived(&mut self.incoming.requests, now);
         self.renewals.combine(&mut self.incoming.requests);
 
-        let requests = Event::Requests(std::mem::take(&mut self.incoming.requests));
+        let requests = std::mem::take(&mut self.incoming.requests);
         let sent = match event_loop {
-            Some(event_loop) => event_loop.send(requests),
-            None => Err(SendError(requests)),
+            Some(event_loop) => submit(event_loop, requests),
+            None => Err(SendError(Event::Requests(requests))),
         };
         if let Err(SendError(Event::Requests(rejected))) = sent {
             for request in &rejected {

@@ -37,6 +37,7 @@ pub(crate) use self::recent::Recent;
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
 pub(crate) use self::sampler::Sampler;
+use crate::clients::submit;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;
@@ -118,7 +119,7 @@ impl Node for GatewayEntrance {
     fn submit(&self, mut requests: Vec<Request>) {
         self.reporter.clients.arrived(&mut requests, Instant::now());
 
-        let sent = self.events.send(Event::Requests(requests));
+        let sent = submit(&self.events, requests);
         if let Err(SendError(Event::Requests(rejected))) = sent {
             let responses = rejected
                 .iter()

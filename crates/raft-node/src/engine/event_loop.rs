@@ -6,6 +6,10 @@
 //! can wait for the other. Events from clients and peers have bounded queues: when the loop falls
 //! behind, their threads wait, and TCP makes the senders wait.
 //!
+//! In an engine, the loop is a [`Task`]: while its own thread sleeps, the thread that has read a
+//! message or synced the log runs the iteration for it. That saves about ten wake-ups for each
+//! write in a cluster of three. Iterations never overlap.
+//!
 //! A paced loop makes the cluster slow enough to watch: messages of peers wait for the next
 //! iteration.
 
@@ -15,10 +19,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
-use handoff::{Parker, Sender};
+use handoff::{Parker, Sender, Task};
 use log::{Level, debug, info, log, warn};
 use pacing::LogThrottle;
-use raft_core::{Event as TraceEvent, NodeId, Time, Write};
+use raft_core::{Body, ClusterConfig, Event as TraceEvent, NodeId, Time, Write};
 
 use super::clock::Clock;
 use super::log_messages;
@@ -74,7 +78,7 @@ pub(crate) enum PeerHint {
     Arriving(NodeId),
 }
 
-/// The receiving ends of the queues, owned by the event loop thread.
+/// The receiving ends of the queues, owned by the event loop.
 #[derive(Debug)]
 pub struct Inbox<A: Application> {
     parker: Parker,
@@ -157,17 +161,15 @@ impl<A: Application> Inbox<A> {
         }
     }
 
-    /// Sleeps until an event arrives, or until `deadline`.
-    fn wait(&self, deadline: Instant) {
+    /// Returns when the next iteration is due if no event arrives: at `deadline` at the latest.
+    fn due_at(&self, deadline: Instant) -> Instant {
+        let now = Instant::now();
         if !(self.inside.is_empty() && self.clients.is_empty() && self.hints.1.is_empty()) {
-            return;
+            return now;
         }
 
-        let mut until = deadline.min(Instant::now() + self.idle_wait);
-        if !self.peers.is_empty() {
-            until = until.min(self.next_peers);
-        }
-        self.parker.wait_until(until);
+        let until = deadline.min(now + self.idle_wait);
+        if self.peers.is_empty() { until } else { until.min(self.next_peers) }
     }
 
     /// Passes client requests that arrive after the loop has exited to `refuse`. Returns once every
@@ -193,7 +195,10 @@ pub struct EventLoop<A: Application, R> {
     warnings: LogThrottle,
     /// During the recovery from a rollback: the awaited members, as last logged.
     awaited: Option<BTreeSet<NodeId>>,
-    /// Empty between two iterations.
+    /// The configuration that the runtime knows.
+    members: Option<Arc<ClusterConfig>>,
+    /// Both are empty between two iterations.
+    events: Vec<Event<A>>,
     effects: Vec<Effect<A>>,
 }
 
@@ -215,6 +220,8 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             problems,
             warnings: LogThrottle::new(WARNING_PAUSE),
             awaited: None,
+            members: None,
+            events: Vec::new(),
             effects: Vec::new(),
         }
     }
@@ -223,42 +230,56 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
     /// requests may still arrive ([`Inbox::refuse_all`]), and the runtime, whose pending work the
     /// caller must finish.
     pub fn run(mut self) -> (Inbox<A>, R) {
-        let mut events = Vec::new();
-        let mut members = None;
-        loop {
-            self.inbox.take(&mut events);
-            let now = self.clock.now();
-            self.feed_replica(now, &mut events);
-
-            if self.has_halted() {
-                let effects = std::mem::take(&mut self.effects);
-                self.runtime.fail(self.replica.abandon(now, effects));
-                return (self.inbox, self.runtime);
-            }
-
-            if let Some(observer) = &mut self.inbox.observer {
-                observer.end_iteration(now, self.replica.raft(), &self.effects);
-            }
-            let latest = self.replica.raft().cluster();
-            if members.as_deref() != Some(latest) {
-                self.runtime.follow_members(members.insert(Arc::new(latest.clone())));
-            }
-            self.log_rollback();
-
-            if self.execute_effects().is_break() {
-                return (self.inbox, self.runtime);
-            }
-            if self.replica.snapshot_receivers().next().is_some() {
-                self.pace_snapshots();
-            }
-
-            self.inbox.wait(self.clock.instant(self.replica.deadline()));
+        while let Some(due_at) = self.iterate() {
+            self.inbox.parker.wait_until(due_at);
         }
+        (self.inbox, self.runtime)
+    }
+
+    /// Like [`run`](Self::run), but lets [`Sender::send_and_run`] run iterations too.
+    pub(crate) fn run_as_task(mut self) -> (Inbox<A>, R)
+    where
+        R: 'static,
+    {
+        let parker = std::mem::take(&mut self.inbox.parker);
+        let Self { inbox, runtime, .. } = parker.run(self);
+        (Inbox { parker, ..inbox }, runtime)
+    }
+
+    /// Runs one iteration. Returns when the next one is due, or `None` if it was the last.
+    fn iterate(&mut self) -> Option<Instant> {
+        self.inbox.take(&mut self.events);
+        let now = self.clock.now();
+        self.feed_replica(now);
+
+        if self.has_halted() {
+            let effects = std::mem::take(&mut self.effects);
+            self.runtime.fail(self.replica.abandon(now, effects));
+            return None;
+        }
+
+        if let Some(observer) = &mut self.inbox.observer {
+            observer.end_iteration(now, self.replica.raft(), &self.effects);
+        }
+        let latest = self.replica.raft().cluster();
+        if self.members.as_deref() != Some(latest) {
+            self.runtime.follow_members(self.members.insert(Arc::new(latest.clone())));
+        }
+        self.log_rollback();
+
+        if self.execute_effects().is_break() {
+            return None;
+        }
+        if self.replica.snapshot_receivers().next().is_some() {
+            self.pace_snapshots();
+        }
+
+        Some(self.inbox.due_at(self.clock.instant(self.replica.deadline())))
     }
 
     /// Passes the input of one iteration to the replica, which appends to `self.effects`.
-    fn feed_replica(&mut self, now: Time, events: &mut Vec<Event<A>>) {
-        for event in events.drain(..) {
+    fn feed_replica(&mut self, now: Time) {
+        for event in self.events.drain(..) {
             self.replica.handle(now, event, &mut self.effects);
         }
 
@@ -335,7 +356,13 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         for effect in self.effects.drain(..) {
             show_progress(self.own, &effect);
             match effect {
-                Effect::Send(message) => self.runtime.send(message),
+                Effect::Send(message) => {
+                    // The notice of a commit must not delay the response to its write.
+                    if matches!(message.body, Body::Heartbeat { .. }) {
+                        apply_work.drain(..).for_each(|work| self.runtime.apply(work));
+                    }
+                    self.runtime.send(message);
+                }
                 Effect::Persist(write) => self.runtime.persist(write),
                 Effect::ReadLog(read) => self.runtime.read_log(read),
                 Effect::Compact(upto) => self.runtime.compact(upto),
@@ -372,6 +399,12 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             self.runtime.fail(failures);
         }
         flow
+    }
+}
+
+impl<A: Application, R: Runtime<A> + 'static> Task for EventLoop<A, R> {
+    fn step(&mut self) -> Option<Instant> {
+        self.iterate()
     }
 }
 

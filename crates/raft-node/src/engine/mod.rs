@@ -314,7 +314,7 @@ impl<B: Backend> Engine<B> {
         let event_loop = EventLoop::new(replica, inbox, clock, threads, problems.clone());
         let the_loop = std::thread::Builder::new()
             .name("loop".into())
-            .spawn(move || event_loop.run())
+            .spawn(move || event_loop.run_as_task())
             .map_err(thread_error)?;
 
         Ok(Self { the_loop, inside, raft_address, meters, requests, problems })
@@ -392,7 +392,7 @@ fn start_log<A: Application>(
     let on_event = move |event| {
         // An error means that the loop has stopped; then the event is not needed.
         let _ = match event {
-            LogEvent::Persisted(id) => inside.send(Event::Persisted(id)),
+            LogEvent::Persisted(id) => inside.send_and_run(Event::Persisted(id)),
             LogEvent::Read(read) => inside.send(Event::LogRead(read)),
             LogEvent::Room(room) => inside.send(Event::LogRoom(room)),
             // The content of the log is unknown from here on.

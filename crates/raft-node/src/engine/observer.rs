@@ -6,8 +6,8 @@ use raft_core::{Message, Raft, Time};
 
 use crate::replica::{Application, Effect};
 
-/// Sees each iteration of the event loop: see [`Inbox::observe`](crate::Inbox::observe). It runs on
-/// the loop's thread, and must not block.
+/// Sees each iteration of the event loop: see [`Inbox::observe`](crate::Inbox::observe). It runs in
+/// the loop, and must not block.
 pub trait Observer<A: Application>: Debug + Send + Sync {
     /// Sees a message before the node handles it. Returns false to drop it, as a network may.
     fn receive(&mut self, message: &Message) -> bool;

@@ -72,7 +72,7 @@ pub(crate) fn start<A: Application>(
     let on_event = move |event| {
         // An error means that the loop has stopped; then the event is not needed.
         let _ = match event {
-            NetEvent::Message(message) => peers.send(Event::Message(message)),
+            NetEvent::Message(message) => peers.send_and_run(Event::Message(message)),
             NetEvent::Unreachable(peer) => inside.send(Event::Unreachable(peer)),
             NetEvent::Connected { peer, client_address } => {
                 monitor.on_accepted(peer);
