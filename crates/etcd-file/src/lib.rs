@@ -42,7 +42,7 @@ pub use member::Member;
 pub use membership::members_of_log;
 pub use page::is_database;
 pub use reader::{ReadError, Reader};
-pub use record::{Lease, Put, Version};
+pub use record::{Lease, Put, Shape, Version};
 pub use store_content::StoreContent;
 pub use stream::{Content, Layout};
 pub use v2_store::v2_keys;

@@ -179,6 +179,7 @@ impl PageBuilder {
         let count = u16::try_from(count).unwrap_or(u16::MAX);
 
         let mut page = header(id, if is_branch { BRANCH } else { LEAF }, count, overflow_pages);
+        page.reserve_exact(size_bytes.next_multiple_of(PAGE_BYTES) - page.len());
         page.extend(elements.iter().flatten());
         page.extend_from_slice(&data);
         (page, first_key)

@@ -2,7 +2,7 @@
 //!
 //! The crate needs only a few fields of each of etcd's messages, so it has no generated types.
 
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 /// The value of a field of a message.
 pub(crate) enum Field<'a> {
@@ -31,6 +31,14 @@ pub(crate) fn put_bytes(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
         encode_varint(bytes.len() as u64, out);
         out.extend_from_slice(bytes);
     }
+}
+
+/// Returns how much [`put_bytes`] appends for bytes of this length.
+pub(crate) fn field_bytes(field: u64, length: usize) -> usize {
+    if length == 0 {
+        return 0;
+    }
+    encoded_len_varint(field << 3 | LENGTH) + encoded_len_varint(length as u64) + length
 }
 
 /// Calls `take` with the number and the value of each field. Returns `None` if the message is

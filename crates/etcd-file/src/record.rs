@@ -2,7 +2,7 @@
 //!
 //! The values are the protobuf messages `mvccpb.KeyValue` and `leasepb.Lease`.
 
-use crate::protobuf::{Field, for_each_field, put_bytes, put_number};
+use crate::protobuf::{Field, field_bytes, for_each_field, put_bytes, put_number};
 
 /// One version of a key, or its deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +26,15 @@ pub struct Put<'a> {
     pub value: &'a [u8],
     /// The lease of the key; 0 without one.
     pub lease: u64,
+}
+
+/// The properties of a version that decide the layout of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    pub(crate) revision: u64,
+    /// The lengths of the key and the value in the bucket `key`.
+    pub(crate) key_bytes: u32,
+    pub(crate) value_bytes: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +74,25 @@ pub(crate) fn parse_revision(key: &[u8]) -> Option<(u64, u64, bool)> {
 }
 
 impl<'a> Version<'a> {
+    /// Returns the shape of this version with a value of `value_bytes`, in place of its own.
+    pub fn shape(&self, value_bytes: usize) -> Shape {
+        let put = self.put.map(|put| Put { value: &[], ..put });
+        let (key, metadata) = Self { put, ..*self }.encode();
+
+        // A version fits into one request.
+        let length = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
+        Shape {
+            revision: self.revision,
+            key_bytes: length(key.len()),
+            value_bytes: length(metadata.len() + field_bytes(5, value_bytes)),
+        }
+    }
+
     /// Returns the key and the value in the bucket `key`.
     pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
         let mut key = revision_key(self.revision, self.sub).to_vec();
-        let mut value = Vec::with_capacity(self.key.len() + 48);
+        let value_bytes = self.put.map_or(0, |put| put.value.len());
+        let mut value = Vec::with_capacity(self.key.len() + value_bytes + 48);
         put_bytes(1, self.key, &mut value);
         match &self.put {
             None => key.push(TOMBSTONE),

@@ -5,30 +5,36 @@
 use std::io;
 
 use kv_proto::auth::Right;
-use kv_proto::{LeaseId, Revision};
+use kv_proto::{KeyValue, LeaseId, Revision};
 use kv_store::snapshot::{Current, Snapshot};
 
 use crate::auth::{Auth, Permission, Role, User};
-use crate::record::{Lease, Put, Version};
+use crate::record::{Lease, Put, Shape, Version};
 use crate::stream::Content;
 use crate::writer::Totals;
 
 #[derive(Debug)]
 pub struct StoreContent<F> {
     current: Current,
+    /// The newest first.
+    shapes: Vec<Shape>,
     /// The file of a standby replaces its source, whose clients may have no login.
     is_login_local: bool,
     is_wanted: F,
 }
 
 impl<F: Fn() -> bool> StoreContent<F> {
-    /// Reads the snapshot once. This and every later read fail as soon as `is_wanted` is false.
+    /// Reads the keys. This and every later read fail as soon as `is_wanted` is false.
     pub fn new(snapshot: Snapshot, is_wanted: F) -> io::Result<Self> {
         let is_login_local =
             snapshot.standby().is_some_and(|it| it.is_closed() && !it.source_auth.is_enabled);
 
-        let current = Current::find(snapshot, &is_wanted).map_err(io::Error::other)?;
-        Ok(Self { current: current.ok_or(io::ErrorKind::BrokenPipe)?, is_login_local, is_wanted })
+        let mut shapes = Vec::new();
+        let current = Current::find(snapshot, &is_wanted, |pair, value_bytes| {
+            shapes.push(version(pair, 0).shape(value_bytes as usize));
+        });
+        let current = current.map_err(io::Error::other)?.ok_or(io::ErrorKind::BrokenPipe)?;
+        Ok(Self { current, shapes, is_login_local, is_wanted })
     }
 }
 
@@ -37,6 +43,10 @@ impl<F: Fn() -> bool> Content for StoreContent<F> {
         let position = self.current.position();
         let revision = self.current.revision();
         Totals { compacted: revision.get(), applied_index: position.index, term: position.term }
+    }
+
+    fn shapes(&self) -> Box<dyn Iterator<Item = Shape> + '_> {
+        Box::new(self.shapes.iter().rev().copied())
     }
 
     fn versions(&self, add: &mut dyn FnMut(&Version<'_>) -> io::Result<()>) -> io::Result<()> {
@@ -52,14 +62,7 @@ impl<F: Fn() -> bool> Content for StoreContent<F> {
                 // etcd numbers the changes within one revision.
                 sub = if pair.mod_revision == last { sub + 1 } else { 0 };
                 last = pair.mod_revision;
-
-                let put = Put {
-                    create_revision: pair.create_revision.get(),
-                    version: pair.version,
-                    value: &pair.value,
-                    lease: pair.lease.map_or(0, LeaseId::get),
-                };
-                add(&Version { revision: last.get(), sub, key: &pair.key, put: Some(put) })?;
+                add(&version(&pair, sub))?;
             }
         }
         Ok(())
@@ -101,4 +104,14 @@ impl<F: Fn() -> bool> Content for StoreContent<F> {
             roles: auth.roles().into_iter().map(role).collect(),
         }
     }
+}
+
+fn version(pair: &KeyValue, sub: u64) -> Version<'_> {
+    let put = Put {
+        create_revision: pair.create_revision.get(),
+        version: pair.version,
+        value: &pair.value,
+        lease: pair.lease.map_or(0, LeaseId::get),
+    };
+    Version { revision: pair.mod_revision.get(), sub, key: &pair.key, put: Some(put) }
 }

@@ -1,8 +1,8 @@
 //! Writes a file from its first byte to its last, for a destination that cannot seek.
 //!
-//! The first pages of a file say where its trees are, which is known only at the end. So the
-//! content is written twice: once to nowhere, to learn those pages and the length, and once to the
-//! destination. Neither pass keeps the file.
+//! The first pages of a file say where its trees are, which is known only at the end. So there
+//! are two passes. The first writes blanks of the versions' sizes to nowhere, to learn those pages
+//! and the length. Only the second reads the versions. Neither pass keeps the file.
 
 use std::io::{self, Seek, SeekFrom, Write};
 
@@ -10,13 +10,16 @@ use sha2::{Digest, Sha256};
 
 use crate::auth::Auth;
 use crate::checksum::CHECKSUM_BYTES;
-use crate::record::{Lease, Version};
+use crate::record::{Lease, Shape, Version};
 use crate::writer::{FIRST_PAGES_BYTES, Totals, Writer};
 
-/// The content of a file. It is read twice, and must be the same both times.
+/// The content of a file.
 pub trait Content {
     /// Returns what the file says of the store as a whole.
     fn totals(&self) -> Totals;
+
+    /// Returns the shape of each version, in the order of their revisions.
+    fn shapes(&self) -> Box<dyn Iterator<Item = Shape> + '_>;
 
     /// Calls `add` with each version, in the order of their revisions.
     ///
@@ -43,7 +46,9 @@ pub struct Layout {
 impl Layout {
     /// Runs the first pass.
     pub fn of(content: &dyn Content) -> io::Result<Self> {
-        Pass::run(content, vec![0; FIRST_PAGES_BYTES], io::sink())
+        Pass::run(content, vec![0; FIRST_PAGES_BYTES], io::sink(), |writer| {
+            content.shapes().try_for_each(|shape| writer.add_blank(shape))
+        })
     }
 
     /// Returns the length of the file, without its checksum.
@@ -58,7 +63,9 @@ impl Layout {
     /// If the content cannot be read or has changed, or if `out` fails.
     pub fn write(self, content: &dyn Content, out: impl Write) -> io::Result<[u8; CHECKSUM_BYTES]> {
         let mut out = Hashed { out, hash: Sha256::new() };
-        let written = Pass::run(content, self.first_pages.clone(), &mut out)?;
+        let written = Pass::run(content, self.first_pages.clone(), &mut out, |writer| {
+            content.versions(&mut |version| writer.add(version))
+        })?;
 
         // The first pages record the page count, so they reveal a change of the length.
         if written.first_pages != self.first_pages {
@@ -77,13 +84,18 @@ struct Pass<W> {
 }
 
 impl<W: Write> Pass<W> {
-    fn run(content: &dyn Content, first_pages: Vec<u8>, mut out: W) -> io::Result<Layout> {
+    fn run(
+        content: &dyn Content,
+        first_pages: Vec<u8>,
+        mut out: W,
+        add_versions: impl FnOnce(&mut Writer<Self>) -> io::Result<()>,
+    ) -> io::Result<Layout> {
         out.write_all(&first_pages)?;
 
         let layout = Layout { first_pages, length_bytes: 0 };
         let mut writer = Writer::new(Self { out, layout, position: 0 })?;
         writer.set_auth(content.auth());
-        content.versions(&mut |version| writer.add(version))?;
+        add_versions(&mut writer)?;
         let (pass, _) = writer.finish(&content.totals(), content.leases())?;
         Ok(pass.layout)
     }

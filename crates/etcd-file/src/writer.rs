@@ -4,7 +4,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 
 use crate::auth::{self, Auth};
 use crate::page::{BUCKET, FREE_PAGES, Meta, PAGE_BYTES, header};
-use crate::record::{Lease, Version, revision_key};
+use crate::record::{Lease, Shape, Version, revision_key};
 use crate::tree::{Pages, Tree};
 
 /// The pages before the data: two copies of the metadata, and the list of free pages, of which
@@ -54,6 +54,14 @@ impl<W: Write + Seek> Writer<W> {
     pub fn add(&mut self, version: &Version<'_>) -> io::Result<()> {
         let (key, value) = version.encode();
         self.last_revision = version.revision;
+        self.versions.push(0, &key, &value, &mut self.pages)
+    }
+
+    /// Adds zeros that take the space of a version.
+    pub(crate) fn add_blank(&mut self, shape: Shape) -> io::Result<()> {
+        let key = vec![0; shape.key_bytes as usize];
+        let value = vec![0; shape.value_bytes as usize];
+        self.last_revision = shape.revision;
         self.versions.push(0, &key, &value, &mut self.pages)
     }
 

@@ -5,7 +5,7 @@ mod bbolt;
 use std::io::{self, Cursor};
 
 use etcd_file::{
-    Content, Layout, Lease, Put, ReadError, Reader, Totals, Version, Writer, checksum,
+    Content, Layout, Lease, Put, ReadError, Reader, Shape, Totals, Version, Writer, checksum,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -271,6 +271,10 @@ impl Content for Listed {
         Totals { compacted: 1, applied_index: 7, term: 2 }
     }
 
+    fn shapes(&self) -> Box<dyn Iterator<Item = Shape> + '_> {
+        Box::new(self.0.iter().map(|it| it.version().shape(it.value.as_ref().map_or(0, Vec::len))))
+    }
+
     fn versions(&self, add: &mut dyn FnMut(&Version<'_>) -> io::Result<()>) -> io::Result<()> {
         self.0.iter().try_for_each(|owned| add(&owned.version()))
     }
@@ -282,7 +286,11 @@ impl Content for Listed {
 
 #[test]
 fn a_streamed_file_is_the_same_as_one_that_is_written_with_seeks() {
-    for (count, value_bytes) in [(0, 0), (3, 10), (500, 100), (20, 10_000)] {
+    // Around the size of a page, a shape that is wrong by one byte changes the layout.
+    let near_page = (3990..4050).map(|value_bytes| (3, value_bytes));
+    for (count, value_bytes) in
+        near_page.chain([(0, 0), (500, 0), (3, 10), (500, 100), (20, 10_000)])
+    {
         let content = Listed(versions(count, value_bytes));
         let mut file = Vec::new();
         let layout = Layout::of(&content).unwrap();

@@ -82,8 +82,8 @@ pub(crate) fn write(
     prefix: &[u8],
     out: &mut impl Write,
 ) -> io::Result<Exported> {
-    let current = Current::find(snapshot, || !signals::is_stopping()).map_err(io::Error::other)?;
-    let current = current.ok_or(io::ErrorKind::Interrupted)?;
+    let current = Current::find(snapshot, || !signals::is_stopping(), |_, _| {});
+    let current = current.map_err(io::Error::other)?.ok_or(io::ErrorKind::Interrupted)?;
     let leases = current.leases();
 
     let mut exported = Exported::default();

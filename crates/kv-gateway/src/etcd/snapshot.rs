@@ -5,9 +5,8 @@
 //! encodes the file from it at the pace of the client, so the file never exists as a whole.
 //!
 //! A temporary file would need as much free disk space as the store, at a time when the disk may be
-//! the problem. Instead, the view is read three times. The first pass finds the current version of
-//! each key, in about 50 bytes of memory per key. The other passes measure and send the file, in 8
-//! bytes per key.
+//! the problem. Instead, the layout of the file is computed from the keys and the lengths of their
+//! values, in about 50 bytes of memory per key. The values are read while they are sent.
 
 use std::io::{self, Write};
 use std::time::Duration;

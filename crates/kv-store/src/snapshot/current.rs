@@ -1,71 +1,49 @@
 //! [`Current`]: the keys, leases and users of a snapshot without history, for other file formats.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::ops::ControlFlow;
 
 use kv_proto::{KeyValue, LeaseId, Revision};
 
-use super::piece::{Piece, rows};
 use super::source::Snapshot;
 use crate::auth::Auth;
 use crate::error::StoreError;
 use crate::tables::journal::LoadedJournal;
-use crate::value_log::{Position, Record, StoredPut};
+use crate::value_log::{
+    JournalPlace, Position, Record, Run, Segment, StoredPut, latest_puts, scan,
+};
 
 /// The pairs and leases that exist at the revision of a [`Snapshot`]. The pairs stay in the state
-/// file, and take eight bytes of memory each.
+/// file.
 #[derive(Debug)]
 pub struct Current {
     snapshot: Snapshot,
-    /// The numbers of the records of the pairs, in order.
-    live: Vec<u64>,
+    /// The segments of the snapshot, with the history marked as garbage.
+    segments: Vec<Segment>,
     leases: Vec<(LeaseId, u64)>,
     auth: Auth,
 }
 
 impl Current {
-    /// Reads the snapshot once, to tell its pairs from their history. Returns `None` as soon as
-    /// `is_wanted` returns false.
+    /// Reads the keys of the snapshot, to tell its pairs from their history. Returns `None` as soon
+    /// as `is_wanted` returns false.
+    ///
+    /// `preview` gets each pair without its value, and the length of that value. The order is the
+    /// reverse of that of [`pairs`](Self::pairs).
     pub fn find(
         snapshot: Snapshot,
         is_wanted: impl Fn() -> bool,
+        mut preview: impl FnMut(&KeyValue, u32),
     ) -> Result<Option<Self>, StoreError> {
-        // A hash of 128 bits with a random seed stands for each key, because keys can be long.
-        let hashers = [RandomState::new(), RandomState::new()];
-        let mut latest = HashMap::new();
-        let mut journal = LoadedJournal::default();
-
-        for piece in snapshot.plain_pieces() {
-            if !is_wanted() {
-                return Ok(None);
+        let fail = |error| snapshot.sources.fail(error);
+        let segments = latest_puts(&snapshot.view, is_wanted, |live| {
+            if let Some(pair) = pair(&live.record) {
+                preview(&pair, live.value_bytes);
             }
-            match piece? {
-                Piece::Chunk(chunk) => {
-                    for (seq, bytes) in rows(&chunk) {
-                        let record = decode(&snapshot, seq, bytes)?;
-                        let key = hashers.each_ref().map(|hasher| hasher.hash_one(record.key));
-                        match record.put {
-                            Some(_) => latest.insert(key, seq),
-                            None => latest.remove(&key),
-                        };
-                    }
-                }
-                Piece::Journal(chunk) => {
-                    let taken = rows(&chunk).try_for_each(|(at, row)| journal.take(at, row));
-                    taken.ok_or_else(|| snapshot.damaged("its journal cannot be read"))?;
-                }
-                Piece::Header(_) | Piece::End(_) => {}
-            }
-        }
+        });
+        let Some(segments) = segments.map_err(fail)? else { return Ok(None) };
 
-        let mut live: Vec<u64> = latest.into_values().collect();
-        live.sort_unstable();
-
-        let leases = journal.tables.leases.by_slot(0).map(|(_, id, lease)| (id, lease.ttl));
-        let mut leases: Vec<_> = leases.collect();
-        leases.sort_unstable();
-
-        Ok(Some(Self { auth: snapshot.auth()?, snapshot, live, leases }))
+        let leases = read_leases(&snapshot).map_err(fail)?;
+        Ok(Some(Self { auth: snapshot.auth()?, snapshot, segments, leases }))
     }
 
     /// The position of the log that the snapshot was taken at.
@@ -86,23 +64,40 @@ impl Current {
         &self.auth
     }
 
-    /// Reads the pairs in the order of their revisions, in small batches, which may be empty.
+    /// Reads the pairs in the order of their revisions, in small batches. Stops after an error.
     pub fn pairs(&self) -> impl Iterator<Item = Result<Vec<KeyValue>, StoreError>> {
-        let mut live = self.live.iter().peekable();
-        self.snapshot.plain_pieces().map(move |piece| {
-            let Piece::Chunk(chunk) = piece? else { return Ok(Vec::new()) };
-            let mut pairs = Vec::new();
-            for (seq, bytes) in rows(&chunk).filter(|(seq, _)| live.next_if_eq(&seq).is_some()) {
-                let record = decode(&self.snapshot, seq, bytes)?;
-                if let Some(put) = StoredPut::of(&record) {
-                    pairs.push(put.into_key_value(record.key.into()));
-                }
-            }
-            Ok(pairs)
+        let mut next = Some(0);
+        let mut run = Run::default();
+        std::iter::from_fn(move || {
+            let scanned = scan(&self.segments, next.take()?, &mut run).transpose()?;
+            let pairs = scanned.and_then(|_| self.decode(&run));
+            next = run.end().filter(|_| pairs.is_ok());
+            Some(pairs.map_err(|error| self.snapshot.sources.fail(error)))
         })
+    }
+
+    fn decode(&self, run: &Run) -> Result<Vec<KeyValue>, StoreError> {
+        let pairs = run.iter().map(|(seq, bytes)| {
+            let pair = Record::decode(bytes).as_ref().and_then(pair);
+            pair.ok_or_else(|| self.snapshot.damaged(&format!("record {seq} cannot be read")))
+        });
+        pairs.collect()
     }
 }
 
-fn decode<'a>(snapshot: &Snapshot, seq: u64, bytes: &'a [u8]) -> Result<Record<'a>, StoreError> {
-    Record::decode(bytes).ok_or_else(|| snapshot.damaged(&format!("record {seq} cannot be read")))
+fn pair(record: &Record<'_>) -> Option<KeyValue> {
+    Some(StoredPut::of(record)?.into_key_value(record.key.into()))
+}
+
+fn read_leases(snapshot: &Snapshot) -> Result<Vec<(LeaseId, u64)>, StoreError> {
+    let mut journal = LoadedJournal::default();
+    snapshot.view.manifest.for_each_row(JournalPlace::FIRST, |number, row| {
+        let taken = journal.take(number, row).map(ControlFlow::Continue);
+        taken.ok_or_else(|| snapshot.damaged("its journal cannot be read"))
+    })?;
+
+    let leases = journal.tables.leases.by_slot(0).map(|(_, id, lease)| (id, lease.ttl));
+    let mut leases: Vec<_> = leases.collect();
+    leases.sort_unstable();
+    Ok(leases)
 }

@@ -56,8 +56,8 @@ impl Snapshots {
 /// While it exists, the disk does not get back the space of segments that are removed.
 #[derive(Debug)]
 pub struct Snapshot {
-    sources: Arc<Sources>,
-    view: Arc<View>,
+    pub(super) sources: Arc<Sources>,
+    pub(super) view: Arc<View>,
     state: StateRow,
     /// The start of each chunk that was made, and of the next one.
     starts: Vec<Start>,
@@ -202,9 +202,8 @@ impl Snapshot {
 
     /// Returns whether the last piece was made.
     pub fn is_over(&self) -> bool {
-        let is_end = |start: &Start| matches!(start.rest, Rest::Nothing);
-        let ends_at = self.starts.iter().position(is_end);
-        ends_at.is_some_and(|place| self.next > place as u64 + 1)
+        let has_end = self.starts.last().is_some_and(|start| matches!(start.rest, Rest::Nothing));
+        has_end && self.next > self.starts.len() as u64
     }
 
     pub fn next_number(&self) -> u64 {

@@ -22,6 +22,7 @@
 //!   a copy of the directory. `steps`: moves it in a simulation.
 //! * `reader`: reads records from a `view` of the files. `read_cache` and `shared_values` keep
 //!   values in memory. `ancestry`: which record superseded which, for watches.
+//! * `latest`: a view without its history.
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
 //!   `remains`: reads what is left of a damaged one. `read_ahead`: fills the page cache.
 //! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
@@ -56,6 +57,7 @@ mod draft;
 mod files;
 mod frame;
 mod held;
+mod latest;
 mod listeners;
 mod load;
 mod manifest;
@@ -104,6 +106,7 @@ pub(crate) use self::checkpoint::{BadState, Checkpoint, StateRow};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::files::{Files, StateFile, directory, in_memory, lock};
 pub(crate) use self::frame::frame_bytes;
+pub(crate) use self::latest::latest_puts;
 pub(crate) use self::load::{BadRecord, LiveRecord, Loaded, load, stored_state};
 pub(crate) use self::manifest::JournalPlace;
 pub(crate) use self::reader::{Reader, Sources};
@@ -111,7 +114,7 @@ pub(crate) use self::recent::Chunk;
 pub(crate) use self::record::{EncodedRecord, PutRecord, Record, StoredPut};
 pub(crate) use self::remains::{Found, Remains};
 pub(crate) use self::scrub::scrub_all;
-pub(crate) use self::segment::{FRAMES_PER_LIST, Run};
+pub(crate) use self::segment::{FRAMES_PER_LIST, Run, Segment};
 pub(crate) use self::segments::{MIN_SEGMENT_BYTES, scan};
 pub(crate) use self::view::View;
 
