@@ -6,8 +6,10 @@
 
 mod behind;
 mod cluster;
+mod cold_reads;
 mod commits;
 mod crash;
+mod current;
 mod damage;
 mod feed;
 mod full;

@@ -135,6 +135,23 @@ fn a_later_page_does_not_visit_the_rest_of_its_list() {
 }
 
 #[test]
+fn the_pages_of_a_fast_list_do_not_make_a_slow_list_count_again() {
+    let (mut fed, _) = filled(KEYS + 1_000, Limits::default());
+    let [slow, fast, _] = ["a", "b", "c"].map(|key| fed.put(key, ""));
+    let mut steps_of_page = |revision, first| {
+        let mut range = at(Range::new(name(first).into_bytes(), b"key0".to_vec()), revision);
+        range.options.limit = Some(1);
+        read(&mut fed, &range, &Filters::default(), |_| {}).unwrap().1
+    };
+
+    assert!(steps_of_page(slow, 0) > 0);
+    for first in 0..1_000 {
+        steps_of_page(fast, first);
+    }
+    assert_eq!(steps_of_page(slow, 1), 0);
+}
+
+#[test]
 fn a_read_in_slices_shows_the_moment_when_it_began() {
     const MANY: usize = 9_000;
     let (mut fed, mut all) = filled(MANY, Limits { max_reply_bytes: 20_000, ..Limits::default() });

@@ -185,6 +185,9 @@ pub trait DiskFile: Debug + Send + 'static {
         Ok(true)
     }
 
+    /// Hints that these bytes will be read soon. It does not wait for them.
+    fn prefetch(&self, _offset_bytes: u64, _length_bytes: u64) {}
+
     /// Hints that the file will not be read soon, so that its memory can serve other files.
     fn evict(&self) {}
 

@@ -254,6 +254,11 @@ impl DiskFile for File {
     }
 
     #[cfg(target_os = "linux")]
+    fn prefetch(&self, offset_bytes: u64, length_bytes: u64) {
+        linux::prefetch(self, offset_bytes, length_bytes);
+    }
+
+    #[cfg(target_os = "linux")]
     fn evict(&self) {
         linux::evict(self);
     }

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -86,6 +87,13 @@ pub(crate) fn unshare(file: &File) -> io::Result<bool> {
         // Most file systems share no blocks. btrfs does, but does not support this call.
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(!is_copied_on_write(file)),
         Err(error) => Err(error.into()),
+    }
+}
+
+pub(crate) fn prefetch(file: &File, offset_bytes: u64, length_bytes: u64) {
+    // Without a length, the advice would cover the rest of the file.
+    if let Some(length) = NonZeroU64::new(length_bytes) {
+        let _ = fadvise(file, offset_bytes, Some(length), Advice::WillNeed);
     }
 }
 

@@ -20,8 +20,12 @@ use crate::store::Store;
 /// Smaller ranges are not cached, because they are quick to count.
 const MIN_KEYS: u64 = 1_000;
 
-/// The maximum number of remembered counts. A list in pages needs one.
-const MAX_COUNTS: usize = 256;
+/// The number of latest counts that are always remembered. Pages may be read again.
+const RECENT_COUNTS: usize = 256;
+
+/// The maximum number of remembered counts. Beyond the recent ones, each list keeps only its last,
+/// so that the many pages of a fast list do not make a slow one count its range for every page.
+const MAX_COUNTS: usize = 2 * RECENT_COUNTS;
 
 /// The counts of the latest ranges, the newest first.
 #[derive(Debug, Default)]
@@ -70,6 +74,13 @@ impl Bounds {
     }
 }
 
+impl Count {
+    /// Returns whether this can belong to a later page of the same list.
+    fn continues(&self, earlier: &Self) -> bool {
+        self.revision == earlier.revision && earlier.bounds.without(&self.bounds).is_some()
+    }
+}
+
 impl Counts {
     pub(super) fn note(&self, span: Span<'_>, revision: Revision, keys: u64) {
         if keys < MIN_KEYS {
@@ -81,6 +92,12 @@ impl Counts {
         counts.retain(|count| count.revision != revision || count.bounds != bounds);
         counts.truncate(MAX_COUNTS - 1);
         counts.push_front(Count { bounds, revision, keys });
+
+        if let Some(aged) = counts.get(RECENT_COUNTS)
+            && counts.range(..RECENT_COUNTS).any(|later| later.continues(aged))
+        {
+            counts.remove(RECENT_COUNTS);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! A range whose result is fixed, and which lacks only what is on disk.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use kv_proto::{Bytes, Direction, Filters, KeyValue, Limits, RangeOptions, RangeReply, SortBy};
 
@@ -11,6 +12,10 @@ use crate::value_log;
 /// keys will probably read them again. One that reads thousands will not, and caching them would
 /// evict everything else.
 const MAX_CACHED_VALUES: usize = 32;
+
+/// The number of values that a range requests from the device concurrently. A sync of the log may
+/// queue behind them, for 10 ms on a volume with 3,000 operations a second.
+const PREFETCHED_VALUES: usize = 32;
 
 /// A range whose result is fixed, as [`Store::find`](crate::Store::find) returns it. It may lack
 /// values which are only on disk, and the metadata of pairs that were superseded since the revision
@@ -147,8 +152,16 @@ fn read(
     // In the order of the file, so that neighbours are read together.
     missing.sort_unstable_by_key(|missing| missing.seq);
     let are_few = missing.len() <= MAX_CACHED_VALUES;
+    let mut prefetched = 0;
 
     for (done, &Missing { at, seq, part }) in missing.iter().enumerate() {
+        // While the values are in the page cache, hints would only double the system calls.
+        if done + PREFETCHED_VALUES / 2 >= prefetched && file.take_waited() {
+            let end = missing.len().min(done + PREFETCHED_VALUES);
+            prefetch(&missing, prefetched.max(done)..end, file);
+            prefetched = end;
+        }
+
         if missing.get(done + 1).is_some_and(|next| next.seq == seq + 1) {
             file.expect(missing[done..].iter().map(|missing| missing.seq))?;
         }
@@ -156,7 +169,7 @@ fn read(
         let kv = &mut kvs[at];
         match part {
             Part::Value if are_few => kv.value = file.read_and_keep(seq)?,
-            Part::Value => kv.value = file.read(seq)?,
+            Part::Value => kv.value = file.read_unshared(seq)?.value,
             Part::Metadata | Part::Both => {
                 *kv = file.read_put(seq)?.into_key_value(std::mem::take(&mut kv.key));
                 if part == Part::Metadata {
@@ -166,6 +179,18 @@ fn read(
         }
     }
     Ok(())
+}
+
+/// Prefetches the records at these indexes, except for neighbours, which share one read.
+fn prefetch(missing: &[Missing], indexes: Range<usize>, file: &value_log::Reader) {
+    for index in indexes {
+        let seq = missing[index].seq;
+        let follows = missing[..index].last().is_some_and(|before| before.seq + 1 == seq);
+        let precedes = missing.get(index + 1).is_some_and(|next| next.seq == seq + 1);
+        if !follows && !precedes {
+            file.prefetch(seq);
+        }
+    }
 }
 
 impl PageLimits {

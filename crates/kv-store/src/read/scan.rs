@@ -176,6 +176,16 @@ impl Store {
         if !scan.options.is_by_key_ascending() {
             found.reply.next_key = None;
         }
+
+        // Otherwise the next page would visit these keys again, to subtract them.
+        if let Some(next_key) = found.next_key()
+            && scan.filters == Filters::default()
+            && !scan.is_importing
+        {
+            let rest = Bounds { start: next_key.to_vec(), end: scan.bounds.end.clone() };
+            let keys = scan.count.saturating_sub(found.pairs() as u64);
+            self.local.counts.note(rest.span(), scan.revision, keys);
+        }
         Ok(found)
     }
 
@@ -237,6 +247,8 @@ impl Scan {
         let work = |scan: &Self| scan.visited + scan.copied_bytes / BYTES_PER_KEY;
         let end = work(self) + store.local.slice_keys as u64;
         let max_stride = MAX_STRIDE_KEYS.min(store.local.slice_keys);
+        // A stride is visited in ascending order, so only then is its rest beyond a full page.
+        let ends_with_page = !self.is_counting && self.options.is_by_key_ascending();
 
         while work(self) < end {
             // First subtract the keys that a cached count includes, but the range does not.
@@ -260,6 +272,9 @@ impl Scan {
                 self.count += u64::from(self.is_counting);
                 if self.is_selecting {
                     self.offer(&found, &values)?;
+                }
+                if ends_with_page && self.best.overflows(0) {
+                    break;
                 }
             }
 

@@ -165,6 +165,14 @@ impl DiskFile for SegmentFile {
         self.read(|file| file.read_uncached_at(bytes, offset_bytes))
     }
 
+    fn prefetch(&self, offset_bytes: u64, length_bytes: u64) {
+        // The read that follows reports any error.
+        let _ = self.read(|file| {
+            file.prefetch(offset_bytes, length_bytes);
+            Ok(())
+        });
+    }
+
     fn is_removed(&self) -> bool {
         // The scrub also lists the directory, which reveals a closed segment that is missing.
         matches!(&self.handle, Handle::Open(file) if file.is_removed())

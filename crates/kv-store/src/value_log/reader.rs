@@ -1,6 +1,7 @@
 //! Reads records from the segments, on any thread.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use kv_proto::Bytes;
 
@@ -16,6 +17,9 @@ use crate::error::StoreError;
 
 /// The maximum size of neighbouring records that are read together.
 const RUN_BYTES: usize = 256 << 10;
+
+/// A read that takes this long has probably missed the page cache. No result depends on that guess.
+const DEVICE_READ_TIME: Duration = Duration::from_micros(50);
 
 /// Everything that the threads of a store share.
 #[derive(Debug)]
@@ -89,11 +93,17 @@ pub(crate) struct Reader {
     view: Arc<View>,
     /// The records of the last read.
     run: Run,
+    has_waited: bool,
 }
 
 impl Reader {
     pub(crate) fn new(sources: &Arc<Sources>) -> Self {
-        Self { sources: Arc::clone(sources), view: sources.view(), run: Run::default() }
+        Self {
+            sources: Arc::clone(sources),
+            view: sources.view(),
+            run: Run::default(),
+            has_waited: false,
+        }
     }
 
     /// Announces the next reads. Those of neighbours then share a system call.
@@ -102,7 +112,23 @@ impl Reader {
         if seqs.peek().is_none_or(|seq| self.run.get(*seq).is_some()) {
             return Ok(());
         }
-        self.view.read(seqs, RUN_BYTES, &mut self.run).map_err(|error| self.sources.fail(error))
+
+        let began = Instant::now();
+        let read = self.view.read(seqs, RUN_BYTES, &mut self.run);
+        self.has_waited |= began.elapsed() >= DEVICE_READ_TIME;
+        read.map_err(|error| self.sources.fail(error))
+    }
+
+    /// Returns whether a read since the last call seems to have waited for the device.
+    pub(crate) fn take_waited(&mut self) -> bool {
+        std::mem::take(&mut self.has_waited)
+    }
+
+    /// Lets the device begin to read the record `seq`, without waiting for it.
+    pub(crate) fn prefetch(&self, seq: u64) {
+        if let Some(segment) = self.view.segment_of(seq) {
+            segment.prefetch(seq);
+        }
     }
 
     /// Returns the consecutive records from the number `first` on, up to about `max_bytes`.
@@ -135,11 +161,18 @@ impl Reader {
 
     /// As [`read`](Self::read), with the metadata.
     pub(crate) fn read_put(&mut self, seq: u64) -> Result<StoredPut, StoreError> {
-        let Some(mut put) = self.record(seq)?.as_ref().and_then(StoredPut::of) else {
-            let missing = self.view.manifest.file.damaged(format!("record {seq} is missing"));
-            return Err(self.sources.fail(missing));
-        };
+        let mut put = self.read_unshared(seq)?;
         put.value = self.sources.shared_values.share(seq, put.value);
         Ok(put)
+    }
+
+    /// As [`read_put`](Self::read_put), for the many values of a list. Sharing them would keep
+    /// their memory from being reused for the next page.
+    pub(crate) fn read_unshared(&mut self, seq: u64) -> Result<StoredPut, StoreError> {
+        let put = self.record(seq)?.as_ref().and_then(StoredPut::of);
+        put.ok_or_else(|| {
+            let missing = self.view.manifest.file.damaged(format!("record {seq} is missing"));
+            self.sources.fail(missing)
+        })
     }
 }

@@ -373,6 +373,18 @@ impl Segment {
         self.fetch(run)
     }
 
+    /// Starts to bring the record `seq` into the page cache.
+    pub(super) fn prefetch(&self, seq: u64) {
+        let locations = self.locations();
+        let at = locations.first_from(seq);
+        let frame = (at < self.records).then(|| locations.frame(at));
+        drop(locations);
+
+        if let Some(frame) = frame {
+            self.file.file.prefetch(frame.start as u64, frame.len() as u64);
+        }
+    }
+
     /// Reads the next live records from the number `from` on, up to about `max_bytes`. The run is
     /// empty if there are none.
     pub(super) fn read_live(

@@ -42,8 +42,13 @@ impl View {
         let mut seqs = seqs.peekable();
         let Some(&first) = seqs.peek() else { return Ok(()) };
 
-        let at = self.written().partition_point(|segment| segment.end <= first);
-        self.written().get(at).map_or(Ok(()), |segment| segment.read(seqs, max_bytes, run))
+        self.segment_of(first).map_or(Ok(()), |segment| segment.read(seqs, max_bytes, run))
+    }
+
+    /// Returns the only segment that can have the record `seq`.
+    pub(super) fn segment_of(&self, seq: u64) -> Option<&Segment> {
+        let at = self.written().partition_point(|segment| segment.end <= seq);
+        self.written().get(at)
     }
 
     /// Reads and checks every live record.
