@@ -29,8 +29,12 @@ use crate::certificate::{Certificate, Name, Purpose};
 use crate::trust::Trust;
 use crate::{Error, Summary, explain, lock};
 
-/// The maximum number of bytes that are read from the socket, or encrypted, in one call.
+/// The maximum number of bytes that are read from the socket in one call.
 const CHUNK_BYTES: usize = 32 << 10;
+
+/// The maximum number of bytes that are encrypted for one write. The kernel's cost is mostly for
+/// each packet, and with segmentation offload a packet has up to this size.
+const WRITE_BYTES: usize = 64 << 10;
 
 /// A write above this size begins with a record of [`FIRST_RECORD_BYTES`]. Only complete records
 /// can be decrypted, so on a slow link the reader would otherwise see nothing for a long time.
@@ -280,7 +284,7 @@ impl Stream {
     /// Encrypts the beginning of `bytes`, and returns the length of that part.
     fn encrypt(&self, bytes: &[u8], ciphertext: &mut Vec<u8>) -> io::Result<usize> {
         let mut session = lock(&self.session);
-        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let chunk = &bytes[..bytes.len().min(WRITE_BYTES)];
         let mut taken = 0;
         if chunk.len() > LARGE_WRITE_BYTES {
             taken = session.writer().write(&chunk[..FIRST_RECORD_BYTES])?;

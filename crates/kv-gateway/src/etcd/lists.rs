@@ -10,8 +10,8 @@
 //! The revision is pinned, so a page can be dropped and read again, with the same result. That is
 //! used twice:
 //!
-//! * A message of gRPC begins with its length, so all pages are measured first. They are kept for
-//!   sending while memory is plentiful, and read a second time otherwise.
+//! * A message of gRPC begins with its length, so all pages are measured first. The first ones are
+//!   kept for sending while memory is plentiful. The others are read a second time.
 //! * While other reads wait for memory, a list with a slow client gives up its pages. It continues
 //!   at the same byte when the client does.
 //!
@@ -19,27 +19,34 @@
 //! [plentiful](ResponseMemory::is_plentiful), so lists cannot deadlock.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use hyper::body::Bytes;
 use kv_node::memory::{Charge, ResponseMemory};
 use kv_proto::{KeyValue, RangeReply};
 use prost::Message;
+use prost::encoding::{self, WireType};
 use tokio::time::Instant;
 
-use super::convert::{key_value, signed};
+use super::convert::signed;
 use super::delivery::PacedSender;
 use super::format::Format;
-use super::messages::{self, RangeResponse, RangeStreamResponse, ResponseHeader};
+use super::messages::{RangeResponse, ResponseHeader};
+use super::pair_fields::{self, encoded_bytes};
 use super::ranges::Pages;
 use super::status::{RESPONSE_TOO_LONG, Result};
 use super::{grpc, to_json};
 use crate::calls::Calls;
 use crate::node::Node;
 
-/// The size at which a piece ends. With the pair that crosses this limit, a piece usually fits two
-/// slices, and is then sent without another copy.
-const PIECE_BYTES: usize = 44 << 10;
+/// The maximum size of a piece of several pairs. It fits two slices, and so is sent without another
+/// copy.
+const PIECE_BYTES: usize = 63 << 10;
+
+/// No further measured page is kept beyond this size, which covers a usual request for 500 objects.
+/// Reading the page cache again costs about as much as the page faults of fresh memory.
+const MAX_KEPT_BYTES: usize = 8 << 20;
 
 /// The memory of a pair besides its key and value: an estimate.
 const PAIR_BYTES: usize = 256;
@@ -55,6 +62,9 @@ const MAX_HOLD_TIME: Duration = Duration::from_secs(2);
 
 const RANGE_RESPONSE: &str = "etcdserverpb.RangeResponse";
 
+/// The number of the field `RangeStreamResponse.range_response`.
+const RESPONSE_FIELD: u32 = 1;
+
 /// A range whose first page was read.
 pub(super) struct List {
     header: ResponseHeader,
@@ -66,7 +76,7 @@ pub(super) struct List {
 }
 
 struct Page {
-    pairs: Vec<messages::KeyValue>,
+    pairs: Vec<KeyValue>,
     /// The client's limit, or the end of the page, has left out pairs.
     more: bool,
     /// Reads the pages after this one.
@@ -141,16 +151,20 @@ impl List {
 
     /// Returns the length of the response as one message.
     async fn measure<N: Node>(&mut self, calls: &Calls<N>, memory: &ResponseMemory) -> Result<u32> {
-        let mut length = 0;
+        let mut length = self.head().encoded_len();
         let mut keeps = true;
         let mut page = self.next_page(calls, memory).await?;
 
         loop {
-            let pairs = RangeResponse { kvs: page.pairs, ..RangeResponse::default() };
-            length += pairs.encoded_len();
-            page.pairs = pairs.kvs;
+            keeps &= length < MAX_KEPT_BYTES;
             let rest = page.rest.clone();
-            let more = page.more;
+            length += encoded_bytes(&page.pairs);
+            if !rest.continues {
+                length += self.tail(page.more).encoded_len();
+            }
+
+            // The rest of the range may be many times the limit, so it is not read.
+            let checked_length = i32::try_from(length).map_err(|_| RESPONSE_TOO_LONG)?;
 
             // The kept pages must be the first ones, without a gap. The last page is kept even if
             // memory is short, because the list then waits for no further page.
@@ -162,10 +176,7 @@ impl List {
             }
 
             if !rest.continues {
-                length += self.head().encoded_len() + self.tail(more).encoded_len();
-                return i32::try_from(length)
-                    .map(i32::cast_unsigned)
-                    .map_err(|_| RESPONSE_TOO_LONG);
+                return Ok(checked_length.cast_unsigned());
             }
 
             if memory.is_contended() && !self.kept.is_empty() {
@@ -238,7 +249,7 @@ impl List {
                 }
             }
 
-            if matches!(form, Form::Stream) {
+            if matches!(form, Form::Stream) && end == page.stream_message(*progress).end {
                 sender.responder.count_message();
             }
             progress.pairs = end;
@@ -251,45 +262,64 @@ impl List {
 
     /// Encodes the next piece of a page. Returns it, and the index of the first pair after it.
     fn encode_piece(&self, page: &Page, form: Form, progress: SendProgress) -> (Bytes, usize) {
-        let unsent = &page.pairs[progress.pairs..];
-        let is_first = !progress.is_later_page && progress.pairs == 0;
+        let start = progress.pairs;
+        let message = page.stream_message(progress);
         let count = match form {
-            Form::Stream if is_first => unsent.len().min(FIRST_MESSAGE_PAIRS),
-            Form::Stream => unsent.len(),
-            Form::Message(_) | Form::Object => pairs_in_piece(unsent),
+            Form::Message(_) => pairs_within(&page.pairs[start..], PIECE_BYTES),
+            // Base64 makes four bytes of three.
+            Form::Object => pairs_within(&page.pairs[start..], PIECE_BYTES / 4 * 3),
+            Form::Stream => pairs_within(&page.pairs[start..message.end], PIECE_BYTES),
         };
+        let end = start + count;
+        let is_first = !progress.is_later_page && start == 0;
+        let is_last = page.ends_list_at(end);
 
-        let is_last = !page.rest.continues && count == unsent.len();
-        let tail = if is_last { self.tail(page.more) } else { RangeResponse::default() };
-        let mut response = RangeResponse { kvs: unsent[..count].to_vec(), ..tail };
-
-        let piece = match form {
-            // Concatenated messages are one message with the fields of all.
+        let mut piece = match form {
             Form::Message(length) if is_first => {
-                let head = self.head().encode_to_vec();
-                [&grpc::prefix(length)[..], &head, &response.encode_to_vec()].concat().into()
+                [&grpc::prefix(length)[..], &self.head().encode_to_vec()].concat()
             }
-            Form::Message(_) => response.encode_to_vec().into(),
-            Form::Object => {
-                response.header = is_first.then(|| self.header.clone());
-                let mut text = to_json::object(RANGE_RESPONSE, &response.encode_to_vec());
-
-                // A piece has at least one pair. The array stays open towards the other pieces.
-                if !is_last {
-                    text.truncate(text.len() - "]}".len());
-                }
-                if !is_first {
-                    text.replace_range(..r#"{"kvs":["#.len(), ",");
-                }
-                text.into()
-            }
-            Form::Stream => {
-                // Only the last message has a header.
-                response.header = is_last.then(|| self.header.clone());
-                grpc::encode(&RangeStreamResponse { range_response: Some(response) })
-            }
+            Form::Object if is_first => self.head().encode_to_vec(),
+            Form::Stream if start == message.start => self.begin_stream_message(page, message),
+            _ => Vec::new(),
         };
-        (piece, progress.pairs + count)
+
+        // Concatenated messages are one message with the fields of all.
+        let pairs = &page.pairs[start..end];
+        let tail = if is_last { self.tail(page.more).encode_to_vec() } else { Vec::new() };
+        piece.reserve_exact(encoded_bytes(pairs) + tail.len());
+        pair_fields::encode(pairs, &mut piece);
+        piece.extend(tail);
+
+        if !matches!(form, Form::Object) {
+            return (piece.into(), end);
+        }
+
+        // A piece has at least one pair. The array stays open towards the other pieces.
+        let mut text = to_json::object(RANGE_RESPONSE, &piece);
+        if !is_last {
+            text.truncate(text.len() - "]}".len());
+        }
+        if !is_first {
+            text.replace_range(..r#"{"kvs":["#.len(), ",");
+        }
+        (text.into(), end)
+    }
+
+    /// Returns the bytes that precede these pairs of a page in their message of `RangeStream`.
+    fn begin_stream_message(&self, page: &Page, pairs: Range<usize>) -> Vec<u8> {
+        // Only the last message has a header and a count.
+        let is_last = page.ends_list_at(pairs.end);
+        let head = if is_last { self.head().encode_to_vec() } else { Vec::new() };
+        let tail_bytes = if is_last { self.tail(page.more).encoded_len() } else { 0 };
+        let response_bytes = head.len() + encoded_bytes(&page.pairs[pairs]) + tail_bytes;
+
+        let mut field = Vec::new();
+        encoding::encode_key(RESPONSE_FIELD, WireType::LengthDelimited, &mut field);
+        encoding::encode_varint(response_bytes as u64, &mut field);
+
+        // A page is limited to much less than 4 GiB.
+        let length = u32::try_from(field.len() + response_bytes).unwrap_or(u32::MAX);
+        [&grpc::prefix(length)[..], &field, &head].concat()
     }
 
     /// Returns the fields of the response that precede the pairs.
@@ -307,8 +337,7 @@ impl Page {
     fn new(mut pages: Pages, reply: RangeReply, memory: &ResponseMemory) -> Self {
         let charge = memory.charge(size_bytes(&reply.kvs));
         pages.advance(&reply);
-        let pairs = reply.kvs.into_iter().map(key_value).collect();
-        Self { pairs, more: reply.more, rest: pages, charge }
+        Self { pairs: reply.kvs, more: reply.more, rest: pages, charge }
     }
 
     async fn read<N: Node>(
@@ -319,15 +348,27 @@ impl Page {
         let (_, reply) = pages.read(calls).await?;
         Ok(Self::new(pages, reply, memory))
     }
+
+    /// Returns the indexes of the pairs in the message of `RangeStream` that is being sent.
+    fn stream_message(&self, progress: SendProgress) -> Range<usize> {
+        let all = self.pairs.len();
+        let early = if progress.is_later_page { 0 } else { all.min(FIRST_MESSAGE_PAIRS) };
+        if progress.pairs < early { 0..early } else { early..all }
+    }
+
+    /// Returns whether the list has no pair from this index on.
+    fn ends_list_at(&self, index: usize) -> bool {
+        !self.rest.continues && index == self.pairs.len()
+    }
 }
 
-/// Returns how many of the first pairs it takes to fill [`PIECE_BYTES`].
-fn pairs_in_piece(pairs: &[messages::KeyValue]) -> usize {
+/// Returns how many of the first pairs fit into `max_bytes`. The first one always does.
+fn pairs_within(pairs: &[KeyValue], max_bytes: usize) -> usize {
     let mut bytes = 0;
     for (index, pair) in pairs.iter().enumerate() {
         bytes += PAIR_BYTES + pair.key.len() + pair.value.len();
-        if bytes >= PIECE_BYTES {
-            return index + 1;
+        if bytes > max_bytes {
+            return index.max(1);
         }
     }
     pairs.len()

@@ -47,6 +47,7 @@ mod locks;
 mod maintenance;
 mod meters;
 mod nested;
+mod pair_fields;
 mod paths;
 mod ranges;
 mod read_ahead;

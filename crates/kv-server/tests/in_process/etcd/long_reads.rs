@@ -66,6 +66,30 @@ fn reads_that_have_begun_outlast_the_removal_of_their_keys() {
 }
 
 #[test]
+fn a_stream_equals_a_single_response_wherever_its_pieces_and_messages_end() {
+    let mut served = Served::in_process(1);
+    let mut native = served.cluster.client();
+    for number in 0..60 {
+        native.put(format!("key/{number:02}").as_bytes(), &vec![7; number % 6 * 9_000]).unwrap();
+    }
+
+    let limited = [1, 9, 10, 11, 47, 48, 0].map(|limit| RangeRequest { limit, ..all() });
+    let without_pairs = [range("none", ""), RangeRequest { count_only: true, ..all() }];
+    for request in limited.iter().chain(&without_pairs) {
+        let expected = served.range(request);
+        let mut stream = served.client.open("/etcdserverpb.KV/RangeStream", &[]).unwrap();
+        stream.send(request);
+        let messages = std::iter::from_fn(|| stream.receive::<RangeStreamResponse>().unwrap());
+        let mut parts: Vec<_> = messages.map(|it| it.range_response.unwrap()).collect();
+
+        let kvs = parts.iter().flat_map(|part| part.kvs.clone()).collect();
+        assert_eq!(parts[0].kvs.len(), expected.kvs.len().min(10));
+        assert!(RangeResponse { kvs, ..parts.pop().unwrap() } == expected, "{request:?}");
+        assert!(parts.iter().all(|part| part.header.is_none() && part.count == 0 && !part.more));
+    }
+}
+
+#[test]
 fn reads_without_a_revision_succeed_between_constant_compactions() {
     let Served { cluster, mut client } = filled(Cluster::in_process(1));
     let is_done = AtomicBool::new(false);

@@ -8,6 +8,7 @@ mod full_disk;
 mod history;
 mod interrupted;
 mod lagging_state;
+mod large_reads;
 mod long_log;
 mod memory;
 mod names;
