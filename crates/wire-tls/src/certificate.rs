@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
@@ -164,6 +165,10 @@ impl<'a> Certificate<'a> {
         (self.not_before.unix_seconds()..=self.not_after.unix_seconds()).contains(&now.as_secs())
     }
 
+    pub(crate) fn authority_id(&self) -> AuthorityId {
+        AuthorityId::new(self.subject.0, self.public_key)
+    }
+
     pub(crate) fn is_self_issued(&self) -> bool {
         self.issuer == self.subject
     }
@@ -230,6 +235,16 @@ impl<'a> Certificate<'a> {
     }
 }
 
+/// The name and the public key of a CA, which stay the same when its certificate is renewed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AuthorityId(Arc<[u8]>);
+
+impl AuthorityId {
+    pub(crate) fn new(subject: &[u8], public_key: &[u8]) -> Self {
+        Self([public_key, subject].concat().into())
+    }
+}
+
 /// The contents of a distinguished name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Name<'a>(pub(crate) &'a [u8]);
@@ -280,7 +295,7 @@ pub(crate) struct Time([u64; 6]);
 
 impl Time {
     /// Parses a `UTCTime` (`YYMMDDHHMMSSZ`) or a `GeneralizedTime` (`YYYYMMDDHHMMSSZ`).
-    fn parse((tag, text): (u8, &[u8])) -> Option<Self> {
+    pub(crate) fn parse((tag, text): (u8, &[u8])) -> Option<Self> {
         let digits = text.strip_suffix(b"Z").filter(|rest| rest.iter().all(u8::is_ascii_digit))?;
         let (pairs, []) = digits.as_chunks() else { return None };
         let mut numbers = pairs.iter().map(|[a, b]| u64::from(10 * (a - b'0') + (b - b'0')));

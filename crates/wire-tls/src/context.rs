@@ -4,14 +4,16 @@ use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustls::SupportedProtocolVersion;
 use rustls::crypto::CryptoProvider;
 
+use crate::certificate::AuthorityId;
 use crate::reload::{Current, Files, Role};
 use crate::trust::{self, Trust};
-use crate::{Error, Options, Stream, lock};
+use crate::usage::Usage;
+use crate::{Error, Expiry, Options, Stream, lock};
 
 /// The pause between two readings of the files. Contents are compared, because modification times
 /// miss symbolic links that are switched, as Kubernetes does for secrets.
@@ -26,9 +28,18 @@ pub(crate) struct Context {
     /// `None` if the identity exists only in memory.
     files: Mutex<Option<Files>>,
     /// The connections whose other side has a verified certificate.
-    streams: Mutex<Vec<Weak<Stream>>>,
+    streams: Mutex<Vec<Registered>>,
+    role: Role,
+    usage: Mutex<Usage>,
     /// The day of the last warning about the expiry of the identity, since 1970.
     pub(crate) warned_on_day: AtomicU64,
+}
+
+#[derive(Clone)]
+struct Registered {
+    stream: Weak<Stream>,
+    /// The trusted CA that the connection keeps in use.
+    authority: Option<AuthorityId>,
 }
 
 impl Context {
@@ -36,7 +47,7 @@ impl Context {
     pub(crate) fn load(options: Options, role: Role) -> Result<Arc<Self>, Error> {
         let provider = options.provider()?;
         let files = Files::load(&options, role, &provider)?;
-        let context = Self::new(options, provider, files.current())?;
+        let context = Self::new(options, role, provider, files.current())?;
         *lock(&context.files) = Some(files);
 
         let weak = Arc::downgrade(&context);
@@ -55,6 +66,7 @@ impl Context {
 
     pub(crate) fn new(
         options: Options,
+        role: Role,
         provider: Arc<CryptoProvider>,
         current: Current,
     ) -> Result<Arc<Self>, Error> {
@@ -69,12 +81,27 @@ impl Context {
             current: Mutex::new(current),
             files: Mutex::default(),
             streams: Mutex::default(),
+            role,
+            usage: Mutex::default(),
             warned_on_day: AtomicU64::new(0),
         }))
     }
 
     pub(crate) fn current(&self) -> Current {
         lock(&self.current).clone()
+    }
+
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
+        let used_by_clients = lock(&self.usage).recent(Instant::now());
+        self.current().dates.earliest(&used_by_clients)
+    }
+
+    fn note_usage<'a>(&self, authorities: impl IntoIterator<Item = &'a AuthorityId>) {
+        let now = Instant::now();
+        let mut usage = lock(&self.usage);
+        for authority in authorities {
+            usage.note(authority, now);
+        }
     }
 
     /// Reads the files again, and closes the connections that they no longer allow.
@@ -88,20 +115,30 @@ impl Context {
         *lock(&self.current) = current.clone();
 
         let mut streams = lock(&self.streams);
-        streams.retain(|stream| stream.strong_count() > 0);
+        streams.retain(|it| it.stream.strong_count() > 0);
+        self.note_usage(streams.iter().filter_map(|it| it.authority.as_ref()));
+
         if has_new_trust && let Some(trust) = current.trust {
             // Handshakes must not wait while thousands of chains are verified.
             let open = streams.clone();
             drop(streams);
-            for stream in open.iter().filter_map(Weak::upgrade) {
+            for stream in open.iter().filter_map(|it| it.stream.upgrade()) {
                 stream.close_unless_trusted(&trust);
             }
         }
     }
 
     /// Registers a connection that was verified with `trust`, so that reloads verify it again.
-    pub(crate) fn register(&self, stream: &Arc<Stream>, trust: &Arc<Trust>) {
-        lock(&self.streams).push(Arc::downgrade(stream));
+    pub(crate) fn register(
+        &self,
+        stream: &Arc<Stream>,
+        trust: &Arc<Trust>,
+        authority: Option<&AuthorityId>,
+    ) {
+        // A peer reports its own CA, and its connections stay open long after it has a new one.
+        let authority = authority.filter(|_| matches!(self.role, Role::Server)).cloned();
+        self.note_usage(&authority);
+        lock(&self.streams).push(Registered { stream: Arc::downgrade(stream), authority });
 
         // A reload during the handshake has not seen this connection. A later one will.
         if let Some(newer) = self.current().trust.filter(|current| !Arc::ptr_eq(current, trust)) {

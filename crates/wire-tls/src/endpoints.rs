@@ -13,7 +13,7 @@ use rustls::pki_types::UnixTime;
 use crate::certificate::{Certificate, Purpose};
 use crate::context::Context;
 use crate::reload::Role;
-use crate::{Error, Handshake, Options, Stream, explain, trust};
+use crate::{Error, Expiry, Handshake, Options, Stream, explain, trust};
 
 /// Opens connections to servers. Two values are equal if one is a clone of the other.
 #[derive(Debug)]
@@ -175,6 +175,12 @@ impl ServerTls {
             .min()
     }
 
+    /// Returns the certificate, the CA and the revocation list that expire first, among those in
+    /// this side's files that are in use.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.0.expiries()
+    }
+
     /// Returns true if a file has changed, and its new contents are invalid.
     pub fn has_invalid_files(&self) -> bool {
         self.0.current().is_stale
@@ -246,7 +252,7 @@ impl PeerTls {
         let provider = options.provider()?;
         let identity = Some(Arc::new(crate::identity::ephemeral(&provider)?));
         let current = crate::reload::Current { identity, ..Default::default() };
-        Context::new(options, provider, current).map(Self::new)
+        Context::new(options, Role::Peer, provider, current).map(Self::new)
     }
 
     fn new(context: Arc<Context>) -> Self {

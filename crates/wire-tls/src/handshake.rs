@@ -180,7 +180,7 @@ impl Handshake {
         let verified_at = self.verifier.verified_at.get().copied();
         let stream = Arc::new(Stream::new(self.socket, self.session, self.identity, verified_at));
         if let Some(trust) = &self.verifier.trust {
-            self.context.register(&stream, trust);
+            self.context.register(&stream, trust, self.verifier.authority.get());
         }
         Ok(stream)
     }
@@ -265,6 +265,7 @@ fn verifier(context: &Context, trust: Option<Arc<Trust>>) -> Arc<Verifier> {
         options: Arc::clone(&context.options),
         algorithms: context.provider.signature_verification_algorithms,
         verified_at: OnceLock::new(),
+        authority: OnceLock::new(),
         rejection: OnceLock::new(),
     })
 }

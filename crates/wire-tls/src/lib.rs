@@ -29,13 +29,14 @@
 //! - `reload` keeps the last valid contents of the files.
 //! - `trust` decides whether a chain is accepted, with `revocation`; `verifier` connects it to
 //!   rustls, and `explain` has the messages. `inspect` checks a file without a connection.
+//! - `expiry` finds the dates that matter, and `usage` tracks the CAs of recent clients for it.
 //! - `version_1` reads the client certificates of X.509 version 1, which webpki rejects.
 //! - `handshake` opens a connection, and `stream` carries its bytes.
 //! - `authority` issues certificates, with the feature of that name.
 //!
 //! # What it does not do
 //!
-//! It has no OCSP, fetches no revocation lists, ignores their expiry, and reads no encrypted keys.
+//! It has no OCSP, fetches no revocation lists, rejects no overdue one, and reads no encrypted keys.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
@@ -46,6 +47,7 @@ mod context;
 mod der;
 mod endpoints;
 mod error;
+mod expiry;
 mod explain;
 mod files;
 mod handshake;
@@ -57,6 +59,7 @@ mod revocation;
 mod stream;
 mod summary;
 mod trust;
+mod usage;
 mod verifier;
 mod version_1;
 
@@ -64,6 +67,7 @@ mod version_1;
 pub use authority::{Authority, Subject};
 pub use endpoints::{ClientTls, PeerTls, ServerTls};
 pub use error::Error;
+pub use expiry::{Expiry, ExpiryKind};
 pub use handshake::{Handshake, begins_handshake};
 #[cfg(feature = "self-signed")]
 pub use identity::self_signed;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 
+use crate::expiry::{Dates, Stored};
 use crate::files::Contents;
 use crate::revocation::Revocations;
 use crate::trust::{Authorities, Trust};
@@ -45,6 +46,7 @@ pub(crate) struct Current {
     /// What this side presents when it connects.
     pub(crate) client_identity: Option<Arc<CertifiedKey>>,
     pub(crate) trust: Option<Arc<Trust>>,
+    pub(crate) dates: Arc<Dates>,
     /// A file has contents that are not in use, because they are invalid.
     pub(crate) is_stale: bool,
 }
@@ -59,6 +61,7 @@ pub(crate) struct Files {
     revocations: Option<Loaded<Revocations>>,
     /// Combines `authorities` and `revocations`, and is replaced when either changes.
     trust: Option<Arc<Trust>>,
+    dates: Arc<Dates>,
     ignores_authority_dates: bool,
 }
 
@@ -100,22 +103,40 @@ impl Files {
             authorities,
             revocations,
             trust: None,
+            dates: Arc::default(),
             ignores_authority_dates: options.ignores_authority_dates,
         };
         files.update_trust();
+        files.update_dates();
         Ok(files)
     }
 
     /// Reads all files again. Returns true if the CAs or the revocation lists have changed.
     pub(crate) fn reload(&mut self, level: log::Level) -> bool {
+        let has_new_identity = self.reload_identities(level);
+        let has_new_trust = self.reload_trust(level);
+
+        if has_new_identity || has_new_trust {
+            self.update_dates();
+        }
+        has_new_trust
+    }
+
+    fn reload_identities(&mut self, level: log::Level) -> bool {
         let provider = &self.provider;
         let version_1 = self.role.own_version_1();
+
+        let mut has_changed = false;
         for pair in self.identity.iter_mut().chain(&mut self.client_identity) {
-            pair.reload(level, Reparse::IfChanged, |files| {
+            has_changed |= pair.reload(level, Reparse::IfChanged, |files| {
                 identity::parse(&files[0], &files[1], version_1, provider)
             });
         }
+        has_changed
+    }
 
+    fn reload_trust(&mut self, level: log::Level) -> bool {
+        let provider = &self.provider;
         let Some(authorities) = &mut self.authorities else { return false };
         let mut has_changed =
             authorities.reload(level, Reparse::IfChanged, |files| Authorities::parse(&files[0]));
@@ -149,6 +170,28 @@ impl Files {
         });
     }
 
+    fn update_dates(&mut self) {
+        // Nobody asks for a client's dates, and its bundle may be the system's large one.
+        if matches!(self.role, Role::Client) {
+            return;
+        }
+
+        let authorities = self.authorities.as_ref().filter(|_| !self.ignores_authority_dates);
+        let trusted = authorities.map(|it| it.value.stored()).unwrap_or_default();
+
+        let mut dates = Dates::default();
+        dates.add_trusted(&trusted);
+        for pair in self.identity.iter().chain(&self.client_identity) {
+            let chain = Stored::all(&pair.files[0].path, &pair.value.cert);
+            dates.add_chain(&chain, &trusted, &self.provider);
+        }
+        if let Some(lists) = &self.revocations {
+            dates.add_lists(&lists.files[0].path, &lists.value, &trusted);
+        }
+
+        self.dates = Arc::new(dates);
+    }
+
     pub(crate) fn current(&self) -> Current {
         let identity = self.identity.as_ref().map(Loaded::get);
         let client_identity =
@@ -159,7 +202,13 @@ impl Files {
             || self.authorities.as_ref().is_some_and(Loaded::is_stale)
             || self.revocations.as_ref().is_some_and(Loaded::is_stale);
 
-        Current { identity, client_identity, trust: self.trust.clone(), is_stale }
+        Current {
+            identity,
+            client_identity,
+            trust: self.trust.clone(),
+            dates: Arc::clone(&self.dates),
+            is_stale,
+        }
     }
 }
 

@@ -11,7 +11,8 @@ use rustls::pki_types::CertificateRevocationListDer;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 
 use crate::Error;
-use crate::certificate::{Certificate, Name};
+use crate::certificate::{Certificate, Name, Time};
+use crate::der::{Der, INTEGER, Signed};
 use crate::files::Contents;
 
 /// The revocation lists that are in use.
@@ -23,6 +24,7 @@ struct SignedList {
     /// The public key of the CA that has signed the list.
     issuer_key: Vec<u8>,
     list: Arc<CertRevocationList<'static>>,
+    next_update: Option<Time>,
 }
 
 impl Revocations {
@@ -62,8 +64,11 @@ impl Revocations {
                 )));
             };
 
-            verified
-                .push(SignedList { issuer_key: signer.public_key.to_vec(), list: Arc::new(list) });
+            verified.push(SignedList {
+                issuer_key: signer.public_key.to_vec(),
+                list: Arc::new(list),
+                next_update: next_update(bytes),
+            });
         }
         Ok(Self(verified))
     }
@@ -83,6 +88,12 @@ impl Revocations {
         Self(kept)
     }
 
+    /// Returns when the newest list of the authority with this public key is due to be replaced.
+    pub(crate) fn next_update_unix_seconds(&self, issuer_key: &[u8]) -> Option<u64> {
+        let lists = self.0.iter().filter(|signed| signed.issuer_key == issuer_key);
+        lists.filter_map(|signed| signed.next_update).map(Time::unix_seconds).max()
+    }
+
     /// Returns true if the authority with this public key has revoked this serial number.
     pub(crate) fn contain(&self, issuer_key: &[u8], serial: &[u8]) -> bool {
         // A list that cannot be searched counts as a revocation.
@@ -91,4 +102,15 @@ impl Revocations {
             .filter(|signed| signed.issuer_key == issuer_key)
             .any(|signed| !matches!(signed.list.find_serial(serial), Ok(None)))
     }
+}
+
+/// Reads the field `nextUpdate` of a list (RFC 5280, 5.1), which webpki does not expose.
+fn next_update(list: &[u8]) -> Option<Time> {
+    let mut fields = Der(Signed::parse(list)?.message).sequence()?;
+    let _version = fields.read(INTEGER)?;
+    let _algorithm = fields.sequence()?;
+    let _issuer = fields.sequence()?;
+    let _this_update = fields.next()?;
+
+    Time::parse(fields.next()?)
 }

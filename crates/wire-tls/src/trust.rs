@@ -13,7 +13,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::certificate::{Certificate, MIN_RSA_BITS, Purpose};
+use crate::certificate::{AuthorityId, Certificate, MIN_RSA_BITS, Purpose};
+use crate::expiry::Stored;
 use crate::files::Contents;
 use crate::revocation::Revocations;
 use crate::version_1::{Leaf, Version1};
@@ -64,6 +65,10 @@ impl Authorities {
         self.certificates.iter().filter_map(|der| Certificate::parse(der)).collect()
     }
 
+    pub(crate) fn stored(&self) -> Vec<Stored<'_>> {
+        Stored::all(&self.path, &self.certificates)
+    }
+
     fn certificate_of(&self, anchor: &TrustAnchor<'_>) -> Option<&[u8]> {
         // By address, because a renewed root has the same anchor as the expired one.
         let at = self.anchors.iter().position(|own| ptr::addr_eq(own, anchor))?;
@@ -91,14 +96,14 @@ pub(crate) struct Trust {
 }
 
 impl Trust {
-    /// Verifies everything about a chain but the names in it.
+    /// Verifies everything about a chain but the names in it. Returns the trusted CA at its end.
     pub(crate) fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), Rejection> {
+    ) -> Result<AuthorityId, Rejection> {
         if self.version_1.applies_to(leaf) {
             return self.verify_version_1(leaf, now);
         }
@@ -130,9 +135,14 @@ impl Trust {
             Some(&check),
         );
 
-        let is_revoked = match (path, self.pinned(leaf, purpose, now)) {
-            (Ok(path), _) => self.is_revoked(&path),
-            (Err(_), Some(pinned)) => self.is_revoked_by_trusted_issuer(&pinned),
+        let (ca, is_revoked) = match (path, self.pinned(leaf, purpose, now)) {
+            (Ok(path), _) => {
+                let key = webpki::spki_for_anchor(path.anchor());
+                (AuthorityId::new(&path.anchor().subject, &key), self.is_revoked(&path))
+            }
+            (Err(_), Some(pinned)) => {
+                (pinned.authority_id(), self.is_revoked_by_trusted_issuer(&pinned))
+            }
             (Err(error), None) => {
                 return Err(match unfit_issuer.into_inner() {
                     Some(why) => Rejection::Issuer(why),
@@ -141,12 +151,12 @@ impl Trust {
             }
         };
 
-        if is_revoked { Err(Rejection::Chain(webpki::Error::CertRevoked)) } else { Ok(()) }
+        if is_revoked { Err(Rejection::Chain(webpki::Error::CertRevoked)) } else { Ok(ca) }
     }
 
     /// Verifies a client certificate of version 1. A signature with SHA-1 or from a short RSA key
     /// is never valid, because the provider has no algorithm for those.
-    fn verify_version_1(&self, bytes: &[u8], now: UnixTime) -> Result<(), Rejection> {
+    fn verify_version_1(&self, bytes: &[u8], now: UnixTime) -> Result<AuthorityId, Rejection> {
         use webpki::Error as E;
         let leaf = Leaf::parse(bytes).map_err(Rejection::Chain)?;
         leaf.check_dates(now).map_err(Rejection::Chain)?;
@@ -184,7 +194,7 @@ impl Trust {
             {
                 return Err(Rejection::Chain(E::CertRevoked));
             } else {
-                return Ok(());
+                return Ok(issuer.authority_id());
             }
         }
         Err(rejection.unwrap_or(Rejection::Chain(E::UnknownIssuer)))

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-use crate::certificate::{Certificate, Purpose};
+use crate::certificate::{AuthorityId, Certificate, Purpose};
 use crate::trust::{self, Rejection, Trust};
 use crate::version_1::{self, Version1};
 use crate::{Options, explain};
@@ -25,6 +25,8 @@ pub(crate) struct Verifier {
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
     /// Set when the chain of the other side is accepted.
     pub(crate) verified_at: OnceLock<UnixTime>,
+    /// The trusted CA at the end of that chain.
+    pub(crate) authority: OnceLock<AuthorityId>,
     /// Why the other side was rejected.
     pub(crate) rejection: OnceLock<String>,
 }
@@ -45,9 +47,13 @@ impl Verifier {
         use webpki::Error as E;
 
         let Some(trust) = &self.trust else { return Ok(()) };
-        let Err(error) = trust.verify(leaf, intermediates, purpose, now) else {
-            self.verified_at.get_or_init(|| now);
-            return Ok(());
+        let error = match trust.verify(leaf, intermediates, purpose, now) {
+            Ok(authority) => {
+                self.verified_at.get_or_init(|| now);
+                self.authority.get_or_init(|| authority);
+                return Ok(());
+            }
+            Err(error) => error,
         };
 
         let alert = match &error {

@@ -1,5 +1,6 @@
 //! Handshakes, files and streams, over real sockets.
 
+mod expiry;
 mod files;
 mod pki;
 mod streams;

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use addresses::Address;
 use kv_gateway::PortReport;
 use kv_limits::{Limit, Resource};
-use wire_tls::{ServerTls, Step};
+use wire_tls::{ExpiryKind, ServerTls, Step};
 
 use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhere};
 
@@ -15,6 +15,8 @@ use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhe
 #[derive(Debug)]
 pub(crate) struct PortProtection {
     all: [Port; 2],
+    /// The cluster issues its own certificates.
+    is_secure: bool,
     /// The port that listens on loopback because of a host name.
     with_loopback_name: Option<&'static str>,
     /// What the operator should know, a sentence each.
@@ -99,7 +101,7 @@ impl PortProtection {
         }
 
         let with_loopback_name = settings.loopback_name.as_ref().map(LoopbackName::port_name);
-        Self { all, with_loopback_name, warnings }
+        Self { all, is_secure: settings.is_secure(), with_loopback_name, warnings }
     }
 
     /// Returns the warning for a node whose cluster has authentication disabled, if it needs one.
@@ -110,12 +112,30 @@ impl PortProtection {
         )
     }
 
+    /// Returns the dates in the TLS files of both ports.
     pub(crate) fn expiries(&self) -> Vec<Limit> {
-        let expiry = |port: &Port| {
-            let at = port.tls.as_ref()?.expires_at_unix_seconds()?;
-            Some(Limit::expiry(Resource::Certificate, at).of_port(port.name))
-        };
-        self.all.iter().filter_map(expiry).collect()
+        let mut limits = Vec::new();
+        for port in &self.all {
+            for expiry in port.tls.iter().flat_map(ServerTls::expiries) {
+                let Some(resource) = self.resource_of(expiry.kind) else { continue };
+                let subject =
+                    expiry.common_name.unwrap_or_else(|| expiry.path.display().to_string());
+                limits.push(
+                    Limit::expiry(resource, expiry.unix_seconds).of_port(port.name).named(&subject),
+                );
+            }
+        }
+        limits
+    }
+
+    fn resource_of(&self, kind: ExpiryKind) -> Option<Resource> {
+        match kind {
+            ExpiryKind::Certificate => Some(Resource::Certificate),
+            // The cluster's own CA has a separate row, with another remedy.
+            ExpiryKind::Authority if !self.is_secure => Some(Resource::Ca),
+            ExpiryKind::RevocationList if !self.is_secure => Some(Resource::RevocationList),
+            _ => None,
+        }
     }
 
     pub(crate) fn report(&self) -> Vec<PortReport> {

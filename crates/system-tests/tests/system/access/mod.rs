@@ -3,6 +3,7 @@
 mod audit;
 mod certificates;
 mod credentials;
+mod expiry;
 mod joins;
 mod nested;
 pub(crate) mod secure;
