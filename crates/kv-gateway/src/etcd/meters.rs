@@ -9,8 +9,9 @@ use std::time::Instant;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use super::paths::{KEEP_ALIVE, is_endless};
 use super::schema::{Method, SCHEMA};
-use super::status::{Code, Result};
+use super::status::{Code, Result, STOPPED, Status};
 
 /// The names of gRPC's status codes, in the order of their numbers.
 pub(crate) const CODE_NAMES: [&str; 17] = [
@@ -49,6 +50,8 @@ pub(crate) struct Meters {
 pub(crate) struct MethodMeters {
     path: String,
     pub(crate) labels: [(&'static str, String); 3],
+    /// A healthy node may keep a call open for as long as its client waits.
+    is_open_ended: bool,
     pub(crate) started: Counter,
     /// In the order of [`CODE_NAMES`].
     pub(crate) handled: [Counter; CODE_NAMES.len()],
@@ -91,7 +94,10 @@ impl MethodMeters {
             (true, false) => "client_stream",
             (true, true) => "bidi_stream",
         };
-        let is_timed = kind == "unary" && !WAITING_METHODS.contains(&method.name);
+        let is_open_ended = WAITING_METHODS.contains(&method.name)
+            || is_endless(&method.path)
+            || method.path == KEEP_ALIVE;
+        let is_timed = kind == "unary" && !is_open_ended;
 
         Self {
             path: method.path.clone(),
@@ -100,6 +106,7 @@ impl MethodMeters {
                 ("grpc_service", method.full_service()),
                 ("grpc_type", kind.to_owned()),
             ],
+            is_open_ended,
             started: Counter::default(),
             handled: Default::default(),
             // From 250 µs to 8 s, with the same limits as the node's other histograms.
@@ -134,8 +141,19 @@ impl Metered {
     }
 
     pub(super) fn finish<T>(mut self, result: Result<T>) -> Result<T> {
-        self.code = result.as_ref().map_or_else(|status| status.code as usize, |_| 0);
+        self.code = result.as_ref().map_or_else(|status| self.code_of(status) as usize, |_| 0);
         result
+    }
+
+    /// Returns the code under which an error is counted.
+    ///
+    /// Alerts take `DeadlineExceeded` and `Unavailable` for failures of the node. An open-ended
+    /// call has not failed if it lasts until its deadline, or until a graceful shutdown.
+    fn code_of(&self, status: &Status) -> Code {
+        let is_open_ended = self.method.as_ref().is_some_and(|method| method.is_open_ended);
+        let is_interrupted = status.code == Code::DeadlineExceeded || *status == STOPPED;
+
+        if is_open_ended && is_interrupted { Code::Cancelled } else { status.code }
     }
 }
 
@@ -145,6 +163,28 @@ impl Drop for Metered {
         method.handled[self.code].inc();
         if let Some(seconds) = &method.seconds {
             seconds.observe(self.started_at.elapsed().as_secs_f64());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::etcd::paths::{OBSERVE, PUT, RANGE_STREAM, SNAPSHOT, WATCH};
+    use crate::etcd::status::{DEADLINE_EXCEEDED, NO_LEADER};
+
+    #[test]
+    fn only_an_open_ended_call_is_cancelled_by_its_deadline_or_a_shutdown() {
+        let meters = Meters::new();
+        let codes = |path| {
+            [DEADLINE_EXCEEDED, STOPPED, NO_LEADER].map(|it| meters.start(path).code_of(&it))
+        };
+
+        for path in [WATCH, KEEP_ALIVE, OBSERVE, "/v3lockpb.Lock/Lock"] {
+            assert_eq!(codes(path), [Code::Cancelled, Code::Cancelled, Code::Unavailable]);
+        }
+        for path in [PUT, RANGE_STREAM, SNAPSHOT] {
+            assert_eq!(codes(path), [Code::DeadlineExceeded, Code::Unavailable, Code::Unavailable]);
         }
     }
 }
