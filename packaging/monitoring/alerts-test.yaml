@@ -81,6 +81,19 @@ tests:
           - { labels: '{alertname="QuorateExpiryNear", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateTlsFilesInvalid", instance="bad"}', value: 1 }
 
+  # A foreign node that keeps running, one that restarts every five minutes, and a single contact.
+  - interval: 1m
+    input_series:
+      - { series: 'kv_foreign_node{instance="running", peer="4", address="a"}', values: 1+0x15 }
+      - { series: 'kv_foreign_node{instance="restarting", peer="0", address="a"}', values: 1 stale _x3 1 stale _x3 1 stale }
+      - { series: 'kv_foreign_node{instance="once", peer="4", address="a"}', values: 1 1 stale }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[15m]))
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateForeignNode", instance="running"}', value: 1 }
+          - { labels: '{alertname="QuorateForeignNode", instance="restarting"}', value: 1 }
+
   # Each job is a cluster.
   - interval: 1m
     input_series:

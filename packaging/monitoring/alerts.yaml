@@ -25,6 +25,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}."
           description: Start that node, repair the network, or replace the member.
+      # The window bridges the pauses of a node that keeps restarting. A single contact, as when a
+      # pod inherits an address, leaves it before the alert fires.
+      - alert: QuorateForeignNode
+        expr: max without (peer, address) (max_over_time(kv_foreign_node[5m]))
+        for: 8m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is in contact with a node of another cluster."
+          description: Clients may reach two clusters. Keep the data of both, and run `kv-cli doctor`. The metric kv_foreign_node has the address.
       - alert: QuorateFrequentElections
         expr: increase(kv_raft_leaders_seen_total[15m]) >= 4
         for: 5m
