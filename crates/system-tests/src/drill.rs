@@ -51,6 +51,9 @@ pub(crate) struct Options {
     /// Upgrade from the kv-server in this directory, instead of a build of the latest release
     #[arg(long, value_name = "DIR", value_parser = server_in)]
     released_binaries: Option<PathBuf>,
+    /// Run Prometheus with Quorate's rules and those in these files; fail on a critical alert
+    #[arg(long, value_name = "FILE", num_args = 0.., value_parser = existing_file)]
+    alerts: Option<Vec<PathBuf>>,
     /// Keep the logs even if the drill passes
     #[arg(long)]
     keep_logs: bool,
@@ -69,6 +72,14 @@ impl Options {
             format!("--duration={}ms", self.duration.as_millis()),
             format!("--keep-logs={}", self.keep_logs),
         ]
+    }
+
+    fn alert_rules(&self) -> Vec<PathBuf> {
+        let Some(others) = &self.alerts else { return Vec::new() };
+
+        let mut files = vec![source_path("packaging/monitoring/alerts.yaml")];
+        files.extend_from_slice(others);
+        files
     }
 
     /// Returns a binary that the drill has asked for, and builds it if necessary.
@@ -90,11 +101,18 @@ fn server_in(directory: &str) -> Result<PathBuf, Failure> {
     fs::canonicalize(&server).context(|| format!("cannot find {}", server.display()))
 }
 
+fn existing_file(path: &str) -> Result<PathBuf, Failure> {
+    fs::canonicalize(path).context(|| format!("cannot find {path}"))
+}
+
 /// Replaces this process with the drill, so that the verdict is the last line of the output.
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     require(Need::Root);
     require(Need::NetworkNamespaces);
     require(Need::Tool("setpriv"));
+    if options.alerts.is_some() {
+        require(Need::Tool("prometheus"));
+    }
     check_api_server()?;
     let postgres = find_postgres()?;
 
@@ -106,6 +124,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let mut drill = isolated(&program);
     drill.args(flags).arg("--postgres").arg(postgres);
     drill.arg("--patroni").arg(install_patroni()?);
+    for file in options.alert_rules() {
+        drill.arg("--alert-rules").arg(file);
+    }
     for name in binaries.lines().collect::<BTreeSet<_>>() {
         drill.arg(format!("--{name}")).arg(options.binary(name)?);
     }

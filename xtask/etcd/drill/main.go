@@ -25,6 +25,8 @@
 //   - missed: acknowledged writes that a watcher learned of neither by an event nor by a relist.
 //   - duplicate: events that arrived twice or out of order.
 //
+// With --alerts, the report also lists every alert that was pending or firing; see alerts.go.
+//
 // The operations include reboot, replace and upgrade. The migrations takeover, way-back and undo
 // have etcd's version as a suffix, as in takeover-3.5 or undo-3.7. To add an operation, copy
 // op_upgrade.go.
@@ -65,7 +67,14 @@ var (
 	keepsLogs     = flag.Bool("keep-logs", false, "keep the logs of a drill that passes")
 )
 
+// The absolute paths of Prometheus' rule files.
+var alertRules []string
+
 func main() {
+	flag.Func("alert-rules", "a rule file for Prometheus; repeatable", func(path string) error {
+		alertRules = append(alertRules, path)
+		return nil
+	})
 	flag.Parse()
 	log.SetFlags(log.Ltime | log.Lmicroseconds | log.LUTC)
 
@@ -91,6 +100,8 @@ type plan struct {
 }
 
 func (p plan) String() string { return p.operation.name + " on " + p.store.name }
+
+func (p plan) isMonitored() bool { return alertRules != nil && !p.operation.isMigration() }
 
 func (p plan) initialServer() server {
 	if p.operation.isMigration() {

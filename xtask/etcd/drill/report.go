@@ -1,4 +1,4 @@
-// Prints the result of a trial: a table, other figures, and then the failed calls.
+// Prints the result of a trial: a table, other figures, the alerts, and then the failed calls.
 
 package main
 
@@ -21,6 +21,9 @@ func (r result) print(out io.Writer) {
 	}
 	for _, figure := range r.figures {
 		fmt.Fprintln(out, figure)
+	}
+	for _, alert := range r.alerts {
+		fmt.Fprintln(out, " ", alert)
 	}
 
 	for _, row := range r.rows {

@@ -47,14 +47,20 @@ type trial struct {
 	maxWritePause time.Duration
 	// The lines that the report has in addition to the records.
 	figures []string
+	// The rule files of a monitored trial, and the alerts that they have raised.
+	alertRules []string
+	alerts     []alert
 }
 
 func runTrial(ctx context.Context, plan plan, work string) result {
 	site := newSite(ctx, filepath.Join(work, plan.operation.name+"-"+plan.store.current.name))
 	t := &trial{cluster: &cluster{site: site, store: plan.store, rack: mainRack}}
+	if plan.isMonitored() {
+		t.alertRules = alertRules
+	}
 
 	Guard(t.abort, func() { t.run(plan) })
-	result := result{plan: plan, figures: t.figures, err: context.Cause(t.ctx)}
+	result := result{plan: plan, figures: t.figures, alerts: t.alerts, err: context.Cause(t.ctx)}
 	t.close()
 
 	for _, record := range t.records {
@@ -94,9 +100,11 @@ func (t *trial) underApplications(task func()) {
 	}
 
 	t.whileApplicationsWork(func() {
-		t.sleep(warmUpTime)
-		task()
-		t.sleep(coolDownTime)
+		t.monitor(func() {
+			t.sleep(warmUpTime)
+			task()
+			t.sleep(coolDownTime)
+		})
 	})
 
 	t.waitForEvents()

@@ -14,6 +14,7 @@ type result struct {
 	plan
 	rows    []row
 	figures []string
+	alerts  []alert
 	// Why the trial could not be completed.
 	err error
 }
@@ -85,6 +86,9 @@ func verdict(results []result) (string, error) {
 			"and no failed call except %d in flight"
 		parts = append(parts, fmt.Sprintf(summary, strings.Join(unnoticed, ", "), inFlight))
 	}
+	if unnoticed != nil && alertRules != nil {
+		parts = append(parts, "no critical alert has fired")
+	}
 	if recovered != nil {
 		const summary = "%s: every application has recovered without a restart or a missed event"
 		parts = append(parts, fmt.Sprintf(summary, strings.Join(recovered, ", ")))
@@ -106,6 +110,9 @@ func (r result) faults() (faults []string) {
 			fault := fmt.Sprintf("%s (%s)", row.application, strings.Join(noticed, ", "))
 			faults = append(faults, fault)
 		}
+	}
+	for _, name := range pages(r.alerts) {
+		faults = append(faults, "paged by "+name)
 	}
 	return faults
 }

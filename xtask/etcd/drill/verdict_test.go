@@ -166,3 +166,28 @@ func TestListingsMayDifferOnlyInTheirOrder(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAFiringCriticalAlertFailsTheDrill(t *testing.T) {
+	for _, test := range []struct {
+		severity, state string
+		fails           bool
+	}{
+		{"critical", "firing", true},
+		{"critical", "pending", false},
+		{"warning", "firing", false},
+	} {
+		r := rebootOf("quorate")
+		raised := labels{"alertname": "Down", "severity": test.severity, "alertstate": test.state}
+		r.alerts = []alert{{raised, time.Second}}
+
+		if _, err := verdict([]result{r}); (err != nil) != test.fails {
+			t.Errorf("%+v: the verdict is %v", test, err)
+		}
+
+		var report strings.Builder
+		r.print(&report)
+		if !strings.Contains(report.String(), test.state+" for 1s: Down") {
+			t.Errorf("%+v is missing from the report: %s", test, &report)
+		}
+	}
+}
