@@ -7,25 +7,8 @@ use clap::builder::TypedValueParser;
 use crate::NewPath;
 
 /// Returns a parser for a data directory, which the program creates if it is missing.
-///
-/// In addition to the check of [`NewPath`], it rejects quotes and `$VARIABLE`, which reach a
-/// program from config files, unit files and `docker --env-file`, because no shell has processed
-/// them. A node that already has its data under the literal name keeps working.
 pub fn directory() -> impl TypedValueParser<Value = PathBuf> {
-    NewPath::Directory.parser().try_map(|path| {
-        let text = path.to_string_lossy();
-        let has_variable = text.split('/').any(|part| part.starts_with('$')) || text.contains("${");
-
-        let mistake = if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
-            "the quotes would be part of the name: remove them"
-        } else if has_variable {
-            "environment variables are expanded only by a shell: write the full path"
-        } else {
-            return Ok(path);
-        };
-
-        if path.is_dir() { Ok(path) } else { Err(mistake) }
-    })
+    NewPath::Directory.parser()
 }
 
 #[cfg(test)]

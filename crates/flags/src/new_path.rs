@@ -14,6 +14,10 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 const TILDE: &str = "'~' is expanded only by a shell: write the full path";
 
+const QUOTES: &str = "the quotes would be part of the name: remove them";
+
+const VARIABLE: &str = "environment variables are expanded only by a shell: write the full path";
+
 const REMOTE: &str = "this looks like a remote location, but would be created on this machine: use \
     a local or mounted path, or put ./ in front if you mean this name";
 
@@ -28,20 +32,10 @@ pub enum NewPath {
 }
 
 impl NewPath {
-    /// Rejects a new path that looks remote or begins with an unexpanded `~`. The error names the
-    /// remedy, but not the path, which may be a URL with a password.
+    /// Rejects a new path that looks remote, or that a shell should have processed. The error names
+    /// the remedy, but not the path, which may be a URL with a password.
     pub fn check(self, path: &Path) -> Result<(), &'static str> {
-        let text = path.to_string_lossy();
-        // A lone `~NAME` would expand to a directory, so a file of that name is meant literally.
-        let is_file_name = self == Self::File && text != "~" && !text.contains('/');
-
-        let mistake = if text.starts_with('~') && !is_file_name {
-            TILDE
-        } else if looks_remote(&text) {
-            REMOTE
-        } else {
-            return Ok(());
-        };
+        let Some(mistake) = self.mistake(&path.to_string_lossy()) else { return Ok(()) };
 
         let has_directory = self == Self::File && path.parent().is_some_and(Path::is_dir);
         let is_missing = path.symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::NotFound);
@@ -52,10 +46,30 @@ impl NewPath {
     pub fn parser(self) -> impl TypedValueParser<Value = PathBuf> {
         PathBufValueParser::new().try_map(move |path| self.check(&path).map(|()| path))
     }
+
+    fn mistake(self, text: &str) -> Option<&'static str> {
+        // A lone `~NAME` would expand to a directory, so a file of that name is meant literally.
+        let is_file_name = self == Self::File && text != "~" && !text.contains('/');
+
+        // Config files, unit files and `docker --env-file` pass `~`, quotes and variables on.
+        if looks_remote(text, self) {
+            Some(REMOTE)
+        } else if is_file_name {
+            None
+        } else if text.starts_with('~') {
+            Some(TILDE)
+        } else if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
+            Some(QUOTES)
+        } else if text.split('/').any(|part| part.starts_with('$')) || text.contains("${") {
+            Some(VARIABLE)
+        } else {
+            None
+        }
+    }
 }
 
 /// Recognises URLs, and the `[USER@]HOST:PATH` of `scp`, `rsync`, `rclone` and NFS.
-fn looks_remote(path: &str) -> bool {
+fn looks_remote(path: &str, kind: NewPath) -> bool {
     let first = path.split('/').next().unwrap_or_default();
     // The colons inside the brackets of an IPv6 address separate nothing.
     let Some((host, rest)) = first.split_once("]:").or_else(|| first.split_once(':')) else {
@@ -70,6 +84,8 @@ fn looks_remote(path: &str) -> bool {
         return true;
     }
 
+    // A dot suggests a domain or an IP address, but a script may name a file after its host.
+    let is_host = host.contains('@') || (kind == NewPath::Directory && host.contains('.'));
     let is_time_or_port = rest.starts_with(|it: char| it.is_ascii_digit());
-    !is_time_or_port && (host.contains('@') || path.trim_end_matches('/').contains('/'))
+    !is_time_or_port && (is_host || path.trim_end_matches('/').contains('/'))
 }

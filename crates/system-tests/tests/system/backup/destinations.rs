@@ -74,17 +74,21 @@ fn every_binary_rejects_a_new_path_that_is_remote_or_unexpanded() {
 }
 
 #[test]
-fn a_remote_name_is_accepted_once_it_exists() {
+fn a_remote_or_unexpanded_name_is_accepted_once_it_exists() {
     for path in [
         "nas:/kv",
         "nas:",
         "nas:~",
         "nas:a/b",
         "nas:22:/kv",
+        "nas.example:kv",
+        "10.0.0.5:kv",
         "me@nas:kv",
         "me@[::1]:kv",
         "~",
         "~me/kv",
+        "$HOME/kv",
+        "'/mnt/kv'",
     ] {
         let dir = TempDir::new().unwrap();
         let run = format!("kv-backup --check-config run {path}");
@@ -113,6 +117,7 @@ fn times_ports_and_member_names_are_local() {
         succeeds(&dir, &format!("kv-server --check-config --data-dir {path}"));
     }
     succeeds(&dir, "kv-backup keygen ~key.tmp");
+    succeeds(&dir, "kv-backup keygen db.example:monday");
 
     for name in ["me@site:a", "~a"] {
         succeeds(&dir, &format!("kv-server etcd --check-config --name {name}"));
