@@ -47,7 +47,8 @@ impl NewPath {
         PathBufValueParser::new().try_map(move |path| self.check(&path).map(|()| path))
     }
 
-    fn mistake(self, text: &str) -> Option<&'static str> {
+    /// Returns what is wrong with a name, whether or not it exists.
+    pub fn mistake(self, text: &str) -> Option<&'static str> {
         // A lone `~NAME` would expand to a directory, so a file of that name is meant literally.
         let is_file_name = self == Self::File && text != "~" && !text.contains('/');
 

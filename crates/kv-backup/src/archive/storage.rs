@@ -119,7 +119,13 @@ impl Location {
             if path.is_relative()
                 && let Ok(full) = std::path::absolute(&path)
             {
-                info!("the archive is the directory {} on this machine", full.display());
+                let is_misleading = NewPath::Directory.mistake(&path.to_string_lossy()).is_some();
+                let place = format!("the directory {} on this machine", full.display());
+                if is_misleading {
+                    warn!("despite its name, the archive is {place}: move it, or put ./ in front");
+                } else {
+                    info!("the archive is {place}");
+                }
             }
         }
         self.open()

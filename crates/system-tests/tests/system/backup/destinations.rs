@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Command, Stdio};
 
-use kv_testkit::{Cluster, programs};
+use kv_testkit::{Cluster, Process, programs};
 use tempfile::TempDir;
 
 /// Returns the command for a line of the form `NAME=VALUE... BINARY ARGUMENT...`.
@@ -98,6 +98,17 @@ fn a_remote_or_unexpanded_name_is_accepted_once_it_exists() {
         succeeds(&dir, &run);
         succeeds(&dir, &format!("kv-backup keygen {path}/new"));
     }
+}
+
+#[test]
+fn the_archiver_warns_of_an_existing_archive_with_a_remote_name() {
+    let cluster = Cluster::start(1);
+    let dir = TempDir::new().unwrap();
+    fs::create_dir_all(dir.path().join("me@nas:/kv")).unwrap();
+
+    let line = format!("kv-backup --endpoints {} run me@nas:/kv", cluster.client_address(1));
+    let archiver = Process::spawn(&mut command(&dir, &line));
+    archiver.wait_for_log("despite its name");
 }
 
 #[test]
