@@ -21,8 +21,8 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
 /// A disk on which one sync in a hundred takes longer is too slow.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
-/// A cluster with more leader changes per day is unstable.
-const LEADER_CHANGES_PER_DAY: f64 = 10.0;
+/// A cluster is unstable if a node loses its leader more often.
+const LEADER_LOSSES_PER_DAY: f64 = 5.0;
 
 /// How long a rejoin is reported. The alert `QuorateNodeRejoined` uses the same period.
 const RECENT_REJOIN_HOURS: f64 = 24.0;
@@ -51,7 +51,7 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
             examine_foreign_nodes(node.id, cluster, metrics, &mut findings);
             examine_clock(node, &mut findings);
             examine_disk(node.id, metrics, &mut findings);
-            examine_leader_changes(node.id, metrics, &mut findings);
+            examine_leader_losses(node.id, metrics, &mut findings);
             examine_capped_flags(node.id, metrics, &mut findings);
             examine_tls_files(node.id, metrics, &mut findings);
         }
@@ -312,13 +312,13 @@ fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     }
 }
 
-fn examine_leader_changes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    if let Some(changes) = metrics.daily_leader_changes()
-        && changes > LEADER_CHANGES_PER_DAY
+fn examine_leader_losses(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    if let Some(losses) = metrics.daily_leader_losses()
+        && losses > LEADER_LOSSES_PER_DAY
     {
         findings.push(Finding::new(
             Some(id),
-            format!("{changes:.0} leader changes in a day"),
+            format!("it has lost its leader {losses:.0} times in a day"),
             "the network or a disk is too slow for the election timeout: see the manual, \
              docs/operate/configure.md#timing",
         ));
@@ -352,8 +352,8 @@ mod tests {
         };
         let bad_past = "kv_log_sync_seconds_bucket{le=\"0.5\"} 9\nkv_log_sync_seconds_count 9\n\
                         kv_raft_leader_changes_total 50\nprocess_start_time_seconds 0\n";
-        let good_present = "kv_recent_log_sync_p99_seconds 0\nkv_recent_leader_changes 0";
-        let bad_present = "kv_recent_log_sync_p99_seconds 0.5\nkv_recent_leader_changes 11";
+        let good_present = "kv_recent_log_sync_p99_seconds 0\nkv_recent_leader_losses 5";
+        let bad_present = "kv_recent_log_sync_p99_seconds 0.5\nkv_recent_leader_losses 6";
 
         assert_eq!(count_problems(bad_past), 2);
         assert_eq!(count_problems(&[bad_past, good_present].concat()), 0);

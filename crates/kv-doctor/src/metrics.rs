@@ -54,7 +54,7 @@ impl Metrics {
         self.number(name).map(|value| value as u64)
     }
 
-    /// Returns the upper bound of the 99th percentile of recent log syncs, if there were any.
+    /// Returns the upper bound of the 99th percentile of recent log syncs, if there were enough.
     pub fn sync_p99_seconds(&self) -> Option<f64> {
         match self.number("kv_recent_log_sync_p99_seconds") {
             Some(seconds) => (seconds > 0.0).then_some(seconds),
@@ -63,11 +63,13 @@ impl Metrics {
         }
     }
 
-    /// Returns the number of leader changes in the last day.
-    pub(crate) fn daily_leader_changes(&self) -> Option<f64> {
-        self.number("kv_recent_leader_changes").or_else(|| {
-            // Releases up to 0.3.0 allow only an average over their whole uptime.
-            Some(self.number("kv_raft_leader_changes_total")? / self.days_since_start()?.max(1.0))
+    /// Returns how often the node has lost its leader in the last day.
+    pub(crate) fn daily_leader_losses(&self) -> Option<f64> {
+        self.number("kv_recent_leader_losses").or_else(|| {
+            // Releases up to 0.3.0 allow only an average over their whole uptime. They count both
+            // the loss and the next leader.
+            let losses = self.number("kv_raft_leader_changes_total")? / 2.0;
+            Some(losses / self.days_since_start()?.max(1.0))
         })
     }
 

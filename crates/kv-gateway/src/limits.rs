@@ -17,7 +17,7 @@ pub(crate) fn table(report: &Report, process: &Process) -> Vec<Limit> {
     let rows = [
         Limit::usage(Resource::Memory, store.memory_bytes, store.memory_limit_bytes),
         store.quota_bytes.and_then(|max| Limit::usage(Resource::Quota, store.in_use_bytes, max)),
-        store.free_bytes.and_then(|it| Limit::disk(store.size_bytes, report.log.size_bytes, it)),
+        store.free_bytes.and_then(|it| Limit::disk(store.disk_used_bytes, it, store.size_bytes)),
         process.open_files.and_then(|it| Limit::usage(Resource::Descriptors, it, max_descriptors)),
         Limit::usage(Resource::Connections, clients.accepted_connections, clients.max_connections),
         Limit::usage(Resource::Watches, report.watches.watches, clients.max_watches),

@@ -611,11 +611,12 @@ impl Page<'_> {
     }
 
     fn recent(&mut self, recent: RecentReport) -> fmt::Result {
-        let help = "Leader changes in the last day, including changes to no leader";
-        self.gauge(&["kv_recent_leader_changes"], help, recent.leader_changes)?;
+        let help = "Times in the last day that a timeout on this node left it without a leader";
+        self.gauge(&["kv_recent_leader_losses"], help, recent.leader_losses)?;
 
         let name = "kv_recent_log_sync_p99_seconds";
-        let help = "An upper bound for 99% of the log syncs in the last ten minutes";
+        let help =
+            "A bound for the log syncs of the last ten minutes, except the slowest 1% or ten";
         self.0.encode_descriptor(name, help, None, Gauge)?.encode_gauge(&recent.sync_p99_seconds)
     }
 

@@ -88,9 +88,10 @@ pub struct PortReport {
 /// What health checks read instead of the counters, which cover the whole uptime.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RecentReport {
-    /// The upper bound of the 99th percentile of log syncs, or 0 without any.
+    /// The upper bound of the 99th percentile of log syncs, or 0 with too few of them.
     pub sync_p99_seconds: f64,
-    pub leader_changes: u64,
+    /// How often a timeout on this node has left it without a leader.
+    pub leader_losses: u64,
 }
 
 /// The part of the node in consensus.
@@ -173,6 +174,8 @@ pub struct StoreReport {
     pub quota_bytes: Option<u64>,
     /// The free space on its disk, if it is known.
     pub free_bytes: Option<u64>,
+    /// The space that all files on its disk take, including those of other programs.
+    pub disk_used_bytes: u64,
     pub scrubbed_bytes: u64,
     pub scrub_passes: u64,
     /// The segments in which damage was found that no client can read.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
 use kv_gateway::{
@@ -109,13 +109,35 @@ fn a_limit_is_near_above_nine_tenths_and_any_subject_leaves_the_page_valid() {
         report.leases.live = live;
         report.leases.max = 100;
         report.clients.max_watches = u64::MAX;
+        let remaining = Duration::from_hours(if is_near { 29 * 24 } else { 31 * 24 });
+        let expiry = UNIX_EPOCH.elapsed().unwrap() + remaining;
+        report.user_certificate_expires_at = Some(expiry.as_secs());
         report.port_expiries = vec![Limit::expiry(Resource::Ca, 1).named("\"a\\\n, b\"")];
 
         let text = serve(move || (Some(report.clone()), None)).get("/metrics").1;
         Page::read(&text);
         assert_eq!(text.contains("kv_limit_near{resource=\"leases\",remedy="), is_near);
+        assert_eq!(text.contains("kv_limit_near{resource=\"user_certificate\",remedy="), is_near);
         assert!(text.contains("kv_limit_near{resource=\"ca\",subject=\"a, b\",remedy="));
         assert!(!text.contains("resource=\"watches\""), "they are unlimited");
+    }
+}
+
+#[test]
+fn a_disk_is_near_its_limit_without_space_for_growth_or_a_second_state() {
+    // In MiB.
+    for (case, used, free, state, is_near) in [
+        ("small and almost empty", 36, 92, 1, false),
+        ("no space for the next log files", 100, 28, 1, true),
+        ("2 GiB with a history", 1100, 948, 900, false),
+        ("sized by the manual, at its peak", 4500, 3072, 3072, false),
+        ("no space for a snapshot", 4501, 3071, 3072, true),
+        ("shared, with less than a tenth free", 9100, 900, 1, true),
+        ("large and shared", 950_000, 50_000, 1, false),
+        ("large, shared and almost full", 998_000, 2000, 1, true),
+    ] {
+        let row = Limit::disk(used << 20, free << 20, state << 20).unwrap();
+        assert_eq!(row.is_near(0), is_near, "{case}");
     }
 }
 

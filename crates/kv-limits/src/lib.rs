@@ -11,11 +11,17 @@ mod resource;
 
 pub use resource::Resource;
 
-/// A limit is near above this part of it.
-const NEAR_PERCENT: u128 = 90;
+/// A limit is near when less than this fraction of it remains.
+const USAGE_DIVISOR: u64 = 10;
 
-/// The free space for the next files of the Raft log, which even an empty store needs.
-const SPARE_DISK_BYTES: u64 = 128 << 20;
+/// Automatic renewal comes before this last fraction of a certificate's lifetime.
+const LIFETIME_DIVISOR: u64 = 12;
+
+/// The Raft log grows by whole files, so less free space could vanish without a warning.
+const MIN_DISK_NOTICE_BYTES: u64 = 32 << 20;
+
+/// A tenth of a large shared disk is far more than a small store needs.
+const MAX_DISK_NOTICE_BYTES: u64 = 2 << 30;
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +33,8 @@ pub struct Limit {
     /// The name of what expires.
     pub subject: Option<String>,
     pub measure: Measure,
+    /// The limit is near when less than this remains, in the unit of the measure.
+    notice: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,14 +57,14 @@ impl Limit {
         is_limited.then(|| Self::new(resource, Measure::Usage { used, max }))
     }
 
-    /// Compares the disk space that a node needs with what it can reach.
+    /// Returns the row of a whole file system, which other programs may fill too.
     ///
     /// A node needs space for a second state to receive a snapshot. That fails before any write
     /// does, because the margin of a full disk is only a part of the state's size.
-    pub fn disk(state_bytes: u64, log_bytes: u64, free_bytes: u64) -> Option<Self> {
-        let own_bytes = state_bytes.saturating_add(log_bytes);
-        let needed_bytes = own_bytes.saturating_add(state_bytes).saturating_add(SPARE_DISK_BYTES);
-        Self::usage(Resource::Disk, needed_bytes, own_bytes.saturating_add(free_bytes))
+    pub fn disk(used_bytes: u64, free_bytes: u64, state_bytes: u64) -> Option<Self> {
+        let row = Self::usage(Resource::Disk, used_bytes, used_bytes.saturating_add(free_bytes))?;
+        let spare_bytes = row.notice.clamp(MIN_DISK_NOTICE_BYTES, MAX_DISK_NOTICE_BYTES);
+        Some(Self { notice: spare_bytes.max(state_bytes), ..row })
     }
 
     pub fn expiry(resource: Resource, unix_seconds: u64) -> Self {
@@ -64,7 +72,23 @@ impl Limit {
     }
 
     fn new(resource: Resource, measure: Measure) -> Self {
-        Self { resource, port: None, subject: None, measure }
+        let notice = match measure {
+            Measure::Usage { max, .. } => max.div_ceil(USAGE_DIVISOR),
+            Measure::Expiry { .. } => resource.notice_seconds(),
+        };
+        Self { resource, port: None, subject: None, measure, notice }
+    }
+
+    /// Shortens the notice for a short-lived certificate, which would otherwise always be near.
+    #[must_use]
+    pub fn with_lifetime(self, seconds: u64) -> Self {
+        Self { notice: self.notice.min(seconds / LIFETIME_DIVISOR), ..self }
+    }
+
+    /// Adopts the verdict of the node that has exported this row. Only it knows the notice.
+    #[must_use]
+    pub fn with_verdict(self, is_near: bool) -> Self {
+        Self { notice: if is_near { u64::MAX } else { 0 }, ..self }
     }
 
     #[must_use]
@@ -82,9 +106,9 @@ impl Limit {
     /// Returns true if an operator should act now. That includes a limit that is exceeded.
     pub fn is_near(&self, now_unix_seconds: u64) -> bool {
         match self.measure {
-            Measure::Usage { used, max } => u128::from(used) * 100 > u128::from(max) * NEAR_PERCENT,
+            Measure::Usage { used, max } => used.saturating_add(self.notice) > max,
             Measure::Expiry { unix_seconds } => {
-                unix_seconds < now_unix_seconds.saturating_add(self.resource.notice_seconds())
+                unix_seconds < now_unix_seconds.saturating_add(self.notice)
             }
         }
     }

@@ -93,7 +93,7 @@ impl Context {
 
     pub(crate) fn expiries(&self) -> Vec<Expiry> {
         let used_by_clients = lock(&self.usage).recent(Instant::now());
-        self.current().dates.earliest(&used_by_clients)
+        self.current().dates.in_use(&used_by_clients)
     }
 
     fn note_usage<'a>(&self, authorities: impl IntoIterator<Item = &'a AuthorityId>) {

@@ -175,8 +175,8 @@ impl ServerTls {
             .min()
     }
 
-    /// Returns the certificate, the CA and the revocation list that expire first, among those in
-    /// this side's files that are in use.
+    /// Returns the certificates, CAs and revocation lists in this side's files that are in use,
+    /// sorted by kind and then by date.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.0.expiries()
     }

@@ -31,6 +31,9 @@ pub struct Expiry {
     pub path: PathBuf,
     /// When it expires, in seconds since 1970.
     pub unix_seconds: u64,
+    /// The whole period of validity, if a renewal can be routine. It is `None` for a root CA, which
+    /// must be replaced on every client, and for a revocation list.
+    pub lifetime_seconds: Option<u64>,
 }
 
 /// What an [`Expiry`] is about.
@@ -65,11 +68,15 @@ impl<'a> Stored<'a> {
     }
 
     fn expiry(&self, kind: ExpiryKind) -> Expiry {
+        let is_root = kind == ExpiryKind::Authority && self.certificate.is_self_issued();
+        let start = self.certificate.not_before.unix_seconds();
+
         Expiry {
             kind,
             common_name: self.certificate.subject.common_name(),
             path: self.path.to_owned(),
             unix_seconds: self.unix_seconds(),
+            lifetime_seconds: (!is_root).then(|| self.unix_seconds().saturating_sub(start)),
         }
     }
 
@@ -141,19 +148,20 @@ impl Dates {
                 common_name: ca.subject.common_name(),
                 path: path.to_owned(),
                 unix_seconds,
+                lifetime_seconds: None,
             };
             self.conditional.push((ca.authority_id(), expiry));
         }
     }
 
-    /// Returns the earliest date of each kind, given the CAs of the recent clients.
-    pub(crate) fn earliest(&self, used_by_clients: &BTreeSet<AuthorityId>) -> Vec<Expiry> {
+    /// Returns the dates that count, by kind and then by date, given the CAs of the recent clients.
+    pub(crate) fn in_use(&self, used_by_clients: &BTreeSet<AuthorityId>) -> Vec<Expiry> {
         let is_used = |ca| self.always_used.contains(ca) || used_by_clients.contains(ca);
         let used = self.conditional.iter().filter(|(ca, _)| is_used(ca)).map(|(_, expiry)| expiry);
 
         let mut all: Vec<_> = self.own.iter().chain(used).cloned().collect();
         all.sort_by_key(|expiry| (expiry.kind, expiry.unix_seconds));
-        all.dedup_by_key(|expiry| expiry.kind);
+        all.dedup();
         all
     }
 }

@@ -87,7 +87,8 @@ fn usage_text(resource: Resource, used: u64, max: u64, smallest_voter: Option<u6
         }
         Resource::Quota => format!("the store takes {used_size}, and its quota is {max_size}"),
         Resource::Disk => format!(
-            "the node needs {used_size} of disk space including reserves, and has {max_size}"
+            "{} of disk space is free for growth and for a second copy of the store",
+            size_text(max.saturating_sub(used))
         ),
         Resource::Descriptors => format!("{used} of at most {max} file descriptors are in use"),
         _ => format!("{used} of at most {max} {} are in use", resource.name()),
@@ -127,6 +128,8 @@ mod tests {
                         kv_tls_expiry_timestamp_seconds{port=\"client\"} 172800";
         let current = "kv_limit_used{resource=\"memory\"} 91\n\
                        kv_limit_max{resource=\"memory\"} 100\n\
+                       kv_limit_near{resource=\"memory\",remedy=\"act\"} 1\n\
+                       kv_limit_near{resource=\"ca\",subject=\"a, b\",remedy=\"act\"} 1\n\
                        kv_limit_expiry_timestamp_seconds{resource=\"ca\",subject=\"a, b\"} 86400";
         let nodes = [(1, current), (2, released)].map(|(id, page)| Details {
             id,

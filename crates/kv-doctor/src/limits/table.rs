@@ -30,7 +30,10 @@ fn row(series: &str, metrics: &Metrics) -> Option<Limit> {
     };
     limit.port = label(labels, "port").map(str::to_owned);
     limit.subject = label(labels, "subject").map(str::to_owned);
-    Some(limit)
+
+    let warning = format!("kv_limit_near{{{},remedy=", labels.strip_suffix('}')?);
+    let is_near = metrics.samples().iter().any(|(other, _)| other.starts_with(&warning));
+    Some(limit.with_verdict(is_near))
 }
 
 /// Finds a value in `name="value",...`. No value of the table contains a quote.
@@ -60,7 +63,9 @@ fn reconstructed(node: &Details, seen: &Observation) -> Vec<Limit> {
     let rows = [
         usage(Resource::Memory, memory_bytes, metric("kv_store_memory_limit_bytes")),
         usage(Resource::Quota, in_use_bytes, setting(Setting::Quota)),
-        disk.and_then(|(state_bytes, free_bytes)| Limit::disk(state_bytes, log_bytes, free_bytes)),
+        disk.and_then(|(state_bytes, free_bytes)| {
+            Limit::disk(state_bytes.saturating_add(log_bytes), free_bytes, state_bytes)
+        }),
         usage(Resource::Connections, connections, metric("kv_client_connections_limit")),
         usage(Resource::Watches, metric("kv_watches"), setting(Setting::MaxWatches)),
         usage(Resource::Leases, metric("kv_leases"), setting(Setting::MaxLeases)),

@@ -9,11 +9,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kv_gateway::RecentReport;
+use raft_core::Counters;
 use raft_node::Histogram;
 
 const SYNC_PERIOD: Duration = Duration::from_mins(10);
 
-/// Leader changes are rare, so a shorter period would not show that they recur.
+/// The percentile ignores at least this many syncs. A quiet node syncs so rarely that one short
+/// stall would otherwise decide it.
+const MIN_OUTLIERS: u64 = 10;
+
+/// Losses of the leader are rare, so a shorter period would not show that they recur.
 const LEADER_PERIOD: Duration = Duration::from_hours(24);
 
 /// A window advances in this many steps per period, and is up to one step longer than that.
@@ -31,7 +36,10 @@ pub(crate) struct Recent {
 #[derive(Debug)]
 struct State {
     syncs: Window<Buckets>,
-    leader_changes: Window<u64>,
+    leader_losses: Window<u64>,
+    total_losses: u64,
+    /// The number of timeouts at the previous sample, if the node had a leader then.
+    timeouts_with_leader: Option<u64>,
     report: RecentReport,
 }
 
@@ -47,14 +55,16 @@ impl Recent {
     pub(crate) fn new(log_syncs: Arc<Histogram>) -> Self {
         let state = State {
             syncs: Window::new(SYNC_PERIOD, Histogram::default().counts()),
-            leader_changes: Window::new(LEADER_PERIOD, 0),
+            leader_losses: Window::new(LEADER_PERIOD, 0),
+            total_losses: 0,
+            timeouts_with_leader: None,
             report: RecentReport::default(),
         };
         Self { log_syncs, state: Mutex::new(state) }
     }
 
-    /// Takes a sample. `leader_changes` counts from the node's start.
-    pub(super) fn record(&self, uptime: Duration, leader_changes: u64) {
+    /// Takes a sample.
+    pub(super) fn record(&self, uptime: Duration, counters: &Counters, has_leader: bool) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
 
         let syncs = self.log_syncs.counts();
@@ -62,8 +72,15 @@ impl Recent {
         let added: Buckets = pairs.map(|((bound, now), (_, then))| (*bound, now - then)).collect();
         state.report.sync_p99_seconds = p99_seconds(&added);
 
-        let earlier_changes = *state.leader_changes.advance(uptime, &leader_changes);
-        state.report.leader_changes = leader_changes.saturating_sub(earlier_changes);
+        // A planned transfer needs no timeout. An outage has many, but counts only once.
+        let timeouts = counters.election_timeouts + counters.quorums_lost + counters.disks_stalled;
+        let is_lost = state.timeouts_with_leader.is_some_and(|before| timeouts > before);
+        state.timeouts_with_leader = has_leader.then_some(timeouts);
+        state.total_losses += u64::from(is_lost);
+
+        let losses = state.total_losses;
+        let earlier_losses = *state.leader_losses.advance(uptime, &losses);
+        state.report.leader_losses = losses - earlier_losses;
     }
 
     pub(super) fn report(&self) -> RecentReport {
@@ -89,9 +106,8 @@ impl<T: Clone> Window<T> {
 }
 
 fn p99_seconds(buckets: &[(f64, u64)]) -> f64 {
-    // An idle node syncs so rarely that a single outlier would be its percentile.
     let total: u64 = buckets.iter().map(|(_, count)| count).sum();
-    let outliers = (total / 100).max(1);
+    let outliers = (total / 100).max(MIN_OUTLIERS);
 
     let mut slower = 0;
     for (bound, count) in buckets.iter().rev() {
@@ -112,29 +128,37 @@ mod tests {
         let syncs = Arc::new(Histogram::default());
         let recent = Recent::new(Arc::clone(&syncs));
         let mut uptime = Duration::ZERO;
-        let mut is_slow_after = |minutes, sync_millis| {
-            for _ in 0..minutes {
-                uptime += Duration::from_mins(1);
+        let mut is_slow_after = |minutes: u32, sync_millis| {
+            for _ in 0..10 * minutes {
+                uptime += Duration::from_secs(6);
                 syncs.add(Duration::from_millis(sync_millis));
-                recent.record(uptime, 0);
+                recent.record(uptime, &Counters::default(), true);
             }
             recent.report().sync_p99_seconds > 0.1
         };
 
         assert!(!is_slow_after(1000, 1));
-        assert!(!is_slow_after(1, 500), "one outlier");
+        assert!(!is_slow_after(1, 500), "ten outliers");
         assert!(is_slow_after(1, 500));
         assert!(is_slow_after(1000, 500));
         assert!(!is_slow_after(10, 1));
     }
 
     #[test]
-    fn leader_changes_count_for_a_day() {
+    fn an_outage_counts_once_and_for_a_day_but_a_transfer_never() {
         let recent = Recent::new(Arc::default());
+        let mut counters = Counters::default();
         for hour in 1..200 {
-            recent.record(Duration::from_hours(hour), if hour < 100 { 0 } else { 30 });
-            let expected = if (100..124).contains(&hour) { 30 } else { 0 };
-            assert_eq!(recent.report().leader_changes, expected, "{hour}");
+            let has_leader = !(100..105).contains(&hour);
+            if has_leader {
+                counters.leader_changes += 2;
+            } else {
+                counters.election_timeouts += 30;
+            }
+
+            recent.record(Duration::from_hours(hour), &counters, has_leader);
+            let expected = u64::from((100..124).contains(&hour));
+            assert_eq!(recent.report().leader_losses, expected, "{hour}");
         }
     }
 }

@@ -71,6 +71,7 @@ impl Reporter {
                 quota_bytes: Some(self.bounds.settings.get(Setting::Quota))
                     .filter(|bytes| *bytes < u64::MAX),
                 free_bytes: self.disk.free_bytes(),
+                disk_used_bytes: self.disk_used_bytes(),
                 ..StoreReport::default()
             },
             clients: self.clients(),
@@ -124,6 +125,11 @@ impl Reporter {
         let files = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
         let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));
         logs.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+    }
+
+    fn disk_used_bytes(&self) -> u64 {
+        let Ok(disk) = rustix::fs::statvfs(self.data_dir.as_path()) else { return 0 };
+        disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize)
     }
 }
 

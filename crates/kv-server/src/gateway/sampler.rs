@@ -54,7 +54,8 @@ impl Sampler {
         let this = Arc::clone(self);
         inspect(Caller::Local, events, Consistency::Stale, SAMPLE_INTERVAL, move |node| {
             let now = Moment { unix_millis: unix_millis(), uptime: this.started_at.elapsed() };
-            this.recent.record(now.uptime, node.replica.status.counters.leader_changes);
+            let status = &node.replica.status;
+            this.recent.record(now.uptime, &status.counters, status.raft.leader.is_some());
             this.trends.record(now, this.situation(&node), || this.totals(&node));
         });
     }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use addresses::Address;
 use kv_gateway::PortReport;
 use kv_limits::{Limit, Resource};
-use wire_tls::{ExpiryKind, ServerTls, Step};
+use wire_tls::{Expiry, ExpiryKind, ServerTls, Step};
 
 use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhere};
 
@@ -112,20 +112,28 @@ impl PortProtection {
         )
     }
 
-    /// Returns the dates in the TLS files of both ports.
+    /// Returns the most urgent date of each kind in the TLS files of each port.
     pub(crate) fn expiries(&self) -> Vec<Limit> {
+        let now = crate::system::unix_millis() / 1000;
+
         let mut limits = Vec::new();
         for port in &self.all {
-            for expiry in port.tls.iter().flat_map(ServerTls::expiries) {
-                let Some(resource) = self.resource_of(expiry.kind) else { continue };
-                let subject =
-                    expiry.common_name.unwrap_or_else(|| expiry.path.display().to_string());
-                limits.push(
-                    Limit::expiry(resource, expiry.unix_seconds).of_port(port.name).named(&subject),
-                );
-            }
+            let expiries = port.tls.iter().flat_map(ServerTls::expiries);
+            let mut rows: Vec<_> = expiries.filter_map(|it| self.row_of(it)).collect();
+
+            // A fresh, short-lived intermediate CA must not hide a root that is due.
+            rows.sort_by_key(|it| (it.resource, !it.is_near(now), it.expires_at_unix_seconds()));
+            rows.dedup_by_key(|it| it.resource);
+            limits.extend(rows.into_iter().map(|it| it.of_port(port.name)));
         }
         limits
+    }
+
+    fn row_of(&self, expiry: Expiry) -> Option<Limit> {
+        let resource = self.resource_of(expiry.kind)?;
+        let subject = expiry.common_name.unwrap_or_else(|| expiry.path.display().to_string());
+        let row = Limit::expiry(resource, expiry.unix_seconds).named(&subject);
+        Some(row.with_lifetime(expiry.lifetime_seconds.unwrap_or(u64::MAX)))
     }
 
     fn resource_of(&self, kind: ExpiryKind) -> Option<Resource> {

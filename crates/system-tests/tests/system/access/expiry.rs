@@ -11,6 +11,7 @@ use crate::pki::{Authority, Pki};
 fn expire_in_two_days(params: &mut CertificateParams) {
     let now = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap();
     params.not_after = now + Duration::from_hours(48);
+    params.not_before = now - Duration::from_hours(363 * 24);
 }
 
 fn expiring_authority(pki: &Pki, name: &str, parent: Option<&Authority>) -> Authority {
@@ -115,6 +116,29 @@ fn an_intermediate_ca_is_announced() {
     let node = Node::start(pki);
     assert_eq!(node.warnings(), ["ca client middle", "ca raft middle"]);
     node.assert_finding("node", "CA \"middle\" of the client port expires in");
+}
+
+#[test]
+fn of_a_fresh_short_lived_chain_only_the_root_is_announced() {
+    let pki = Pki::new();
+    let now = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap();
+    let issue = |name: &str, parent: Option<&Authority>, days: u64| {
+        pki.issue_with(name, parent, |params| {
+            params.not_before = now - Duration::from_mins(1);
+            params.not_after = now + Duration::from_hours(24 * days);
+            if name != "node" {
+                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            }
+        })
+    };
+    let root = issue("ca", None, 20);
+    let middle = issue("middle", Some(&root), 7);
+    issue("node", Some(&middle), 1);
+    pki.write("node.crt", pki.read("node.crt") + &pki.read("middle.crt"));
+
+    let node = Node::start(pki);
+    assert_eq!(node.warnings(), ["ca client ca", "ca raft ca"]);
+    assert!(!node.doctor_as("node").contains("certificate \"node\""));
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn the_quota_is_announced() {
 #[test]
 fn a_disk_that_another_process_fills_is_announced() {
     let mut cluster = Cluster::unstarted(1);
-    let disk = SmallDisk::mount(&cluster.data_dir(1), 192);
+    let disk = SmallDisk::mount(&cluster.data_dir(1), 128);
     cluster.start_all();
     cluster.wait_for_features();
 
@@ -140,7 +140,18 @@ fn the_lease_limit_is_announced() {
     let cluster = start(&[]);
     cluster.set(Setting::MaxLeases, 30);
     let kv = cluster.kv();
-    exhaust(&cluster, "leases", "leases", |_| kv.lease(Duration::from_hours(1)));
+    let mut leases = Vec::new();
+    exhaust(&cluster, "leases", "leases", |_| {
+        kv.lease(Duration::from_hours(1)).map(|lease| leases.push(lease))
+    });
+
+    wait_until("a finding that names the node", || {
+        let json = run(programs::cli(&cluster.endpoints()).args(["-o", "json", "doctor"])).1;
+        let report: serde_json::Value = serde_json::from_str(&json).unwrap();
+        let findings = report["findings"].as_array().unwrap();
+        findings.iter().any(|it| it["node"] == 1 && it["problem"].to_string().contains("leases"))
+    });
+    drop(leases);
 }
 
 #[test]
