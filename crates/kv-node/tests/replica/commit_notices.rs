@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_proto::Consistency;
 use raft_core::{Body, Index, Message, NodeId, Term};
 
 use crate::Event;
@@ -74,8 +75,11 @@ fn a_follower_gets_its_notice_only_when_it_has_the_entry() {
 }
 
 #[test]
-fn a_stuck_write_delays_the_previous_commit_only_until_the_next_heartbeat() {
+fn a_stuck_write_does_not_delay_the_previous_commit_until_the_next_heartbeat() {
     let mut cluster = Cluster::with_leader(1);
+    // A read begins a round, so the next heartbeat is a whole interval away.
+    cluster.get(1, 3, "color", Consistency::Linearizable);
+
     cluster.hold_disk(2);
     cluster.hold_disk(3);
     cluster.put(1, 1, "color", "blue");
@@ -83,7 +87,7 @@ fn a_stuck_write_delays_the_previous_commit_only_until_the_next_heartbeat() {
     cluster.put(1, 2, "color", "red");
 
     cluster.release_disk(2);
-    cluster.pass(HEARTBEAT);
+    cluster.pass(HEARTBEAT / 4);
 
     assert_eq!(cluster.value(2, "color"), Some(b"blue".to_vec()));
 }

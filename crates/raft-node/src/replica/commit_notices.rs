@@ -1,8 +1,8 @@
 //! Tells followers of a commit that no append announces. Their watches and reads wait for it.
 //!
 //! A leader sends [notices](raft_core::Raft::announce_commit) when its whole log is committed.
-//! Before that, another commit is at most one round of replication away, and one notice covers
-//! both. Under load, appends announce every commit.
+//! Before that, it waits up to [`MAX_DELAY`] for the next commit, so that one notice covers both.
+//! Under load, appends announce every commit.
 //!
 //! A client that writes in a loop needs no notices either, and they would slow it down. So during
 //! such a *burst*, a notice waits briefly for the next append. Waiting always would cost a timer
@@ -16,6 +16,10 @@ use std::time::Duration;
 use raft_core::{Action, Body, Message, Term, Time};
 
 use super::{Application, Effect, Replica};
+
+/// How long a notice waits for later writes, which a slow disk or network may hold up. An idle
+/// event loop wakes this often anyway, so the timer is nearly free.
+const MAX_DELAY: Duration = Duration::from_millis(10);
 
 /// The maximum time between a commit and the next write of a burst.
 const BURST_GAP: Duration = Duration::from_millis(1);
@@ -39,12 +43,13 @@ impl NoticeTimer {
         self.deadline
     }
 
-    /// Notes that the log has uncommitted entries.
-    fn on_busy(&mut self, now: Time) {
+    /// Notes that the log has uncommitted entries. Returns from when on notices are sent.
+    fn on_busy(&mut self, now: Time) -> Time {
         if let Some(since) = self.idle_since.take() {
             let is_short = now < since + BURST_GAP;
             self.short_gaps = if is_short { self.short_gaps.saturating_add(1) } else { 0 };
         }
+        self.deadline.unwrap_or(now + MAX_DELAY)
     }
 
     /// Notes that the whole log is committed. Returns from when on notices are sent.
@@ -71,17 +76,15 @@ impl ConfirmedRound {
 
 impl<A: Application> Replica<A> {
     pub(super) fn announce_commit(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
-        self.notice_timer.deadline = None;
-        if self.raft.commit() < self.raft.last().index {
-            return self.notice_timer.on_busy(now);
-        }
-
-        let due_at = self.notice_timer.on_idle(now);
+        let is_busy = self.raft.commit() < self.raft.last().index;
+        let timer = &mut self.notice_timer;
+        let due_at = if is_busy { timer.on_busy(now) } else { timer.on_idle(now) };
         if now < due_at {
-            self.notice_timer.deadline = self.raft.has_unannounced_commit().then_some(due_at);
+            timer.deadline = self.raft.has_unannounced_commit().then_some(due_at);
             return;
         }
 
+        timer.deadline = None;
         while let Some(notice) = self.raft.announce_commit() {
             self.counters.count(&Action::Send(notice.clone()));
             effects.push(Effect::Send(notice));
