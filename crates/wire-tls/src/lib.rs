@@ -36,7 +36,7 @@
 //!
 //! # What it does not do
 //!
-//! It has no OCSP, fetches no revocation lists, rejects no overdue one, and reads no encrypted keys.
+//! It has no OCSP, fetches no revocation lists, accepts overdue ones, and reads no encrypted keys.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 

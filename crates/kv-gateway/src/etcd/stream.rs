@@ -21,8 +21,8 @@ use crate::watches::Unfetched;
 /// The maximum number of messages that wait for a client to take them.
 const MAX_WAITING: usize = 4;
 
-/// The same for watches, whose bytes the node limits. A stream moves only this many messages in each
-/// turn, and a busy thread has few turns.
+/// The same for watches, whose bytes the node limits. A stream moves only this many messages in
+/// each turn, and a busy thread has few turns.
 const MAX_WAITING_OF_WATCHES: usize = 64;
 
 /// The messages that a client sends.
