@@ -52,7 +52,11 @@ impl Socket {
             return Ok(Self::Encrypted { stream, is_new: true });
         }
 
-        TcpStream::from_std(stream.socket().try_clone()?).map(Self::Plain)
+        // The node refuses a client by the number of its descriptor, so a connection must leave no
+        // lower one free. The second duplicate takes the place of the original.
+        let duplicate = stream.socket().try_clone()?;
+        drop(stream);
+        TcpStream::from_std(duplicate.try_clone()?).map(Self::Plain)
     }
 
     /// Is ready when there may be something to read.
