@@ -8,9 +8,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use kv_client::{Client, Error};
-use kv_proto::{Operation, Put, Setting, Transaction, Watch};
+use kv_proto::{
+    Operation, Put, Rpc, RpcReply, RpcRequest, RpcResponse, Setting, Transaction, Watch, WatchEnd,
+    WatchReply,
+};
 use kv_testkit::faults::SmallDisk;
 use kv_testkit::http::{console_call, get};
+use kv_testkit::native::RawClient;
 use kv_testkit::workload::incompressible;
 use kv_testkit::{Cluster, Need, programs, require, run, wait_for, wait_for_ok, wait_until};
 
@@ -158,8 +162,22 @@ fn the_lease_limit_is_announced() {
 fn the_watch_limit_is_announced() {
     let cluster = start(&[]);
     cluster.set(Setting::MaxWatches, 50);
-    let kv = cluster.kv();
-    exhaust(&cluster, "watches", "watches", |step| kv.watch(Watch::key(step.to_string())));
+
+    // `Kv::watch` would report a rejection only in place of the first event.
+    let mut client = RawClient::greeted(&cluster.client_address(1));
+    exhaust(&cluster, "watches", "watches", |step| {
+        let request = RpcRequest::new(step.into(), 30_000, Rpc::Watch(Watch::key("key")));
+        let mut frame = Vec::new();
+        request.write(&mut frame).unwrap();
+        client.send(&frame);
+
+        let response = RpcResponse::decode(&client.receive().unwrap()).unwrap();
+        match response.into_result().unwrap().1 {
+            RpcReply::Watch(WatchReply::Created) => Ok(()),
+            RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))) => Err(error),
+            other => panic!("{other:?}"),
+        }
+    });
 }
 
 #[test]
