@@ -60,8 +60,9 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let is_alone = members.iter().count() == 1;
 
     reject_used(&dir)?;
+    let checked = snapshot::check(&file);
     snapshot::reject_pipe(&file)?;
-    let (summary, _) = snapshot::check(&file)?;
+    let (summary, _) = checked?;
     if start == MemberStart::AsEtcd {
         reject_incomplete_list(node_id, &members, &summary.profiles)?;
     }
