@@ -30,7 +30,7 @@ impl<F: Fn() -> bool> StoreContent<F> {
             snapshot.standby().is_some_and(|it| it.is_closed() && !it.source_auth.is_enabled);
 
         let mut shapes = Vec::new();
-        let current = Current::find(snapshot, &is_wanted, |pair, value_bytes| {
+        let current = Current::find_with(snapshot, &is_wanted, |pair, value_bytes| {
             shapes.push(version(pair, 0).shape(value_bytes as usize));
         });
         let current = current.map_err(io::Error::other)?.ok_or(io::ErrorKind::BrokenPipe)?;

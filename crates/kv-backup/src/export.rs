@@ -82,7 +82,7 @@ pub(crate) fn write(
     prefix: &[u8],
     out: &mut impl Write,
 ) -> io::Result<Exported> {
-    let current = Current::find(snapshot, || !signals::is_stopping(), |_, _| {});
+    let current = Current::find(snapshot, || !signals::is_stopping());
     let current = current.map_err(io::Error::other)?.ok_or(io::ErrorKind::Interrupted)?;
     let leases = current.leases();
 

@@ -12,7 +12,7 @@ use crate::support::workload::{apply_until, forgetful, unscrubbed};
 fn pairs(store: &Store) -> Result<Vec<KeyValue>, StoreError> {
     let mut previews = Vec::new();
     let preview = |pair: &KeyValue, bytes| previews.push((pair.clone(), bytes as usize));
-    let current = Current::find(store.snapshot().unwrap(), || true, preview)?.unwrap();
+    let current = Current::find_with(store.snapshot().unwrap(), || true, preview)?.unwrap();
     let mut pairs = current.pairs().collect::<Result<Vec<_>, _>>()?.concat();
 
     let preview_of =

@@ -26,10 +26,16 @@ pub struct Current {
 impl Current {
     /// Reads the keys of the snapshot, to tell its pairs from their history. Returns `None` as soon
     /// as `is_wanted` returns false.
-    ///
-    /// `preview` gets each pair without its value, and the length of that value. The order is the
-    /// reverse of that of [`pairs`](Self::pairs).
     pub fn find(
+        snapshot: Snapshot,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Option<Self>, StoreError> {
+        Self::find_with(snapshot, is_wanted, |_, _| {})
+    }
+
+    /// As [`find`](Self::find). `preview` gets each pair without its value, and the length of that
+    /// value. The order is the reverse of that of [`pairs`](Self::pairs).
+    pub fn find_with(
         snapshot: Snapshot,
         is_wanted: impl Fn() -> bool,
         mut preview: impl FnMut(&KeyValue, u32),
