@@ -13,6 +13,9 @@ use crate::value_log;
 /// evict everything else.
 const MAX_CACHED_VALUES: usize = 32;
 
+/// A larger reply that another page follows is a part of a list, however few its values are.
+const MAX_CACHED_PAGE_BYTES: usize = 256 << 10;
+
 /// The number of values that a range requests from the device concurrently. A sync of the log may
 /// queue behind them, for 10 ms on a volume with 3,000 operations a second.
 const PREFETCHED_VALUES: usize = 32;
@@ -125,14 +128,16 @@ impl PendingRange {
     /// If the file cannot be read. Then [`Store::check`](crate::Store::check) returns the same
     /// error from now on, and the store must not be used any more.
     pub fn complete(self) -> Result<RangeReply, StoreError> {
-        let Self { mut reply, missing, mut file, selection, .. } = self;
-        read(&mut reply.kvs, missing, &mut file)?;
+        let Self { mut reply, missing, mut file, selection, size_bytes } = self;
+        let is_list = reply.more && size_bytes > MAX_CACHED_PAGE_BYTES;
+        let max_cached_values = if is_list { 0 } else { MAX_CACHED_VALUES };
+        read(&mut reply.kvs, missing, &mut file, max_cached_values)?;
 
         if let Some(selection) = selection {
             let is_by_key = selection.is_by_key_ascending();
             let (selected, missing, left_out) = selection.select(std::mem::take(&mut reply.kvs));
             reply.kvs = selected;
-            read(&mut reply.kvs, missing, &mut file)?;
+            read(&mut reply.kvs, missing, &mut file, max_cached_values)?;
             reply.more = left_out.is_some();
             reply.next_key = left_out.filter(|_| is_by_key);
         }
@@ -145,13 +150,14 @@ fn read(
     kvs: &mut [KeyValue],
     mut missing: Vec<Missing>,
     file: &mut Option<Box<value_log::Reader>>,
+    max_cached_values: usize,
 ) -> Result<(), StoreError> {
     // Without a file, nothing is missing.
     let Some(file) = file else { return Ok(()) };
 
     // In the order of the file, so that neighbours are read together.
     missing.sort_unstable_by_key(|missing| missing.seq);
-    let are_few = missing.len() <= MAX_CACHED_VALUES;
+    let are_few = missing.len() <= max_cached_values;
     let mut prefetched = 0;
 
     for (done, &Missing { at, seq, part }) in missing.iter().enumerate() {

@@ -8,8 +8,7 @@ use kv_proto::Setting;
 use kv_testkit::etcd::{Served, range};
 use kv_testkit::{Cluster, peak_memory_bytes};
 
-/// A page of much larger values has so few that they enter the read cache.
-const VALUE_BYTES: usize = 64 << 10;
+const VALUE_BYTES: usize = 512 << 10;
 
 /// Returns a node that has just started, with values of this total size on its disk.
 fn restarted_with(state_bytes: u64) -> Served {
