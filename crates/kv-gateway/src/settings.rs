@@ -40,3 +40,26 @@ pub struct MemberRules {
     /// A change must pass etcd's `--strict-reconfig-check`.
     pub checks_quorum: bool,
 }
+
+#[cfg(test)]
+impl Settings {
+    /// Returns settings with which no request times out before its test does.
+    pub(crate) fn without_timeouts() -> Self {
+        let never = Duration::from_hours(1);
+        Self {
+            names: Vec::new(),
+            allowed_origins: Vec::new(),
+            clients_use_tls: false,
+            peers_use_tls: false,
+            member_rules: MemberRules::default(),
+            cluster_id: 7,
+            node_id: 1,
+            response_timeout: never,
+            election_timeout: never,
+            head_timeout: never,
+            max_concurrent_streams: None,
+            ping_interval: None,
+            gate: Gate::opened(),
+        }
+    }
+}

@@ -15,6 +15,13 @@ use super::*;
 use crate::node::stub_other_methods;
 use crate::{Connections, MemberConnection, Report, Responder, WatchCall};
 
+impl<N: Node> Calls<N> {
+    /// Acts as if the leader had acknowledged a write that this node never applies.
+    pub(crate) fn fall_behind(&self) {
+        raise(&self.shared.revisions.written, u64::MAX);
+    }
+}
+
 /// A node that fails with these errors in turn, and from then on with the last one.
 struct Failing(Mutex<Vec<RpcError>>);
 

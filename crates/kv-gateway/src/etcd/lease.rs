@@ -370,7 +370,7 @@ mod tests {
 
     use super::*;
     use crate::node::stub_other_methods;
-    use crate::{MemberRules, Report, Responder, Settings, WatchCall};
+    use crate::{Report, Responder, Settings, WatchCall};
 
     /// A leader that reports each request, and commits none.
     struct Syncing(Notify);
@@ -389,24 +389,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_renewal_does_not_wait_for_the_commit_of_the_previous_one() {
-        let never = Duration::from_hours(1);
-        let settings = Settings {
-            names: Vec::new(),
-            allowed_origins: Vec::new(),
-            clients_use_tls: false,
-            peers_use_tls: false,
-            member_rules: MemberRules::default(),
-            cluster_id: 7,
-            node_id: 1,
-            response_timeout: never,
-            election_timeout: never,
-            head_timeout: never,
-            max_concurrent_streams: None,
-            ping_interval: None,
-            gate: crate::Gate::opened(),
-        };
         let node = Arc::new(Syncing(Notify::new()));
-        let etcd = Etcd::new(Arc::clone(&node), settings);
+        let etcd = Etcd::new(Arc::clone(&node), Settings::without_timeouts());
 
         let renew_in_turn = async {
             let mut pending = Vec::new();

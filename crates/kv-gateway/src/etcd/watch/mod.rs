@@ -14,9 +14,12 @@
 //! While that is sent, the stream's other responses wait in the node, which limits them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::future::ready;
+use std::pin::pin;
 
 use kv_node::watches::{Excerpt, SharedEvent, SharedReply};
 use kv_proto::{Event, EventKind, Header, Revision, RpcError, Watch, WatchEnd};
+use prost::Message;
 
 use super::convert::{asked_revision, signed};
 use super::delivery::PacedSender;
@@ -39,6 +42,9 @@ const NO_WATCH: i64 = -1;
 
 /// The size above which a response is cut into fragments, if the client has asked for that.
 const MAX_RESPONSE_BYTES: usize = 3 << 19;
+
+/// No further request joins a batch at this size.
+const MAX_BATCH_BYTES: usize = 16 << 10;
 
 const TOO_LONG: &str = "etcdserver: the events of one revision exceed the 2 GiB of a gRPC message: \
                         set the watch option 'fragment'";
@@ -122,27 +128,16 @@ struct ProgressRequest {
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn watch(&self, mut requests: Requests, responder: &Responder) -> Result<()> {
-        let mut session = WatchSession {
-            etcd: self,
-            responder,
-            stream: WatchStream::new(&self.calls),
-            numbers: BTreeMap::new(),
-            watches: HashMap::new(),
-            next_number: 0,
-            next_id: 0,
-            uncreated: 0,
-            reported: Revision::ZERO,
-            progress: None,
-        };
+        let mut session = WatchSession::new(self, responder);
 
         let mut is_open = true;
         // The watches continue after their client has closed its side of the stream.
         while is_open || !session.watches.is_empty() {
             tokio::select! {
-                request = requests.next::<WatchRequest>(), if is_open => match request? {
-                    Some(request) => session.on_request(request).await?,
-                    None => is_open = false,
-                },
+                first = requests.next(), if is_open => {
+                    let batch = read_batch(first, &mut requests).await;
+                    is_open = session.on_requests(batch).await?;
+                }
                 update = session.stream.next() => session.on_update(update).await?,
             }
         }
@@ -150,7 +145,79 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-impl<N: Node> WatchSession<'_, N> {
+/// A request, the end of all requests, or a failure to read one.
+type Received = Result<Option<WatchRequest>>;
+
+/// Returns `first`, and the requests that have already arrived behind it.
+async fn read_batch(first: Received, requests: &mut Requests) -> Vec<Received> {
+    let mut batch = vec![first];
+    let mut bytes = 0;
+
+    while let Some(Ok(Some(last))) = batch.last() {
+        bytes += size_of::<Received>() + last.encoded_len();
+        if bytes >= MAX_BATCH_BYTES {
+            break;
+        }
+
+        tokio::select! {
+            biased;
+            next = requests.next() => batch.push(next),
+            () = ready(()) => break,
+        }
+    }
+    batch
+}
+
+impl<'a, N: Node> WatchSession<'a, N> {
+    fn new(etcd: &'a Etcd<N>, responder: &'a Responder) -> Self {
+        Self {
+            etcd,
+            responder,
+            stream: WatchStream::new(&etcd.calls),
+            numbers: BTreeMap::new(),
+            watches: HashMap::new(),
+            next_number: 0,
+            next_id: 0,
+            uncreated: 0,
+            reported: Revision::ZERO,
+            progress: None,
+        }
+    }
+
+    /// Handles requests in order. Returns whether more can follow.
+    async fn on_requests(&mut self, batch: Vec<Received>) -> Result<bool> {
+        // One wait covers the whole batch. Kubernetes asks for progress ten times a second, which
+        // may be more often than a busy leader responds.
+        let mut has_caught_up = false;
+
+        for received in batch {
+            let Some(request) = received? else { return Ok(false) };
+            let is_cancel = matches!(request.request_union, Some(RequestKind::CancelRequest(_)));
+            if !is_cancel && !has_caught_up {
+                Box::pin(self.catch_up()).await?;
+                has_caught_up = true;
+            }
+            self.on_request(request).await?;
+        }
+        Ok(true)
+    }
+
+    /// Waits for the writes that this node has acknowledged. The client knows them, so a new watch
+    /// must begin after them, and progress must cover them.
+    ///
+    /// Events continue meanwhile. A client asks for progress when it lags, so any pause would make
+    /// it lag further.
+    async fn catch_up(&mut self) -> Result<()> {
+        let mut caught_up = pin!(self.etcd.calls.catch_up());
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut caught_up => return Ok(()),
+                update = self.stream.next() => self.on_update(update).await?,
+            }
+        }
+    }
+
     async fn on_request(&mut self, request: WatchRequest) -> Result<()> {
         match request.request_union {
             Some(RequestKind::CreateRequest(options)) => self.create(options).await,
@@ -164,7 +231,6 @@ impl<N: Node> WatchSession<'_, N> {
                 Ok(())
             }
             Some(RequestKind::ProgressRequest(_)) => {
-                self.etcd.calls.catch_up().await;
                 match &mut self.progress {
                     Some(progress) => progress.is_asked_again = true,
                     None => self.ask_for_progress(),
@@ -195,9 +261,6 @@ impl<N: Node> WatchSession<'_, N> {
         let id = if options.watch_id == 0 { self.free_id() } else { options.watch_id };
         let watch = native_watch(key, &options);
 
-        // The client knows the writes that this node has acknowledged. A watch without a start
-        // revision must begin after them.
-        self.etcd.calls.catch_up().await;
         let number = self.next_number;
         self.next_number += 1;
         let create = || self.stream.create(number, watch.clone());
@@ -506,77 +569,4 @@ fn push_fragments(batch: &mut Batch, response: &WatchResponse, events: &[SharedE
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use hyper::body::Bytes;
-    use kv_proto::KeyValue;
-    use prost::Message;
-
-    use super::*;
-    use crate::etcd::grpc::Buffered;
-    use crate::etcd::json;
-
-    /// The header's revision and the number of events, for each response of [`encode_report`].
-    const RESPONSES: [(i64, usize); 3] = [(4, 2), (5, 2), (7, 1)];
-
-    /// Encodes one report up to revision 9, for a watch that was created at revision 4.
-    fn encode_report(format: Format, options: WatchCreateRequest) -> Vec<Bytes> {
-        let events = [2, 3, 5, 5, 7].map(|revision| {
-            let pair = KeyValue {
-                key: b"key".as_slice().into(),
-                value: b"value".as_slice().into(),
-                create_revision: Revision::new(2),
-                mod_revision: Revision::new(revision),
-                version: 1,
-                lease: None,
-            };
-            SharedEvent::new(Event::new(EventKind::Put, pair, None), Arc::default())
-        });
-        let watch = ActiveWatch {
-            id: 0,
-            options,
-            is_created: true,
-            created_at: Revision::new(4),
-            is_cancelled: false,
-            partial: None,
-        };
-
-        let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
-        let response = WatchResponse { header, ..WatchResponse::default() };
-        watch.encode(format, response, &events).into_parts()
-    }
-
-    #[test]
-    fn each_new_revision_has_a_grpc_message_and_all_share_one_buffer() {
-        for fragment in [false, true] {
-            let options = WatchCreateRequest { fragment, ..WatchCreateRequest::default() };
-            let parts = encode_report(Format::Grpc, options);
-            assert_eq!(parts.len(), 1);
-
-            let mut received = Buffered::default();
-            received.push(parts[0].clone());
-            let mut responses = Vec::new();
-            while let Some((_, message)) = received.take(usize::MAX).unwrap() {
-                let response = WatchResponse::decode(message).unwrap();
-                assert!(!response.fragment);
-                responses.push((response.header.unwrap().revision, response.events.len()));
-            }
-            assert_eq!(responses, RESPONSES);
-        }
-    }
-
-    #[test]
-    fn each_new_revision_has_a_json_line_in_its_own_chunk() {
-        let format = Format::Json(json::method("/v3/watch").unwrap());
-
-        let mut responses = Vec::new();
-        for chunk in encode_report(format, WatchCreateRequest::default()) {
-            let line: serde_json::Value = serde_json::from_slice(&chunk).unwrap();
-            let revision = line["result"]["header"]["revision"].as_str().unwrap();
-            let events = line["result"]["events"].as_array().unwrap();
-            responses.push((revision.parse::<i64>().unwrap(), events.len()));
-        }
-        assert_eq!(responses, RESPONSES);
-    }
-}
+mod tests;
