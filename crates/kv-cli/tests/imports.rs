@@ -1,4 +1,4 @@
-//! `import FILE` reads the formats that people have, and guesses nothing.
+//! `import FILE` reads the formats that people have, and guesses nothing silently.
 
 use std::fmt::Write;
 use std::fs;
@@ -223,8 +223,6 @@ fn an_ambiguous_file_names_the_flag_that_resolves_it() {
         (r#"{"key":"a","id":1}"#, "--format json", json!({"key": "a", "id": "1"})),
         ("{\n\"key\":\"a\",\"value\":\"1\"}", "--format quorate", json!({"a": "1"})),
         ("[7]", "--format json", json!({"0": "7"})),
-        ("a:\nb: 1", "--null empty", json!({"a": "", "b": "1"})),
-        (r#"{"a":null,"b":1}"#, "--null skip", json!({"b": "1"})),
         ("A=$B", "--literal", json!({"A": "$B"})),
         ("export C=1 D=2", "--literal", json!({"C": "1 D=2"})),
         ("E=1; export E", "--literal", json!({"E": "1; export E"})),
@@ -290,8 +288,11 @@ fn a_damaged_file_gets_a_message_with_the_cause() {
         ("a: {{ b }}", "template"),
         ("a: &a [*a]", "contains itself"),
         ("{\"a\":{\"b\":1},\n\"a\":{\"c\":2}}", "line 2 repeats a from line 1"),
-        ("{\"a\":1,}", "trailing comma"),
-        ("{\n// b\n\"a\":1}", "comments"),
+        ("{\"a\":[,]}", "stray"),
+        ("{\"a\":1,,}", "stray"),
+        ("{/* é\n*/\n\"a\":1/**/2}", "line 3 is not valid JSON"),
+        ("{\"a\":1} /* open", "comments"),
+        ("{\n# b\n\"a\":1}", "comments"),
         ("{\"a\":\"\\ud800\"}", "not valid JSON"),
         ("{\"a\":1}\n{\"b\":2}", "2 JSON values"),
         (&deep, "nested"),
@@ -326,7 +327,128 @@ fn the_name_of_a_file_decides_only_where_its_content_does_not() {
     assert_eq!(named("export.yaml", r#"{"key":"a","value":"1"}"#).out, "a\t1\n");
     assert_eq!(named("flow.YML", "{a: 1}").out, "a\t1\n");
     assert_rejected(&named(".env.local", "a: 1"), "NAME=VALUE");
-    assert_rejected(&named("app.toml", "a = 1"), ".toml files are not supported");
+    assert_rejected(&named("app.ini", "a = 1"), ".ini files are not supported");
+    assert_eq!(named("header.toml", "[1]").out, "1\t{}\n");
+
+    for (name, expected) in
+        [("a.env", "a.b\t1\n"), ("a.toml", "a/b\t1\n"), ("a.properties", "a.b\t1 #2\n")]
+    {
+        let run = named(name, "a.b = 1 #2");
+        assert!(run.out == expected && !run.err.contains("guessed"), "{name}: {run:?}");
+    }
+}
+
+#[test]
+fn a_guessed_format_is_named() {
+    for (file, format, expected) in [
+        ("a.b=Shop #1", ".env", "a.b\tShop\n"),
+        ("//host/:token=1", ".env", "//host/:token\t1\n"),
+        ("a: 1", "YAML", "a\t1\n"),
+        ("z = 1\n[a]\nb = 2", "TOML", "z\t1\na/b\t2\n"),
+        ("[a]\nb = 2", "TOML", "a/b\t2\n"),
+        ("// note: x\n{\"a\":1}", "JSON", "a\t1\n"),
+        // An error does not lead to another guess, although this is valid TOML.
+        ("A=\"$B\"", ".env", ""),
+    ] {
+        let run = dry(&["-"], file);
+        assert_eq!(run.out, expected, "{run:?}");
+        assert!(run.err.contains(&format!("guessed the format {format}")), "{run:?}");
+    }
+
+    assert!(!dry(&["-", "--format", "env"], "A=1").err.contains("guessed"));
+}
+
+#[test]
+fn nulls_are_skipped_and_named() {
+    for file in ["a:\nb: [~, 1]", r#"{"a":null,"b":[null,1]}"#] {
+        let run = dry(&["-", "--prefix", "p/"], file);
+        assert_eq!(run.out, "p/b/1\t1\n");
+        assert!(run.err.contains("without a value: p/a, p/b/0;"), "{run:?}");
+
+        let quiet = dry(&["-", "--null", "skip"], file);
+        assert!(quiet.out == "b/1\t1\n" && !quiet.err.contains("skipped"), "{quiet:?}");
+        assert_eq!(read(&["--null", "empty"], file), json!({"a": "", "b/0": "", "b/1": "1"}));
+    }
+}
+
+#[test]
+fn json_may_have_comments_and_trailing_commas() {
+    let file = r#"/* "é */ {
+        "url": "http://a/*b*/", // "c": 1,
+        "list": [1.10, "\",]", /* last */ ],
+    }"#;
+    let expected = json!({"url": "http://a/*b*/", "list/0": "1.10", "list/1": "\",]"});
+    assert_eq!(read(&[], file), expected);
+}
+
+#[test]
+fn toml_keeps_the_spelling_of_numbers_and_dates() {
+    let file = r#"
+n = [1_000, 0xff, 1.10, -inf, true]
+at = 2026-01-02 03:04:05.60Z # comment
+a."b.c" = { path = 'C:\temp', text = "\u00e9\t" }
+long = """
+one \
+  two"""
+[empty]
+[[hosts]]
+ports = []
+[[hosts]]
+"#;
+    let expected = json!({
+        "n/0": "1_000", "n/1": "0xff", "n/2": "1.10", "n/3": "-inf", "n/4": "true",
+        "at": "2026-01-02 03:04:05.60Z", "a/b.c/path": "C:\\temp", "a/b.c/text": "é\t",
+        "long": "one two", "empty": "{}", "hosts/0/ports": "[]", "hosts/1": "{}",
+    });
+    assert_eq!(read(&[], file), expected);
+}
+
+#[test]
+fn properties_are_read_as_java_reads_them() {
+    let flags = ["--format", "properties"];
+    for (file, expected) in [
+        ("a.b = x\\:y #1 ", json!({"a.b": "x:y #1 "})),
+        ("a:1\n b 2\nc\nd = =3", json!({"a": "1", "b": "2", "c": "", "d": "=3"})),
+        (r"a\ b\=\\=\ '${c}'\t", json!({"a b=\\": " '${c}'\t"})),
+        (r"a=é\u00e9\uD83D\uDE42\\u", json!({"a": "éé🙂\\u"})),
+        ("! x\\\na=1\\\n  #2\\\n\nb=\\\\\nc=3\\", json!({"a": "1#2", "b": "\\", "c": "3"})),
+    ] {
+        let windows = format!("\u{feff}{}", file.replace('\n', "\r\n"));
+        let utf_16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [file.as_bytes(), windows.as_bytes(), utf_16.as_slice()] {
+            assert_eq!(read(&flags, bytes), expected);
+        }
+    }
+
+    let piped = ["-", "--format", "properties"];
+    let run = dry(&piped, b"a=1\na=gr\xfcn");
+    assert_eq!(run.out, "a\tgrün\n");
+    assert!(run.err.contains("ISO-8859-1") && run.err.contains("line 2 overrides a"), "{run:?}");
+
+    // The euro sign of Windows-1252, and UTF-8 that is cut off.
+    assert_rejected(&dry(&piped, b"a=5 \x80"), "is not UTF-8");
+    assert_rejected(&dry(&piped, b"a=\xc3\xa9\xc3"), "is not UTF-8");
+}
+
+#[test]
+fn damaged_toml_and_properties_are_rejected_without_showing_values() {
+    let deep = format!("{}a = 1", "a.".repeat(70));
+    for (format, file, expected) in [
+        ("toml", "a = 1\nb = secret", "line 2 is not valid TOML"),
+        ("toml", "a = 1\na = 'secret'", "line 2 is not valid TOML"),
+        ("toml", "a = 0x", "line 1 is not valid TOML"),
+        ("toml", "'a/b' = 1\na.b = 'secret'", "--separator"),
+        ("toml", deep.as_str(), "nested"),
+        ("properties", "a=\\\n1\nb=C:\\users\\secret", "line 3 has"),
+        ("properties", r"a=\u+123", "four hexadecimal digits"),
+        ("properties", r"a=secret\ud83d", "surrogate"),
+        ("properties", "a=1\n=======\na=2", "line 2 has a value without a name"),
+        ("properties", "a\u{a0}= secret", "no-break"),
+    ] {
+        let run = dry(&["-", "--format", format], file);
+        assert_rejected(&run, expected);
+        assert!(!run.err.contains("secret"), "{run:?}");
+    }
 }
 
 #[test]

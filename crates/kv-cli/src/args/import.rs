@@ -13,8 +13,8 @@ const MIGRATIONS: [&str; 3] = ["from_etcd", "from_snapshot", "abort"];
 /// Arguments of `import`.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The file to import, or - for standard input: .env, JSON, YAML, or the output of 'export',
-    /// 'get -o json', 'consul kv export' or 'etcdctl get -w json'
+    /// The file to import, or - for standard input: .env, JSON, YAML, TOML, .properties, or the
+    /// output of 'export', 'get -o json', 'consul kv export' or 'etcdctl get -w json'
     #[arg(value_hint = clap::ValueHint::FilePath)]
     #[arg(required_unless_present_any = MIGRATIONS)]
     pub(crate) file: Option<PathBuf>,
@@ -27,11 +27,11 @@ pub(crate) struct ImportArgs {
     /// The format of the file, or the program that wrote it [default: detected]
     #[arg(long, ignore_case = true, conflicts_with_all = MIGRATIONS)]
     pub(crate) format: Option<FileFormat>,
-    /// Join the names of nested JSON or YAML fields with this text
+    /// Join the names of nested JSON, YAML or TOML fields with this text
     #[arg(long, value_name = "TEXT", default_value = "/", conflicts_with_all = MIGRATIONS)]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) separator: String,
-    /// Store a null in JSON or YAML as an empty value, or skip it
+    /// Store a null in JSON or YAML as an empty value, or skip it [default: skip, with a note]
     #[arg(long, value_name = "ACTION", conflicts_with_all = MIGRATIONS)]
     pub(crate) null: Option<NullAction>,
     /// Import the Nth document of a YAML file that has several
@@ -60,6 +60,8 @@ pub(crate) enum FileFormat {
     Json,
     #[value(alias = "yml")]
     Yaml,
+    Toml,
+    Properties,
     // Records in plain text, from `export` or `get -o json`.
     Quorate,
     // Records whose values are base64.
@@ -77,7 +79,7 @@ pub(crate) enum NullAction {
 }
 
 /// Arguments of `import` that take over the content of an etcd.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Migrating from etcd")]
 pub(crate) struct MigrationArgs {
     /// Copy a running etcd cluster, including revisions, leases and users, into a new cluster. The

@@ -29,8 +29,7 @@ impl Entry {
         value: Vec<u8>,
         args: &ImportArgs,
     ) -> Result<Self, String> {
-        let prefix = args.prefix.as_deref().unwrap_or_default();
-        let key = [prefix.as_bytes(), key].concat();
+        let key = prefixed(key, args);
         let entry = Self { line, key, value, lease: None, ttl_millis: None };
 
         let limits = Limits::highest();
@@ -66,6 +65,12 @@ impl Entry {
     pub(super) fn grant(&self) -> Option<LeaseCommand> {
         Some(LeaseCommand::Grant { id: Some(self.lease?), ttl_millis: self.ttl_millis? })
     }
+}
+
+/// Returns a key with `--prefix` in front of it.
+pub(super) fn prefixed(key: &[u8], args: &ImportArgs) -> Vec<u8> {
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    [prefix.as_bytes(), key].concat()
 }
 
 /// Checks entries against the limits of the cluster. It asks the cluster only about an entry above

@@ -8,12 +8,15 @@
 
 use std::fmt;
 
+use jsonc_parser::tokens::Token;
+use jsonc_parser::{Scanner, ScannerOptions};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::entry::Entry;
 use super::records::{Origin, Records};
+use super::text::LineIndex;
 use super::tree::{self, Child, Element, MAX_DEPTH};
 use crate::args::import::{FileFormat, ImportArgs};
 
@@ -67,6 +70,34 @@ pub(super) fn is_record(line: &[u8]) -> bool {
 /// Returns whether a text is a single JSON value.
 pub(super) fn is_valid(text: &str) -> bool {
     serde_json::from_str::<&RawValue>(text).is_ok()
+}
+
+/// Replaces comments and trailing commas with spaces, so that all else keeps its line and column.
+pub(super) fn strict(text: &str) -> String {
+    let mut bytes = text.as_bytes().to_vec();
+    let mut scanner = Scanner::new(text, &ScannerOptions::default());
+    let mut is_after_value = false;
+    // The offset of the previous token, if that is a comma after a value.
+    let mut comma: Option<usize> = None;
+
+    // The text from an invalid token onwards stays as it is, for the parser to report.
+    while let Ok(Some(token)) = scanner.scan() {
+        let start = scanner.token_start();
+        if matches!(token, Token::CommentLine(_) | Token::CommentBlock(_)) {
+            for line in bytes[start..scanner.token_end()].split_mut(|byte| *byte == b'\n') {
+                line.fill(b' ');
+            }
+            continue;
+        }
+
+        if let (Some(at), Token::CloseBrace | Token::CloseBracket) = (comma, &token) {
+            bytes[at] = b' ';
+        }
+        comma = (is_after_value && token == Token::Comma).then_some(start);
+        is_after_value =
+            !matches!(token, Token::OpenBrace | Token::OpenBracket | Token::Comma | Token::Colon);
+    }
+    String::from_utf8(bytes).expect("tokens consist of whole characters")
 }
 
 /// Records, and what their surroundings tell about them.
@@ -139,8 +170,10 @@ pub(super) fn read(
     text: &str,
     args: &ImportArgs,
     warnings: &mut Vec<String>,
+    skipped: &mut Vec<Vec<u8>>,
 ) -> Result<Vec<Entry>, String> {
-    let file = File { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
+    let text = &strict(text);
+    let file = File { text, lines: LineIndex::new(text) };
     let values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let values = values.collect::<Result<Vec<_>, _>>().map_err(|error| file.invalid(&error))?;
 
@@ -173,7 +206,7 @@ pub(super) fn read(
                     values.len()
                 ));
             }
-            None => return tree::flatten(file.element(value, 0)?, "json", args),
+            None => return tree::flatten(file.element(value, 0)?, "json", args, skipped),
         };
 
         let Listing { records: listed, origin, count } = listing;
@@ -210,15 +243,14 @@ pub(super) fn reason(error: &serde_json::Error) -> String {
 /// The text of a JSON file, with an index that maps values to line numbers.
 struct File<'a> {
     text: &'a str,
-    /// The offset of every newline.
-    line_ends: Vec<usize>,
+    lines: LineIndex,
 }
 
 impl File<'_> {
     /// Returns the line in which a value starts. It must be borrowed from the text.
     fn line_of(&self, value: &RawValue) -> u64 {
         let offset = value.get().as_ptr().addr() - self.text.as_ptr().addr();
-        self.line_ends.partition_point(|end| *end < offset) as u64 + 1
+        self.lines.line_at(offset)
     }
 
     /// Describes a syntax error, with a guess at the cause.
@@ -233,10 +265,9 @@ impl File<'_> {
         let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
 
         let why = match rest.chars().next() {
-            Some('/' | '#') => "comments are not allowed".into(),
+            Some('/' | '#') => "comments start with //, or stand between /* and */".into(),
             Some('\'' | '“' | '„') => "strings need straight double quotes".into(),
             Some('\u{a0}') => "it has a no-break space".into(),
-            Some(']' | '}') => format!("{}, perhaps after a trailing comma", reason(error)),
             Some(',') => "it has a stray or trailing comma".into(),
             _ => reason(error),
         };

@@ -1,8 +1,9 @@
 //! `import FILE`: stores the keys and values of a file.
 //!
-//! 1. [`source`] decodes the file and detects its format.
+//! 1. [`source`] decodes the file, and [`detect`] tells its format.
 //! 2. [`records`] reads what `export`, `get`, Consul and etcdctl write, one per line or inside
-//!    [`json`]. Other JSON and [`yaml`] become a [`tree`], and [`mod@env`] reads `.env` files.
+//!    [`json`]. Other JSON, [`yaml`] and [`toml`] become a [`tree`]. [`mod@env`] and
+//!    [`properties`] read flat lists of names.
 //! 3. Each of them yields one [`entry`] per key, which the [`writer`] stores.
 //!
 //! Where a file has two plausible meanings, the import fails and names the flag that chooses one.
@@ -14,17 +15,22 @@
 //! lines that `export` would write. It contacts the cluster only for a value above the default size
 //! limit.
 
+mod detect;
 mod entry;
 mod env;
 mod json;
+mod properties;
 mod records;
 mod source;
 mod text;
+mod toml;
 mod tree;
 mod writer;
 mod yaml;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::path::Path;
 
 use kv_client::{Client, Kv};
 use serde::Serialize;
@@ -166,4 +172,37 @@ fn preview(
     let noun = if keys == 1 { "key" } else { "keys" };
     let _ = writeln!(io::stderr(), "dry run: {keys} {noun} read, nothing stored");
     Ok(())
+}
+
+/// All keys of a file, with `--prefix` applied.
+pub(super) struct Content {
+    pub(super) values: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The keys that the file names without a value.
+    pub(super) skipped: BTreeSet<Vec<u8>>,
+}
+
+/// Reads a file to its end, for `apply`. Of two records with one key, the later one counts.
+pub(super) fn read_all(
+    path: &Path,
+    args: &ImportArgs,
+    input: Input,
+    client: &mut Client,
+) -> Result<Content, Failure> {
+    let mut values = BTreeMap::new();
+    let summary = Source::open(path, args, input, client)?.for_each(args, |entry, _| {
+        // Without its lease, an exported lock would be held for ever.
+        if entry.lease.is_some() {
+            return Err(Failure::Usage(format!(
+                "line {} gives {} a lease: remove that key from the file, or use 'import'",
+                entry.line,
+                escape::abridged(&entry.key)
+            )));
+        }
+
+        values.insert(entry.key, entry.value);
+        Ok(())
+    })?;
+
+    summary.warn();
+    Ok(Content { values, skipped: summary.skipped.into_iter().collect() })
 }

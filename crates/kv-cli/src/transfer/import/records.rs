@@ -44,7 +44,11 @@ impl Origin {
             FileFormat::Quorate => Some(Self::Quorate),
             FileFormat::Consul => Some(Self::Consul),
             FileFormat::Etcd => Some(Self::Etcd),
-            FileFormat::Env | FileFormat::Json | FileFormat::Yaml => None,
+            FileFormat::Env
+            | FileFormat::Json
+            | FileFormat::Yaml
+            | FileFormat::Toml
+            | FileFormat::Properties => None,
         }
     }
 

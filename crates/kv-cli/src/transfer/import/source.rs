@@ -1,4 +1,4 @@
-//! Opens the file of an import, detects its format, and reads its entries.
+//! Opens the file of an import, and reads its entries.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -10,13 +10,16 @@ use kv_client::Client;
 
 use super::entry::{Entry, SizeCheck};
 use super::records::{Origin, Records};
-use super::{env, json, text, yaml};
+use super::{detect, env, json, properties, text, toml, tree, yaml};
 use crate::args::import::{FileFormat, ImportArgs};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::input::lines::Lines;
 use crate::transfer::file_kind::FileKind;
 use crate::{escape, interrupt, output};
+
+/// The maximum number of skipped keys that a note names.
+const MAX_NAMED: usize = 10;
 
 type AnyLines = Box<dyn Iterator<Item = Result<Vec<u8>, Failure>>>;
 
@@ -25,7 +28,7 @@ pub(super) enum Source {
     /// One record per line. These files can be of any size, so they are streamed.
     Lines { lines: AnyLines, size_bytes: u64 },
     /// Any other file, which has been read and checked.
-    Document { entries: Vec<Entry>, warnings: Vec<String> },
+    Document { entries: Vec<Entry>, summary: Summary },
 }
 
 /// What is known after the last entry.
@@ -33,11 +36,17 @@ pub(super) enum Source {
 pub(super) struct Summary {
     /// The number of lines, if the file has one record per line.
     pub(super) lines: u64,
+    /// The keys that have no entry because they are null, with `--prefix` applied.
+    pub(super) skipped: Vec<Vec<u8>>,
+    notes: Vec<String>,
     warnings: Vec<String>,
 }
 
 impl Summary {
     pub(super) fn warn(&self) {
+        for note in &self.notes {
+            output::note(note);
+        }
         for warning in &self.warnings {
             output::warn(warning);
         }
@@ -114,11 +123,12 @@ impl Source {
             return Ok(Self::Lines { lines: Box::new(lines), size_bytes: 0 });
         }
 
-        let mut warnings = Vec::new();
-        let text = text::document(lines)?;
-        let entries = parse_document(&text, path, args, &mut warnings).map_err(Failure::Usage)?;
+        let mut summary = Summary::default();
+        let format = args.format.or_else(|| detect::by_extension(path));
+        let text = decode_document(lines, format, &mut summary.warnings)?;
+        let entries = parse_document(&text, path, args, &mut summary).map_err(Failure::Usage)?;
         entries.iter().try_for_each(|entry| sizes.check(entry))?;
-        Ok(Self::Document { entries, warnings })
+        Ok(Self::Document { entries, summary })
     }
 
     pub(super) fn is_document(&self) -> bool {
@@ -144,8 +154,8 @@ impl Source {
         let mut is_empty = true;
 
         match self {
-            Self::Document { entries, warnings } => {
-                summary.warnings = warnings;
+            Self::Document { entries, summary: parsed } => {
+                summary = parsed;
                 is_empty = entries.is_empty();
                 for entry in entries {
                     interrupt::check()?;
@@ -190,25 +200,82 @@ fn size_bytes(entry: &Entry) -> u64 {
     (entry.key.len() + entry.value.len()) as u64
 }
 
+/// Returns the text of a document. Only properties have a legacy encoding that is known.
+fn decode_document(
+    lines: impl Iterator<Item = Result<Vec<u8>, Failure>>,
+    format: Option<FileFormat>,
+    warnings: &mut Vec<String>,
+) -> Result<String, Failure> {
+    if format != Some(FileFormat::Properties) {
+        return text::document(lines);
+    }
+
+    let mut has_latin_1 = false;
+    let text = text::document(lines.map(|line| -> Result<Vec<u8>, Failure> {
+        let line = line?;
+        let decoded = properties::decode_latin_1(&line);
+        has_latin_1 |= decoded.is_some();
+        Ok(decoded.map_or(line, String::into_bytes))
+    }))?;
+
+    if has_latin_1 {
+        warnings.push("lines that are not UTF-8 were read as ISO-8859-1".into());
+    }
+    Ok(text)
+}
+
 /// Returns the entries of a document, in the format that `--format` names or that is detected.
 fn parse_document(
     text: &str,
     path: &Path,
     args: &ImportArgs,
-    warnings: &mut Vec<String>,
+    summary: &mut Summary,
 ) -> Result<Vec<Entry>, String> {
-    let format = match args.format {
-        Some(format) => format,
-        None => detect(text, path)?,
+    let (format, guess) = match args.format {
+        Some(format) => (format, None),
+        None => detect::format(text, path)?,
     };
+
+    // A wrong guess may be the cause of an error.
+    let entries = parse_as(format, text, args, summary).map_err(|why| match &guess {
+        Some(guess) => format!("{why} ({guess})"),
+        None => why,
+    })?;
+
+    summary.notes.extend(guess);
+    if args.null.is_none() && !summary.skipped.is_empty() {
+        summary.notes.push(describe_skipped(&summary.skipped));
+    }
+    Ok(entries)
+}
+
+fn parse_as(
+    format: FileFormat,
+    text: &str,
+    args: &ImportArgs,
+    summary: &mut Summary,
+) -> Result<Vec<Entry>, String> {
+    let Summary { skipped, warnings, .. } = summary;
     let entries = match format {
         FileFormat::Env => env::read(text, args)?,
-        FileFormat::Yaml => yaml::read(text, args)?,
-        _ => json::read(text, args, warnings)?,
+        FileFormat::Properties => properties::read(text, args, warnings)?,
+        FileFormat::Toml => tree::flatten(toml::parse(text)?, "toml", args, skipped)?,
+        FileFormat::Yaml => tree::flatten(yaml::parse(text, args)?, "yaml", args, skipped)?,
+        _ => json::read(text, args, warnings, skipped)?,
     };
 
     expect_no_conflicts(&entries, format)?;
     Ok(entries)
+}
+
+fn describe_skipped(keys: &[Vec<u8>]) -> String {
+    let mut names: Vec<_> = keys.iter().take(MAX_NAMED).map(|key| escape::abridged(key)).collect();
+    if keys.len() > MAX_NAMED {
+        names.push(format!("and {} more", keys.len() - MAX_NAMED));
+    }
+
+    let names = names.join(", ");
+    format!("skipped keys without a value: {names}; to store them, add --null empty")
 }
 
 /// Fails if two entries give one key different values.
@@ -219,7 +286,7 @@ fn expect_no_conflicts(entries: &[Entry], format: FileFormat) -> Result<(), Stri
             && first.value != entry.value
         {
             let hint = match format {
-                FileFormat::Json | FileFormat::Yaml => {
+                FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => {
                     ", or choose another --separator if a nested name contains it"
                 }
                 _ => "",
@@ -233,34 +300,6 @@ fn expect_no_conflicts(entries: &[Entry], format: FileFormat) -> Result<(), Stri
         }
     }
     Ok(())
-}
-
-/// Tells the format from the name of the file, or else from its first line with content.
-fn detect(text: &str, path: &Path) -> Result<FileFormat, String> {
-    const CHOICE: &str = "add --format env, json or yaml if it is one of these";
-    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-    let first = text.lines().find(|line| !env::is_comment(line)).unwrap_or_default().trim_start();
-
-    Ok(match extension {
-        // JSON is valid YAML, but as that, the base64 of a listing would not be decoded.
-        _ if first.starts_with(['{', '[']) && json::is_valid(text) => FileFormat::Json,
-        "yaml" | "yml" => FileFormat::Yaml,
-        "json" | "jsonl" | "ndjson" => FileFormat::Json,
-        "env" => FileFormat::Env,
-        // These can look like a .env file, but have other rules for quotes and escapes.
-        "toml" | "ini" | "properties" | "hcl" | "tfvars" => {
-            return Err(format!(".{extension} files are not supported: convert it, or {CHOICE}"));
-        }
-        _ if first.starts_with(['{', '[']) => FileFormat::Json,
-        _ if name.starts_with(".env") || first.is_empty() || env::assignment(first).is_some() => {
-            FileFormat::Env
-        }
-        _ if first.starts_with(['-', '%']) || first.ends_with(':') || first.contains(": ") => {
-            FileFormat::Yaml
-        }
-        _ => return Err(format!("cannot tell the format of the file: {CHOICE}")),
-    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,22 @@ use crate::interrupt;
 /// The maximum size of a file that is read as a whole.
 const MAX_DOCUMENT_BYTES: usize = 256 << 20;
 
+/// Maps offsets in a text to line numbers.
+pub(super) struct LineIndex {
+    /// The offset of every newline.
+    ends: Vec<usize>,
+}
+
+impl LineIndex {
+    pub(super) fn new(text: &str) -> Self {
+        Self { ends: text.match_indices('\n').map(|(at, _)| at).collect() }
+    }
+
+    pub(super) fn line_at(&self, offset: usize) -> u64 {
+        self.ends.partition_point(|end| *end < offset) as u64 + 1
+    }
+}
+
 /// Returns a line without its byte order mark.
 pub(super) fn without_bom(line: &[u8]) -> &[u8] {
     line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
@@ -106,6 +122,6 @@ pub(super) fn check_unquoted(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn is_unusual_space(char: char) -> bool {
+pub(super) fn is_unusual_space(char: char) -> bool {
     char.is_whitespace() && !char.is_ascii() || matches!(char, '\u{200b}' | '\u{feff}')
 }

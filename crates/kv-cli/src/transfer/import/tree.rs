@@ -1,8 +1,8 @@
-//! Turns a JSON or YAML document into keys: the path to a scalar is the key of its text.
+//! Turns a JSON, YAML or TOML document into keys: the path to a scalar is the key of its text.
 
 use std::collections::HashMap;
 
-use super::entry::Entry;
+use super::entry::{Entry, prefixed};
 use crate::args::import::{ImportArgs, NullAction};
 use crate::escape;
 
@@ -53,10 +53,12 @@ pub(super) fn too_deep(line: u64) -> String {
 }
 
 /// Returns the entries of a document. `format` is the value of `--format` that stands for it.
+/// The keys of nulls that get no entry are added to `skipped`.
 pub(super) fn flatten(
     root: Element,
     format: &str,
     args: &ImportArgs,
+    skipped: &mut Vec<Vec<u8>>,
 ) -> Result<Vec<Entry>, String> {
     let children = match root {
         Element::Null => Vec::new(),
@@ -77,7 +79,7 @@ pub(super) fn flatten(
     };
 
     let mut entries = Vec::new();
-    add(children, &[], args, &mut entries)?;
+    add(children, &[], args, &mut entries, skipped)?;
     Ok(entries)
 }
 
@@ -87,6 +89,7 @@ fn add(
     path: &[u8],
     args: &ImportArgs,
     entries: &mut Vec<Entry>,
+    skipped: &mut Vec<Vec<u8>>,
 ) -> Result<(), String> {
     for Child { name, line, element } in children {
         let key = [path, &name].concat();
@@ -97,17 +100,13 @@ fn add(
             (Element::Map(fields), _) if fields.is_empty() => b"{}".to_vec(),
             (Element::List(children) | Element::Map(children), _) => {
                 let path = [&key, args.separator.as_bytes()].concat();
-                add(children, &path, args, entries)?;
+                add(children, &path, args, entries, skipped)?;
                 continue;
             }
             (Element::Null, Some(NullAction::Empty)) => Vec::new(),
-            (Element::Null, Some(NullAction::Skip)) => continue,
-            (Element::Null, None) => {
-                return Err(format!(
-                    "line {line}: {} is null or has no value: add --null empty to store an empty \
-                     value, or --null skip to leave the key out",
-                    escape::abridged(&key)
-                ));
+            (Element::Null, Some(NullAction::Skip) | None) => {
+                skipped.push(prefixed(&key, args));
+                continue;
             }
         };
 

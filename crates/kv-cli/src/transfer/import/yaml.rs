@@ -12,7 +12,6 @@ use base64::engine::general_purpose::STANDARD;
 use yaml_rust2::parser::{Event, Parser, Tag};
 use yaml_rust2::scanner::TScalarStyle;
 
-use super::entry::Entry;
 use super::text::check_unquoted;
 use super::tree::{self, Child, Element, MAX_DEPTH};
 use crate::args::import::ImportArgs;
@@ -27,8 +26,8 @@ fn ends_with_block_header(text: &str) -> bool {
     line.split(" #").next().unwrap_or(line).trim_end().ends_with(['|', '>'])
 }
 
-/// Returns the entries of the only document, or of the one that `--document` selects.
-pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
+/// Returns the only document, or the one that `--document` selects.
+pub(super) fn parse(text: &str, args: &ImportArgs) -> Result<Element, String> {
     // At the very end of its input, the parser gives an empty block scalar a line feed. An explicit
     // end of the document prevents that.
     let text = if text.ends_with('\n') && ends_with_block_header(text) {
@@ -63,7 +62,7 @@ pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> 
             .find_map(|(at, document)| (at == number).then_some(document))
             .ok_or_else(|| format!("there is no document {number}: the file has {count}"))?,
     };
-    tree::flatten(root, "yaml", args)
+    Ok(root)
 }
 
 /// Builds elements from the parser's events, by recursive descent.
