@@ -3,6 +3,7 @@
 //! The helpers differ in how they run the command: `runs` runs it once, `desk` in a shell script,
 //! `live` in the background, and `prompt` on a pseudo-terminal. `fake` is a scripted server.
 
+mod apply;
 mod bench;
 mod cli;
 mod commands;
@@ -27,3 +28,4 @@ mod sessions;
 mod snapshots;
 mod takeover;
 mod undo;
+mod ways_back;

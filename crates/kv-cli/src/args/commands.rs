@@ -10,6 +10,7 @@ use flags::whole;
 use kv_client::kv_proto::{LeaseId, Revision, Setting};
 use kv_undo::Revisions;
 
+use crate::args::apply::ApplyArgs;
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
@@ -80,6 +81,8 @@ pub(crate) enum Action {
     Diff(DiffArgs),
     /// Export keys and values to standard output as JSON Lines
     Export(ExportArgs),
+    /// Make the keys with a prefix match a file, and write only the differences
+    Apply(ApplyArgs),
     /// Import keys from a file, such as .env, JSON or YAML, or migrate from etcd
     Import(ImportArgs),
     /// Run as a standby of etcd, and switch over
@@ -209,7 +212,13 @@ pub(crate) enum Action {
     Logout,
     /// Discard old revisions to free space
     #[command(alias = "compaction")]
-    Compact(CompactArgs),
+    Compact {
+        #[command(flatten)]
+        args: CompactArgs,
+        /// Show how many revisions would be discarded, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Back up a running cluster
     Snapshot {
         /// The snapshot command.
@@ -376,11 +385,15 @@ pub(crate) struct DeleteArgs {
     /// Delete only if none of the keys was modified after revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) if_revision: Option<u64>,
+    /// List the keys that would be deleted, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 /// Arguments of `cp` and `mv`.
 #[derive(Debug, Args)]
 #[command(after_help = COPY_HELP)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct CopyArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
@@ -397,6 +410,9 @@ pub(crate) struct CopyArgs {
     /// If the keys do not fit into one transaction, use several without asking
     #[arg(long)]
     pub(crate) non_atomic: bool,
+    /// List the keys that would be written and deleted, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 const COPY_HELP: &str = "\
@@ -412,6 +428,9 @@ through a third prefix.";
 #[derive(Debug, Args)]
 #[command(after_help = TXN_HELP)]
 pub(crate) struct TxnArgs {
+    /// Before the statements: list the keys that would be written and deleted, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// A file containing the transaction, or the statements themselves [default: standard input]
     #[arg(value_name = "FILE|-|STATEMENTS", num_args = 0..)]
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -587,6 +606,9 @@ pub(crate) enum LeaseAction {
         /// The lease ID
         #[arg(value_parser = lease_id)]
         id: LeaseId,
+        /// List the keys that would be deleted, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Keep renewing a lease until interrupted
     KeepAlive {

@@ -8,7 +8,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Keys", &["get", "put", "delete", "list", "tree", "du", "edit", "cp", "mv", "txn"]),
     ("Changes", &["watch", "history", "diff", "undo", "rollback", "compact"]),
-    ("Import and backup", &["import", "export", "snapshot", "migrate"]),
+    ("Import and backup", &["apply", "import", "export", "snapshot", "migrate"]),
     ("Leases and locks", &["lease", "lock", "elect"]),
     (
         "Cluster",

@@ -1,5 +1,6 @@
 //! The command line: global options here, and every command with its help in [`commands`].
 
+pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod bench;
 pub(crate) mod commands;

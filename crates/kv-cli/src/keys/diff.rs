@@ -25,9 +25,12 @@ const CONTEXT_LINES: usize = 3;
 /// After this time, the lines of a value are compared coarsely.
 const LINES_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The columns of a [`row`].
+pub(crate) const HEADER: [&str; 4] = ["key", "change", "before", "after"];
+
 /// How text output compares values of several lines.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Granularity {
+pub(crate) enum Granularity {
     Values,
     Lines,
 }
@@ -93,8 +96,7 @@ pub(crate) fn diff(
     match format {
         Format::Text => Ok(()),
         Format::Table => {
-            let header = ["key", "change", "before", "after"];
-            written(output::rows(out, format, header, collected.iter().filter_map(row)))
+            written(output::rows(out, format, HEADER, collected.iter().filter_map(row)))
         }
         Format::Json => {
             let changes = collected.into_iter().map(JsonDifference::from).collect();
@@ -103,7 +105,7 @@ pub(crate) fn diff(
     }
 }
 
-fn print(
+pub(crate) fn print(
     out: &mut impl Write,
     difference: &Difference,
     granularity: Granularity,
@@ -168,7 +170,7 @@ fn print_lines(out: &mut impl Write, before: &str, after: &str) -> io::Result<()
     Ok(())
 }
 
-fn row(Difference { before, after }: &Difference) -> Option<[String; 4]> {
+pub(crate) fn row(Difference { before, after }: &Difference) -> Option<[String; 4]> {
     let key = &before.as_ref().or(after.as_ref())?.key;
     let change = match (before, after) {
         (None, _) => "created",

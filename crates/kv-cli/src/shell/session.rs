@@ -31,7 +31,7 @@ use crate::keys::history::{self, Scope};
 use crate::keys::{compact, diff, edit, read, tree, txn, undo, watch, write};
 use crate::migrate;
 use crate::output::{self, Format, written};
-use crate::transfer::{export, import, snapshot};
+use crate::transfer::{apply, export, import, snapshot};
 
 /// The client and the output format of a series of commands.
 pub(crate) struct Session {
@@ -210,14 +210,16 @@ impl Session {
                 let value = args.put.read_value(input)?;
                 write::put(&args, &value, client, format, &mut out)
             }
-            Action::Delete(args) => write::delete(&args, client, format, &mut out),
+            Action::Delete(args) => {
+                write::delete(&args, client, format, &self.invocation, &mut out)
+            }
             Action::Cp(args) => self.copy(Verb::Copy, &args, &mut out),
             Action::Mv(args) => self.copy(Verb::Move, &args, &mut out),
             Action::List(args) => read::list(&args, client, format, &mut out),
             Action::Tree(args) => tree::tree(&args, client, format, &mut out),
             Action::Du(args) => tree::usage(&args, client, format, &mut out),
             Action::Edit { key } => edit::run(key.as_bytes(), client, format, input, &mut out),
-            Action::Txn(args) => txn::run(args, client, format, input, &mut out),
+            Action::Txn(args) => txn::run(args, client, format, &self.invocation, input, &mut out),
 
             Action::History { key, prefix } => {
                 let scope = if prefix { Scope::Prefix } else { Scope::Key };
@@ -232,6 +234,10 @@ impl Session {
                 diff::diff(&args, &self.kv()?, &mut self.client, format, &mut out)
             }
             Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
+            Action::Apply(args) => {
+                let kv = self.kv()?;
+                apply::run(&args, &kv, &mut self.client, format, &self.invocation, input, &mut out)
+            }
             Action::Import(args) => {
                 let kv = self.kv()?;
                 import::run(&args, &kv, &mut self.client, format, &self.invocation, input, &mut out)
@@ -243,7 +249,9 @@ impl Session {
                 watch::run(&args, &self.kv()?, &self.environment, format, &mut out)
             }
 
-            Action::Lease { action } => lease::run(&action, client, format, &mut out),
+            Action::Lease { action } => {
+                lease::run(&action, client, format, &self.invocation, &mut out)
+            }
             Action::Lock(args) => {
                 lock::lock(&args, &self.kv()?, &self.environment, format, &mut out)
             }
@@ -284,7 +292,10 @@ impl Session {
             }
             Action::Logout => auth::logout(client, format, &mut out),
 
-            Action::Compact(args) => compact::run(args, client, format, &mut out),
+            Action::Compact { args, dry_run: true } => {
+                compact::preview(args, &self.kv()?, format, &mut out)
+            }
+            Action::Compact { args, .. } => compact::run(args, client, format, &mut out),
             Action::Snapshot { action: SnapshotAction::Save { file, force, stale } } => {
                 let consistency = if stale { Consistency::Stale } else { Consistency::default() };
                 let args =

@@ -1,0 +1,116 @@
+//! Compares a file with the cluster, and decides which keys `apply` changes.
+
+use std::collections::{BTreeMap, HashSet};
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::Kv;
+use kv_client::kv_proto::{Bytes, KeyValue, Range, Revision};
+use kv_undo::{Difference, Plan, kubernetes};
+
+use crate::args::apply::ApplyArgs;
+use crate::failure::Failure;
+use crate::transfer::import::Content;
+use crate::{escape, interrupt, output};
+
+/// Returns the steps that make the cluster match the file, and notes the keys that they spare.
+pub(super) fn plan(mut file: Content, args: &ApplyArgs, kv: &Kv) -> Result<Plan, Failure> {
+    let mut plan = Plan::default();
+    let Some(range) = range(&file, args) else { return Ok(plan) };
+
+    let mut spared: BTreeMap<&str, Vec<Bytes>> = BTreeMap::new();
+    for stored in kv.pairs(range) {
+        interrupt::check()?;
+        let stored = stored?;
+
+        // An empty entry has not left the file. It may be a template's variable that was not set.
+        let value = file.values.remove(&*stored.key);
+        let is_skipped = value.is_none() && file.skipped.contains(&*stored.key);
+        if value.is_none() && !is_skipped && !args.prune {
+            continue;
+        }
+
+        let differs = value.as_deref() != Some(&*stored.value);
+        match protection(&stored).or(is_skipped.then_some("has no value in the file")) {
+            // Skipping the key would put only a part of the file into effect.
+            Some(reason) if differs && value.is_some() => {
+                return Err(Failure::Incomplete(format!(
+                    "nothing was changed: {} differs from the file, but {reason}; remove it from \
+                     the file, or overwrite it with 'put'",
+                    escape::abridged(&stored.key)
+                )));
+            }
+            Some(reason) => spared.entry(reason).or_default().push(stored.key),
+            None if differs => {
+                let before = value.map(|value| wanted(&stored.key, value));
+                plan.steps.push(Difference { before, after: Some(stored) });
+            }
+            None => {}
+        }
+    }
+
+    for (key, value) in file.values {
+        plan.steps.push(Difference { before: Some(wanted(&key, value)), after: None });
+    }
+    expect_single_prefix(&plan.steps, args.prefix.as_bytes())?;
+
+    for (reason, keys) in spared {
+        let example = escape::abridged(&keys[0]);
+        let others = match keys.len() - 1 {
+            0 => String::new(),
+            count => format!(" (and {count} more)"),
+        };
+        output::note(&format!("{example}{others} stays as it is, because it {reason}"));
+    }
+
+    // Deletions come last, so that a renamed key is never missing between two transactions.
+    plan.steps.sort_by_cached_key(|step| (step.before.is_none(), step.key().to_vec()));
+    Ok(plan)
+}
+
+/// Returns the smallest range with all keys that may change.
+fn range(file: &Content, args: &ApplyArgs) -> Option<Range> {
+    if args.prune {
+        return Some(Range::prefix(args.prefix.as_bytes()));
+    }
+
+    let (first, _) = file.values.first_key_value()?;
+    let (last, _) = file.values.last_key_value()?;
+    let mut end = last.clone();
+    end.push(0);
+    Some(Range::new(first.clone(), end))
+}
+
+/// Returns why a key belongs to a running program rather than to a file, if it does.
+fn protection(stored: &KeyValue) -> Option<&'static str> {
+    if stored.lease.is_some() {
+        return Some("has a lease");
+    }
+    kubernetes::is_object(&stored.key, &stored.value).then_some("belongs to Kubernetes")
+}
+
+/// Returns a pair of the file, which has no revisions yet.
+fn wanted(key: &[u8], value: Vec<u8>) -> KeyValue {
+    KeyValue {
+        key: key.into(),
+        value: value.into(),
+        create_revision: Revision::ZERO,
+        mod_revision: Revision::ZERO,
+        version: 0,
+        lease: None,
+    }
+}
+
+/// Fails if the steps replace `app/x` with `app/app/x`, as they would for an export of `app/`.
+fn expect_single_prefix(steps: &[Difference], prefix: &[u8]) -> Result<(), Failure> {
+    let created = steps.iter().filter(|step| step.after.is_none());
+    let names: HashSet<_> = created.filter_map(|step| step.key().strip_prefix(prefix)).collect();
+
+    let mut deleted = steps.iter().filter(|step| step.before.is_none()).map(Difference::key);
+    let Some(key) = deleted.find(|key| names.contains(key)) else { return Ok(()) };
+    Err(Failure::Usage(format!(
+        "nothing was changed: the file repeats the prefix, so {} would become {}; remove the \
+         prefix from the file, or if you mean that, apply it without --prune first",
+        escape::abridged(key),
+        escape::abridged(&[prefix, key].concat())
+    )))
+}

@@ -1,0 +1,140 @@
+//! `apply FILE`: makes the keys with a prefix match a file, and writes only the differences.
+//!
+//! 1. [`import`] reads the whole file, so a syntax error changes nothing.
+//! 2. [`compare`] plans an undo whose earlier state is the file. In each step, `before` is
+//!    therefore the wanted pair, and `after` is the stored one.
+//! 3. [`restore`] writes the steps, each on the condition that its key has not changed since.
+//! 4. [`report`] prints them.
+//!
+//! The command keeps no state in the cluster, so it does not know which file has written a key.
+
+mod compare;
+mod report;
+
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+
+use kv_client::kv_proto::Limits;
+use kv_client::{Client, Kv};
+use kv_undo::{Difference, Plan};
+
+use super::import;
+use crate::args::apply::ApplyArgs;
+use crate::args::invocation::Invocation;
+use crate::failure::Failure;
+use crate::input::Input;
+use crate::keys::batch;
+use crate::keys::receipt::Receipt;
+use crate::keys::undo::restore;
+use crate::output::{self, Format, written};
+use crate::{escape, interrupt};
+
+/// Upper bounds of what the encoding adds to a request, and to each key with its guard.
+const REQUEST_OVERHEAD_BYTES: usize = 1024;
+const STEP_OVERHEAD_BYTES: usize = 64;
+
+pub(crate) fn run(
+    args: &ApplyArgs,
+    kv: &Kv,
+    client: &mut Client,
+    format: Format,
+    invocation: &Invocation,
+    input: Input,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    // `app` also covers `apple/`, and an empty prefix usually comes from an unset shell variable.
+    if args.prune && !args.prefix.as_bytes().ends_with(args.separator.as_bytes()) {
+        return Err(Failure::Usage(format!(
+            "--prune needs a prefix that ends with the separator {}, because {} can also match \
+             unrelated keys",
+            escape::abridged(args.separator.as_bytes()),
+            escape::abridged(args.prefix.as_bytes())
+        )));
+    }
+
+    let file = import::read_all(&args.file, &args.for_reading(), input, client)?;
+    if args.prune && file.values.is_empty() {
+        let why = "--prune rejects an empty file, which would delete every key with the prefix: \
+                   if you mean that, use 'delete --prefix'";
+        return Err(Failure::Usage(why.into()));
+    }
+
+    let plan = compare::plan(file, args, kv)?;
+    let batches = divide(&plan, client)?;
+    if args.dry_run || args.check {
+        let printed = written(report::print(&plan.steps, args, format, out));
+        // The verdict comes first, because a closed pipe counts as success.
+        if args.check && !plan.steps.is_empty() {
+            return Err(Failure::Incomplete("the cluster differs from the file".into()));
+        }
+        return printed;
+    }
+
+    // A cancelled CI job must still print how to undo the part that it has written.
+    interrupt::check()?;
+    let _deferral = interrupt::defer();
+    let mut receipt = Receipt::default();
+    let mut done = 0;
+    for batch in batches {
+        if let Err(failure) = write(batch, client, &mut receipt) {
+            receipt.print("the part that is known to be written", kv, invocation);
+            return Err(failure.with_advice(format!(
+                "{done} of {} changes are known to be written: --dry-run shows the rest",
+                plan.steps.len()
+            )));
+        }
+        done += batch.len();
+    }
+
+    let printed = written(report::print(&plan.steps, args, format, out));
+    receipt.print("this change", kv, invocation);
+    printed
+}
+
+/// Divides the plan into transactions within the cluster's limits, and warns if it takes several.
+fn divide<'a>(plan: &'a Plan, client: &mut Client) -> Result<Vec<&'a [Difference]>, Failure> {
+    let max_operations = batch::max_operations(client)?;
+    let [_, settings] = client.settings()?.reply;
+    let limits = Limits::of(&settings).for_long_writes();
+
+    let steps = plan.steps.len().min(max_operations);
+    let overhead_bytes = REQUEST_OVERHEAD_BYTES + steps * STEP_OVERHEAD_BYTES;
+    let max_bytes = (limits.max_request_bytes as usize)
+        .saturating_sub(overhead_bytes)
+        .min(limits.max_value_bytes as usize);
+
+    // `restore` would write such a value without its guard, which repeats the key.
+    let mut wanted = plan.steps.iter().filter_map(|step| step.before.as_ref());
+    if let Some(pair) = wanted.find(|pair| 2 * pair.key.len() + pair.value.len() > max_bytes) {
+        return Err(Failure::Usage(format!(
+            "nothing was changed: the value of {} is too large for a write that detects concurrent \
+             edits; raise the setting max-request-bytes",
+            escape::abridged(&pair.key)
+        )));
+    }
+
+    let batches = plan.batches(max_operations, max_bytes);
+    if batches.len() > 1 {
+        let setting =
+            if plan.steps.len() > max_operations { "max-txn-ops" } else { "max-request-bytes" };
+        output::warn(&format!(
+            "these {} changes need {} transactions, so other clients can see a part of them; to \
+             avoid that, raise the setting {setting}",
+            plan.steps.len(),
+            batches.len()
+        ));
+    }
+    Ok(batches)
+}
+
+/// Writes one transaction, unless one of its keys has changed since the comparison.
+fn write(batch: &[Difference], client: &mut Client, receipt: &mut Receipt) -> Result<(), Failure> {
+    interrupt::check()?;
+    let Some(revision) = restore::write(batch, client).map_err(Failure::Write)? else {
+        let why = "another client has just changed one of the keys, and its edit stays";
+        return Err(Failure::Incomplete(why.into()));
+    };
+
+    receipt.add(revision, batch.iter().map(Difference::key));
+    Ok(())
+}

@@ -1,0 +1,348 @@
+//! `apply` makes a prefix match a file, and harms nothing that others have written.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, thread};
+
+use kv_client::Kv;
+use proptest::collection::btree_map;
+use proptest::test_runner::{Config, TestRunner};
+use serde_json::json;
+
+use crate::desk::Desk;
+use crate::runs::{Run, parsed};
+
+const APPLY: &str = "kv apply app.yaml --prefix app/";
+const LIST: &str = "kv list app/ --values";
+
+/// What [`LIST`] prints for a new [`desk`], and after `apply --prune`.
+const BEFORE: &str = "app/gone\tx\napp/host\told-secret\napp/same\t1\n";
+const AFTER: &str = "app/host\tnew-secret\napp/port\t5432\napp/same\t1\n";
+
+/// What `apply --prune` prints for a new [`desk`].
+const NAMES: &str = "delete\tapp/gone\nupdate\tapp/host\ncreate\tapp/port\n";
+
+/// Returns a cluster and a file that differ in each possible way.
+fn desk() -> Desk {
+    let desk = Desk::new();
+    let kv = client(&desk);
+    for (key, value) in BEFORE.lines().filter_map(|line| line.split_once('\t')) {
+        kv.put(key, value).unwrap();
+    }
+    save(&desk, "host: new-secret\nport: 5432\nsame: 1\n");
+    desk
+}
+
+fn client(desk: &Desk) -> Kv {
+    Kv::new([desk.server.client_address(1)]).unwrap()
+}
+
+fn save(desk: &Desk, text: &str) {
+    fs::write(desk.home.path().join("app.yaml"), text).unwrap();
+}
+
+fn revision(desk: &Desk) -> u64 {
+    client(desk).revision().unwrap().get()
+}
+
+/// Runs `apply` with further flags, and asserts its exit code.
+#[track_caller]
+fn apply(desk: &Desk, flags: &str, code: i32) -> Run {
+    let run = desk.sh(&format!("{APPLY} {flags}"));
+    assert_eq!(run.code, code, "{run:?}");
+    run
+}
+
+#[test]
+fn only_the_differences_are_written_in_one_transaction_and_no_value_is_printed() {
+    let desk = desk();
+    let start = revision(&desk);
+
+    let run = apply(&desk, "--prune", 0);
+    assert_eq!(run.out, NAMES);
+    assert!(!run.err.contains("secret") && !run.err.contains("transactions"), "{run:?}");
+    assert_eq!(revision(&desk), start + 1);
+    assert_eq!(client(&desk).get("app/same").unwrap().unwrap().version, 1);
+    desk.expect(LIST, AFTER);
+}
+
+#[test]
+fn a_dry_run_shows_the_diff_and_a_check_exits_with_3() {
+    let desk = desk();
+    let diff = "- app/gone\tx\n- app/host\told-secret\n+ app/host\tnew-secret\n+ app/port\t5432\n";
+
+    assert_eq!(apply(&desk, "--prune --dry-run", 0).out, diff);
+    assert_eq!(apply(&desk, "--prune --dry-run --check", 3).out, diff);
+    assert_eq!(apply(&desk, "--prune --check", 3).out, NAMES);
+    desk.expect(LIST, BEFORE);
+
+    apply(&desk, "", 0);
+    assert_eq!(apply(&desk, "--check", 0).out, "");
+    assert_eq!(apply(&desk, "--check --prune", 3).out, "delete\tapp/gone\n");
+}
+
+#[test]
+fn json_and_tables_have_values_only_in_a_dry_run() {
+    let desk = desk();
+    assert!(apply(&desk, "--dry-run -o table", 0).out.contains("secret"));
+    assert!(!apply(&desk, "--check -o table", 3).out.contains("secret"));
+
+    let preview = parsed(&apply(&desk, "--dry-run -o json", 0));
+    assert_eq!(preview["changes"][0]["before"]["value"], "old-secret");
+    assert_eq!(preview["changes"][0]["after"]["value"], "new-secret");
+
+    let changes = json!([
+        { "action": "update", "key": "app/host" },
+        { "action": "create", "key": "app/port" },
+    ]);
+    assert_eq!(
+        parsed(&apply(&desk, "-o json", 0)),
+        json!({ "created": 1, "updated": 1, "deleted": 0, "changes": changes })
+    );
+}
+
+#[test]
+fn control_characters_do_not_reach_the_terminal() {
+    let desk = Desk::new();
+    save(&desk, &json!({ "k\x1b[2J": "a\n\x1b[2J\n" }).to_string());
+
+    for flags in ["--dry-run", "--dry-run -o table", ""] {
+        let run = apply(&desk, flags, 0);
+        assert!(!run.out.contains('\x1b') && !run.err.contains('\x1b'), "{run:?}");
+    }
+}
+
+#[test]
+fn a_script_can_shorten_a_list() {
+    let desk = Desk::new();
+    for text in ["l: [x, y, z]\n", "l: [z]\n"] {
+        save(&desk, text);
+        desk.fails("echo 'apply app.yaml --prefix app/ --prune' | kv", 0, "to undo");
+    }
+    desk.expect(LIST, "app/l/0\tz\n");
+}
+
+#[test]
+fn prune_needs_a_prefix_that_ends_with_the_separator() {
+    let desk = desk();
+    for prefix in ["app", "''", "app/ --separator ."] {
+        desk.fails(&format!("kv apply app.yaml --prune --prefix {prefix}"), 2, "the separator");
+    }
+    desk.fails("kv apply app.yaml --prune --prefix app. --separator .", 0, "3 created");
+    desk.expect(LIST, BEFORE);
+}
+
+#[test]
+fn an_empty_broken_or_mistaken_file_changes_nothing() {
+    let desk = desk();
+    for text in ["", "# nothing\n", "{}\n", "host:\n"] {
+        save(&desk, text);
+        assert!(apply(&desk, "--prune", 2).err.contains("rejects an empty file"));
+    }
+
+    let piped = "kv apply - --prefix app/ --prune";
+    for (text, cause) in [
+        ("host: new\nport: [1,\n", "line"),
+        ("{\"key\":\"a\",\"value\":\"b!\"}\n{\"key\":", "line 2"),
+        (r#"{"key":"a","value":"b!","lease":"1f"}"#, "a lease"),
+    ] {
+        save(&desk, text);
+        desk.fails(&format!("{piped} < app.yaml"), 2, cause);
+    }
+
+    desk.fails(&format!("kv export app/ | {piped}"), 2, "would become app/app/gone");
+    desk.expect(LIST, BEFORE);
+}
+
+#[test]
+fn leased_keys_and_objects_of_kubernetes_are_never_changed() {
+    let desk = desk();
+    desk.sh("kv put app/owner ann --lease $(kv lease grant 600); kv put app/pod k8s:enc:x");
+
+    let run = apply(&desk, "--prune", 0);
+    assert_eq!(run.out, NAMES);
+    assert!(run.err.contains("app/owner stays") && run.err.contains("app/pod stays"), "{run:?}");
+    apply(&desk, "--prune --check", 0);
+
+    let start = revision(&desk);
+    for (text, code, reason) in [
+        ("host: a\nowner: bob\n", 3, "has a lease"),
+        ("host: a\npod: b\n", 3, "belongs to Kubernetes"),
+        ("owner: ann\n", 0, "has a lease"),
+    ] {
+        save(&desk, text);
+        for flags in ["--dry-run", ""] {
+            assert!(apply(&desk, flags, code).err.contains(reason));
+        }
+    }
+    assert_eq!(revision(&desk), start);
+}
+
+#[test]
+fn an_empty_entry_keeps_its_key_but_not_the_keys_below_it() {
+    let desk = desk();
+    desk.sh("kv put app/labels/team sales");
+    save(&desk, "gone: x\nhost:\nlabels:\nsame: 1\n");
+
+    let run = apply(&desk, "--prune", 0);
+    assert!(run.err.contains("app/host stays"), "{run:?}");
+    desk.expect(LIST, BEFORE);
+    assert_eq!(apply(&desk, "--null empty", 0).out, "update\tapp/host\ncreate\tapp/labels\n");
+}
+
+#[test]
+fn a_change_with_too_many_keys_is_announced_and_has_one_way_back() {
+    let desk = desk();
+    desk.sh("kv config set max-txn-ops 2");
+    let start = revision(&desk);
+
+    assert!(apply(&desk, "--prune --dry-run", 0).err.contains("need 2 transactions"));
+    let run = apply(&desk, "--prune", 0);
+    assert_eq!(revision(&desk), start + 2);
+    desk.expect(LIST, AFTER);
+
+    assert_eq!(desk.follow(&run, "to undo").code, 0);
+    desk.expect(LIST, BEFORE);
+}
+
+#[test]
+fn large_values_share_a_transaction_where_they_fit_and_never_lose_their_guard() {
+    let desk = Desk::new();
+    for (kib, transactions) in [(760, 1), (770, 2)] {
+        let value = "!".repeat(kib << 10);
+        save(&desk, &json!({ "a": value, "b": value }).to_string());
+        let start = revision(&desk);
+
+        assert_eq!(apply(&desk, "", 0).err.contains("max-request-bytes"), transactions > 1);
+        assert_eq!(revision(&desk), start + transactions);
+    }
+
+    save(&desk, &json!({ "a": "!".repeat((3 << 19) - 60) }).to_string());
+    desk.fails(APPLY, 2, "detects concurrent edits");
+}
+
+/// Runs `apply --prune` through a proxy. Just before the proxy forwards the first transaction,
+/// another client writes `key`.
+fn race(desk: &Desk, key: &str) -> Run {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = listener.local_addr().unwrap();
+    let address = desk.server.client_address(1);
+    let other = client(desk);
+    let is_finished = AtomicBool::new(false);
+
+    let forward = &|mut from: TcpStream, mut to: TcpStream| {
+        let mut seen = Vec::new();
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = from.read(&mut buffer) {
+            seen.extend_from_slice(&buffer[..count]);
+            if String::from_utf8_lossy(&seen).contains("new-secret") {
+                other.put(key, "theirs").unwrap();
+                seen.clear();
+            }
+            let _ = to.write_all(&buffer[..count]);
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    };
+
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for user in listener.incoming().take_while(|_| !is_finished.load(Ordering::SeqCst)) {
+                let mut user = user.unwrap();
+                let mut server = TcpStream::connect(&address).unwrap();
+                let from = user.try_clone().unwrap();
+                let to = server.try_clone().unwrap();
+                scope.spawn(move || forward(from, to));
+                scope.spawn(move || io::copy(&mut server, &mut user));
+            }
+        });
+
+        let run = desk.sh(&format!("{APPLY} --prune --endpoints {proxy}"));
+
+        // A connection wakes the accepting thread.
+        is_finished.store(true, Ordering::SeqCst);
+        TcpStream::connect(proxy).unwrap();
+        Run { err: run.err.replace(&proxy.to_string(), &address), ..run }
+    })
+}
+
+#[test]
+fn a_concurrent_edit_is_neither_overwritten_nor_deleted() {
+    let desk = desk();
+    for key in ["app/port", "app/host", "app/gone"] {
+        let run = race(&desk, key);
+        assert!(run.code == 3 && run.err.contains("0 of 3 changes"), "{run:?}");
+    }
+    desk.expect(LIST, "app/gone\ttheirs\napp/host\ttheirs\napp/port\ttheirs\napp/same\t1\n");
+}
+
+#[test]
+fn a_change_that_stops_halfway_was_announced_and_names_the_way_back() {
+    let desk = desk();
+    desk.sh("kv config set max-txn-ops 2");
+
+    let run = race(&desk, "app/gone");
+    assert!(run.code == 3 && run.err.contains("2 of 3 changes"), "{run:?}");
+    assert!(run.err.contains("need 2 transactions"), "{run:?}");
+
+    assert_eq!(desk.follow(&run, "to undo").code, 0);
+    desk.expect(LIST, "app/gone\ttheirs\napp/host\told-secret\napp/same\t1\n");
+}
+
+#[test]
+fn rights_to_the_prefix_suffice_and_the_way_back_spares_later_edits() {
+    let desk = desk();
+    desk.limit_to("app/ web/host");
+    assert_eq!(desk.sh("kv apply app.yaml --prefix web/ --prune --check").code, 6);
+
+    let run = apply(&desk, "--prune", 0);
+    desk.sh("kv put app/host later");
+    assert_eq!(desk.follow(&run, "to undo").code, 3);
+    desk.expect(LIST, "app/gone\tx\napp/host\tlater\napp/same\t1\n");
+}
+
+#[test]
+fn any_file_is_reached_in_one_run_and_left_by_the_printed_way_back() {
+    let desk = Desk::new();
+    let kv = client(&desk);
+    desk.sh("kv config set max-txn-ops 4");
+
+    // Few names and values, so that keys often stay, change, or look as if they had moved.
+    let keys = || btree_map("[a'éè](/[ $])?", "[x\n]?", 1..8);
+    let cases = Cell::new(0);
+    let config = Config { cases: 16, failure_persistence: None, ..Config::default() };
+
+    let result = TestRunner::new(config).run(&(keys(), keys()), |(earlier, file)| {
+        cases.set(cases.get() + 1);
+        let prefix = format!("-it's {}/", cases.get());
+        let stored = || -> BTreeMap<String, String> {
+            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+            let pairs = kv.list(&prefix).map(Result::unwrap);
+            pairs.map(|pair| (text(&pair.key[prefix.len()..]), text(&pair.value))).collect()
+        };
+
+        for (name, value) in &earlier {
+            kv.put(format!("{prefix}{name}"), value).unwrap();
+        }
+        save(&desk, &json!(file).to_string());
+        let command = format!("kv apply app.yaml --prune \"--prefix={prefix}\"");
+
+        let first = desk.sh(&command);
+        assert_eq!(first.code, 0, "{first:?}");
+        assert_eq!(stored(), file);
+
+        let applied = kv.revision().unwrap();
+        desk.expect(&command, "");
+        assert_eq!(kv.revision().unwrap(), applied);
+
+        if earlier != file {
+            let undo = desk.follow(&first, "to undo");
+            assert_eq!(undo.code, 0, "{undo:?}");
+        }
+        assert_eq!(stored(), earlier);
+        Ok(())
+    });
+    result.unwrap();
+}
