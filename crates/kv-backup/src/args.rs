@@ -200,7 +200,7 @@ pub(crate) struct PruneArgs {
     pub(crate) location: Location,
 
     /// Keep the moments of this long before the newest one, such as 7d or 1month
-    #[arg(long, value_name = "DURATION", value_parser = Keep::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = Keep::parse_unambiguous)]
     pub(crate) keep: Keep,
 
     /// Show what would be deleted, and change nothing

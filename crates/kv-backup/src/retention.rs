@@ -10,7 +10,8 @@ use std::fmt;
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
-use log::debug;
+use kv_connect::ambiguity;
+use log::{debug, warn};
 use object_store::PutPayload;
 
 use crate::archive::Archive;
@@ -40,6 +41,13 @@ impl Keep {
         Ok(Self::Millis(duration.as_millis().try_into().unwrap_or(u64::MAX)))
     }
 
+    /// As [`parse`](Self::parse), for `prune`, which deletes without a further confirmation.
+    pub(crate) fn parse_unambiguous(text: &str) -> Result<Self, String> {
+        let keep = Self::parse(text)?;
+        ambiguity::check_retention(text)?;
+        Ok(keep)
+    }
+
     pub(crate) fn from_millis(millis: Option<u64>) -> Self {
         millis.map_or(Self::Everything, Self::Millis)
     }
@@ -51,9 +59,11 @@ impl Keep {
         }
     }
 
-    /// Returns true from `1m` to `59m`.
-    pub(crate) fn may_mean_months(self) -> bool {
-        matches!(self, Self::Millis(60_000..3_600_000))
+    /// Warns from `1m` to `59m`, which may be meant as months.
+    pub(crate) fn warn_if_misleading(self) {
+        if matches!(self, Self::Millis(60_000..3_600_000)) {
+            warn!("--keep is only {self}: for months, write a value such as 1month");
+        }
     }
 
     /// Returns true if this retention is below half of the recorded one.

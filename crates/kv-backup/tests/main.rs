@@ -15,6 +15,7 @@ fn a_mistake_names_its_remedy_and_creates_nothing() {
         ("run new --recipient key.txt", 2, "begins with age1"),
         ("--check-config run s3:/bucket", 2, "s3://BUCKET/PREFIX"),
         ("run new --keep 7", 2, "write 7m, 7h or 7d"),
+        ("prune missing --keep 1m", 2, "--keep is only 1 minute"),
         ("restore . -o file --at yesterday", 2, "'10m ago'"),
         ("restore . -o file --identity AGE-SECRET-KEY-1XYZ", 2, "must be a file"),
         ("restore . -o /dev/null --force", 2, "no regular file"),

@@ -22,7 +22,7 @@ use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, waiting_reason, with_hint};
 use crate::pin::{ClusterPin, Mismatch};
-use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
+use crate::version::{HEALTH_SINCE_VERSION, TIMELINE_SINCE_VERSION, USERS_SINCE_VERSION};
 
 /// A node that is silent for this long counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -143,6 +143,34 @@ impl Client {
                 (_, AdminReply::RevisionAgo(revision)) => Ok(revision),
                 _ => Err(wrong_reply()),
             }
+        })
+    }
+
+    /// Returns how long ago the node at `address` applied each revision, to about a second. An age
+    /// is `None` if the node has no record of it. A node that lagged reports too low an age.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`status`](Self::status).
+    pub fn revision_ages(
+        &self,
+        address: &str,
+        revisions: &[kv_proto::Revision],
+    ) -> Result<Vec<Option<Duration>>, Error> {
+        self.at_node(address, Duration::MAX, |node, deadline| {
+            if node.welcome().version < TIMELINE_SINCE_VERSION {
+                return Ok(vec![None; revisions.len()]);
+            }
+
+            let mut ages = Vec::new();
+            for &revision in revisions {
+                let call = AdminCall::RevisionAge { revision };
+                let (_, AdminReply::RevisionAge { millis }) = admin(node, call, deadline)? else {
+                    return Err(wrong_reply());
+                };
+                ages.push(millis.map(Duration::from_millis));
+            }
+            Ok(ages)
         })
     }
 

@@ -10,6 +10,7 @@
 //!
 //! This crate is internal: its API may change in any release.
 
+pub mod ambiguity;
 mod args;
 pub mod context;
 mod endpoints;

@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kv_proto::{Event, KeyValue, LeaseId, Range, Revision, Span};
+use kv_proto::{Command, Event, KeyValue, LeaseChange, LeaseId, Put, Range, Revision, Span, Write};
+use kv_store::Need;
 use kv_undo::{Difference, Events, History, Spans};
 
 use crate::abbreviations::{Abbreviations, Source, abbreviate};
@@ -14,7 +15,7 @@ use crate::node::Node;
 use crate::past::{ChangeId, Past};
 
 /// The limits of a plan, which is in the node's memory. `kv-cli undo` has none.
-const MAX_KEYS: usize = 5_000;
+pub(crate) const MAX_KEYS: usize = 5_000;
 const MAX_BYTES: usize = 32 << 20;
 const MAX_TIME: Duration = Duration::from_secs(10);
 
@@ -185,5 +186,19 @@ impl<N: Node> History for LocalHistory<'_, N> {
     fn has_lease(&self, id: LeaseId) -> Result<bool> {
         self.check_time()?;
         Ok(self.node.inspect(move |store| key::ttl(store, id).is_some())?)
+    }
+
+    fn is_foreign_lease(&self, id: LeaseId, key: &[u8]) -> Result<bool> {
+        self.check_time()?;
+        let principal = self.node.principal();
+        let key = key.to_vec();
+
+        Ok(self.node.inspect(move |store| {
+            let is_denied = |lease| {
+                let write = Write::Command(Command::Put(Put { lease, ..Put::new(&key, b"") }));
+                store.authorize(principal, Need::Write(&write)).is_err()
+            };
+            is_denied(LeaseChange::Attach(id)) && !is_denied(LeaseChange::Detach)
+        })?)
     }
 }

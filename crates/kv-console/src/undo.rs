@@ -70,7 +70,7 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
         return Err(Failure::Invalid("this node is catching up: try again, or use another".into()));
     }
 
-    let past = Past::open(node)?;
+    let past = Past::open_current(node)?;
     let seen = past.newest();
     let Planned { plan, lost_moves, abbreviations } = plan(node, &past, choice, seen)?;
 
@@ -90,7 +90,7 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
     });
 
     let regaining = plan.steps.iter().filter(|step| step.regains_lease()).map(Difference::key);
-    let leased = [Reason::LeaseChanged, Reason::LeaseExpired, Reason::Lock];
+    let leased = [Reason::LeaseChanged, Reason::LeaseExpired, Reason::ForeignLease, Reason::Lock];
     Ok(json!({
         "seen": seen.to_string(),
         "keys": keys.collect::<Result<Vec<_>>>()?,
@@ -105,7 +105,7 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
 }
 
 pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) -> Result {
-    let past = Past::open(node)?;
+    let past = Past::open_current(node)?;
     let seen = seen.revision();
     // Behind a load balancer, the preview may come from a node that is ahead.
     if past.newest() < seen {
@@ -152,7 +152,7 @@ pub(crate) fn put_back(node: &impl Node, confirmed: &Confirmed) -> Result {
 
 /// Describes the move that would lose its value if `revision` were reverted for only one key.
 pub(crate) fn lost_move(node: &impl Node, step: &Difference, revision: Revision) -> Result {
-    let past = Past::open(node)?;
+    let past = Past::open_current(node)?;
     let alternative = format!("kv-cli undo --revision {revision} KEY");
     let history = LocalHistory::new(node, &past, past.newest(), alternative);
     let step = Difference {

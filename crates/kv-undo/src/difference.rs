@@ -53,7 +53,12 @@ impl Difference {
     pub fn revert(&self) -> Operation<'_> {
         let Some(pair) = &self.before else { return Delete::key(self.key()).into() };
 
-        let lease = pair.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
+        let lease = match pair.lease {
+            None => LeaseChange::Detach,
+            Some(id) if self.regains_lease() => LeaseChange::Attach(id),
+            // Only the owner of a lease may attach a key, but any writer may keep it attached.
+            Some(_) => LeaseChange::Keep,
+        };
         Put { lease, ..Put::new(&pair.key, &pair.value) }.into()
     }
 }

@@ -61,4 +61,7 @@ pub trait History {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Self::Error>;
 
     fn has_lease(&self, id: LeaseId) -> Result<bool, Self::Error>;
+
+    /// Returns whether the user may write `key`, but not attach it to this lease.
+    fn is_foreign_lease(&self, id: LeaseId, key: &[u8]) -> Result<bool, Self::Error>;
 }

@@ -35,6 +35,8 @@ pub enum Reason {
     LeaseChanged,
     /// A lock that returned without its lease would be held for ever.
     LeaseExpired,
+    /// The key would return to a lease that belongs to another user.
+    ForeignLease,
     /// The holder of a lock may not notice a deletion, and would never release a revived lock.
     Lock,
     /// See [`kubernetes`](crate::kubernetes).
@@ -60,6 +62,7 @@ impl Plan {
         }
         plan.skip_expired(history)?;
         plan.skip(Reason::Lock, |step| step.pairs().any(is_lock));
+        plan.skip_foreign(history)?;
 
         plan.sort();
         Ok(plan)
@@ -120,6 +123,24 @@ impl Plan {
             .collect();
 
         self.skip(Reason::LeaseExpired, has_expired);
+        Ok(())
+    }
+
+    fn skip_foreign<H: History>(&mut self, history: &H) -> Result<(), H::Error> {
+        let regained = |step: &Difference| step.earlier_lease().filter(|_| step.regains_lease());
+        let examples: BTreeMap<_, _> =
+            self.steps.iter().filter_map(|step| Some((regained(step)?, step.key()))).collect();
+
+        let mut foreign = BTreeSet::new();
+        for (id, key) in examples {
+            if history.is_foreign_lease(id, key)? {
+                foreign.insert(id);
+            }
+        }
+
+        self.skip(Reason::ForeignLease, |step| {
+            regained(step).is_some_and(|id| foreign.contains(&id))
+        });
         Ok(())
     }
 

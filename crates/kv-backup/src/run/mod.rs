@@ -67,9 +67,7 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
     signals::catch()?;
 
     // A new archive has no recorded retention that would expose this mistake.
-    if args.keep().may_mean_months() {
-        warn!("--keep is only {}: for months, write a value such as 1month", args.keep());
-    }
+    args.keep().warn_if_misleading();
 
     // The announcement precedes the first access to the storage, which may fail or hang for ever.
     // If the cluster is down, each session tries again.

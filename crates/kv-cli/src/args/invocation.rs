@@ -100,9 +100,14 @@ impl Invocation {
 
     /// Returns the command that reverts these revisions under a prefix.
     pub(crate) fn undo(&self, prefix: &[u8], revisions: impl Display) -> String {
-        let word = self.quote(prefix);
-        let dashes = if prefix.starts_with(b"-") { "-- " } else { "" };
-        format!("{}undo --prefix --revision {revisions} {dashes}{word}", self.0)
+        self.undo_with(&format!("--prefix --revision {revisions}"), prefix)
+    }
+
+    /// Returns an `undo` of a key or a prefix, whose `flags` are quoted already.
+    pub(crate) fn undo_with(&self, flags: &str, key: &[u8]) -> String {
+        let word = self.quote(key);
+        let dashes = if key.starts_with(b"-") { "-- " } else { "" };
+        format!("{}undo {flags} {dashes}{word}", self.0)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv_connect::duration;
 use kv_connect::time::{Zone, now_millis};
+use kv_connect::{ambiguity, duration};
 
 use crate::output;
 
@@ -63,6 +63,24 @@ impl Since {
             }
             Self::At { unix_millis } => unix_millis,
         }
+    }
+
+    /// Fails at a terminal for a duration that is also a time of day.
+    pub(crate) fn expect_unambiguous(self) -> Result<(), String> {
+        let Self::AgoWithColons(ago) = self else { return Ok(()) };
+        let hours = ago.as_secs() / 3600;
+        let minutes = ago.as_secs() / 60 % 60;
+        let seconds = ago.as_secs() % 60;
+        if hours >= 24 {
+            return Ok(());
+        }
+
+        let clock = format!("{hours:02}:{minutes:02}:{seconds:02}");
+        let readings = [
+            (format!("'today {clock}'"), "the time of day"),
+            (format!("{hours}h{minutes}m{seconds}s"), "the duration"),
+        ];
+        ambiguity::reject(&format!("--since {clock}"), readings)
     }
 
     pub(crate) fn warn_if_misleading(self) {

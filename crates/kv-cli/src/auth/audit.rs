@@ -21,6 +21,9 @@ use crate::output::{self, Format, written};
 
 const COLUMNS: [&str; 7] = ["time", "user", "address", "action", "revision", "key", "detail"];
 
+/// The maximum number of keys whose authors are looked up one by one. Each searches the audit log.
+const MAX_AUTHOR_QUERIES: usize = 100;
+
 pub(crate) fn run(
     args: &AuditArgs,
     client: &mut Client,
@@ -45,11 +48,33 @@ pub(crate) fn run(
     })
 }
 
-/// Returns who has made the changes of a key, by revision, as far as one node knows.
-pub(crate) fn authors(key: &[u8], changes: &[Event], client: &Client) -> HashMap<u64, Author> {
-    let Some(first) = changes.first() else { return HashMap::new() };
-    let filter = AuditFilter::Writers { key: key.into(), since: first.kv.mod_revision };
+/// Returns who has made these changes, by revision, as far as one node knows.
+pub(crate) fn authors(changes: &[Event], client: &Client) -> HashMap<u64, Author> {
+    // A revision has one author, so one of its keys is enough.
+    let mut pairs: Vec<_> = changes.iter().map(|event| &event.kv).collect();
+    pairs.dedup_by_key(|pair| pair.mod_revision);
+    let first_revisions: HashMap<_, _> =
+        pairs.iter().rev().map(|pair| (&*pair.key, pair.mod_revision)).collect();
 
+    if first_revisions.len() > MAX_AUTHOR_QUERIES {
+        let filter = AuditFilter::Revisions(pairs.iter().map(|pair| pair.mod_revision).collect());
+        if let Some(authors) = find_authors(&filter, client) {
+            return authors;
+        }
+        output::note("older changes lack user and time: choose a longer prefix, or log in as root");
+    }
+
+    let mut asked = HashSet::new();
+    let newest_keys = pairs.iter().rev().map(|pair| &*pair.key).filter(|key| asked.insert(*key));
+    newest_keys
+        .take(MAX_AUTHOR_QUERIES)
+        .map(|key| AuditFilter::Writers { key: key.into(), since: first_revisions[key] })
+        .map_while(|filter| find_authors(&filter, client))
+        .flatten()
+        .collect()
+}
+
+fn find_authors(filter: &AuditFilter, client: &Client) -> Option<HashMap<u64, Author>> {
     // The history is of use without its authors, so no failure ends the command.
     let endpoints = client.endpoints();
     let others = endpoints
@@ -58,8 +83,7 @@ pub(crate) fn authors(key: &[u8], changes: &[Event], client: &Client) -> HashMap
         .map(String::as_str)
         .filter(|address| *address != endpoints.current());
     let mut addresses = [endpoints.current()].into_iter().chain(others);
-    let page = addresses.find_map(|address| client.audit(address, &filter, u32::MAX).ok());
-    let Some(page) = page else { return HashMap::new() };
+    let page = addresses.find_map(|address| client.audit(address, filter, u32::MAX).ok())?;
 
     let mut authors = HashMap::new();
     for record in records(&page) {
@@ -68,7 +92,7 @@ pub(crate) fn authors(key: &[u8], changes: &[Event], client: &Client) -> HashMap
             authors.insert(revision, author);
         }
     }
-    authors
+    Some(authors)
 }
 
 fn filter(args: &AuditArgs) -> Result<AuditFilter, Failure> {

@@ -3,15 +3,18 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::{LeaseCommand, LeaseId, LeaseQuery, LeaseReply};
+use kv_client::kv_proto::{EventKind, LeaseCommand, LeaseId, LeaseQuery, LeaseReply};
 use kv_client::{Client, Kv, Options};
 use log::warn;
 use serde::Serialize;
 
 use crate::args::commands::LeaseAction;
+use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
+use crate::keys::preview::Preview;
+use crate::keys::receipt::Receipt;
 use crate::outage::Contact;
 use crate::output::pairs::json_text;
 use crate::output::{self, Format, written};
@@ -40,11 +43,13 @@ pub(crate) fn run(
     action: &LeaseAction,
     client: &mut Client,
     format: Format,
+    invocation: &Invocation,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     match *action {
         LeaseAction::Grant { ttl, id } => grant(id, ttl, client, format, out),
-        LeaseAction::Revoke { id } => revoke(id, client, format, out),
+        LeaseAction::Revoke { id, dry_run: true } => preview_revoke(id, client)?.print(format, out),
+        LeaseAction::Revoke { id, .. } => revoke(id, client, format, invocation, out),
         LeaseAction::KeepAlive { id, once } => {
             let renewal = if once { Renewal::Once } else { Renewal::UntilInterrupted };
             keep_alive(id, renewal, client, format, out)
@@ -81,12 +86,38 @@ fn revoke(
     id: LeaseId,
     client: &mut Client,
     format: Format,
+    invocation: &Invocation,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let response = client.change_leases(&LeaseCommand::Revoke { id }).map_err(Failure::Write)?;
     let LeaseReply::Revoked { deleted } = response.reply else { return Err(unexpected()) };
 
-    output::result(out, format, &deleted.to_string(), &Revoked { deleted })
+    output::result(out, format, &deleted.to_string(), &Revoked { deleted })?;
+    written(out.flush())?;
+
+    if deleted > 0 {
+        let grant = invocation.command(&format!("lease grant TTL --id {id}"));
+        output::note(&format!("an undo needs the lease, so first grant it again: {grant}"));
+
+        let mut receipt = Receipt::default();
+        receipt.add(response.header.revision, [b"".as_slice()]);
+        receipt.print_unchecked("the deletion of its keys", invocation);
+    }
+    Ok(())
+}
+
+fn preview_revoke(id: LeaseId, client: &mut Client) -> Result<Preview, Failure> {
+    let reply = client.query_leases(LeaseQuery::TimeToLive { id, keys: true })?.reply;
+    let LeaseReply::Remaining { keys, more, .. } = reply else { return Err(Failure::NotFound) };
+    if more {
+        warn!("more keys would be deleted: the list does not fit in one response");
+    }
+
+    let mut preview = Preview::default();
+    for key in &keys {
+        preview.add(EventKind::Delete, key);
+    }
+    Ok(preview)
 }
 
 /// Renews a lease, and prints its TTL each time. Fails if the lease has expired.

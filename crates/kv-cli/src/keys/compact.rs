@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use kv_client::Client;
 use kv_client::kv_proto::{Compact, Revision};
+use kv_client::{Client, Kv};
 use serde::Serialize;
 
 use crate::args::commands::CompactArgs;
@@ -23,12 +23,7 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let compact = match (args.revision.or(args.before), args.keep) {
-        (Some(revision), _) => Compact::Revision(Revision::new(revision)),
-        (None, Some(keep)) => Compact::Keep(keep),
-        (None, None) => return Err(Failure::Usage("specify --revision or --keep".into())),
-    };
-    let mut response = client.compact(compact).map_err(Failure::Write)?;
+    let mut response = client.compact(request(args)?).map_err(Failure::Write)?;
     let compacted = response.reply.compacted;
 
     // Each request discards a limited number of versions, so that other clients never wait for
@@ -43,4 +38,38 @@ pub(crate) fn run(
     let text = format!("the oldest revision that can be read is {compacted}");
     let revision = response.header.revision.get();
     output::result(out, format, &text, &JsonCompacted { revision, compacted: compacted.get() })
+}
+
+/// Prints how far the history would reach back after the compaction.
+pub(crate) fn preview(
+    args: CompactArgs,
+    kv: &Kv,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let oldest = kv.oldest_revision()?.get();
+    let revision = kv.revision()?.get();
+    let wanted = match request(args)? {
+        Compact::Revision(wanted) => wanted.get(),
+        Compact::Keep(keep) => revision.saturating_sub(keep),
+    };
+    if wanted > revision {
+        let why = format!("revision {wanted} does not exist yet: the current one is {revision}");
+        return Err(Failure::Usage(why));
+    }
+
+    let compacted = wanted.max(oldest);
+    let count = compacted - oldest;
+    output::note(&format!("dry run: {count} revisions would be discarded, which cannot be undone"));
+
+    let text = format!("the oldest revision that can be read would be {compacted}");
+    output::result(out, format, &text, &JsonCompacted { revision, compacted })
+}
+
+fn request(args: CompactArgs) -> Result<Compact, Failure> {
+    match (args.revision.or(args.before), args.keep) {
+        (Some(revision), _) => Ok(Compact::Revision(Revision::new(revision))),
+        (None, Some(keep)) => Ok(Compact::Keep(keep)),
+        (None, None) => Err(Failure::Usage("specify --revision or --keep".into())),
+    }
 }

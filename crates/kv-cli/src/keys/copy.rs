@@ -19,7 +19,7 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{
-    Bytes, Compare, Delete, KeyValue, Operation, Range, Revision, Transaction,
+    Bytes, Compare, Delete, EventKind, KeyValue, Operation, Range, Revision, Transaction,
 };
 use kv_client::{Client, Kv};
 use serde_json::json;
@@ -28,6 +28,7 @@ use crate::args::commands::CopyArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::keys::batch;
+use crate::keys::preview::Preview;
 use crate::keys::receipt::Receipt;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
@@ -105,6 +106,10 @@ pub(crate) fn run(
             // One operation deletes all source keys.
             Verb::Move => max_operations - 1,
         };
+    }
+
+    if args.dry_run {
+        return transfer.preview()?.print(format, out);
     }
 
     let mut done = Transferred::default();
@@ -224,6 +229,32 @@ impl Transfer<'_> {
         }
 
         Err(Failure::Comparison("other clients keep changing these keys".into()))
+    }
+
+    /// Returns what [`run`](Self::run) would change, after the same checks.
+    fn preview(&self) -> Result<Preview, Failure> {
+        let first = self.read(&self.whole_source())?;
+        if first.pairs.is_empty() {
+            return Err(self.not_found());
+        }
+        if first.rest.is_some() {
+            self.get_consent()?;
+        }
+
+        let keys = self.keys(self.whole_source(), first.revision)?;
+        self.expect_free(&keys, first.revision)?;
+
+        // The puts come last, because a key that moves away may be the target of another.
+        let mut preview = Preview::default();
+        if self.verb == Verb::Move {
+            for key in &keys {
+                preview.add(EventKind::Delete, key);
+            }
+        }
+        for key in &keys {
+            preview.add(EventKind::Put, &self.target(key));
+        }
+        Ok(preview)
     }
 
     fn not_found(&self) -> Failure {
@@ -363,6 +394,10 @@ impl Transfer<'_> {
         self.expect_free(&keys, revision)?;
 
         let why = format!("{why}, so this is not atomic: other clients can see a part of it");
+        if self.args.dry_run {
+            output::warn(&format!("{why}; a script needs --non-atomic"));
+            return Ok(());
+        }
         if self.args.non_atomic || confirm(&why) {
             return Ok(());
         }

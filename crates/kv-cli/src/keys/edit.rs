@@ -65,7 +65,7 @@ fn put_if_unchanged(
     before: Option<&KeyValue>,
     client: &mut Client,
 ) -> Result<Revision, Failure> {
-    let lease = before.and_then(|pair| pair.lease).map_or(LeaseChange::Detach, LeaseChange::Attach);
+    let lease = if before.is_some() { LeaseChange::Keep } else { LeaseChange::Detach };
     let put = Put { lease, ..Put::new(key, value) };
     let modified = before.map_or(Revision::ZERO, |pair| pair.mod_revision);
     let guarded = Transaction::new([Compare::unchanged_since(key, modified)], [put.into()]);

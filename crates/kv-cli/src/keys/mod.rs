@@ -1,7 +1,7 @@
 //! Commands that read, write and watch keys.
 //!
-//! Most modules implement the command of their name. [`batch`], [`readable`], [`receipt`] and
-//! [`retained`] hold what several commands share.
+//! Most modules implement the command of their name. [`batch`], [`preview`], [`readable`],
+//! [`receipt`] and [`retained`] hold what several commands share.
 
 pub(crate) mod batch;
 pub(crate) mod compact;
@@ -9,6 +9,7 @@ pub(crate) mod copy;
 pub(crate) mod diff;
 pub(crate) mod edit;
 pub(crate) mod history;
+pub(crate) mod preview;
 pub(crate) mod read;
 mod readable;
 pub(crate) mod receipt;

@@ -1,7 +1,7 @@
 //! [`Receipt`]: tells the user how to undo a command that has changed many keys.
 
 use kv_client::Kv;
-use kv_client::kv_proto::Revision;
+use kv_client::kv_proto::{Range, Revision};
 use kv_undo::Spans;
 
 use crate::args::invocation::Invocation;
@@ -30,6 +30,17 @@ impl Receipt {
         }
     }
 
+    /// Notes a transaction that has changed unknown keys in a range.
+    pub(crate) fn add_range(&mut self, revision: Revision, key: &[u8], range_end: &[u8]) {
+        // Every key of the range begins with what `key` and this bound have in common.
+        let bound: &[u8] = match range_end {
+            [0] => &[],
+            end if end.is_empty() || end == Range::prefix(key).range_end => key,
+            end => end,
+        };
+        self.add(revision, [key, bound]);
+    }
+
     /// Prints the command that reverts `what`, unless nothing was changed.
     pub(crate) fn print(&self, what: &str, kv: &Kv, invocation: &Invocation) {
         let Some((first, _)) = self.revisions.bounds() else { return };
@@ -41,11 +52,15 @@ impl Receipt {
             Ok(oldest) if oldest >= first => output::warn(&format!(
                 "{what} cannot be undone: the state before it has been compacted already"
             )),
-            _ => {
-                for command in self.commands(invocation) {
-                    output::note(&format!("to undo {what}, run: {command}"));
-                }
-            }
+            _ => self.print_unchecked(what, invocation),
+        }
+    }
+
+    /// As [`print`](Self::print), but without asking whether the history reaches back far enough.
+    /// That would triple the cost of a command that is a single request.
+    pub(crate) fn print_unchecked(&self, what: &str, invocation: &Invocation) {
+        for command in self.commands(invocation) {
+            output::note(&format!("to undo {what}, run: {command}"));
         }
     }
 

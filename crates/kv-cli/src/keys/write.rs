@@ -11,9 +11,12 @@ use kv_client::{Answer, Client};
 use serde::Serialize;
 
 use crate::args::commands::{DeleteArgs, DeleteChange, PutArgs, PutChange};
+use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
 use crate::input::Input;
+use crate::keys::preview::Preview;
+use crate::keys::receipt::Receipt;
 use crate::output::pairs::{Destination, JsonPair, Shown, print_pair};
 use crate::output::{self, Format, written};
 
@@ -63,15 +66,25 @@ pub(crate) fn delete(
     args: &DeleteArgs,
     client: &mut Client,
     format: Format,
+    invocation: &Invocation,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let range = args.delete.range()?;
     let delete = args.delete.with_range(&range);
+    let guards = args.if_revision.map(|revision| unchanged(&range, Revision::new(revision)));
 
-    let Answer { header, reply } = match args.if_revision {
+    if args.dry_run {
+        let transaction = Transaction::new(guards.unwrap_or_default(), [delete.into()]);
+        let mut preview = Preview::default();
+        if !preview.add_transaction(&transaction, client)? {
+            return Err(Failure::Comparison("--if-revision does not hold".into()));
+        }
+        return preview.print(format, out);
+    }
+
+    let Answer { header, reply } = match guards {
         None => client.delete_with(delete).map_err(Failure::Write)?,
-        Some(revision) => {
-            let compare = unchanged(&range, Revision::new(revision));
+        Some(compare) => {
             let transaction = Transaction::new(compare, [delete.into()]);
             guarded(client, transaction, &range.key, |reply| match reply {
                 OperationReply::Delete(reply) => Some(reply),
@@ -83,7 +96,15 @@ pub(crate) fn delete(
     written(match format {
         Format::Json => output::json(out, &JsonChange::of_delete(&args.delete, &reply).at(&header)),
         Format::Text | Format::Table => args.delete.print(out, &reply),
-    })
+    })?;
+    written(out.flush())?;
+
+    if reply.deleted > 0 && !range.range_end.is_empty() {
+        let mut receipt = Receipt::default();
+        receipt.add_range(header.revision, &range.key, &range.range_end);
+        receipt.print_unchecked("this deletion", invocation);
+    }
+    Ok(())
 }
 
 /// Returns the comparisons that hold if nothing in the range has changed after this revision.

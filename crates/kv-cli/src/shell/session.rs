@@ -223,7 +223,7 @@ impl Session {
 
             Action::History { key, prefix } => {
                 let scope = if prefix { Scope::Prefix } else { Scope::Key };
-                history::run(key.as_bytes(), scope, &self.kv()?, &self.client, format, &mut out)
+                history::run(key.as_bytes(), scope, &self.kv()?, &mut self.client, format, &mut out)
             }
             Action::Undo(args) => {
                 undo::explain_single_revision(&args);

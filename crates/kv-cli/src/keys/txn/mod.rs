@@ -13,15 +13,18 @@ mod script;
 use std::io::{self, Write};
 
 use kv_client::Client;
-use kv_client::kv_proto::{OperationReply, Revision, TransactionReply};
+use kv_client::kv_proto::{Operation, OperationReply, Revision, TransactionReply};
 use log::warn;
 use serde::Serialize;
 
 use self::script::{Script, Step, StepArgs};
 use crate::args::commands::TxnArgs;
+use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::input::Input;
+use crate::keys::preview::Preview;
 use crate::keys::read;
+use crate::keys::receipt::Receipt;
 use crate::keys::write::JsonChange;
 use crate::output::pairs::{JsonPair, PairPrinter};
 use crate::output::{self, Format, written};
@@ -30,11 +33,22 @@ pub(crate) fn run(
     args: TxnArgs,
     client: &mut Client,
     format: Format,
+    invocation: &Invocation,
     input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let is_dry_run = args.dry_run;
     let script = Script::read(args, input)?;
-    let response = client.transaction(&script.transaction()?).map_err(Failure::Write)?;
+    let transaction = script.transaction()?;
+
+    if is_dry_run {
+        let mut preview = Preview::default();
+        let holds = preview.add_transaction(&transaction, client)?;
+        preview.print(format, out)?;
+        return if holds { Ok(()) } else { Err(Failure::Comparison("a comparison failed".into())) };
+    }
+
+    let response = client.transaction(&transaction).map_err(Failure::Write)?;
     let reply = response.reply;
 
     let steps = if reply.succeeded { &script.then } else { &script.otherwise };
@@ -53,6 +67,12 @@ pub(crate) fn run(
             written(print(out, format, steps, response.header.revision, &reply))?;
         }
     }
+    written(out.flush())?;
+
+    let branch = if reply.succeeded { &transaction.then } else { &transaction.otherwise };
+    if let Some(receipt) = receipt(branch, &reply, response.header.revision) {
+        receipt.print_unchecked("this transaction", invocation);
+    }
 
     if reply.succeeded {
         Ok(())
@@ -61,6 +81,30 @@ pub(crate) fn run(
     } else {
         Err(Failure::ElseBranchRan)
     }
+}
+
+/// Returns the receipt of a branch that has changed several keys.
+fn receipt(
+    branch: &[Operation<'_>],
+    reply: &TransactionReply,
+    revision: Revision,
+) -> Option<Receipt> {
+    let mut receipt = Receipt::default();
+    let mut keys = 0;
+    for executed in branch.iter().zip(&reply.replies) {
+        match executed {
+            (Operation::Put(put), _) => {
+                receipt.add(revision, [put.key]);
+                keys += 1;
+            }
+            (Operation::Delete(delete), OperationReply::Delete(reply)) => {
+                receipt.add_range(revision, delete.key, delete.range_end);
+                keys += reply.deleted;
+            }
+            _ => {}
+        }
+    }
+    (keys > 1).then_some(receipt)
 }
 
 /// Prints each reply as the command of the same name would.

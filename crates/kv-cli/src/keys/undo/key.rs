@@ -4,7 +4,7 @@
 //! current one. Either is `None` if the key does not exist at that time.
 //!
 //! If the earlier lease is gone, the key is restored without one. The key of a lock would then be
-//! held forever, so it needs `--force`.
+//! held forever, so it needs `--force`. So does a key whose lease belongs to another user.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -12,11 +12,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::slice;
 
 use kv_client::Kv;
-use kv_client::kv_proto::{Event, EventKind, KeyValue, LeaseId, Range, Revision};
+use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision};
 use kv_undo::{Difference, History, Plan, Reason, Request, Revisions, Rewrites};
 
 use super::remote_history::RemoteHistory;
-use super::{dry_run, latest, moved, prefix, restore};
+use super::{dry_run, latest, moved, no_effect, prefix, restore};
 use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
 use crate::escape;
@@ -43,7 +43,7 @@ pub(super) fn run(
         // Only the history has the revision of a deletion.
         (None, None) => match changes(Range::key(key), kv)?.last() {
             Some(deleted) => deleted.kv.mod_revision,
-            None => return Err(Failure::NotFound),
+            None => return Err(no_effect::unknown_key(key, kv, invocation)),
         },
     };
 
@@ -64,34 +64,26 @@ pub(super) fn run(
     }
 
     restore::warn_of_kubernetes(slice::from_ref(&difference));
-    if difference.before.is_none() && difference.after.is_none() {
-        output::warn(&format!(
-            "nothing was changed: {} exists neither then nor now; for the keys that begin with it, \
-             add --prefix",
-            escape::abridged(key)
-        ));
+    settle_lease(&mut difference, args, &history)?;
+    if difference.is_empty() {
+        let state = if difference.after.is_some() {
+            "had the same value before"
+        } else {
+            "exists neither then nor now; for the keys that begin with it, add --prefix"
+        };
+        let why = format!("{} {state}", escape::abridged(key));
+        no_effect::report(&why, args, &revisions, kv, invocation)?;
     }
 
     if args.dry_run {
-        if let Some(lease) = difference.earlier_lease()
-            && !history.has_lease(lease)?
-        {
-            detach_lease(&mut difference, args)?;
-            output::warn(&format!(
-                "lease {lease} has expired or was revoked, so the key would have no lease"
-            ));
-        }
         restore::warn_of_leases(slice::from_ref(&difference));
         return written(dry_run::print(&[difference], format, out));
     }
 
-    // If the earlier lease has expired, a second write restores the key without it.
-    let earlier_lease = difference.earlier_lease();
-    let mut lease = earlier_lease;
+    // If the earlier lease has only just expired, a second write restores the key without it.
     let mut outcome = write(&difference, kv);
     if outcome.as_ref().is_err_and(is_lease_missing) {
-        detach_lease(&mut difference, args)?;
-        lease = None;
+        settle_lease(&mut difference, args, &history)?;
         outcome = write(&difference, kv);
     }
     let Some(revision) = outcome.map_err(Failure::Write)? else {
@@ -103,16 +95,8 @@ pub(super) fn run(
         latest::warn_of_others(kv, changed, |other| other == key);
     }
     restore::warn_of_leases(slice::from_ref(&difference));
-    if let Some(expired) = earlier_lease
-        && lease.is_none()
-    {
-        output::warn(&format!(
-            "lease {expired} has expired or was revoked, so the key was restored without a lease \
-             and stays until it is deleted"
-        ));
-    }
 
-    print_as_event(key, difference, revision, lease, format, out)
+    print_as_event(key, difference, revision, format, out)
 }
 
 /// Applies the step. Returns the revision, or `None` if the key has changed since it was read.
@@ -129,10 +113,10 @@ fn print_as_event(
     key: &[u8],
     step: Difference,
     revision: Revision,
-    lease: Option<LeaseId>,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let lease = step.earlier_lease();
     let Difference { before, after: replaced } = step;
     let (kind, value) = match &before {
         Some(pair) => (EventKind::Put, pair.value.clone()),
@@ -170,15 +154,32 @@ fn value_before(key: &[u8], changed: Revision, kv: &Kv) -> Result<Option<KeyValu
     Ok(pair)
 }
 
-/// Changes a step so that it restores the key without its lease, which has expired.
-fn detach_lease(difference: &mut Difference, args: &UndoArgs) -> Result<(), Failure> {
-    let Some(pair) = &mut difference.before else { return Ok(()) };
-    if !args.force && kv_undo::is_lock(pair) {
-        let why = "it looks like a lock whose lease has ended, which nobody would ever release; \
-                   to restore it without a lease, add --force";
-        return Err(Failure::Comparison(why.into()));
+/// Changes a step so that it restores the key without its lease, if it cannot regain that.
+fn settle_lease(
+    difference: &mut Difference,
+    args: &UndoArgs,
+    history: &RemoteHistory<'_>,
+) -> Result<(), Failure> {
+    let regained = difference.earlier_lease().filter(|_| difference.regains_lease());
+    let (Some(lease), Some(pair)) = (regained, &mut difference.before) else { return Ok(()) };
+    let key = escape::abridged(&pair.key);
+
+    let (why, needs_force) = if history.has_lease(lease)? {
+        if !history.is_foreign_lease(lease, &pair.key)? {
+            return Ok(());
+        }
+        (format!("the lease of {key} belongs to another user"), true)
+    } else if kv_undo::is_lock(pair) {
+        (format!("{key} looks like a lock whose lease has ended, so nobody would release it"), true)
+    } else {
+        (format!("lease {lease} has expired or was revoked"), false)
+    };
+    if needs_force && !args.force {
+        let why = format!("{why}; to restore it without a lease, add --force");
+        return Err(Failure::Comparison(why));
     }
 
+    output::warn(&format!("{why}: the key returns without a lease, and stays until it is deleted"));
     pair.lease = None;
     Ok(())
 }
@@ -206,6 +207,7 @@ fn exact_step(args: &UndoArgs, revisions: &Revisions, kv: &Kv) -> Result<Differe
     let key = escape::abridged(key);
     let why = match plan.skipped.first() {
         Some((_, Reason::Overwritten)) => format!("a later revision has changed {key}"),
+        Some((_, Reason::ForeignLease)) => format!("the lease of {key} belongs to another user"),
         Some(_) => format!("{key} looks like a lock, or its lease has expired"),
         None => {
             return Err(Failure::Usage(format!(

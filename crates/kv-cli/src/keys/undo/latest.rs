@@ -16,7 +16,7 @@ use crate::keys::batch;
 use crate::{escape, interrupt, output};
 
 /// The number of revisions that are read first, and the factor by which it grows.
-const WINDOW: u64 = 16;
+pub(super) const WINDOW: u64 = 16;
 
 /// Other clients may have written this many single keys between two transactions of a command.
 const MAX_BETWEEN: usize = 8;

@@ -3,18 +3,19 @@
 //! 1. [`key`] runs the command for one key, and [`prefix`] for many. If the user names no revisions
 //!    of a prefix, [`latest`] finds them.
 //! 2. The crate `kv-undo` plans the steps, and reads the cluster through [`remote_history`].
-//! 3. [`moved`] rejects a plan that would lose a moved value.
+//! 3. [`moved`] rejects a plan that would lose a moved value, and [`no_effect`] an empty one.
 //! 4. [`restore`] writes the steps, or [`dry_run`] prints them.
 //!
 //! An undo is an ordinary write with a new revision. It never removes anything from the history.
 
-mod dry_run;
+pub(crate) mod dry_run;
 mod key;
 mod latest;
 mod moved;
+mod no_effect;
 mod prefix;
 mod remote_history;
-mod restore;
+pub(crate) mod restore;
 
 use std::io::Write;
 
@@ -37,6 +38,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let chosen = match args.since {
         Some(since) => {
+            since.expect_unambiguous().map_err(Failure::Usage)?;
             let last_kept = retained::revision_at(since, client)?;
             Some(Revisions::From(last_kept.next()))
         }

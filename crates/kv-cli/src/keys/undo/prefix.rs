@@ -1,7 +1,7 @@
 //! `undo --prefix` and `rollback`: return the keys with a prefix to an earlier state.
 //!
-//! The exit code is 3 if a key keeps a newer value because its earlier lease is gone, or if the
-//! undo would discard a moved value.
+//! The exit code is 3 if a key keeps a newer value because its earlier lease is gone, if that
+//! lease belongs to another user, or if the undo would discard a moved value.
 
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::latest::{self, Latest};
 use super::remote_history::RemoteHistory;
-use super::{dry_run, moved, restore};
+use super::{dry_run, moved, no_effect, restore};
 use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
@@ -56,6 +56,16 @@ pub(super) fn run(
         moved::expect_none(&lost, &request.revisions, invocation)?;
     }
     restore::warn_of_kubernetes(&plan.steps);
+
+    // An incomplete undo fails below, with a more exact reason.
+    if plan.steps.is_empty() && expect_complete(&plan).is_ok() {
+        let why = if plan.skipped.is_empty() {
+            "the keys had the same values before"
+        } else {
+            "every changed key is skipped"
+        };
+        no_effect::report(why, args, &request.revisions, kv, invocation)?;
+    }
 
     if args.dry_run {
         written(dry_run::print(&plan.steps, format, out))?;
@@ -244,6 +254,11 @@ fn expect_complete(plan: &Plan) -> Result<(), Failure> {
             overwritten.len(),
             escape::abridged(example)
         ));
+    }
+
+    for key in plan.skipped_for(Reason::ForeignLease) {
+        let key = escape::abridged(key);
+        reasons.push(format!("{key} is skipped, because its lease belongs to another user"));
     }
 
     if let Some(example) = plan.stranded.first() {

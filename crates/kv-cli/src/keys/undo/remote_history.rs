@@ -2,7 +2,8 @@
 
 use kv_client::Kv;
 use kv_client::kv_proto::{
-    Event, KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Watch,
+    Event, KeyValue, LeaseChange, LeaseId, LeaseQuery, LeaseReply, Put, Range, Revision, RpcError,
+    Transaction, Watch,
 };
 use kv_undo::{Difference, Events, History, Spans};
 
@@ -75,5 +76,22 @@ impl History for RemoteHistory<'_> {
     fn has_lease(&self, id: LeaseId) -> Result<bool, Failure> {
         let response = self.0.query_leases(LeaseQuery::TimeToLive { id, keys: false })?;
         Ok(response.reply != LeaseReply::Unknown)
+    }
+
+    fn is_foreign_lease(&self, id: LeaseId, key: &[u8]) -> Result<bool, Failure> {
+        let user = self.0.with(|client| client.auth_status().ok()?.user);
+        if user.is_none() {
+            return Ok(false);
+        }
+
+        // No request reveals the owner of a lease. But the cluster authorizes both branches of a
+        // transaction, and never executes the second one if there is no comparison.
+        let is_denied = |lease| {
+            let put = Put { lease, ..Put::new(key, b"") };
+            let probe = Transaction::new([], []).or_else([put.into()]);
+            let outcome = self.0.transaction(&probe);
+            outcome.is_err_and(|error| error.rpc_error() == Some(RpcError::NotPermitted))
+        };
+        Ok(is_denied(LeaseChange::Attach(id)) && !is_denied(LeaseChange::Detach))
     }
 }

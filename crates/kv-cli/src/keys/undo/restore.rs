@@ -11,7 +11,7 @@ use crate::{escape, output};
 
 /// Reverts these keys atomically. Returns the new revision, or `None` if one of them has changed
 /// since it was read.
-pub(super) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<Revision>, Error> {
+pub(crate) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<Revision>, Error> {
     let guards: Vec<_> = batch
         .iter()
         .map(|step| Compare::unchanged_since(step.key(), step.later_revision()))
@@ -53,7 +53,7 @@ fn compare_then_put(
 
 /// Says which of these keys have regained a lease. An application's own kind of lock looks like any
 /// other key, so only the user can tell whether that is right.
-pub(super) fn warn_of_leases(reverted: &[Difference]) {
+pub(crate) fn warn_of_leases(reverted: &[Difference]) {
     let mut leased = reverted.iter().filter(|step| step.regains_lease());
     if let Some(example) = leased.next() {
         let others = and_more(leased.count());
@@ -66,7 +66,7 @@ pub(super) fn warn_of_leases(reverted: &[Difference]) {
 }
 
 /// Warns if any of these keys is an object of Kubernetes.
-pub(super) fn warn_of_kubernetes(steps: &[Difference]) {
+pub(crate) fn warn_of_kubernetes(steps: &[Difference]) {
     let mut objects = steps.iter().filter(|step| step.is_kubernetes_object());
     let Some(example) = objects.next() else { return };
 

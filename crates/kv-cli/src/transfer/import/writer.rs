@@ -54,10 +54,10 @@ impl<'a> Writer<'a> {
     }
 
     fn has_space_for(&self, key: &[u8], size_bytes: usize) -> bool {
+        // A transaction can put a key only once.
         self.batch.len() < MAX_IMPORT_KEYS
-&& self.batch_bytes + size_bytes <= MAX_IMPORT_BYTES
-// A transaction can put a key only once.
-&& self.batch.iter().all(|other| other.key != key)
+            && self.batch_bytes + size_bytes <= MAX_IMPORT_BYTES
+            && self.batch.iter().all(|other| other.key != key)
     }
 
     /// Stores the entries that have been added.

@@ -1,0 +1,81 @@
+//! [`Preview`]: the dry run of `delete`, `txn`, `cp`, `mv` and `lease revoke`.
+//!
+//! It lists keys and no values, and does not check the right to write. The JSON has a list of
+//! `changes`, each with its `action` (`put` or `delete`) and its `key`.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use kv_client::kv_proto::{EventKind, Operation, Range, Transaction};
+use kv_client::{Client, Kv};
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::output::pairs::json_text;
+use crate::output::{self, Format, events, written};
+use crate::{escape, interrupt};
+
+/// What a command would do to each key.
+#[derive(Default)]
+pub(crate) struct Preview(BTreeMap<Vec<u8>, EventKind>);
+
+impl Preview {
+    /// Notes a change, in place of an earlier one of the same key.
+    pub(crate) fn add(&mut self, kind: EventKind, key: &[u8]) {
+        self.0.insert(key.to_vec(), kind);
+    }
+
+    /// Notes the changes of the branch that would run. Returns whether the comparisons hold.
+    pub(super) fn add_transaction(
+        &mut self,
+        transaction: &Transaction<'_>,
+        client: &Client,
+    ) -> Result<bool, Failure> {
+        transaction.check_duplicates().map_err(kv_client::Error::Server)?;
+        let kv = Kv::with_config(client.endpoints().all(), client.config())?;
+        let compared = kv.transaction(&Transaction::new(transaction.compare.clone(), []))?;
+        let holds = compared.reply.succeeded;
+
+        let branch = if holds { &transaction.then } else { &transaction.otherwise };
+        for operation in branch {
+            match operation {
+                Operation::Put(put) => self.add(EventKind::Put, put.key),
+                Operation::Delete(delete) => {
+                    let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
+                    range.options.revision = Some(compared.header.revision);
+                    range.options.keys_only = true;
+                    for pair in kv.pairs(range) {
+                        interrupt::check()?;
+                        self.add(EventKind::Delete, &pair?.key);
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(holds)
+    }
+
+    pub(crate) fn print(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+        let changes = self.0.iter().map(|(key, kind)| (events::name(*kind), key));
+        if format == Format::Json {
+            let changes: Vec<_> = changes.map(|(action, key)| to_json(action, key)).collect();
+            written(output::json(out, &json!({ "changes": changes })))?;
+        } else {
+            let rows = changes.map(|(action, key)| [action.to_owned(), escape::cell(key)]);
+            written(output::rows(out, format, ["action", "key"], rows))?;
+        }
+        written(out.flush())?;
+
+        let puts = self.0.values().filter(|kind| **kind == EventKind::Put).count();
+        let deletions = self.0.len() - puts;
+        output::note(&format!("dry run: {puts} would be written, {deletions} would be deleted"));
+        Ok(())
+    }
+}
+
+fn to_json(action: &str, key: &[u8]) -> serde_json::Value {
+    match json_text(key) {
+        (key, None) => json!({ "action": action, "key": key }),
+        (key, Some(encoding)) => json!({ "action": action, "key": key, "key_encoding": encoding }),
+    }
+}

@@ -1,0 +1,139 @@
+//! A change of many keys can be seen beforehand, and reverted afterwards.
+
+use kv_testkit::programs;
+
+use crate::desk::Desk;
+use crate::prompt::Person;
+use crate::runs::parsed;
+
+#[test]
+fn a_bulk_change_has_a_dry_run_and_names_its_way_back() {
+    let desk = Desk::new();
+    desk.sh("kv put a/1 x; kv put a/2 y");
+    let both = "delete\ta/1\ndelete\ta/2\n";
+
+    for (verb, rest, listed) in [
+        ("delete", "a/ --prefix", both),
+        ("delete", "a/1 --to a/3", both),
+        ("delete", "a/1 --from-key", both),
+        ("delete", "--all", both),
+        ("cp", "a/ b/ --prefix", "put\tb/1\nput\tb/2\n"),
+        ("mv", "a/1 b/1 --prefix", "delete\ta/1\nput\tb/1\n"),
+        ("txn", "if exists a/1 then delete a/2 then put c z", "delete\ta/2\nput\tc\n"),
+    ] {
+        let before = desk.sh("kv list -o json").out;
+        desk.expect(&format!("kv {verb} --dry-run {rest}"), listed);
+        desk.expect("kv list -o json", &before);
+
+        let change = desk.sh(&format!("kv {verb} {rest}"));
+        assert_eq!(desk.follow(&change, "to undo").code, 0, "{change:?}");
+        desk.expect("kv list --values", "a/1\tx\na/2\ty\n");
+    }
+
+    desk.fails("kv cp a/1 a/2 --dry-run", 3, "--force");
+    desk.fails("kv delete a/ --prefix --if-revision 2 --dry-run", 3, "does not hold");
+    desk.fails("kv txn --dry-run if missing a/1 then delete a/2", 3, "0 would be deleted");
+    desk.fails("kv compact 3 --dry-run; kv get a/1 --revision 2", 0, "2 revisions would be");
+}
+
+#[test]
+fn the_keys_of_a_revoked_lease_return_with_it() {
+    let desk = Desk::new();
+    desk.sh("kv put k v --lease $(kv lease grant 600 --id 7)");
+    desk.expect("kv lease revoke 7 --dry-run; kv get k", "delete\tk\nv\n");
+
+    let revoke = desk.sh("kv lease revoke 7; kv lease grant 600 --id 7");
+    desk.follow(&revoke, "to undo");
+    desk.expect("kv get k", "v\n");
+}
+
+#[test]
+fn the_undo_of_a_deleted_folder_names_the_command_for_its_keys() {
+    let desk = Desk::new();
+    desk.sh("kv put app/a 1; kv delete app/ --prefix");
+
+    let undo = desk.sh("kv undo app/");
+    assert_eq!(undo.code, 1);
+    desk.follow(&undo, "to undo that");
+    desk.expect("kv get app/a", "1\n");
+}
+
+#[test]
+fn an_undo_without_an_effect_fails_and_names_one_that_has_an_effect() {
+    let desk = Desk::new();
+    for undo in ["kv undo app/HOST", "kv undo app/ --prefix"] {
+        desk.sh("for v in good bad bad; do echo HOST=$v | kv import - --prefix app/; done");
+        desk.fails(&format!("{undo} --dry-run"), 3, "the same value");
+
+        let run = desk.sh(undo);
+        assert_eq!((run.code, &*run.out), (3, ""));
+        desk.follow(&run, "to revert");
+        desk.expect("kv get app/HOST", "good\n");
+    }
+
+    desk.fails("kv rollback app/ --to 2", 0, "warning: nothing was changed");
+}
+
+#[test]
+fn the_lease_of_another_user_blocks_only_the_return_of_its_own_keys() {
+    let desk = Desk::new();
+    desk.limit_to("app/");
+    desk.sh("export ETCDCTL_USER=root:pw; kv put app/up blue --lease $(kv lease grant 600)");
+    desk.expect("EDITOR='echo green >' kv edit app/up; kv undo app/up | cut -f4", "ok\nblue\n");
+
+    desk.sh("kv put app/config 1; kv delete app/ --prefix");
+    for flag in ["--dry-run", ""] {
+        desk.fails(&format!("kv undo app/ --prefix {flag}"), 3, "app/up is skipped");
+        desk.fails(&format!("kv undo app/up {flag}"), 3, "belongs to another user");
+    }
+    desk.expect("kv list app/", "app/config\n");
+    desk.expect("kv undo app/up --force | cut -f4", "blue\n");
+}
+
+#[test]
+fn the_history_of_a_prefix_has_users_and_times() {
+    let desk = Desk::new();
+    desk.limit_to("app/");
+    desk.sh("kv put app/a 1; ETCDCTL_USER=root:pw kv put app/b 2");
+
+    let history = parsed(&desk.sh("kv history app/ --prefix -o json"));
+    assert_eq!(history[0]["user"], "ann");
+    assert_eq!(history[1]["user"], "root");
+    assert!(history[1]["time"].is_string());
+    desk.expect("kv history app/ --prefix", "2\tput\tapp/a\t1\n3\tput\tapp/b\t2\n");
+}
+
+#[test]
+fn the_history_has_times_in_a_cluster_without_users() {
+    let desk = Desk::new();
+    desk.sh("kv put k v");
+
+    // A node records its revision only about once a second.
+    let is_dated = |_| parsed(&desk.sh("sleep 0.1; kv history k -o json"))[0]["time"].is_string();
+    assert!((0..300).any(is_dated));
+    desk.expect("kv history k", "2\tput\tk\tv\n");
+}
+
+#[test]
+fn an_ambiguous_argument_is_rejected_only_at_a_terminal() {
+    let desk = Desk::new();
+    desk.sh("kv put app/a 1");
+
+    for (line, spellings) in [
+        ("rollback app/ --since 14:05:30", ["'today 14:05:30'", "14h5m30s"]),
+        ("undo app/a --since 14:05:30", ["'today 14:05:30'", "14h5m30s"]),
+        ("config set keep-time 1m", ["1min", "30d"]),
+    ] {
+        let mut program = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
+        program.args(["--endpoints", &desk.server.client_address(1)]);
+        let mut person = Person::running(&mut program);
+        person.sees("kv> ");
+        person.types(format!("{line}\r").as_bytes());
+        for spelling in spellings {
+            person.sees(spelling);
+        }
+    }
+
+    desk.expect("kv get app/a; kv config set keep-time 1m", "1\nkeep-time is 1m\n");
+    desk.fails("kv rollback app/ --since 14:05:30", 0, "is a duration");
+}
