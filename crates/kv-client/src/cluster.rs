@@ -22,7 +22,7 @@ use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, waiting_reason, with_hint};
 use crate::pin::{ClusterPin, Mismatch};
-use crate::version::{HEALTH_SINCE_VERSION, TIMELINE_SINCE_VERSION, USERS_SINCE_VERSION};
+use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
 
 /// A node that is silent for this long counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -158,7 +158,7 @@ impl Client {
         revisions: &[kv_proto::Revision],
     ) -> Result<Vec<Option<Duration>>, Error> {
         self.at_node(address, Duration::MAX, |node, deadline| {
-            if node.welcome().version < TIMELINE_SINCE_VERSION {
+            if node.welcome().version < kv_proto::TIMELINE_SINCE_VERSION {
                 return Ok(vec![None; revisions.len()]);
             }
 
