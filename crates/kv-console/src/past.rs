@@ -2,6 +2,9 @@
 //!
 //! They come from the store's feed, as for a watch, so the apply thread does not read them.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use kv_proto::{KeyValue, Principal, Revision, RpcError};
 use kv_store::{Change, Feed, FeedError, FeedPosition, Lookup, Need, Previous};
 
@@ -10,6 +13,10 @@ use crate::node::Node;
 
 /// The size of the changes that are read at a time.
 const STEP_BYTES: usize = 256 << 10;
+
+/// How long the changes of a large deletion may take to appear in the feed.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(15);
+const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) struct Past {
     feed: Feed,
@@ -29,6 +36,23 @@ impl Past {
         let feed = node
             .inspect(move |store| store.authorize(principal, Need::AnyUser).map(|()| store.feed()));
         Ok(Self { feed: feed??.ok_or_else(Failure::unexpected)?, principal })
+    }
+
+    /// As [`open`](Self::open), but includes every revision that the node has applied. A large
+    /// deletion takes effect immediately, whereas its changes reach the feed later.
+    pub(crate) fn open_current(node: &impl Node) -> Result<Self> {
+        let past = Self::open(node)?;
+        let applied = past.feed.revision();
+
+        let deadline = Instant::now() + SWEEP_TIMEOUT;
+        while past.newest() < applied {
+            if Instant::now() >= deadline {
+                let why = "this node is still recording a large deletion: try again";
+                return Err(Failure::Invalid(why.into()));
+            }
+            thread::sleep(SWEEP_PAUSE);
+        }
+        Ok(past)
     }
 
     pub(crate) fn newest(&self) -> Revision {
