@@ -25,7 +25,8 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
             "dom.js", "editor.js", "explain.js", "format.js", "graphs.js", "key.js", "logs.js",
             "main.js", "members.js", "operations.js", "prefix.js", "undo.js", "raft.js",
             "top.js", "tree.js", "viewer.js", "widgets.js",
-            "exclusions.js", "kubernetes.js", "lag.js"
+            "exclusions.js", "kubernetes.js", "lag.js",
+            "folder.js", "level.js", "pairs.js", "tree-keyboard.js"
         ]
     }
 }

@@ -8,7 +8,7 @@
 //! come from the node's own state, so they can be examined without a quorum. That state may be
 //! stale, which is why every write names the revision that it replaces.
 //!
-//! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
+//! * `session` logs in. `tree`, `folder`, `key` and `history` browse and edit keys.
 //! * `document` reads a value's fields, `content` finds its secrets, and `diff` compares values.
 //! * `changes` is the timeline of the whole store, from `past` and `authors`.
 //! * `undo` reverts changes, which it finds in `local_history`. `top` ranks clients and keys.
@@ -29,6 +29,7 @@ mod document;
 mod events;
 mod failure;
 mod files;
+mod folder;
 mod graphs;
 mod history;
 mod json;
@@ -80,6 +81,9 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "children" => tree::children(node, request!()),
         "usage" => tree::usage(node, request!()),
         "search" => tree::search(node, request!()),
+        "folder" => folder::describe(node, request!()),
+        "pairs" => folder::pairs(node, request!()),
+        "delete-folder" => folder::delete(node, request!()),
         "get" => key::get(node, request!()),
         "preview" => key::preview(node, request!()),
         "save" => key::save(node, request!()),

@@ -236,7 +236,7 @@ test("the tree pages, searches, follows changes, and works by keyboard", async (
   const put = (at) => ({ request_put: { key: base64(`many/${1000 + at}`), value: base64("v") } });
   await node.etcd("kv/txn", { success: Array.from({ length: 120 }, (_, at) => put(at)) });
   await withPage(`${node.url}#keys`, async (page) => {
-    const many = page.getByRole("button", { name: /^many\// });
+    const many = page.getByRole("treeitem", { name: /^many\// });
     await sees(many, "KiB");
     assert.match(await many.innerText(), /120 keys\s+1\.2 KiB/);
     await many.focus();
@@ -251,7 +251,7 @@ test("the tree pages, searches, follows changes, and works by keyboard", async (
     await sees(page.locator(".value h1"), "many/1000");
     await node.put("many/1000", "changed elsewhere");
     await sees(page.locator("pre.content"), "changed elsewhere");
-    await press(page.locator(".tree"), "Next");
+    await page.getByRole("treeitem", { name: "Next keys" }).click();
     await sees(page, /^1119$/);
 
     await page.keyboard.press("/");

@@ -49,7 +49,7 @@ try {
       while (!(await page.locator("a.row").nth(50).isVisible())) {
         await page.locator("button.row[aria-expanded=false], a.row >> nth=-1").waitFor();
         await page.evaluate(() =>
-          document.querySelector("button.row[aria-expanded=false]")?.click(),
+          document.querySelector("[aria-expanded=false] > .toggle")?.click(),
         );
       }
     });

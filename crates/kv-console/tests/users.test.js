@@ -84,6 +84,11 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await page.getByLabel("Search keys").fill("hidden");
     await sees(page, "No key contains this text");
 
+    await page.goto(`${node.url}#keys/mixed/`);
+    await sees(page, "do not cover this whole folder");
+    await sees(page.locator(".listing"), "readable");
+    assert.equal(await page.locator(".folder button:enabled").count(), 0);
+
     // The history has an error of its own, which may come a poll earlier.
     const valueError = page.locator(".value > [role=alert]");
     await page.goto(`${node.url}#keys/vault/hidden`);
@@ -142,7 +147,7 @@ test("hostile keys, values and names stay text in every view", async () => {
       await press(page, "Save");
       await showsAsText(page, ".history .facts");
       await page.getByLabel("Search keys").fill("<b>");
-      await page.getByRole("link", { name: /^\\xff<b>/ }).click();
+      await page.getByRole("treeitem", { name: /^\\xff<b>/ }).click();
       await showsAsText(page, ".json-string", "<img src=x onerror");
       await press(page, "Hex");
       await showsAsText(page, "pre.content", '{"<img src=x one');

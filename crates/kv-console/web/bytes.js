@@ -64,6 +64,12 @@ export function fromPath(path) {
   return fromText(path).replace(/%([0-9a-f]{2})/gi, (_, digits) => fromHex(digits) ?? "");
 }
 
+/** Writes a key as one argument for Bash or Zsh. @param {Bytes} bytes */
+export function toShell(bytes) {
+  const escaped = bytes.replace(/[^\w./-]/g, (byte) => `\\x${hex(byte)}`);
+  return escaped === bytes ? bytes : `$'${escaped}'`;
+}
+
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g;
 
 /** @param {string} text */

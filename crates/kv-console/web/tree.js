@@ -1,17 +1,19 @@
-// The keys page: a tree that loads one page of a level at a time, a search, and the open key.
+// The keys page: a tree that loads one page of a level at a time, a search, and the open key or
+// folder.
 
-import { Resource, call, stamp } from "./api.js";
+import { call, stamp } from "./api.js";
 import { fromPath, fromText } from "./bytes.js";
 import { focus, h, redraw } from "./dom.js";
-import { counted, size } from "./format.js";
+import { refreshFolder, renderFolder } from "./folder.js";
+import { counted } from "./format.js";
 import { refreshKey, renderKey, startKey } from "./key.js";
-import { Pager, empty, keyUrl, loaded, visibleBytes } from "./widgets.js";
+import { Level, foldersOf, renderCells, rowUrl } from "./level.js";
+import { navigate, withTabStop } from "./tree-keyboard.js";
+import { empty, folderUrl, keyUrl, loaded } from "./widgets.js";
 
 /**
  * @typedef {import("./bytes.js").Bytes} Bytes
- * @typedef {{ key: string, bytes: number | null, keys?: number, revision?: string,
- *   isLeased?: boolean }} Row A key, or a prefix with its number of `keys`.
- * @typedef {{ rows: Row[], next: string | null, keys?: number }} Rows
+ * @typedef {import("./level.js").Row} Row
  */
 
 /** Summing a large prefix visits all its keys, so it is repeated only this often. */
@@ -20,30 +22,15 @@ const USAGE_MILLIS = 60_000;
 /** The levels that open for a link to a key. */
 const MAX_DEPTH = 16;
 
-/** An open level of the tree, or the results of a search. */
-class Level {
-  /** @type {Pager<string>} */
-  pager = new Pager();
-  /** The state of the store for which it was loaded. */
-  stamp = "";
-
-  /** @param {string} name @param {object} request */
-  constructor(name, request) {
-    /** @type {Resource<Rows>} */
-    this.rows = new Resource(name);
-    this.request = request;
-  }
-
-  load = () => this.rows.load({ ...this.request, from: this.pager.current });
-}
-
 /** The open levels by their prefixes. @type {Map<Bytes, Level>} */
 const levels = new Map();
 /** The sizes of prefixes with many keys. @type {Map<string, { at: number, bytes?: number }>} */
 const usages = new Map();
 /** @type {Level | null} */
 let results = null;
-let [query, isSumming, openedFor, nextSearchAt] = ["", false, "", 0];
+let [query, isSumming, nextSearchAt] = ["", false, 0];
+/** The path whose row the tree has revealed. @type {string | null} */
+let revealed = null;
 /** Keys that change after this revision light up. @type {bigint | null} */
 let firstRevision = null;
 
@@ -63,14 +50,23 @@ async function toggle(prefix) {
   void sumLargePrefixes();
 }
 
-/** Opens the levels above a key. As on the server, a leading slash makes no level. @param {Bytes} key */
-function reveal(key) {
-  let end = 0;
-  for (let depth = 0; depth < MAX_DEPTH; depth += 1) {
-    open(key.slice(0, end));
-    end = key.indexOf("/", end + 1) + 1;
-    if (end === 0) break;
+/** Opens the levels above a key or a folder, and scrolls to its row. @param {string} path */
+async function reveal(path) {
+  revealed = path;
+  const key = fromPath(path);
+  const prefixes = ["", ...foldersOf(key)].slice(0, MAX_DEPTH);
+  for (const [at, level] of prefixes.map(open).entries()) {
+    if (key === "" || revealed !== path) return;
+    await level.turnTo(prefixes[at + 1] ?? key);
   }
+  redraw();
+
+  // Only the tree scrolls, and a row that is in view stays under the pointer.
+  const tree = document.querySelector(".tree > .level");
+  const row = tree?.querySelector("[aria-current]")?.getBoundingClientRect();
+  if (!tree || !row) return;
+  const { top, bottom, height } = tree.getBoundingClientRect();
+  if (row.top < top || row.bottom > bottom) tree.scrollTop += row.top - top - height / 2;
 }
 
 /**
@@ -137,82 +133,101 @@ async function fill(level) {
   nextSearchAt = Date.now() + 100 * (Date.now() - startedAt);
 }
 
-/** @param {Row} row @param {Bytes} prefix @param {Bytes} selected @returns {Element} */
+/** The attributes of every item of a level. @param {string} id @param {Bytes} prefix */
+function treeItem(id, prefix) {
+  // The redraw moves the tab stop.
+  return { id, role: "treeitem", "aria-level": foldersOf(prefix).length + 1, onfocus: redraw };
+}
+
+/** @param {Row} row @param {Bytes} prefix @param {string} selected A URL. @returns {Element} */
 function renderRow(row, prefix, selected) {
-  const key = atob(row.key);
-  const name = h(
-    "span.name",
-    {},
-    key === prefix
-      ? h("i.muted", {}, "(the prefix itself)")
-      : visibleBytes(key.slice(prefix.length)),
+  const url = rowUrl(row);
+  const cells = renderCells(
+    { ...row, bytes: row.bytes ?? usages.get(row.key)?.bytes ?? null },
+    prefix,
   );
-  const bytes = row.bytes ?? usages.get(row.key)?.bytes;
-  const sizeText = h("span.size", {}, bytes == null ? "…" : size(bytes));
-  if (row.keys !== undefined) {
-    const level = levels.get(key);
-    return h(
-      "li",
-      { "data-id": `${row.key}/` },
-      h(
-        "button.row",
-        { type: "button", "aria-expanded": Boolean(level), onclick: () => toggle(key) },
-        name,
-        h("span.muted", {}, counted(row.keys, "key")),
-        sizeText,
-      ),
-      level && renderLevel(level, key, selected),
-    );
+  const item = { ...treeItem(url, prefix), "aria-current": url === selected ? "true" : null };
+  const wrapper = { "data-id": url, role: "none" };
+
+  if (row.keys === undefined) {
+    const isChanged = firstRevision !== null && BigInt(row.revision ?? 0) > firstRevision;
+    const light = isChanged && h("i.changed", { "data-id": row.revision });
+    return h("li", wrapper, h("a.row", { ...item, href: url }, light, cells));
   }
-  const isChanged = firstRevision !== null && BigInt(row.revision ?? 0) > firstRevision;
+
+  const folder = atob(row.key);
+  const level = levels.get(folder);
+  const onclick = (/** @type {MouseEvent} */ { target }) => {
+    const isOnToggle = target instanceof Element && target.matches(".toggle");
+    if (isOnToggle || url === selected) void toggle(folder);
+    else location.hash = url;
+  };
   return h(
     "li",
-    { "data-id": row.key },
+    wrapper,
     h(
-      "a.row",
-      { href: keyUrl(key), "aria-current": key === selected ? "true" : null },
-      isChanged && h("i.changed", { "data-id": row.revision }),
-      name,
-      row.isLeased && h("span.muted", {}, "leased"),
-      sizeText,
+      "button.row",
+      { ...item, type: "button", "aria-expanded": Boolean(level), onclick },
+      h("span.toggle", {}),
+      cells,
     ),
+    level && renderLevel(level, folder, selected),
   );
 }
 
-/** @param {Level} level @param {Bytes} prefix @param {Bytes} selected */
+/**
+ * An item that turns the page. An ordinary button would be another tab stop.
+ * @param {Level} level @param {Bytes} prefix @param {string} label @param {string[]} cursors
+ */
+function renderTurn(level, prefix, label, cursors) {
+  const isForward = cursors.length > level.pager.cursors.length;
+  const onclick = async () => {
+    level.pager.cursors = cursors;
+    await (level === results ? fill(level) : level.load());
+    redraw();
+
+    const row = level.rows.value?.rows.at(isForward || cursors.length === 0 ? 0 : -1);
+    if (row) document.getElementById(rowUrl(row))?.focus();
+  };
+
+  const id = `${isForward ? "next" : "previous"}${folderUrl(prefix)}`;
+  const item = { ...treeItem(id, prefix), type: "button", onclick };
+  return h("li", { "data-id": id, role: "none" }, h("button.row.turn", item, label));
+}
+
+/** @param {Level} level @param {Bytes} prefix @param {string} selected A URL. */
 function renderLevel(level, prefix, selected) {
-  const isSearch = level === results;
+  const { cursors } = level.pager;
+  // A link may have skipped the pages between the first one and its own.
+  const back = cursors.length === 1 ? "First keys…" : "Previous keys…";
   return h(
     "div.level",
     {},
     loaded(level.rows, ({ rows, next }) => [
-      rows.length === 0 && empty(isSearch ? "No key contains this text." : "No keys."),
+      rows.length === 0 && empty(level === results ? "No key contains this text." : "No keys."),
       h(
         "ul",
-        {},
+        prefix ? { role: "group" } : { role: "tree", "aria-label": "Keys" },
+        cursors.length > 0 && renderTurn(level, prefix, back, cursors.slice(0, -1)),
         rows.map((row) => renderRow(row, prefix, selected)),
+        next !== null && renderTurn(level, prefix, "Next keys…", [...cursors, next]),
       ),
-      level.pager.render(next, isSearch ? () => fill(level) : level.load),
     ]),
   );
 }
 
-/** Moves through the rows as in a file manager. @param {KeyboardEvent} event */
-function navigate(event) {
-  const rows = /** @type {HTMLElement[]} */ ([...document.querySelectorAll("#search, .tree .row")]);
-  const at = rows.findIndex((row) => row === event.target);
-  const expanded = rows[at]?.getAttribute("aria-expanded");
-  if (at < 0 || event.altKey || (at === 0 && event.key !== "ArrowDown")) return;
-  if (event.key === "ArrowDown") rows[at + 1]?.focus();
-  else if (event.key === "ArrowUp") rows[at - 1].focus();
-  else if (event.key === (expanded === "true" ? "ArrowLeft" : expanded && "ArrowRight"))
-    rows[at].click();
-  else if (event.key === "ArrowLeft") {
-    /** @type {HTMLElement | null | undefined} */ (
-      rows[at].closest(".level")?.closest("li")?.firstChild
-    )?.focus();
-  } else return;
+/** @param {KeyboardEvent} event */
+function leaveSearch(event) {
+  if (event.key !== "ArrowDown") return;
   event.preventDefault();
+  focus(".tree .row");
+}
+
+/** Returns the functions for what a path names: a folder or a key. @param {string} path */
+function viewOf(path) {
+  return path.endsWith("/")
+    ? { url: folderUrl, refresh: refreshFolder, render: renderFolder }
+    : { url: keyUrl, refresh: refreshKey, render: renderKey };
 }
 
 /** @param {SubmitEvent} event */
@@ -232,6 +247,9 @@ addEventListener("keydown", (event) => {
   focus("#search");
 });
 
+// After a visit to another page, the tree has lost its scroll position.
+addEventListener("hashchange", () => (revealed = null));
+
 /** @type {import("./main.js").Page} */
 export const keysPage = {
   title: "Keys",
@@ -239,16 +257,16 @@ export const keysPage = {
   async refresh(session, path) {
     const [key, now] = [fromPath(path), stamp(session)];
     firstRevision ??= BigInt(session.revision);
-    if (levels.size === 0 || key !== openedFor) reveal((openedFor = key));
     const refreshTree = async () => {
+      if (path !== revealed) await reveal(path);
       if (results) await repeatSearch(results, now);
       else if (await refreshLevel("", now)) void sumLargePrefixes();
       redraw();
     };
-    await Promise.all([refreshTree(), key && refreshKey(key, now)]);
+    await Promise.all([refreshTree(), key && viewOf(path).refresh(key, now)]);
   },
 
-  render(_, path) {
+  render(session, path) {
     const [key, root] = [fromPath(path), open("")];
     const total = root.rows.value?.keys;
     return h(
@@ -270,10 +288,11 @@ export const keysPage = {
           "aria-label": "Search keys",
           value: query,
           oninput: search,
+          onkeydown: leaveSearch,
           autocapitalize: "none",
           spellcheck: "false",
         }),
-        renderLevel(results ?? root, "", key),
+        withTabStop(renderLevel(results ?? root, "", viewOf(path).url(key))),
         h(
           "form.create",
           { onsubmit: create },
@@ -289,7 +308,7 @@ export const keysPage = {
         ),
       ),
       key
-        ? renderKey(key)
+        ? viewOf(path).render(key, session)
         : h("section.card.value.none", {}, empty("Select a key to see its value and history.")),
     );
   },

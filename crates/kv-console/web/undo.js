@@ -106,7 +106,10 @@ function renderNotices(plan) {
   return [
     renderKeys("Skipped at your request", plan.excluded),
     renderKeys("Skipped, because a later revision has changed the key", plan.overwritten, "warn"),
-    renderKeys("Skipped, because the key may be a lock or its lease has expired", plan.leased),
+    renderKeys(
+      "Skipped, because the key may be a lock, has another user's lease, or its lease has expired",
+      plan.leased,
+    ),
     plan.overwritten.length + plan.leased.length > 0 &&
       h("p.muted", {}, "To revert such a key anyway, use Restore in its history."),
     renderKeys("Skipped, because the key belongs to Kubernetes", plan.kubernetes),
@@ -143,7 +146,7 @@ export class UndoPreview {
   /** @type {Pager<number>} */
   #pager = new Pager();
 
-  /** @param {Action} action @param {() => void} close */
+  /** @param {Action} action @param {(isDone: boolean) => void} close */
   constructor(action, close) {
     this.#action = action;
     this.#close = close;
@@ -184,7 +187,7 @@ export class UndoPreview {
       /** @type {{ done: number, error?: string, changed?: string[] }} */
       const { done, error, changed } = await call("undo", { ...this.#request, seen }, 300_000);
       if (error === undefined) {
-        this.#close();
+        this.#close(true);
         return notify(`Reverted ${counted(done, "key")}.`);
       }
 
@@ -273,7 +276,7 @@ export class UndoPreview {
         "div.bar",
         {},
         h("h1", { tabindex: -1 }, title()),
-        button("Close", this.#close, { disabled: this.#isBusy }),
+        button("Close", () => this.#close(false), { disabled: this.#isBusy }),
       ),
       h("p.muted", {}, scope),
       this.#renderBody(),

@@ -75,9 +75,14 @@ export function visiblePath(path) {
   return h("span.path", {}, h("span.muted", {}, parent), visible(path.slice(Math.max(at, 0))));
 }
 
-/** @param {Bytes} key */
+/** @param {Bytes} prefix */
+export function folderUrl(prefix) {
+  return `#keys/${toPath(prefix)}`;
+}
+
+/** A final slash is escaped, because it would name the folder. @param {Bytes} key */
 export function keyUrl(key) {
-  return `#keys/${toPath(key)}`;
+  return `#keys/${toPath(key).replace(/\/$/, "%2f")}`;
 }
 
 /** @param {Bytes} key */

@@ -73,6 +73,13 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
         assert!(!response.to_string().contains("Ym9iL"), "{name}: {response}");
     }
 
+    // "bob/"
+    let folder = json!({ "prefix": "Ym9iLw==", "seen": "1" });
+    for (name, status) in [("folder", 200), ("pairs", 403), ("delete-folder", 403)] {
+        assert_eq!(console_call(&address, None, name, &folder).0, 401, "{name}");
+        assert_eq!(console_call(&address, Some(&ann), name, &folder).0, status, "{name}");
+    }
+
     // "ann/key"
     let save = json!({ "key": "YW5uL2tleQ==", "value": "dg==", "expected": "0" });
     assert_eq!(console_call(&address, Some(&ann), "save", &save).0, 200);
