@@ -274,6 +274,7 @@ fn a_concurrent_edit_is_neither_overwritten_nor_deleted() {
     for key in ["app/port", "app/host", "app/gone"] {
         let run = race(&desk, key);
         assert!(run.code == 3 && run.err.contains("0 of 3 changes"), "{run:?}");
+        assert!(run.err.contains(&format!("has just changed {key}")), "{run:?}");
     }
     desk.expect(LIST, "app/gone\ttheirs\napp/host\ttheirs\napp/port\ttheirs\napp/same\t1\n");
 }

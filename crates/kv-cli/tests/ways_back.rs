@@ -75,6 +75,38 @@ fn an_undo_without_an_effect_fails_and_names_one_that_has_an_effect() {
 }
 
 #[test]
+fn the_way_past_a_repeated_import_covers_all_its_transactions() {
+    let desk = Desk::new();
+    desk.sh("for v in good bad bad; do seq -f K%g=$v 150 | kv import - --prefix app/; done");
+
+    let choice = desk.sh("kv undo app/ --prefix");
+    let without_effect = desk.follow(&choice, "to revert all");
+    desk.follow(&without_effect, "to revert");
+    desk.expect("kv list app/ --values | cut -f2 | uniq", "good\n");
+}
+
+#[test]
+fn an_undo_without_an_effect_does_not_advise_deleting_everything() {
+    let desk = Desk::new();
+    desk.sh("kv put app/a 1; kv put app/a 1");
+
+    for undo in ["kv undo app/a", "kv undo app/ --prefix"] {
+        let run = desk.sh(undo);
+        assert!(run.err.contains("would only delete") && !run.err.contains("run:"), "{run:?}");
+    }
+}
+
+#[test]
+fn the_dry_run_of_a_transaction_can_follow_its_file() {
+    let desk = Desk::new();
+    desk.sh("kv put k v; echo then delete k > file");
+
+    for source in ["file", "- < file", "'then delete k'"] {
+        desk.expect(&format!("kv txn {source} --dry-run; kv get k"), "delete\tk\nv\n");
+    }
+}
+
+#[test]
 fn the_lease_of_another_user_blocks_only_the_return_of_its_own_keys() {
     let desk = Desk::new();
     desk.limit_to("app/");
