@@ -97,7 +97,7 @@ fn revoke(
 
     if deleted > 0 {
         let grant = invocation.command(&format!("lease grant TTL --id {id}"));
-        output::note(&format!("an undo needs the lease, so first grant it again: {grant}"));
+        output::note(&format!("before an undo, choose a TTL and grant the lease again: {grant}"));
 
         let mut receipt = Receipt::default();
         receipt.add(response.header.revision, [b"".as_slice()]);

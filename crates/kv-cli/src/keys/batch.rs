@@ -7,7 +7,7 @@ use crate::failure::Failure;
 
 /// The maximum size of the keys and values in a transaction of `undo`, `cp` or `mv`, unless a
 /// single value is larger. The rest of a request is left for their metadata.
-pub(crate) const MAX_BYTES: usize = 1 << 20;
+pub(super) const MAX_BYTES: usize = 1 << 20;
 
 /// The maximum number of puts in a transaction of `import`.
 pub(crate) const MAX_IMPORT_KEYS: usize = 100;
@@ -24,13 +24,13 @@ pub(crate) fn max_operations(client: &mut Client) -> Result<usize, Failure> {
 
 /// Returns whether `import`, `undo`, `cp` or `mv` may have closed a transaction because it was
 /// full. `keys` counts the keys of that transaction, and `bytes` also covers the next one.
-pub(crate) fn may_be_full(keys: usize, bytes: usize, max_operations: usize) -> bool {
+pub(super) fn may_be_full(keys: usize, bytes: usize, max_operations: usize) -> bool {
     // An import halves its transactions until the cluster accepts them.
     keys >= MAX_IMPORT_KEYS.min(max_operations / 2) || bytes > MAX_IMPORT_BYTES
 }
 
 /// Returns the put that gives `key` the value and the lease of `pair`.
-pub(crate) fn put_as<'a>(key: &'a [u8], pair: &'a KeyValue) -> Put<'a> {
+pub(super) fn put_as<'a>(key: &'a [u8], pair: &'a KeyValue) -> Put<'a> {
     let lease = pair.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
     Put { lease, ..Put::new(key, &pair.value) }
 }

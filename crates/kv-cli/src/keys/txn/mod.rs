@@ -30,13 +30,19 @@ use crate::output::pairs::{JsonPair, PairPrinter};
 use crate::output::{self, Format, written};
 
 pub(crate) fn run(
-    args: TxnArgs,
+    mut args: TxnArgs,
     client: &mut Client,
     format: Format,
     invocation: &Invocation,
     input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    // The parser takes all words after the first for statements, in which this one can be a value.
+    if args.words.len() == 2 && args.words[1] == "--dry-run" {
+        args.words.pop();
+        args.dry_run = true;
+    }
+
     let is_dry_run = args.dry_run;
     let script = Script::read(args, input)?;
     let transaction = script.transaction()?;

@@ -30,7 +30,7 @@ struct JsonStep {
 /// Prints what would happen to each key, in the order of the keys.
 ///
 /// In a step, `before` is the pair to restore, and `after` is the current one.
-pub(crate) fn print(steps: &[Difference], format: Format, out: &mut impl Write) -> io::Result<()> {
+pub(super) fn print(steps: &[Difference], format: Format, out: &mut impl Write) -> io::Result<()> {
     // A step has no key if the key exists neither before nor after.
     let mut steps: Vec<_> = steps.iter().filter(|step| !step.key().is_empty()).collect();
     steps.sort_by_key(|step| step.key());

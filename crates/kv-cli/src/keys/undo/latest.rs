@@ -38,20 +38,21 @@ struct Change {
     bytes: usize,
 }
 
-/// Finds the latest change. Returns `None` if no key with the prefix has changed after `oldest`.
+/// Finds the latest change of a key with the prefix, after `oldest` and up to `newest`.
 pub(super) fn find(
     kv: &Kv,
     prefix: &[u8],
     oldest: Revision,
+    newest: Revision,
     max_operations: usize,
 ) -> Result<Option<Latest>, Failure> {
-    let now = kv.revision()?.get();
-
     // The history can be read only forwards and may be large, so a window grows back from its end.
     let mut window = WINDOW;
     loop {
-        let after = Revision::new(now.saturating_sub(window)).max(oldest);
+        let after = Revision::new(newest.get().saturating_sub(window)).max(oldest);
         let events = kv.changes(Watch::prefix(prefix).from_revision(after.next()))?;
+        let events =
+            events.take_while(|event| !event.as_ref().is_ok_and(|it| it.kv.mod_revision > newest));
         let changes = group_by_revision(events)?;
 
         let own = parts(&changes, kv, max_operations);

@@ -8,7 +8,7 @@
 //!
 //! An undo is an ordinary write with a new revision. It never removes anything from the history.
 
-pub(crate) mod dry_run;
+mod dry_run;
 mod key;
 mod latest;
 mod moved;

@@ -10,11 +10,12 @@ use kv_client::kv_proto::{EventKind, Range, Revision};
 use kv_connect::ambiguity;
 use kv_undo::{Difference, Events, History, Revisions, Spans};
 
-use super::latest::WINDOW;
+use super::latest::{self, WINDOW};
 use super::remote_history::RemoteHistory;
 use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
+use crate::keys::{batch, retained};
 use crate::{escape, output};
 
 /// Fails, except in a script that names its revisions or a time: that must be safe to run twice.
@@ -25,16 +26,9 @@ pub(super) fn report(
     kv: &Kv,
     invocation: &Invocation,
 ) -> Result<(), Failure> {
-    let key = args.key.as_bytes();
-    let keys = if args.prefix { Range::prefix(key) } else { Range::key(key) };
-
-    let why = match latest_effect(&keys, kv) {
-        Some(earlier) if earlier < revisions.first() => {
-            let scope = if args.prefix { "--prefix " } else { "" };
-            let command = invocation.undo_with(&format!("{scope}--revision {earlier}"), key);
-            format!("{why}; to revert the latest revision that changed a value, run: {command}")
-        }
-        _ => why.to_owned(),
+    let why = match advice(args, revisions, kv, invocation) {
+        Some(advice) => format!("{why}; {advice}"),
+        None => why.to_owned(),
     };
 
     let is_repeatable = args.revision.is_some() || args.since.is_some();
@@ -43,6 +37,36 @@ pub(super) fn report(
         return Ok(());
     }
     Err(Failure::Comparison(why))
+}
+
+/// Says how to go further back, if the values have last changed before `revisions`.
+fn advice(
+    args: &UndoArgs,
+    revisions: &Revisions,
+    kv: &Kv,
+    invocation: &Invocation,
+) -> Option<String> {
+    let key = args.key.as_bytes();
+    let mut keys = if args.prefix { Range::prefix(key) } else { Range::key(key) };
+    let mut first = latest_effect(&keys, kv).filter(|earlier| *earlier < revisions.first())?;
+
+    // Reverting only the last transaction of an import would mix the values of two files.
+    if args.prefix {
+        let oldest = retained::oldest(kv, &keys).ok()?;
+        let max_operations = kv.with(batch::max_operations).ok()?;
+        let change = latest::find(kv, key, oldest, first, max_operations).ok().flatten()?;
+        first = *change.parts.first()?;
+    }
+
+    keys.options.revision = Some(Revisions::From(first).before());
+    keys.options.keys_only = true;
+    if kv.pairs(keys).next().is_none() {
+        return Some(format!("going back before revision {first} would only delete keys"));
+    }
+
+    let scope = if args.prefix { "--prefix " } else { "" };
+    let command = invocation.undo_with(&format!("{scope}--revision {first}"), key);
+    Some(format!("to revert to the last values that were different, run: {command}"))
 }
 
 /// Returns the failure for a key without a history, which may be meant as a prefix.

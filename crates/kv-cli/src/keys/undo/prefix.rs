@@ -116,7 +116,7 @@ fn request(
     let (revisions, latest) = if let Some(chosen) = chosen {
         (chosen, None)
     } else {
-        let latest = latest::find(kv, prefix, oldest, max_operations)?;
+        let latest = latest::find(kv, prefix, oldest, kv.revision()?, max_operations)?;
         let latest = expect_single_revision(latest, prefix, oldest, kv, invocation)?;
         (Revisions::From(latest.revision), Some(latest))
     };
@@ -327,25 +327,14 @@ fn revert(
 
 /// Names the keys of a batch that another client has changed, and the command that skips them.
 fn conflict(batch: &[Difference], done: usize, retry: &Retry<'_>, kv: &Kv) -> Failure {
-    let mut changed = Vec::new();
-    for step in batch {
-        // The user must learn of the progress even if the keys cannot be named.
-        let Ok(pair) = kv.get(step.key()) else { break };
-        if pair.map_or(Revision::ZERO, |pair| pair.mod_revision) != step.later_revision() {
-            changed.push(step.key());
-        }
+    let changed = restore::changed_keys(batch, kv);
+    let why = restore::describe_changed(&changed);
+    if changed.is_empty() {
+        return retry.after(done, Failure::Comparison(why));
     }
 
-    let names = match changed[..] {
-        [] => {
-            let why = "another client has just changed one of the keys";
-            return retry.after(done, Failure::Comparison(why.into()));
-        }
-        [key] => escape::abridged(key),
-        [key, ..] => format!("{} and {} more", escape::abridged(key), changed.len() - 1),
-    };
     Failure::Incomplete(format!(
-        "another client has just changed {names}; {done} keys were reverted\n\
+        "{why}; {done} keys were reverted\n\
          to skip what has changed and revert the rest, run: {}",
         retry.command(&changed)
     ))

@@ -4,7 +4,7 @@
 //! limit leaves no space for that check, which then runs in a request just before the write.
 
 use kv_client::kv_proto::{self, Compare, Operation, Put, Revision, Transaction};
-use kv_client::{Client, Error};
+use kv_client::{Client, Error, Kv};
 use kv_undo::Difference;
 
 use crate::{escape, output};
@@ -51,9 +51,32 @@ fn compare_then_put(
     Ok(Some(revision))
 }
 
+/// Returns the keys of a rejected batch that another client has changed.
+pub(crate) fn changed_keys<'a>(batch: &'a [Difference], kv: &Kv) -> Vec<&'a [u8]> {
+    let mut changed = Vec::new();
+    for step in batch {
+        // The user must learn of the progress even if the keys cannot be named.
+        let Ok(pair) = kv.get(step.key()) else { break };
+        if pair.map_or(Revision::ZERO, |pair| pair.mod_revision) != step.later_revision() {
+            changed.push(step.key());
+        }
+    }
+    changed
+}
+
+/// Describes the result of [`changed_keys`].
+pub(crate) fn describe_changed(keys: &[&[u8]]) -> String {
+    let names = match keys {
+        [] => "one of the keys".to_owned(),
+        [key] => escape::abridged(key),
+        [key, others @ ..] => format!("{} and {} more", escape::abridged(key), others.len()),
+    };
+    format!("another client has just changed {names}")
+}
+
 /// Says which of these keys have regained a lease. An application's own kind of lock looks like any
 /// other key, so only the user can tell whether that is right.
-pub(crate) fn warn_of_leases(reverted: &[Difference]) {
+pub(super) fn warn_of_leases(reverted: &[Difference]) {
     let mut leased = reverted.iter().filter(|step| step.regains_lease());
     if let Some(example) = leased.next() {
         let others = and_more(leased.count());
@@ -66,7 +89,7 @@ pub(crate) fn warn_of_leases(reverted: &[Difference]) {
 }
 
 /// Warns if any of these keys is an object of Kubernetes.
-pub(crate) fn warn_of_kubernetes(steps: &[Difference]) {
+pub(super) fn warn_of_kubernetes(steps: &[Difference]) {
     let mut objects = steps.iter().filter(|step| step.is_kubernetes_object());
     let Some(example) = objects.next() else { return };
 

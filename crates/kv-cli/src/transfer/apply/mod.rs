@@ -76,7 +76,7 @@ pub(crate) fn run(
     let mut receipt = Receipt::default();
     let mut done = 0;
     for batch in batches {
-        if let Err(failure) = write(batch, client, &mut receipt) {
+        if let Err(failure) = write(batch, kv, client, &mut receipt) {
             receipt.print("the part that is known to be written", kv, invocation);
             return Err(failure.with_advice(format!(
                 "{done} of {} changes are known to be written: --dry-run shows the rest",
@@ -128,11 +128,16 @@ fn divide<'a>(plan: &'a Plan, client: &mut Client) -> Result<Vec<&'a [Difference
 }
 
 /// Writes one transaction, unless one of its keys has changed since the comparison.
-fn write(batch: &[Difference], client: &mut Client, receipt: &mut Receipt) -> Result<(), Failure> {
+fn write(
+    batch: &[Difference],
+    kv: &Kv,
+    client: &mut Client,
+    receipt: &mut Receipt,
+) -> Result<(), Failure> {
     interrupt::check()?;
     let Some(revision) = restore::write(batch, client).map_err(Failure::Write)? else {
-        let why = "another client has just changed one of the keys, and its edit stays";
-        return Err(Failure::Incomplete(why.into()));
+        let why = restore::describe_changed(&restore::changed_keys(batch, kv));
+        return Err(Failure::Incomplete(format!("{why}, and its edit stays")));
     };
 
     receipt.add(revision, batch.iter().map(Difference::key));
