@@ -172,7 +172,7 @@ pub(crate) fn lost_move(node: &impl Node, step: &Difference, revision: Revision)
 
 fn plan(node: &impl Node, past: &Past, choice: &Choice, seen: Revision) -> Result<Planned> {
     let request = request(past, choice, seen)?;
-    let prefix = if request.prefix.is_empty() { "\"\"" } else { "PREFIX" };
+    let prefix = prefix_argument(&request.prefix);
     let alternative = format!("kv-cli undo --prefix --revision {} {prefix}", request.revisions);
     let history = LocalHistory::new(node, past, seen, alternative);
 
@@ -189,6 +189,16 @@ fn plan(node: &impl Node, past: &Past, choice: &Choice, seen: Revision) -> Resul
 
     let lost_moves = plan.lost_moves(&history, &request)?;
     Ok(Planned { plan, lost_moves, abbreviations: history.into_abbreviations() })
+}
+
+/// Writes a prefix for a suggested command, or a placeholder if it would need escaping.
+fn prefix_argument(prefix: &[u8]) -> &str {
+    let is_plain = prefix.iter().all(|it| it.is_ascii_alphanumeric() || b"/._-:".contains(it));
+    match str::from_utf8(prefix) {
+        Ok("") => "\"\"",
+        Ok(text) if is_plain && !text.starts_with('-') => text,
+        _ => "PREFIX",
+    }
 }
 
 /// Validates the user's choice.

@@ -88,6 +88,7 @@ test("Kubernetes' objects are not deleted, and Secrets are exported only on requ
     await press(page, "Export");
     const file = await download(page, () => press(page, "Export with secrets"));
     assert.match(readFileSync(file, "utf8"), /classified/);
+    await page.locator("[data-id=Export]:focus").waitFor();
   });
 });
 
@@ -120,6 +121,17 @@ test("a link scrolls to its key, and the tree is one tab stop", async () => {
       await page.keyboard.press(key);
       await page.locator(`.tree :focus:is(${focused})`).waitFor();
     }
+
+    // A click begins with the focus, and is lost if that removes the row.
+    const keepsRow = await page.getByLabel("Search keys").evaluate((search) => {
+      const row = document.querySelector(".tree .row");
+      search.focus();
+      search.value = "many";
+      search.dispatchEvent(new Event("input"));
+      row.focus();
+      return row.isConnected;
+    });
+    assert(keepsRow);
   });
 });
 
@@ -144,14 +156,21 @@ test("a large folder is exported at one revision, and its deletion names the way
   });
 });
 
-test("an undo sees a large deletion immediately", async () => {
+test("an undo sees a large deletion immediately, and names the command for it", async () => {
   const range = { key: base64("many/"), range_end: base64("many0") };
   const { header } = await node.etcd("kv/deleterange", range);
-  const response = await fetch(`${node.url}console/api/plan`, {
-    method: "POST",
-    headers: { "Content-Type": "application/json", Origin: new URL(node.url).origin },
-    body: JSON.stringify({ revision: header.revision }),
-  });
-  const plan = await response.json();
-  assert.match(plan.error, /more than 5000 keys have changed/);
+  const planError = async (request) => {
+    const response = await fetch(`${node.url}console/api/plan`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json", Origin: new URL(node.url).origin },
+      body: JSON.stringify(request),
+    });
+    return (await response.json()).error;
+  };
+  assert.match(await planError({ revision: header.revision }), /more than 5000 keys have changed/);
+
+  const error = await planError({ prefix: range.key, to: String(header.revision - 1) });
+  const [, words] = /use 'kv-cli (.*)'/.exec(error);
+  await node.cli(...words.split(" "));
+  assert(await node.get("many/k10000"), error);
 });

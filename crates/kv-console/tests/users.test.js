@@ -84,6 +84,8 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await page.getByLabel("Search keys").fill("hidden");
     await sees(page, "No key contains this text");
 
+    await page.goto(`${node.url}#keys/vault/`);
+    await sees(page, "This folder has no keys that you may read.");
     await page.goto(`${node.url}#keys/mixed/`);
     await sees(page, "do not cover this whole folder");
     await sees(page.locator(".listing"), "readable");

@@ -93,6 +93,7 @@ export async function refreshFolder(prefix, stamp) {
  * @param {OpenFolder} open @param {(open: OpenFolder, report: Progress) => Promise<void>} action
  */
 async function read(open, action) {
+  const pressed = document.activeElement;
   const reading = { keys: 0 };
   open.reading = reading;
   open.failure = "";
@@ -110,6 +111,9 @@ async function read(open, action) {
 
   if (open.reading === reading) open.reading = null;
   redraw();
+
+  // The button has lost the focus while it was disabled.
+  if (pressed instanceof HTMLElement && document.activeElement === document.body) pressed.focus();
 }
 
 /** @param {OpenFolder} open @param {Progress} report */
@@ -248,7 +252,8 @@ function renderOutcome(open) {
 }
 
 /** @param {OpenFolder} open */
-function renderKeys({ level, prefix }) {
+function renderKeys({ level, prefix, rights }) {
+  const scope = rights.value?.mayRead === false ? " that you may read" : "";
   const renderRow = (/** @type {Row} */ row) =>
     h("li", { "data-id": row.key }, h("a.row", { href: rowUrl(row) }, renderCells(row, prefix)));
   return h(
@@ -256,7 +261,7 @@ function renderKeys({ level, prefix }) {
     { "data-id": "keys" },
     loaded(level.rows, ({ rows, next, keys }) => [
       keys === 0
-        ? empty("This folder has no keys.")
+        ? empty(`This folder has no keys${scope}.`)
         : h("ul.listing", { "data-id": level.pager.current }, rows.map(renderRow)),
       level.pager.render(next, level.load),
     ]),

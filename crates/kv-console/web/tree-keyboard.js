@@ -14,6 +14,12 @@ export function withTabStop(tree) {
   return tree;
 }
 
+/** Follows the focus without a redraw, which could remove a row in the middle of a click. */
+export function moveTabStop() {
+  const tree = document.querySelector("[role=tree]");
+  if (tree) withTabStop(tree);
+}
+
 /** @param {KeyboardEvent} event */
 export function navigate(event) {
   const items = itemsOf(document);

@@ -8,7 +8,7 @@ import { refreshFolder, renderFolder } from "./folder.js";
 import { counted } from "./format.js";
 import { refreshKey, renderKey, startKey } from "./key.js";
 import { Level, foldersOf, renderCells, rowUrl } from "./level.js";
-import { navigate, withTabStop } from "./tree-keyboard.js";
+import { moveTabStop, navigate, withTabStop } from "./tree-keyboard.js";
 import { empty, folderUrl, keyUrl, loaded } from "./widgets.js";
 
 /**
@@ -135,8 +135,8 @@ async function fill(level) {
 
 /** The attributes of every item of a level. @param {string} id @param {Bytes} prefix */
 function treeItem(id, prefix) {
-  // The redraw moves the tab stop.
-  return { id, role: "treeitem", "aria-level": foldersOf(prefix).length + 1, onfocus: redraw };
+  const depth = foldersOf(prefix).length + 1;
+  return { id, role: "treeitem", "aria-level": depth, onfocus: moveTabStop };
 }
 
 /** @param {Row} row @param {Bytes} prefix @param {string} selected A URL. @returns {Element} */
