@@ -15,11 +15,11 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::ready;
-use std::pin::pin;
 
 use kv_node::watches::{Excerpt, SharedEvent, SharedReply};
 use kv_proto::{Event, EventKind, Header, Revision, RpcError, Watch, WatchEnd};
 use prost::Message;
+use tokio::sync::Notify;
 
 use super::convert::{asked_revision, signed};
 use super::delivery::PacedSender;
@@ -208,14 +208,26 @@ impl<'a, N: Node> WatchSession<'a, N> {
     /// Events continue meanwhile. A client asks for progress when it lags, so any pause would make
     /// it lag further.
     async fn catch_up(&mut self) -> Result<()> {
-        let mut caught_up = pin!(self.etcd.calls.catch_up());
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut caught_up => return Ok(()),
-                update = self.stream.next() => self.on_update(update).await?,
+        let calls = &self.etcd.calls;
+        let caught_up = Notify::new();
+
+        let wait = async {
+            calls.catch_up().await;
+            caught_up.notify_one();
+            Ok(())
+        };
+        let forward = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = caught_up.notified() => return Ok(()),
+                    update = self.stream.next() => self.on_update(update).await?,
+                }
             }
-        }
+        };
+
+        // The wait may hold a lock that other calls need, so a slow client must not suspend it.
+        tokio::try_join!(wait, forward).map(drop)
     }
 
     async fn on_request(&mut self, request: WatchRequest) -> Result<()> {

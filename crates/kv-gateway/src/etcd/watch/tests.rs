@@ -165,3 +165,30 @@ async fn requests_that_arrive_together_ask_the_leader_once() {
 
     assert_eq!(node.reads.load(Ordering::Relaxed), 1);
 }
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_does_not_suspend_the_wait_for_the_leader() {
+    let node = Arc::new(Lagging { admitted: Ok(()), reads: AtomicUsize::new(0) });
+    let etcd = Etcd::new(Arc::clone(&node), Settings::without_timeouts());
+    let call = etcd.meters().start(WATCH);
+    let (responder, _unread) = Responder::new(Format::Grpc, etcd.meters(), &call);
+
+    // More responses than the responder holds.
+    let mut session = WatchSession::new(&etcd, &responder);
+    for _ in 0..10 {
+        session.create(WatchCreateRequest::default()).await.unwrap();
+    }
+    etcd.calls.fall_behind();
+
+    // After its read, the wait asks whether there still is a leader.
+    let second_read = async {
+        while node.reads.load(Ordering::Relaxed) < 2 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = second_read => {}
+        _ = session.catch_up() => panic!("the client has read nothing"),
+        () = tokio::time::sleep(Duration::from_secs(30)) => panic!("the wait is suspended"),
+    }
+}
