@@ -154,7 +154,6 @@ fn an_ambiguous_argument_is_rejected_only_at_a_terminal() {
     for (line, spellings) in [
         ("rollback app/ --since 14:05:30", ["'today 14:05:30'", "14h5m30s"]),
         ("undo app/a --since 14:05:30", ["'today 14:05:30'", "14h5m30s"]),
-        ("config set keep-time 1m", ["1min", "30d"]),
     ] {
         let mut program = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
         program.args(["--endpoints", &desk.server.client_address(1)]);
@@ -166,6 +165,6 @@ fn an_ambiguous_argument_is_rejected_only_at_a_terminal() {
         }
     }
 
-    desk.expect("kv get app/a; kv config set keep-time 1m", "1\nkeep-time is 1m\n");
+    desk.expect("kv get app/a", "1\n");
     desk.fails("kv rollback app/ --since 14:05:30", 0, "is a duration");
 }

@@ -19,16 +19,12 @@ pub fn reject(typed: &str, readings: [(String, &str); 2]) -> Result<(), String> 
     Err(format!("{typed} is ambiguous: write {first}, or {second}"))
 }
 
-/// Fails at a terminal for a retention such as `1m`, which is a month in other tools, or `7`.
+/// Fails at a terminal for a retention such as `1m`, which is a month in other tools.
 pub fn check_retention(typed: &str) -> Result<(), String> {
     retention_readings(typed.trim()).map_or(Ok(()), |readings| reject(typed, readings))
 }
 
 fn retention_readings(typed: &str) -> Option<[(String, &'static str); 2]> {
-    if let Ok(count @ 1..) = typed.parse::<u64>() {
-        return Some([(format!("{count}ms"), "milliseconds"), (format!("{count}d"), "days")]);
-    }
-
     let count: u64 = typed.strip_suffix('m')?.trim_end().parse().ok()?;
     let may_be_months = (1..60).contains(&count);
     may_be_months
@@ -41,11 +37,9 @@ mod tests {
 
     #[test]
     fn both_spellings_of_an_ambiguous_retention_are_valid_and_clear() {
-        for (typed, expected) in [("1m", ["1min", "30d"]), ("7", ["7ms", "7d"])] {
-            let spellings = retention_readings(typed).unwrap().map(|(spelling, _)| spelling);
-            assert_eq!(spellings, expected);
-            assert_eq!(flags::duration(typed), flags::duration(expected[0]));
-        }
+        let spellings = retention_readings("1m").unwrap().map(|(spelling, _)| spelling);
+        assert_eq!(spellings, ["1min", "30d"]);
+        assert_eq!(flags::duration("1m"), flags::duration("1min"));
 
         for clear in ["1min", "30d", "7ms", "0", "90m", "1h30m", "1month"] {
             assert_eq!(retention_readings(clear), None, "{clear}");

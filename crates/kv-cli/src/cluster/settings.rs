@@ -7,7 +7,6 @@ use flags::{UNLIMITED, setting_text};
 use kv_client::Client;
 use kv_client::kv_proto::settings::Unit;
 use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
-use kv_connect::ambiguity;
 use serde::Serialize;
 
 use crate::args::commands::ConfigAction;
@@ -74,11 +73,6 @@ fn set(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    // A shorter retention discards history for good.
-    if setting == Setting::KeepTime {
-        ambiguity::check_retention(typed).map_err(Failure::Usage)?;
-    }
-
     let number = match typed {
         DEFAULT => None,
         _ => Some(parse_value(setting, typed)?),

@@ -1,6 +1,6 @@
 //! Explains an `undo` that would change nothing, and names the command that would.
 //!
-//! `undo` never goes further back by itself. Whoever writes a value and then undoes that write
+//! `undo` never goes further back by itself. A user who writes a value and then undoes that write
 //! expects the value from just before it, even if both are equal.
 
 use std::os::unix::ffi::OsStrExt;
