@@ -2,6 +2,10 @@
 
 #![allow(dead_code, reason = "each test binary uses its own part of this")]
 
+#[allow(unreachable_pub, reason = "its own crate exports these items")]
+#[path = "../../../kv-testkit/src/ports.rs"]
+mod ports;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
@@ -126,7 +130,7 @@ pub(crate) fn config(node: u64, peers: &[(u64, SocketAddr)]) -> Config {
 }
 
 pub(crate) fn listener() -> (TcpListener, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let listener = TcpListener::bind(ports::free_address()).expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     (listener, address)
 }

@@ -10,6 +10,9 @@ mod founding;
 mod once;
 #[path = "../../../wire-tls/tests/pki.rs"]
 mod pki;
+#[allow(unreachable_pub, reason = "its own crate exports these items")]
+#[path = "../../../kv-testkit/src/ports.rs"]
+mod ports;
 mod probe;
 mod problems;
 mod read_back;
@@ -93,7 +96,7 @@ impl<S: StateStore> Cluster<S> {
 
     fn unstarted(size: u64, empty: impl Fn(&Settings) -> S + Send + Sync + 'static) -> Self {
         let listeners: BTreeMap<u64, TcpListener> =
-            (1..=size).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+            (1..=size).map(|id| (id, TcpListener::bind(ports::free_address()).unwrap())).collect();
         let address = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
         let members = listeners.iter().map(|(id, listener)| (*id, address(listener))).collect();
         let dir = tempfile::tempdir().unwrap();
@@ -119,7 +122,7 @@ impl<S: StateStore> Cluster<S> {
 
     /// Starts a node that another one adds, and returns its address.
     fn start_new(&mut self, id: u64) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = TcpListener::bind(ports::free_address()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         self.members.insert(id, address.clone());
         self.listeners.insert(id, listener);
@@ -480,7 +483,7 @@ fn a_grown_cluster_moves_twice_if_each_node_knows_the_first_one() {
         cluster.write_everywhere();
         cluster.nodes.clear();
         cluster.listeners =
-            (1..=3).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+            (1..=3).map(|id| (id, TcpListener::bind(ports::free_address()).unwrap())).collect();
         for (id, listener) in &cluster.listeners {
             cluster.members.insert(*id, listener.local_addr().unwrap().to_string());
         }
@@ -508,7 +511,7 @@ fn the_id_of_a_voter_is_not_given_to_another_node() {
 #[test]
 fn a_new_node_gets_the_state_with_which_the_cluster_began() {
     let mut cluster = Cluster::start(0);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind(ports::free_address()).unwrap();
     cluster.members.insert(1, listener.local_addr().unwrap().to_string());
     // With the default retention, the log alone would do for the new node.
     let mut first = Settings::new("test", 1, cluster.members.clone(), cluster.dir.path().join("1"));
