@@ -67,15 +67,6 @@ const PATIENCE: Duration = Duration::from_mins(2);
 /// The number of objects that are read concurrently.
 const READ_AHEAD: usize = 6;
 
-/// Returns a buffer for an object, whose memory returns to the system when it is dropped.
-///
-/// glibc maps a block of this size separately (`M_MMAP_THRESHOLD` in mallopt(3)). A smaller one can
-/// stay in the arena of its thread despite a trim, and each full backup and each pruning has new
-/// threads. Pages that are never written take no memory.
-pub(crate) fn object_buffer() -> Vec<u8> {
-    Vec::with_capacity(32 << 20)
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Archive {
     pub(crate) storage: Storage,
