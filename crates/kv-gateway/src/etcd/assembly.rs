@@ -16,8 +16,9 @@ pub(super) struct Assembly {
 
 impl Assembly {
     pub(super) fn new<N: Node>(calls: &Calls<N>) -> Self {
-        // Two forms of the response exist at a time: the pairs and their protobuf, or that and its
-        // JSON. With the pages in transit, the peak is about 2.5 times the size.
+        // The response has two forms: the pairs and their protobuf. With the pages in transit, the
+        // peak is about 2.5 times the size. A third form would not fit even after the pairs are
+        // freed, because the allocator may keep their memory for seconds.
         let max_bytes = calls.request_memory().free_bytes() / 8 * 3;
         Self { bytes: 0, max_bytes }
     }

@@ -9,12 +9,11 @@ use hyper::body::Bytes;
 use kv_node::memory::{Charge, ResponseMemory};
 use tokio::time::{Instant, timeout};
 
-use super::blocking::run_blocking;
 use super::format::Format;
 use super::grpc::PREFIX_BYTES;
 use super::status::{Code, Result, Status};
 use super::stream::Responder;
-use super::to_json;
+use super::to_json::Conversion;
 
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;
@@ -22,7 +21,7 @@ const SLICE_BYTES: usize = 32 << 10;
 /// The maximum size of a piece of a list that is sent in place of a slice.
 const MAX_UNCOPIED_BYTES: usize = 2 * SLICE_BYTES;
 
-/// A longer message is converted and freed on another thread: this one serves other clients.
+/// A longer message is freed on another thread: this one serves other clients.
 const HUGE_BYTES: usize = 1 << 20;
 
 /// How long a response that cannot be read again may keep its memory while other reads wait for it.
@@ -48,34 +47,43 @@ pub(super) struct PacedSender<'a> {
 
 impl PacedSender<'_> {
     /// Sends encoded messages, which `charge` counts.
-    pub(super) async fn message(self, mut message: Bytes, mut charge: Charge) -> Result<()> {
-        if let Format::Json(method) = self.responder.format() {
-            let is_huge = message.len() > HUGE_BYTES;
-            let convert = move || to_json::object(&method.response.name, &message[PREFIX_BYTES..]);
-            message = if is_huge { run_blocking(convert).await? } else { convert() }.into();
-            charge.set(message.len());
-        }
-
-        let mut sent_bytes = 0;
+    pub(super) async fn message(self, message: Bytes, mut charge: Charge) -> Result<()> {
         let mut contended = Duration::ZERO;
-        while sent_bytes < message.len() {
-            // Waits add up across slices, or a very slow client could block other reads for ever.
-            let waits_since = Instant::now();
-            let is_taken = self.wait_for_client(CONTENTION_POLL_INTERVAL).await?;
-            if self.memory.is_contended() {
-                contended += waits_since.elapsed().min(CONTENTION_POLL_INTERVAL);
-            }
-            if contended > CONTENDED_TIMEOUT {
-                return Err(STALLED);
-            }
-
-            if is_taken {
-                sent_bytes += self.slice(&message[sent_bytes..]).await?;
+        match self.responder.format() {
+            Format::Grpc => self.send_all(&message, &mut contended).await?,
+            Format::Json(method) => {
+                let mut json = Conversion::new(&method.response.name, &message[PREFIX_BYTES..]);
+                // A piece ends with a value, so half a slice usually leaves room for that value.
+                while let Some(piece) = json.next_piece(SLICE_BYTES / 2) {
+                    charge.set(message.len() + piece.len());
+                    self.send_all(piece.as_bytes(), &mut contended).await?;
+                }
             }
         }
 
         if message.len() > HUGE_BYTES {
             tokio::task::spawn_blocking(move || drop((message, charge)));
+        }
+        Ok(())
+    }
+
+    /// Sends `bytes` in slices. `contended` is the time that the response has blocked other reads.
+    async fn send_all(self, bytes: &[u8], contended: &mut Duration) -> Result<()> {
+        let mut sent_bytes = 0;
+        while sent_bytes < bytes.len() {
+            // Waits add up across slices, or a very slow client could block other reads for ever.
+            let waits_since = Instant::now();
+            let is_taken = self.wait_for_client(CONTENTION_POLL_INTERVAL).await?;
+            if self.memory.is_contended() {
+                *contended += waits_since.elapsed().min(CONTENTION_POLL_INTERVAL);
+            }
+            if *contended > CONTENDED_TIMEOUT {
+                return Err(STALLED);
+            }
+
+            if is_taken {
+                sent_bytes += self.slice(&bytes[sent_bytes..]).await?;
+            }
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! base64, and fields that are 0 or empty are left out.
 
 use std::fmt::Write;
+use std::{iter, mem};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -12,7 +13,7 @@ use hyper::body::Bytes;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde_json::{Value, json};
 
-use super::schema::{Kind, Method, SCHEMA};
+use super::schema::{Field, Kind, Method, SCHEMA};
 use super::status::{Code, Status};
 
 /// Returns the HTTP status that stands for a gRPC code.
@@ -59,41 +60,102 @@ enum WireValue<'m> {
 
 /// Converts a message of this node into an object.
 pub(super) fn object(message: &str, bytes: &[u8]) -> String {
-    // Enough for bytes in base64, and for the names of a few fields.
-    let mut out = String::with_capacity(bytes.len() / 3 * 4 + 256);
-    write_object(message, bytes, &mut out);
-    out
+    Conversion::new(message, bytes).next_piece(usize::MAX).unwrap_or_default()
 }
 
-fn write_object(message: &str, bytes: &[u8], out: &mut String) {
-    out.push('{');
-    let mut separator = "";
-    for field in SCHEMA.fields(message) {
-        // Messages have few fields, and reading past one costs less than keeping a list of them.
-        let mut rest = bytes;
-        let fields = std::iter::from_fn(|| read_field(&mut rest));
-        let mut values = fields.filter(|(number, _)| *number == field.number);
-        let Some((_, first)) = values.next() else { continue };
+/// Converts a message in pieces, so that the JSON of a large response never exists as a whole.
+pub(super) struct Conversion<'m> {
+    message_bytes: usize,
+    /// The objects that are not yet closed, with the innermost one last.
+    open: Vec<Object<'m>>,
+}
 
-        out.extend([separator, "\"", field.name, "\":"]);
-        separator = ",";
-        if !field.is_repeated {
-            write_value(&field.kind, first, out);
-            continue;
-        }
-
-        out.push('[');
-        write_value(&field.kind, first, out);
-        for (_, value) in values {
-            out.push(',');
-            write_value(&field.kind, value, out);
-        }
-        out.push(']');
+impl<'m> Conversion<'m> {
+    pub(super) fn new(message: &str, bytes: &'m [u8]) -> Self {
+        Self { message_bytes: bytes.len(), open: vec![Object::new(message, bytes)] }
     }
-    out.push('}');
+
+    /// Returns the text up to the first value that makes it `min_bytes` long, or up to the end.
+    pub(super) fn next_piece(&mut self, min_bytes: usize) -> Option<String> {
+        // Enough for bytes in base64, and for the names of a few fields.
+        let mut out = String::with_capacity(self.message_bytes.min(min_bytes) / 3 * 4 + 256);
+
+        while out.len() < min_bytes
+            && let Some(object) = self.open.last_mut()
+        {
+            match object.advance(&mut out) {
+                Some((Kind::Message(name), WireValue::Bytes(bytes))) => {
+                    self.open.push(Object::new(name, bytes));
+                }
+                Some((kind, value)) => write_scalar(kind, value, &mut out),
+                None => {
+                    self.open.pop();
+                }
+            }
+        }
+        (!out.is_empty()).then_some(out)
+    }
 }
 
-fn write_value(kind: &Kind, value: WireValue<'_>, out: &mut String) {
+/// A position in the conversion of one message, without its nested messages.
+struct Object<'m> {
+    bytes: &'m [u8],
+    /// The current field, and those that follow it.
+    fields: &'static [Field],
+    /// The bytes that may have further values of the current field.
+    unread: &'m [u8],
+    has_members: bool,
+    is_in_array: bool,
+}
+
+impl<'m> Object<'m> {
+    fn new(message: &str, bytes: &'m [u8]) -> Self {
+        let fields = SCHEMA.fields(message);
+        Self { bytes, fields, unread: bytes, has_members: false, is_in_array: false }
+    }
+
+    /// Writes what precedes the next value, and returns that value. After the last value, closes
+    /// the object instead.
+    fn advance(&mut self, out: &mut String) -> Option<(&'static Kind, WireValue<'m>)> {
+        while let Some((field, later_fields)) = self.fields.split_first() {
+            // Messages have few fields, and reading past one costs less than keeping a list.
+            let mut values = iter::from_fn(|| read_field(&mut self.unread));
+            if let Some((_, value)) = values.find(|(number, _)| *number == field.number) {
+                self.begin_value(field, out);
+                return Some((&field.kind, value));
+            }
+
+            if mem::take(&mut self.is_in_array) {
+                out.push(']');
+            }
+            self.fields = later_fields;
+            self.unread = self.bytes;
+        }
+
+        out.push_str(if self.has_members { "}" } else { "{}" });
+        None
+    }
+
+    fn begin_value(&mut self, field: &Field, out: &mut String) {
+        if self.is_in_array {
+            out.push(',');
+            return;
+        }
+
+        let separator = if self.has_members { "," } else { "{" };
+        out.extend([separator, "\"", field.name, "\":"]);
+        self.has_members = true;
+
+        if field.is_repeated {
+            out.push('[');
+            self.is_in_array = true;
+        } else {
+            self.unread = &[];
+        }
+    }
+}
+
+fn write_scalar(kind: &Kind, value: WireValue<'_>, out: &mut String) {
     // Writing to a string cannot fail.
     let _ = match (kind, value) {
         (Kind::Bool, WireValue::Number(number)) => write!(out, "{}", number != 0),
@@ -115,10 +177,6 @@ fn write_value(kind: &Kind, value: WireValue<'_>, out: &mut String) {
             out.push('"');
             BASE64_STANDARD.encode_string(bytes, out);
             out.push('"');
-            Ok(())
-        }
-        (Kind::Message(name), WireValue::Bytes(message)) => {
-            write_object(name, message, out);
             Ok(())
         }
         // The messages of this node match its own table.
@@ -166,5 +224,22 @@ mod tests {
             object("etcdserverpb.RangeResponse", &response.encode_to_vec()),
             format!(r#"{{"header":{header},"kvs":[{pair},{pair}]}}"#)
         );
+    }
+
+    #[test]
+    fn pieces_of_any_size_form_the_same_object() {
+        let pair = KeyValue { key: "foo".into(), ..Default::default() };
+        let kvs = vec![pair.clone(), KeyValue::default(), pair];
+        let header = Some(ResponseHeader::default());
+        let bytes = RangeResponse { header, kvs, more: true, count: 0 }.encode_to_vec();
+        let expected = r#"{"header":{},"kvs":[{"key":"Zm9v"},{},{"key":"Zm9v"}],"more":true}"#;
+
+        for min_bytes in 1..expected.len() {
+            let mut conversion = Conversion::new("etcdserverpb.RangeResponse", &bytes);
+            let pieces: Vec<_> = iter::from_fn(|| conversion.next_piece(min_bytes)).collect();
+
+            assert_eq!(pieces.concat(), expected);
+            assert!(pieces.iter().all(|piece| piece.len() < min_bytes + 16), "{pieces:?}");
+        }
     }
 }

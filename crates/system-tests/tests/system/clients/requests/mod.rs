@@ -13,8 +13,17 @@ const MIB: usize = 1 << 20;
 /// Starts a node with this memory. Its allocations fail at twice as much, because that limit also
 /// counts stacks and buffers that are never touched.
 fn capped_node(memory_mib: u64) -> Cluster {
+    capped_node_with(memory_mib, &[])
+}
+
+fn capped_node_with(memory_mib: u64, variables: &[(&str, &str)]) -> Cluster {
     let memory = format!("{memory_mib}MiB");
-    let cluster = Cluster::start_with(1, &["--memory", &memory, "--client-threads", "2"]);
+    let flags = ["--memory", &memory, "--client-threads", "2"];
+    let mut cluster = Cluster::unstarted(1).with_flags(&flags);
+
+    let mut command = cluster.command(1);
+    command.envs(variables.iter().copied());
+    cluster.restart_as(1, command);
     cluster.wait_for_features();
 
     let cap = Some((2 * memory_mib) << 20);
