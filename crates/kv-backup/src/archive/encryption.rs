@@ -68,7 +68,7 @@ impl Keys {
         let encrypt = || -> io::Result<_> {
             let recipients = self.recipients.iter().map(|it| &**it as &dyn age::Recipient);
             let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
-            let mut out = encryptor.wrap_output(Vec::new())?;
+            let mut out = encryptor.wrap_output(super::object_buffer())?;
             out.write_all(&plain)?;
             out.finish()
         };

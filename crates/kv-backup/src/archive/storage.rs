@@ -439,7 +439,7 @@ impl Storage {
 
         let read = self.wait("read", TIMEOUT, get).and_then(|chunks| {
             let Some(chunks) = chunks else { return Ok(None) };
-            let mut bytes = Vec::new();
+            let mut bytes = if max_bytes.is_some() { Vec::new() } else { super::object_buffer() };
             self.for_each("read", chunks, |chunk| bytes.extend_from_slice(&chunk))?;
             Ok(Some(bytes))
         });

@@ -18,7 +18,7 @@ use super::cluster::{Cluster, of_client};
 use super::random;
 use crate::archive::format::{Manifest, Moment, Name, SegmentHeader, SeriesId};
 use crate::archive::series::{Scope, Series};
-use crate::archive::{Archive, OBJECT_BYTES, patiently};
+use crate::archive::{Archive, OBJECT_BYTES, object_buffer, patiently};
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::prune::delete_if;
@@ -296,11 +296,11 @@ fn in_parts(
         let (sender, parts) = bounded(0);
         let writer = scope.spawn(move || parts.into_iter().try_for_each(write));
 
-        let mut part = Vec::new();
+        let mut part = object_buffer();
         for piece in pieces {
             part.extend_from_slice(&piece?);
             if part.len() >= OBJECT_BYTES {
-                let complete = std::mem::take(&mut part);
+                let complete = std::mem::replace(&mut part, object_buffer());
                 match sender.send_timeout(complete, keep_alive) {
                     Ok(()) => {}
                     Err(SendTimeoutError::Timeout(unsent)) => part = unsent,
