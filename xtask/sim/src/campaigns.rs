@@ -18,7 +18,7 @@
 //!
 //! Only the scripts catch a log that is out of space but reports a write as durable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
 /// What cargo needs to build a member of the workspace.
-const COPIED: [&str; 4] = ["Cargo.toml", "Cargo.lock", "crates", "xtask"];
+const COPIED: [&str; 5] = ["Cargo.toml", "Cargo.lock", "crates", "fuzz", "xtask"];
 
 /// A part of the name of the test in which the simulations look for the bugs of etcd.
 const ETCD_TEST: &str = "bugs_of_etcd";
@@ -53,8 +53,9 @@ pub(crate) fn run_all() -> Result<(), Failure> {
         failed.push("the tests of the patches");
     }
 
+    let mut tests = OrdinaryTests::default();
     for (name, program, filter) in FOUND_BY_TESTS {
-        match find_by_test(name, program, filter) {
+        match tests.find(name, program, filter) {
             Ok(()) => println!("{name}: the test {filter} fails"),
             Err(failure) => {
                 println!("{failure}");
@@ -78,25 +79,40 @@ pub(crate) fn find_etcd_bugs() -> Result<(), Failure> {
     let mut simulations = test("product_mutations")?;
     succeed(simulations.args(["--", ETCD_TEST, "--nocapture"]))?;
 
+    let mut tests = OrdinaryTests::default();
     for (bug, name, finder) in BUGS {
         let Finder::Test(program, filter) = finder else { continue };
-        find_by_test(name, program, filter)?;
+        tests.find(name, program, filter)?;
         println!("{bug}\n    {name}: the test {filter} fails");
     }
     Ok(())
 }
 
-/// Checks that a test fails when the mutation `name` is switched on.
-fn find_by_test(name: &str, program: &str, filter: &str) -> Result<(), Failure> {
-    let mut test = test(program)?;
-    // A failure proves something only if the test passes without the mutation.
-    succeed(test.arg(filter))?;
+/// Runs tests that are expected to find mutations.
+#[derive(Default)]
+struct OrdinaryTests<'a> {
+    /// The program and filter of each test that has passed without a mutation.
+    passed: BTreeSet<(&'a str, &'a str)>,
+}
 
-    let output = test.env(mutations::VARIABLE, name).output();
-    if output.context(|| "cannot run cargo".into())?.status.success() {
-        return Err(Failure::new(format!("the test {filter} does not find the mistake {name}")));
+impl<'a> OrdinaryTests<'a> {
+    /// Checks that a test fails when the mutation `name` is switched on.
+    fn find(&mut self, name: &str, program: &'a str, filter: &'a str) -> Result<(), Failure> {
+        let mut test = test(program)?;
+        test.arg(filter);
+
+        // A failure proves something only if the test passes without the mutation.
+        if !self.passed.contains(&(program, filter)) {
+            succeed(&mut test)?;
+            self.passed.insert((program, filter));
+        }
+
+        let output = test.env(mutations::VARIABLE, name).output();
+        if output.context(|| "cannot run cargo".into())?.status.success() {
+            return Err(Failure::new(format!("the test {filter} misses the mistake {name}")));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Returns the command that runs a test program in the copy.
@@ -308,5 +324,9 @@ mod tests {
         let election = copy.join("first/crates/raft-core/src/election.rs");
         let election = fs::read_to_string(election).expect("a file");
         assert!(election.contains("mutations::is_on(\"double-vote\")"));
+
+        let mut load = workspace::cargo(&["tree", "--offline", "--workspace", "--depth", "0"]);
+        let output = load.current_dir(copy.join("first")).output().expect("cargo runs");
+        assert!(output.status.success(), "the copy is not a complete workspace: {output:?}");
     }
 }
