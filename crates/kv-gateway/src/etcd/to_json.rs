@@ -60,26 +60,30 @@ enum WireValue<'m> {
 
 /// Converts a message of this node into an object.
 pub(super) fn object(message: &str, bytes: &[u8]) -> String {
-    Conversion::new(message, bytes).next_piece(usize::MAX).unwrap_or_default()
+    let mut out = buffer_for(bytes.len());
+    Object::new(message, bytes).write(&mut out);
+    out
+}
+
+/// Returns enough space for this many bytes in base64, and for the names of a few fields.
+fn buffer_for(bytes: usize) -> String {
+    String::with_capacity(bytes / 3 * 4 + 256)
 }
 
 /// Converts a message in pieces, so that the JSON of a large response never exists as a whole.
 pub(super) struct Conversion<'m> {
-    message_bytes: usize,
     /// The objects that are not yet closed, with the innermost one last.
     open: Vec<Object<'m>>,
 }
 
 impl<'m> Conversion<'m> {
     pub(super) fn new(message: &str, bytes: &'m [u8]) -> Self {
-        Self { message_bytes: bytes.len(), open: vec![Object::new(message, bytes)] }
+        Self { open: vec![Object::new(message, bytes)] }
     }
 
     /// Returns the text up to the first value that makes it `min_bytes` long, or up to the end.
     pub(super) fn next_piece(&mut self, min_bytes: usize) -> Option<String> {
-        // Enough for bytes in base64, and for the names of a few fields.
-        let mut out = String::with_capacity(self.message_bytes.min(min_bytes) / 3 * 4 + 256);
-
+        let mut out = buffer_for(min_bytes);
         while out.len() < min_bytes
             && let Some(object) = self.open.last_mut()
         {
@@ -112,6 +116,16 @@ impl<'m> Object<'m> {
     fn new(message: &str, bytes: &'m [u8]) -> Self {
         let fields = SCHEMA.fields(message);
         Self { bytes, fields, unread: bytes, has_members: false, is_in_array: false }
+    }
+
+    /// Writes the whole object. Unlike a [`Conversion`], this allocates no stack.
+    fn write(mut self, out: &mut String) {
+        while let Some(next) = self.advance(out) {
+            match next {
+                (Kind::Message(name), WireValue::Bytes(bytes)) => Self::new(name, bytes).write(out),
+                (kind, value) => write_scalar(kind, value, out),
+            }
+        }
     }
 
     /// Writes what precedes the next value, and returns that value. After the last value, closes
