@@ -69,7 +69,7 @@ const READ_AHEAD: usize = 6;
 
 /// Returns a buffer for an object, whose memory returns to the system when it is dropped.
 ///
-/// The [`allocator`] maps a block of this size separately. A buffer that starts small grows in the
+/// The allocator maps a block of this size separately. A buffer that starts small grows in the
 /// arena of its thread, where it can stay despite a trim, and each full backup and each pruning has
 /// new threads. Pages that are never written take no memory.
 pub(crate) fn object_buffer() -> Vec<u8> {
