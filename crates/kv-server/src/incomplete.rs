@@ -4,12 +4,11 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use kv_data_dir::names::INCOMPLETE;
 use kv_node::apply::Completeness;
 use kv_node::replica::Replica;
 use kv_store::Store;
 use log::warn;
-
-use crate::data_dir::names::INCOMPLETE;
 
 /// Finds out what the state of a starting node lacks, and marks its directory if it must catch up.
 pub(crate) fn completeness(dir: &Path, store: &Store, replica: &mut Replica) -> Completeness {

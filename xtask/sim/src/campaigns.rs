@@ -120,7 +120,7 @@ fn test(program: &str) -> Result<Command, Failure> {
     let mut test = cargo(&["test", "--workspace", "--test", program])?;
     test.args(["--features", "raft-sim/product-mutations"]);
     // To optimise these would take longer than the few runs that use them.
-    for package in ["kv-server", "raft-net-tcp", "raft-node"] {
+    for package in ["kv-data-dir", "kv-native", "kv-server", "raft-net-tcp", "raft-node"] {
         test.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=0"));
     }
     Ok(test)

@@ -93,6 +93,24 @@ const ARROWS: &[(&str, &[&str])] = &[
             "etcd-messages",
         ],
     ),
+    // The client port passes HTTP connections to the gateway.
+    (
+        "kv-native",
+        &[
+            "wire",
+            "wire-tls",
+            "handoff",
+            "pacing",
+            "raft-core",
+            "raft-node",
+            "kv-proto",
+            "kv-store",
+            "kv-node",
+            "kv-gateway",
+        ],
+    ),
+    // Each library defines the names of its own files.
+    ("kv-data-dir", &["flags", "raft-storage", "raft-net-tcp", "raft-node", "kv-store"]),
     (
         "kv-server",
         &[
@@ -115,8 +133,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv-client",
             "etcd-file",
             "kv-console",
+            "kv-data-dir",
             "kv-gateway",
             "kv-limits",
+            "kv-native",
             "kv-node",
         ],
     ),

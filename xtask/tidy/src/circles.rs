@@ -8,10 +8,12 @@ use super::mask::{is_word, mask};
 use super::outline::Outline;
 
 /// The source directories of the crates whose top-level modules must form layers.
-const LAYERED: [&str; 6] = [
+const LAYERED: [&str; 8] = [
     "crates/kv-cli/src/",
     "crates/kv-client/src/",
+    "crates/kv-data-dir/src/",
     "crates/kv-gateway/src/",
+    "crates/kv-native/src/",
     "crates/kv-node/src/",
     "crates/kv-server/src/",
     "crates/raft-node/src/",

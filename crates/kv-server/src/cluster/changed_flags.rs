@@ -18,10 +18,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use durable_fs::AtomicWrite;
+use kv_data_dir::{names, optional};
 use kv_proto::{ClusterSettings, Setting, SettingsChange};
 use log::warn;
-
-use crate::data_dir::{names, optional};
 
 /// Stands for a flag without a value.
 const UNSET: &str = "-";

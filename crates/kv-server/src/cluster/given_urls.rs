@@ -7,9 +7,8 @@ use std::path::Path;
 
 use addresses::Address;
 use durable_fs::AtomicWrite;
+use kv_data_dir::{names, optional};
 use log::warn;
-
-use crate::data_dir::{names, optional};
 
 /// The flag of a node that runs as etcd, at a time when the cluster had learned it. Its file has
 /// one line for each field.

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
+use kv_native::{ClientPortTls, JoinCheck};
 use kv_node::admission::operator_command;
 use kv_node::joins::{Applicant, JoinRejection, JoinRules, Seat, decide};
 use kv_node::shared::SharedState;
@@ -15,14 +16,14 @@ use pacing::LogThrottle;
 use wire::transport::Transport;
 use wire_tls::{PeerTls, ServerTls, Step};
 
-use crate::config::{ClientPortTls, Settings, TlsSettings};
+use crate::config::{Settings, TlsSettings};
 
 /// A rejected server exits, and its supervisor may start it again and again.
 const WARNING_PAUSE: Duration = Duration::from_mins(1);
 
 /// Checks the servers that ask this node for a place in the cluster.
 #[derive(Debug)]
-pub struct JoinGuard {
+pub(crate) struct JoinGuard {
     rules: JoinRules,
     tls: TlsSettings,
     client_tls: Option<ClientPortTls>,
@@ -53,25 +54,6 @@ impl JoinGuard {
         let names_users = self.client_tls.as_ref().is_some_and(|tls| tls.names_users);
         let may_be_user = names_users && self.admits_clients() && !self.tls.is_own_peer_name(name);
         may_be_user.then(|| CertifiedUser::new(name.to_owned(), None))
-    }
-
-    /// Checks a call if it is one with which a server adds itself, on either port.
-    #[inline]
-    pub(crate) fn check_call(
-        &self,
-        call: &Rpc<'_>,
-        caller: Caller,
-        user: Option<&CertifiedUser>,
-        stream: &dyn Transport,
-    ) -> Result<(), RpcError> {
-        let may_be_rejected = caller == Caller::Joining || self.rules.needs_invitation;
-        if may_be_rejected
-            && let Rpc::Write(bytes) = call
-            && let Some(ClusterCommand::Members(change)) = operator_command(bytes)
-        {
-            return self.check_change(&change, caller, user, stream);
-        }
-        Ok(())
     }
 
     #[cold]
@@ -170,5 +152,24 @@ impl JoinGuard {
 
     fn admits_clients(&self) -> bool {
         self.client_tls.as_ref().is_some_and(|tls| self.tls.admits_as_peers(tls))
+    }
+}
+
+impl JoinCheck for JoinGuard {
+    fn check_call(
+        &self,
+        call: &Rpc<'_>,
+        caller: Caller,
+        user: Option<&CertifiedUser>,
+        stream: &dyn Transport,
+    ) -> Result<(), RpcError> {
+        let may_be_rejected = caller == Caller::Joining || self.rules.needs_invitation;
+        if may_be_rejected
+            && let Rpc::Write(bytes) = call
+            && let Some(ClusterCommand::Members(change)) = operator_command(bytes)
+        {
+            return self.check_change(&change, caller, user, stream);
+        }
+        Ok(())
     }
 }

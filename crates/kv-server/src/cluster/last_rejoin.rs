@@ -7,9 +7,9 @@ use std::fs;
 use std::path::Path;
 
 use durable_fs::AtomicWrite;
+use kv_data_dir::names::REJOINED;
 use log::warn;
 
-use crate::data_dir::names::REJOINED;
 use crate::system::unix_millis;
 
 /// Records that the node has just rejoined. A node works without the record, so a failure is only

@@ -1,11 +1,11 @@
 //! [`ClientBind`]: a value of `--client-bind`.
 
-use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::str::FromStr;
+use std::{fmt, io};
 
 use addresses::Address;
+use kv_native::{ListenAddress, Listener};
 
 /// Where a node listens for clients. `A` is its TCP address, as written or resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,14 +16,6 @@ pub struct ClientBind<A = SocketAddr> {
     pub accepts_plaintext: bool,
 }
 
-/// A TCP port, or a Unix socket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ListenAddress<A> {
-    /// The address of the port.
-    Tcp(A),
-    Unix(PathBuf),
-}
-
 impl<A> ClientBind<A> {
     /// Returns the address, unless this is a Unix socket.
     pub fn tcp(&self) -> Option<&A> {
@@ -31,6 +23,12 @@ impl<A> ClientBind<A> {
             ListenAddress::Tcp(address) => Some(address),
             ListenAddress::Unix(_) => None,
         }
+    }
+}
+
+impl ClientBind {
+    pub(crate) fn listen(&self) -> io::Result<Listener> {
+        Listener::bind(&self.address, self.accepts_plaintext)
     }
 }
 

@@ -24,7 +24,7 @@ mod timing;
 mod tls;
 
 pub(crate) use announcement::Announcement;
-pub use client_bind::{ClientBind, ListenAddress};
+pub use client_bind::ClientBind;
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use loopback_name::{LoopbackName, is_loopback_name};
@@ -37,5 +37,4 @@ pub(crate) use restore::{MemberStart, RestoreArguments, RestoreOptions, flag_nam
 pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub(crate) use timing::{Timing, TimingMode};
-pub(crate) use tls::ClientPortTls;
 pub(crate) use tls::{Automatic, NODE_HOST, TlsSettings, automatic_files};

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use addresses::{Address, AddressError};
 use flags::Size;
+use kv_data_dir::names::CREDENTIALS;
+use kv_native::ListenAddress;
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, NewMember};
 use kv_store::{MANIFEST_FILE, Retention, released};
@@ -16,13 +18,12 @@ use raft_node::life_cycle::Markers;
 use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
-use super::client_bind::{ClientBind, ListenAddress};
+use super::client_bind::ClientBind;
 use super::loopback_name::{LoopbackName, Port};
 use super::memory::MemorySources;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::TlsSettings;
-use crate::data_dir::names::CREDENTIALS;
 use crate::output::halt::Halt;
 
 /// The settings of a node. Their values do not contradict each other.

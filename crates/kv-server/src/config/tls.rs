@@ -8,13 +8,13 @@ use addresses::Address;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
 use durable_fs::AtomicWrite;
+use kv_data_dir::names::{FIXTURES, TLS};
+use kv_native::ClientPortTls;
 use kv_proto::auth::Secret;
-use kv_proto::certificates::IssuedCertificate;
 use raft_net_tcp::Security;
 use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Version};
 
 use super::is_anywhere;
-use crate::data_dir::names::{FIXTURES, TLS};
 
 /// The files in [`TLS`].
 pub(crate) mod automatic_files {
@@ -216,21 +216,6 @@ enum ClientCertificate {
     Unprepared,
     /// `--secure`: the node issues the certificate when it knows its addresses.
     Automatic(Box<Options>, Automatic),
-}
-
-/// The TLS of the client port.
-#[derive(Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they follow from flags")]
-pub struct ClientPortTls {
-    pub(crate) server: ServerTls,
-    /// The Common Name of a certificate is a user.
-    pub(crate) names_users: bool,
-    pub(crate) accepts_plaintext: bool,
-    pub(crate) is_self_signed: bool,
-    /// The cluster issues the certificates.
-    pub(crate) is_automatic: bool,
-    /// Takes the certificates that clients present, and of which the cluster has no record.
-    pub(crate) unrecorded: Option<crossbeam_channel::Sender<IssuedCertificate>>,
 }
 
 impl TlsOptions {

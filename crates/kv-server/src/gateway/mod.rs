@@ -17,6 +17,7 @@ use kv_gateway::{
     Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin,
     Report, Responder, WatchCall,
 };
+use kv_native::submit;
 use kv_node::admission::{Action, inspect};
 use kv_node::admission::{Admitted, Operation, admit, admit_request};
 use kv_node::audit::Client;
@@ -37,7 +38,6 @@ pub(crate) use self::recent::Recent;
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
 pub(crate) use self::sampler::Sampler;
-use crate::clients::submit;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;

@@ -9,6 +9,7 @@ use kv_gateway::{
     ClientReport, Connections, Durations, Gate, LeaseReport, LogReport, PeerReport, RaftReport,
     Report, RequestReport, StoreReport,
 };
+use kv_native::{Bounds, ClientCounters};
 use kv_node::replica::Inspection;
 use kv_node::request_memory::RequestMemory;
 use kv_node::watches::Watches;
@@ -21,7 +22,6 @@ use raft_node::{Histogram, Meters};
 use raft_storage::{Disk, FileDisk};
 
 use super::Recent;
-use crate::clients::{Bounds, ClientCounters};
 use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_console::{Moment, Replicated, Situation, Totals, Trends};
+use kv_native::ClientCounters;
 use kv_node::admission::inspect;
 use kv_node::replica::{Event, Inspection};
 use kv_node::shared::SharedState;
@@ -14,7 +15,6 @@ use raft_core::{NodeId, PeerStatus};
 use raft_node::replica::DiskState;
 
 use super::{Recent, Reporter};
-use crate::clients::ClientCounters;
 use crate::config::Timing;
 use crate::system::unix_millis;
 

@@ -21,13 +21,13 @@ pub mod snapshot;
 use std::io;
 use std::path::Path;
 
+use kv_data_dir::StageError;
 use kv_store::StoreError;
 use kv_store::snapshot::SnapshotError;
 use raft_storage::inspect::InspectError;
 use raft_storage::{OpenError, ReadError, TreeError, WriteError};
 
 use crate::config::SettingsError;
-use crate::data_dir::StageError;
 
 /// The reason why a subcommand has failed: a sentence with the file or value, and the remedy.
 ///

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_data_dir::names::CREDENTIALS;
 use kv_node::auth::hash;
 use kv_proto::auth::Secret;
 use raft_storage::META_FILE;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use super::OfflineError;
-use crate::data_dir::names::CREDENTIALS;
 use crate::secure::newest_authority;
 use crate::secure::reset::Request;
 use crate::system::random_key;

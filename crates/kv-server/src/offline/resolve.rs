@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::path::Path;
 
+use kv_data_dir::set_aside;
 use raft_node::{Resolution, Superseded};
 use raft_storage::{META_FILE, Tree};
 
 use super::OfflineError;
 use crate::config::ResolveOptions;
-use crate::data_dir::set_aside;
 use crate::secure;
 
 /// Stores the operator's decision. The node acts on it immediately, or at its next start.

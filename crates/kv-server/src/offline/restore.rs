@@ -10,16 +10,16 @@ use std::io::{self, Write};
 
 use addresses::Address;
 use flags::shell_word;
+use kv_data_dir::names::RESTORED_ALONE;
+use kv_data_dir::ownership;
+use kv_data_dir::restored_alone::RestoredAlone;
 use kv_node::members::Members;
 use kv_proto::MemberProfiles;
 use raft_storage::Tree;
 
 use super::{OfflineError, snapshot};
 use crate::config::{MemberSettings, MemberStart, RestoreOptions};
-use crate::data_dir::names::RESTORED_ALONE;
-use crate::data_dir::restored_alone::RestoredAlone;
 use crate::offline::new_cluster::restore::{Restoration, reject_used};
-use crate::ownership;
 use crate::secure::FirstKeyring;
 
 const OLD_AUTHORITIES: &str = "It is secure, with the old authorities.";

@@ -20,6 +20,7 @@ use std::{io, thread};
 use addresses::Address;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use kv_client::{Answer, ConnectionError};
+use kv_native::ClientPortTls;
 use kv_node::admission::inspect;
 use kv_node::auth::hash;
 use kv_node::replica::Event;
@@ -37,7 +38,7 @@ use super::files::{CertificateFacts, CertificateFiles, has_credentials};
 use super::saved::{SavedKeyring, keyring_file};
 use super::{expiry, issue, join_token, reset};
 use crate::cluster::node_calls::NodeCalls;
-use crate::config::{Automatic, ClientPortTls, Settings, is_anywhere};
+use crate::config::{Automatic, Settings, is_anywhere};
 use crate::system::random_key;
 
 /// The pause between two checks of the keyring.

@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use addresses::Address;
+use kv_data_dir::names::TLS;
+use kv_data_dir::optional;
 use kv_proto::auth::Secret;
 use kv_proto::keyring::Keyring;
 use wire::codec;
@@ -29,8 +31,6 @@ use wire_tls::{ClientTls, Options, ServerTls};
 use super::join_token::JoinToken;
 use super::saved::{write_derived, write_private};
 use crate::config::{NODE_HOST, automatic_files};
-use crate::data_dir::names::TLS;
-use crate::data_dir::optional;
 
 /// Neither a TLS record nor a Raft handshake begins with its first two bytes.
 pub(super) const GREETING: [u8; 8] = *b"KVJOIN1\n";

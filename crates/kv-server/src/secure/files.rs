@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use kv_data_dir::names::{CREDENTIALS, TLS};
 use kv_proto::auth::ROOT;
 use kv_proto::keyring::Authority;
 
 use super::issue;
 use super::saved::{SavedKeyring, write_derived};
 use crate::config::automatic_files as names;
-use crate::data_dir::names::{CREDENTIALS, TLS};
 
 const IDENTITY_FILE: &str = "client.pem";
 

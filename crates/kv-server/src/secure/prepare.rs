@@ -13,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use addresses::Address;
+use kv_data_dir::names::TLS;
 use kv_node::members::Members;
 use kv_proto::keyring::Keyring;
 use log::warn;
@@ -26,7 +27,6 @@ use super::issue;
 use super::join_token::JoinToken;
 use super::saved::{SavedKeyring, keyring_file};
 use crate::config::{NODE_HOST, NodeOptions, Settings};
-use crate::data_dir::names::TLS;
 
 /// The pause between two attempts to use a join token.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -9,11 +9,10 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use durable_fs::{AtomicWrite, path_error};
+use kv_data_dir::names::{RESET_AUTHORITY, RESET_ROOT_PASSWORD};
 use kv_proto::auth::Secret;
 use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
 use log::{error, warn};
-
-use crate::data_dir::names::{RESET_AUTHORITY, RESET_ROOT_PASSWORD};
 
 /// The file of a request, in a data directory. The node removes it when it is done.
 #[derive(Debug)]

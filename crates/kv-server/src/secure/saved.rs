@@ -6,13 +6,13 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use durable_fs::{AtomicWrite, path_error};
+use kv_data_dir::names::{KEYRING, TLS};
 use kv_proto::keyring::{Authority, Keyring, Stage};
 use log::warn;
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
 use super::issue;
-use crate::data_dir::names::{KEYRING, TLS};
 
 /// The first bytes of the file. One frame follows.
 const MAGIC: &[u8] = b"KVKEYS01";

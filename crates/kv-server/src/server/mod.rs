@@ -21,6 +21,7 @@ use std::path::PathBuf;
 
 use handoff::Sender;
 use kv_gateway::Gateway;
+use kv_native::{Clients, Drainer};
 use kv_node::replica::Event;
 use kv_node::reply::Reply;
 use kv_node::watches::Watches;
@@ -29,7 +30,6 @@ use raft_node::Engine;
 
 use self::repair::RepairOutcome;
 pub use self::signals::SignalThread;
-use crate::clients::{Clients, Drainer};
 use crate::config::Settings;
 use crate::maintenance::{MaintenanceThread, ReloadedFlags};
 use crate::secure::AgentThread;

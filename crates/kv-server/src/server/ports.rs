@@ -3,11 +3,11 @@
 use std::net::TcpListener;
 
 use kv_gateway::Connections;
+use kv_native::{ClientPortTls, Listener};
 use kv_store::Store;
 use log::warn;
 
-use crate::clients::Listener;
-use crate::config::{ClientBind, ClientPortTls, Settings};
+use crate::config::{ClientBind, Settings};
 use crate::secure::Agent;
 use crate::startup::{EarlyPorts, PortProtection, StartError};
 
@@ -27,8 +27,7 @@ impl Listeners {
 }
 
 fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
-    Listener::bind(bind)
-        .map_err(|cause| StartError::ClientPort { address: bind.to_string(), cause })
+    bind.listen().map_err(|cause| StartError::ClientPort { address: bind.to_string(), cause })
 }
 
 /// The ports that serve only metrics and health probes.

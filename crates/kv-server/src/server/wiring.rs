@@ -11,6 +11,7 @@ use std::time::Duration;
 use handoff::Sender;
 use kv_console::Steps;
 use kv_gateway::{Gate, Gateway};
+use kv_native::{Bounds, ClientPortTls, Clients, HELLO_TIMEOUT, Listener, Services};
 use kv_node::admission::{inspect, searcher};
 use kv_node::apply::{Completeness, ReportTask, version};
 use kv_node::auth::Tokens;
@@ -34,22 +35,22 @@ use raft_node::{
 };
 use raft_storage::{FileDisk, Log};
 
-use crate::clients::{Bounds, Clients, HELLO_TIMEOUT, Listener, Services};
 use crate::cluster::changed_flags::ChangedFlags;
 use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::round_trips::RoundTrips;
-use crate::config::{ClientPortTls, Settings, node_memory};
+use crate::config::{Settings, node_memory};
 use crate::console::{Console, Members};
 use crate::gateway::{GatewayEntrance, Recent, ReportThread, Reporter, Sampler, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
+use crate::secure::presented;
 use crate::snapshots::StateFile;
 use crate::startup::{
     LoadedNode, PortProtection, RaftPort, StartError, descriptors, directory, follow_records,
     layout, network_config, restart_if_superseded,
 };
-use crate::system::SystemClock;
+use crate::system::{SystemClock, unix_millis};
 use crate::threads::{BackendParts, KvBackend, WatchThread};
 use crate::timeline::Recorder;
 
@@ -181,7 +182,9 @@ impl<'a> Wiring<'a> {
             request_memory: self.shared.request_memory.clone(),
             timeline: self.shared.timeline.clone(),
             tls,
-            joins: Some(Arc::clone(&self.joins)),
+            read_certificate: presented,
+            joins: Some(self.joins.clone()),
+            unix_millis,
         };
 
         // A node that cannot serve its clients shuts down.

@@ -12,10 +12,10 @@
 
 use std::os::fd::RawFd;
 
+use kv_native::{Bounds, MIN_CLIENTS};
 use log::warn;
 use platform::{open_file_limit, raise_open_file_limit};
 
-use crate::clients::{Bounds, MIN_CLIENTS};
 use crate::config::Settings;
 
 /// Reserved for the log, the other nodes, the metrics port, and files that are open only briefly.

@@ -22,13 +22,13 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use kv_gateway::{HttpVersion, Waiting, has_request};
+use kv_native::{ClientPortTls, HELLO_TIMEOUT, Listener, Protocol, plaintext_rejection, protocol};
 use kv_proto::ServerHello;
 use mio::{Events, Poll, Token, Waker};
 use wire::transport::Transport;
 
 use super::StartError;
-use crate::clients::{HELLO_TIMEOUT, Listener, Protocol, plaintext_rejection, protocol};
-use crate::config::{ClientBind, ClientPortTls, Settings};
+use crate::config::{ClientBind, Settings};
 
 /// The reason of a node that waits for nothing but itself.
 const STARTING: &str = "starting";
@@ -100,7 +100,7 @@ impl EarlyPorts {
     fn open_client_ports(&self, settings: &Settings) -> Option<(Vec<ClientBind>, Acceptor)> {
         let host = settings.client_address.host();
         let tls = settings.tls.client_port(&settings.data_dir, host).ok()?;
-        let listen = |bind: &ClientBind| Some((bind.clone(), Listener::bind(bind).ok()?));
+        let listen = |bind: &ClientBind| Some((bind.clone(), bind.listen().ok()?));
         let (binds, mut listeners): (_, Vec<_>) =
             settings.client_binds.iter().filter_map(listen).unzip();
 

@@ -7,13 +7,13 @@
 use std::path::Path;
 use std::{fs, io};
 
+use kv_data_dir::names::FORCE_NEW_CLUSTER;
 use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::PreviousStart;
 use raft_storage::{FileDisk, Tree};
 
 use crate::config::Settings;
-use crate::data_dir::names::FORCE_NEW_CLUSTER;
 
 const PRESENT: &str = "present\n";
 

@@ -19,6 +19,7 @@ use std::io;
 
 use addresses::Address;
 use kv_client::ConnectionError;
+use kv_native::REQUIRES_TLS;
 use kv_node::joins::{self, Applicant, JoinRules, Seat};
 use kv_node::members::Members;
 use kv_proto::{Member, MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
@@ -31,7 +32,6 @@ use raft_node::life_cycle::Markers;
 
 use super::StartError;
 use super::contact::ClusterView;
-use crate::clients::REQUIRES_TLS;
 use crate::config::Settings;
 
 pub(super) enum JoinOutcome {

@@ -8,6 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_data_dir::Unfinished;
+use kv_data_dir::names::RECOVERING_PARTIAL;
 use kv_node::members::Members;
 use kv_node::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica};
 use kv_node::snapshots::boot;
@@ -27,8 +29,6 @@ use super::takeover::layout;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Settings, is_anywhere};
-use crate::data_dir::names::RECOVERING_PARTIAL;
-use crate::data_dir::{self, Unfinished};
 use crate::incomplete;
 use crate::offline::etcd::Conversion;
 use crate::timeline::begin_timeline;
@@ -190,7 +190,7 @@ fn is_whole_log_committed(boot: &Boot, own: NodeId) -> bool {
 /// Fails if no node may serve from `dir`.
 pub(super) fn reject_unusable(dir: &Path) -> Result<(), StartError> {
     let is_superseded = Markers::new(dir).is_superseded();
-    let unfinished = data_dir::unfinished(dir);
+    let unfinished = kv_data_dir::unfinished(dir);
     let dir = dir.display().to_string();
 
     match unfinished {

@@ -7,9 +7,10 @@ use std::net::SocketAddr;
 use addresses::Address;
 use kv_gateway::PortReport;
 use kv_limits::{Limit, Resource};
+use kv_native::ClientPortTls;
 use wire_tls::{Expiry, ExpiryKind, ServerTls, Step};
 
-use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhere};
+use crate::config::{ClientBind, LoopbackName, Settings, is_anywhere};
 
 /// The protection of the client port and the Raft port.
 #[derive(Debug)]

@@ -17,6 +17,8 @@ use std::{fs, thread};
 
 use addresses::Address;
 use durable_fs::{AtomicWrite, path_error};
+use kv_data_dir::names::RESTORED_ALONE;
+use kv_data_dir::restored_alone::RestoredAlone;
 use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::{Response, Roster};
@@ -25,8 +27,6 @@ use raft_node::life_cycle::Markers;
 
 use super::StartError;
 use crate::config::Settings;
-use crate::data_dir::names::RESTORED_ALONE;
-use crate::data_dir::restored_alone::RestoredAlone;
 
 /// How often a starting node is asked, and the pause in between. An empty node responds that it is
 /// starting only until it has inspected its directory.

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
 
+use kv_data_dir::Unfinished;
 use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::{Caller, Contents, Decision, Intent, Marks, Place, Plan, Reason};
@@ -26,7 +27,6 @@ use super::takeover::{self, TakeoverOutcome};
 use super::waiting::{Waiting, explain};
 use super::{EarlyPorts, StartError, force_flag, placement, rejoin, restored_alone};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
-use crate::data_dir::{self, Unfinished};
 use crate::offline::{new_cluster, recover};
 use crate::output::halt::{Halt, restart};
 use crate::output::service_manager;
@@ -271,7 +271,7 @@ impl Sequence<'_> {
 
         // An interrupted recovery or restore counts as a log. Loading the directory reports the
         // interruption, unless the node finishes the recovery itself.
-        let unfinished = data_dir::unfinished(dir);
+        let unfinished = kv_data_dir::unfinished(dir);
         if let Some(procedure @ (Unfinished::Recovery | Unfinished::Restore)) = unfinished {
             return Ok(Contents::Log { has_peers: procedure == Unfinished::Recovery });
         }

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use kv_data_dir::set_aside;
 use kv_proto::auth::AuthCommand;
 use kv_proto::keyring::KeyringCommand;
 use kv_proto::{ClusterCommand, LogCommand, MemberCommand};
@@ -14,7 +15,6 @@ use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use crate::config::Settings;
-use crate::data_dir::set_aside;
 
 /// What becomes of the log and the state of a superseded directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
+use kv_data_dir::names::AUDIT;
 use kv_node::apply::AuditSearch;
 use kv_node::audit::AuditWriter;
 use kv_node::clock::Clock;
@@ -16,7 +17,6 @@ use kv_proto::AdminReply;
 use kv_proto::auth::AuthReply;
 
 use super::audit_files::Files;
-use crate::data_dir::names::AUDIT;
 
 /// How long records gather before they are written. A killed process loses at most these.
 const WRITE_DELAY: Duration = Duration::from_millis(20);

@@ -9,10 +9,9 @@ use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use durable_fs::AtomicWrite;
+use kv_data_dir::{names, optional};
 use kv_node::apply::SavedTimes;
 use log::debug;
-
-use crate::data_dir::{names, optional};
 
 /// The apply thread submits one batch of times a second.
 const MAX_QUEUED: usize = 64;

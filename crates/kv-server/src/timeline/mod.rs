@@ -18,6 +18,8 @@ use std::fmt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kv_data_dir::names::REVISION_BUMP;
+use kv_data_dir::optional;
 use kv_proto::{ClusterCommand, Revision};
 use kv_store::{RevisionTime, Store, Timeline};
 use log::warn;
@@ -28,8 +30,6 @@ use raft_storage::{Tree, TreeError};
 pub(crate) use revision_time::{Recorder, last_recorded};
 
 use crate::config::Settings;
-use crate::data_dir::names::REVISION_BUMP;
-use crate::data_dir::optional;
 
 /// Added to the elapsed time, because it is measured with the clocks of two machines.
 const MARGIN_MICROS: u64 = 1_000_000_000;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use durable_fs::AtomicWrite;
+use kv_data_dir::names::REVISION_TIME;
 use kv_proto::Revision;
 use kv_store::RevisionTime;
 use log::debug;
 
 use super::{Bump, unix_micros};
-use crate::data_dir::names::REVISION_TIME;
 
 /// The time between two records. An old one stays valid, and only makes the bump larger.
 const INTERVAL: Duration = Duration::from_mins(10);

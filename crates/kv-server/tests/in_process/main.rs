@@ -26,3 +26,4 @@ mod sharing;
 mod tls;
 mod traces;
 mod users;
+mod watch_thread;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use addresses::Address;
 use etcd_file::{HighWater, Member, ReadError, Version, WalSummary};
+use kv_data_dir::Stage;
+use kv_data_dir::names::{self, CONVERTING, Role};
 use kv_node::members::Members;
 use kv_node::snapshots::write_members;
 use kv_proto::auth::AuthCommand;
@@ -23,8 +25,6 @@ use log::error;
 use raft_storage::{META_FILE, Tree};
 
 use super::{Database, addresses, explain};
-use crate::data_dir::Stage;
-use crate::data_dir::names::{self, CONVERTING, Role};
 use crate::offline::OfflineError;
 use crate::offline::new_cluster::ClusterOrigin;
 

@@ -12,6 +12,10 @@
 
 use std::path::{Path, PathBuf};
 
+use kv_data_dir::names::{
+    BEFORE_RECOVERY, RECOVERED, RECOVERING, RECOVERING_PARTIAL, moves_with_node,
+};
+use kv_data_dir::{Stage, Unfinished, last_numbered, move_durably, next_numbered, unfinished};
 use kv_node::members::Members;
 use kv_node::snapshots::position;
 use kv_proto::MemberRecord;
@@ -30,10 +34,6 @@ use raft_storage::{
 use super::bootstrap::{self, ClusterOrigin, record_bump};
 use super::losses::Report;
 use crate::config::state_file;
-use crate::data_dir::names::{
-    BEFORE_RECOVERY, RECOVERED, RECOVERING, RECOVERING_PARTIAL, moves_with_node,
-};
-use crate::data_dir::{Stage, Unfinished, last_numbered, move_durably, next_numbered, unfinished};
 use crate::offline::OfflineError;
 use crate::timeline::{self, Bump};
 

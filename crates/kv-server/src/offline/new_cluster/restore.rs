@@ -7,16 +7,15 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use kv_data_dir::names::{self, KEYRING, RESTORING, Role, TLS};
+use kv_data_dir::{Stage, Unfinished, first_in_use, ownership, unfinished};
 use kv_node::members::Members;
 use kv_proto::Revision;
 use kv_store::snapshot::{Restore, Summary};
 use raft_storage::{META_FILE, Tree};
 
 use super::bootstrap::{ClusterOrigin, record_bump};
-use crate::data_dir::names::{self, KEYRING, RESTORING, Role, TLS};
-use crate::data_dir::{Stage, Unfinished, first_in_use, unfinished};
 use crate::offline::{OfflineError, snapshot};
-use crate::ownership;
 use crate::secure::FirstKeyring;
 use crate::timeline::Bump;
 

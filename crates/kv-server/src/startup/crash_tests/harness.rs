@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use kv_data_dir::names;
 use raft_storage::Tree;
 
 use super::disk::{Step, TestDisk};
 use super::model::{Image, Model};
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::data_dir::names;
 
 pub(super) struct Harness<'a> {
     procedure: &'a dyn Procedure,

@@ -17,6 +17,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use kv_data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
+use kv_data_dir::{Unfinished, next_numbered, set_aside, unfinished};
 use log::{error, warn};
 use raft_node::life_cycle::Markers;
 use raft_storage::{META_FILE, Tree};
@@ -24,8 +26,6 @@ use raft_storage::{META_FILE, Tree};
 use super::left_behind;
 use super::marker::{self, MARKER, Record};
 use crate::config::EtcdOptions;
-use crate::data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
-use crate::data_dir::{Unfinished, next_numbered, set_aside, unfinished};
 use crate::offline::etcd::{Conversion, DATABASE, Database, SNAP, WAL};
 use crate::offline::new_cluster::recover;
 

@@ -17,10 +17,10 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use durable_fs::path_error;
+use kv_data_dir::names::ETCD_INDEX;
 use raft_core::NodeId;
 use raft_storage::Tree;
 
-use crate::data_dir::names::ETCD_INDEX;
 use crate::offline::etcd::{DATABASE, SNAP};
 
 /// The marker is beside the database, because some procedures replace only that directory.

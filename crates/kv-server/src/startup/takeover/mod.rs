@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 
 use addresses::Address;
 use etcd_file::{HighWater, Member};
+use kv_data_dir::Unfinished;
 use kv_node::members::Members;
 use log::{info, warn};
 use raft_core::NodeId;
@@ -52,7 +53,6 @@ use self::choice::{Found, Step};
 use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
 use crate::config::{Settings, state_file};
-use crate::data_dir::{self, Unfinished};
 use crate::offline::OfflineError;
 use crate::offline::etcd::{Conversion, Database, addresses};
 use crate::output::service_manager;
@@ -76,7 +76,7 @@ pub(super) fn is_due(settings: &Settings) -> bool {
 pub(super) fn is_convertible(dir: &Path) -> bool {
     // A node that has lost only its log must not fall back to etcd's data.
     let has_own_state =
-        state_file(dir).exists() && data_dir::unfinished(dir) != Some(Unfinished::Conversion);
+        state_file(dir).exists() && kv_data_dir::unfinished(dir) != Some(Unfinished::Conversion);
     layout::has_etcd_data(dir) && !has_own_state
 }
 

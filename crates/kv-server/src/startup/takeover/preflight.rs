@@ -7,6 +7,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use flags::Size;
+use kv_data_dir::names::MEMBER;
+use kv_data_dir::ownership;
 use raft_storage::{Disk, FileDisk, META_FILE};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
@@ -14,9 +16,7 @@ use rustix::process::geteuid;
 
 use super::{layout, left_behind};
 use crate::config::{NodeOptions, Settings};
-use crate::data_dir::names::MEMBER;
 use crate::offline::etcd::{DATABASE, SNAP, WAL, read_wal};
-use crate::ownership;
 
 /// Returns a sentence for each obstacle. A node without etcd's flags has none.
 pub fn takeover_warnings(options: &NodeOptions, settings: &Settings) -> Vec<String> {

@@ -13,7 +13,7 @@ fn assert_all_known(dir: &Path) {
     assert!(dir.join("meta").exists());
     for entry in fs::read_dir(dir).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        assert!(is_known_entry(&name), "add {name} to kv-server/src/data_dir/names.rs");
+        assert!(is_known_entry(&name), "add {name} to kv-data-dir/src/names.rs");
     }
 }
 

@@ -1,5 +1,9 @@
 //! What a node logs without `--verbose`.
 
+use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
+
 use kv_proto::{MemberCommand, Setting};
 use kv_testkit::{Cluster, wait_for_ok, wait_until};
 
@@ -41,4 +45,25 @@ fn the_default_log_has_one_line_for_each_change_and_none_for_requests() {
     for noise in ["DEBUG", "candidate", "pre-vote", "cannot connect", "first time"] {
         assert!(!said.contains(noise), "{said}");
     }
+}
+
+#[test]
+fn a_filter_for_the_server_includes_the_data_directory_and_the_native_protocol() {
+    let mut cluster = Cluster::unstarted(1);
+    cluster.restart_as(1, cluster.command(1));
+    cluster.stop(1);
+
+    // Not even root can read a directory as a file.
+    let optional_file = cluster.data_dir(1).join("change-times");
+    let _ = fs::remove_file(&optional_file);
+    fs::create_dir(&optional_file).unwrap();
+
+    let mut command = cluster.command(1);
+    command.env("RUST_LOG", "kv_server=debug");
+    cluster.restart_as(1, command);
+    cluster.wait_for_log(1, "continuing without it");
+
+    let mut client = TcpStream::connect(cluster.client_address(1)).unwrap();
+    client.write_all(&[0xff; 64]).unwrap();
+    cluster.wait_for_log(1, "closing the connection of client");
 }

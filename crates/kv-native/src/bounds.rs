@@ -1,0 +1,44 @@
+//! [`Bounds`]: the limits for the memory and number of clients.
+
+use std::os::fd::RawFd;
+use std::time::Duration;
+
+use kv_node::settings::SettingsInForce;
+use kv_proto::ClusterSettings;
+
+/// The number of clients that are accepted however few file descriptors are left.
+pub const MIN_CLIENTS: usize = 16;
+
+/// The limits for one client, and for all clients together.
+#[derive(Clone, Debug)]
+pub struct Bounds {
+    /// The maximum number of concurrent clients. An idle client takes a few KiB.
+    pub max_connections: usize,
+    /// A client is refused if its connection gets this file descriptor or a higher one.
+    pub first_reserved_descriptor: RawFd,
+    /// The memory of the responses to one client: those that it has not read, plus the largest
+    /// possible ones to its requests in flight. At this limit its connection is not read, so the
+    /// limit is exceeded by at most one response.
+    pub max_owed_bytes: usize,
+    /// A request that takes this long is logged.
+    pub slow_after: Duration,
+    /// Has the limits of a request, and `max-answer-memory`, for which a value counts in each
+    /// response that shares it.
+    pub settings: SettingsInForce,
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self {
+            max_connections: 16 << 10,
+            first_reserved_descriptor: RawFd::MAX,
+            max_owed_bytes: 64 << 20,
+            slow_after: Duration::MAX,
+            settings: SettingsInForce::new(&ClusterSettings::default()),
+        }
+    }
+}
+
+/// The memory of incomplete requests, and of unread responses, that each connection may
+/// always use. So clients with small requests are served while others use up the rest.
+pub const FREE_HELD_BYTES: usize = 64 << 10;
