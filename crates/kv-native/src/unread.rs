@@ -16,7 +16,8 @@ use crate::bounds::FREE_HELD_BYTES;
 /// The time in which a connection that counts must read [`FREE_HELD_BYTES`], if reads are waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// More than the largest response, by which reads may exceed the limit.
+/// Reads may exceed the limit by one response, with a value of up to 10 MiB. This margin covers
+/// that together with the doubling of the limit, which adds at least 4 MiB.
 const OVERSHOOT_BYTES: u64 = 8 << 20;
 
 /// The sum over the connections of one thread.
@@ -72,7 +73,7 @@ impl Unread {
         }
         self.check_at.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
 
-        // Large reads alone stay far below this. But writes that return pairs, and piles of small
+        // Large reads alone stay below this. But writes that return pairs, and piles of small
         // responses, have not waited for memory.
         let max_bytes = self.limit_bytes().saturating_mul(2).saturating_add(OVERSHOOT_BYTES);
         after < before || all_bytes as u64 <= max_bytes
