@@ -5,6 +5,7 @@ mod comparisons;
 #[allow(dead_code, reason = "only the state is tested here")]
 #[path = "../../examples/disk-map.rs"]
 mod disk_map;
+mod distant_peers;
 mod first_states;
 mod founding;
 mod once;

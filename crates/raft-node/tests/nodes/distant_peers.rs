@@ -1,0 +1,91 @@
+//! An empty node whose peers need much longer to respond than its Raft timing suggests.
+
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use raft_net_tcp::{PEERS_FILE, peers_file};
+use raft_node::{Node, RejoinError, Settings, StartError};
+
+use crate::{Cluster, Text, ports, settings, wait_until};
+
+const DELAY: Duration = Duration::from_secs(1);
+
+#[test]
+fn an_emptied_node_does_not_bootstrap_beside_a_distant_member() {
+    let mut cluster = cluster_with_emptied_second_node();
+    cluster.stop(3);
+
+    // At its old address, the node would also learn of the cluster from the calls of node 1.
+    cluster.members.insert(2, ports::free_address());
+    let started = Node::start(distant_settings(&cluster), Text::default());
+
+    let error = started.map(drop).expect_err("the node has bootstrapped a second cluster");
+    assert!(matches!(error, StartError::Rejoin(RejoinError::Unanswered { .. })), "{error}");
+}
+
+#[test]
+fn an_emptied_node_rejoins_distant_members() {
+    let cluster = cluster_with_emptied_second_node();
+    let mut settings = distant_settings(&cluster);
+    settings.rejoins = true;
+
+    Node::start(settings, Text::default()).unwrap().stop();
+}
+
+fn cluster_with_emptied_second_node() -> Cluster {
+    let mut cluster = Cluster::start(3);
+    cluster.change(|leader| leader.propose(b"a".as_slice()).map(drop));
+    for (id, node) in &cluster.nodes {
+        wait_until("the node has the command", || node.read_local(|it| !it.0.is_empty()).unwrap());
+        wait_until("the node has met the others", || {
+            let file = fs::read(cluster.dir(*id).join(PEERS_FILE)).unwrap_or_default();
+            peers_file::decode(&file).is_ok_and(|peers| peers.met.len() == 2)
+        });
+    }
+
+    cluster.stop(2);
+    fs::remove_dir_all(cluster.dir(2)).unwrap();
+    cluster
+}
+
+/// Returns settings for node 2 with a proxy in front of each running node.
+fn distant_settings(cluster: &Cluster) -> Settings {
+    let mut members = cluster.members.clone();
+    for id in cluster.nodes.keys() {
+        members.insert(*id, start_delaying_proxy(cluster.members[id].clone()));
+    }
+
+    // Even twenty election timeouts are shorter than the delay.
+    let mut settings = settings(2, members, cluster.dir.path());
+    settings.heartbeat_interval = Duration::from_millis(10);
+    settings.election_timeout = (Duration::from_millis(30), Duration::from_millis(45));
+    settings
+}
+
+/// Returns the address of a proxy that holds each connection for [`DELAY`] before it forwards it.
+fn start_delaying_proxy(target: String) -> String {
+    let address = ports::free_address();
+    let listener = TcpListener::bind(&address).unwrap();
+
+    thread::spawn(move || {
+        for caller in listener.incoming().map_while(Result::ok) {
+            let target = target.clone();
+            thread::spawn(move || {
+                thread::sleep(DELAY);
+                let Ok(node) = TcpStream::connect(target) else { return };
+                thread::scope(|scope| {
+                    scope.spawn(|| forward(&caller, &node));
+                    forward(&node, &caller);
+                });
+            });
+        }
+    });
+    address
+}
+
+fn forward(mut from: &TcpStream, mut to: &TcpStream) {
+    // Either side may reset its connection.
+    let _ = io::copy(&mut from, &mut to);
+    let _ = to.shutdown(Shutdown::Write);
+}
