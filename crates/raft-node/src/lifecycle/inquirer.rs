@@ -17,6 +17,7 @@ use raft_lifecycle::{
 use raft_net_tcp::{Reception, RequestsError, Security, Timing, inquire_all};
 
 use super::markers::is_overruled;
+use super::reserved_ports;
 
 /// Programs filter their logs by this name, so it is independent of the module's path.
 const LOG_TARGET: &str = "raft_node::inquirer";
@@ -26,6 +27,11 @@ const MAX_REDIAL: Duration = Duration::from_millis(500);
 
 /// For how many of those pauses a node listens before it founds a cluster.
 const REDIALS_BEFORE_FOUNDING: u32 = 3;
+
+/// The minimum timeout for each step of an inquiry: the name lookup, the connection, TLS and the
+/// response. Silence can permit a bootstrap, so this must not shrink with the Raft timing. A
+/// refused connection fails immediately.
+const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The minimum time between two rounds of inquiries.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -50,6 +56,8 @@ pub struct Inquirer {
     marks: Option<Marks>,
     /// The maximum time for each step of an inquiry.
     pub timeout: Duration,
+    /// Whether [`reserved_ports`] count as silent without that timeout.
+    pub(crate) skips_reserved_ports: bool,
     /// How long the node listens for callers before it may bootstrap a cluster.
     listening: Duration,
     listens_since: Instant,
@@ -76,7 +84,8 @@ impl Inquirer {
             security: security.clone(),
             survey: Survey::default(),
             marks: None,
-            timeout: timing.connect_timeout,
+            timeout: timing.connect_timeout.max(MIN_STEP_TIMEOUT),
+            skips_reserved_ports: false,
             listening: REDIALS_BEFORE_FOUNDING * timing.backoff_max,
             listens_since: Instant::now(),
             next_round_at: Instant::now(),
@@ -127,9 +136,15 @@ impl Inquirer {
     fn ask(&mut self, intent: &Intent, marks: &Marks) {
         self.take_callers();
         let addresses = self.survey.addresses(intent, marks);
-        let outcomes = inquire_all(addresses, &self.security, self.timeout);
+        let reserved = if self.skips_reserved_ports {
+            reserved_ports::find(&addresses, &self.security)
+        } else {
+            BTreeSet::new()
+        };
+        let outcomes = inquire_all(&addresses - &reserved, &self.security, self.timeout);
 
-        let mut responses = Vec::with_capacity(outcomes.len());
+        let mut responses: Vec<_> =
+            reserved.into_iter().map(|at| (at, Response::Silence)).collect();
         for (address, outcome) in outcomes {
             let response = outcome.unwrap_or_else(|error| self.interpret_failure(&address, error));
             responses.push((address, response));

@@ -16,15 +16,20 @@ use super::saved_state::StateFile;
 use super::settings::Settings;
 use super::start::bind;
 use super::start_error::StartError;
-use crate::lifecycle::inquirer::{Inquirer, network_timing};
+use crate::lifecycle::inquirer::Inquirer;
 use crate::lifecycle::markers::{Markers, SUPERSEDED};
 use crate::lifecycle::rejoin::{Rejoin, RejoinError};
 
 /// Programs filter their logs by this name, so it is independent of the module's path.
 const LOG_TARGET: &str = "raft_node::node::arrive";
 
-/// How many of the longest election timeouts the other members have to respond to an empty node.
+/// For how many of the longest election timeouts an empty node retries before its start fails. A
+/// round of inquiries that has begun is always completed.
 const RESPONSE_TIMEOUTS: u32 = 20;
+
+/// A rejoin learns a member's term after a name lookup, a connection, TLS, the handshake and a
+/// heartbeat. Each may take as long as a step of an inquiry.
+const REJOIN_STEPS: u32 = 5;
 
 /// How long a node waits before it logs why, and between two such lines.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -54,10 +59,8 @@ pub(super) fn find_cluster(
     let mut intent = settings.intent();
     let mut inquirer =
         Inquirer::start(Some(&listener), &settings.security, settings.heartbeat_interval)?;
-    if !settings.rejoins && settings.bootstrap == Bootstrap::Majority {
-        // A program that starts its nodes in turn has ports that listen, but do not respond yet.
-        inquirer.timeout = 2 * network_timing(settings.heartbeat_interval).backoff_max;
-    }
+    // Only these settings let a program start its nodes in turn.
+    inquirer.skips_reserved_ports = !settings.rejoins && settings.bootstrap == Bootstrap::Majority;
 
     let timeout = RESPONSE_TIMEOUTS * settings.election_timeout.1;
     let begun = Instant::now();
@@ -106,6 +109,7 @@ pub(super) fn find_cluster(
             }
             Plan::Rejoin(place, witnesses) => {
                 markers.store_keeping_former(place.marks)?;
+                let timeout = timeout.max(REJOIN_STEPS * inquirer.timeout);
                 let listen = listener.local_addr()?;
                 // The network that asks the others listens as well, and shuts its socket.
                 drop((inquirer, listener));
