@@ -80,7 +80,8 @@ pub trait StateStore: Send + 'static {
     /// commands continue during [`compare_states`](crate::Node::compare_states).
     ///
     /// The default digest of a background view needs nothing more. Your own `content_digest`
-    /// borrows the state, so commands wait for it. If it is slow, implement this method too.
+    /// borrows the state, so commands wait for it. If it is slow, implement this method too, as
+    /// [the guide](crate::guide::database#digests) shows.
     ///
     /// # Errors
     ///
