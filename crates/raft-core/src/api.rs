@@ -177,7 +177,7 @@ pub struct HardState {
 impl HardState {
     /// Returns this state with one more start counted. 2^32 starts do not happen in practice.
     pub(crate) fn started_again(mut self) -> Self {
-        // Releases before 0.2.0 end a recovery without removing the mark of a rollback.
+        // Releases before 0.1.3 end a recovery without removing the mark of a rollback.
         self.set_rolled_back(self.is_rolled_back());
         Self { boots: self.boots.saturating_add(1), ..self }
     }

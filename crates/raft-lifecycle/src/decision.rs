@@ -414,7 +414,7 @@ impl<'a> EmptyNode<'a> {
     fn rejoin_by_flags(&self) -> Plan {
         let intent = self.intent;
 
-        // Versions up to 0.1.1 send no roster. If all listed nodes run one, the flags must do.
+        // Versions before 0.1.2 send no roster. If all listed nodes run one, the flags must do.
         let mut silent = intent.listed.clone();
         silent.retain(|_, at| self.survey.current.get(at) != Some(&Response::EarlierRelease));
         if silent.is_empty() && !intent.listed.is_empty() {

@@ -63,7 +63,7 @@ impl Recoveries {
     }
 
     /// Reads the record of a recovered node. The result is empty if the record is of another
-    /// cluster: version 0.2.0 leaves the file in place when it replaces the log.
+    /// cluster: Quorate 0.2.0 leaves the file in place when it replaces the log.
     pub fn from_record(text: &str, cluster_id: u64) -> Self {
         let header = Self::default().to_record(cluster_id);
         text.strip_prefix(&header).map(Self::parse).unwrap_or_default()
@@ -155,7 +155,7 @@ pub enum PreviousStart {
     /// The previous start did not have the flag, or nothing suggests that it did.
     #[default]
     WithoutFlag,
-    /// Its directory was recovered, and version 0.2.0 has not recorded the flag.
+    /// Its directory was recovered, and Quorate 0.2.0 has not recorded the flag.
     Unrecorded,
 }
 

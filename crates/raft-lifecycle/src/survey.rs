@@ -33,7 +33,7 @@ pub enum Response {
     Former,
     /// A node that is opening its data directory.
     Starting,
-    /// A node of version 0.1.1 or earlier, which takes no inquiries.
+    /// A node of version 0.1.0, which takes no inquiries.
     EarlierRelease,
     /// A node that cannot be asked, because its TLS settings do not match those of this one.
     Secured,

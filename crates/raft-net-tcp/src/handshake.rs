@@ -142,7 +142,7 @@ pub(crate) struct Details {
     /// The checksum of the name that the sender has on record for the receiver.
     #[serde(skip)]
     pub(crate) name_on_record: Option<u32>,
-    /// How long a connection to the sender may be silent. Version 0.2.0 does not send this field.
+    /// How long a connection to the sender may be silent. Version 0.1.3 does not send this field.
     #[serde(skip)]
     pub(crate) silence_timeout_millis: Option<u32>,
 }

@@ -80,7 +80,7 @@ enum WireState {
     Starting,
 }
 
-/// May follow the state. Version 0.2.0 ignores it. The order of the variants is the format.
+/// May follow the state. Version 0.1.3 ignores it. The order of the variants is the format.
 #[derive(Serialize, Deserialize)]
 enum WireSupplement {
     /// After `Running`: the timeline, the directory and the last entry of each recovery.
@@ -301,7 +301,7 @@ pub(crate) fn respond(
     let Some(discoverer) = &shared.discoverer else { return Ok(()) };
     let mut response = discoverer.response(shared);
 
-    // The recoveries matter only to a node that expects a member here. Version 0.2.0 names none.
+    // The recoveries matter only to a node that expects a member here. Version 0.1.3 names none.
     if let Response::Running(roster) = &mut response
         && hello.to == 0
     {

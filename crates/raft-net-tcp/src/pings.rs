@@ -103,7 +103,7 @@ pub(crate) enum Due {
 
 impl Pings {
     /// Derives the ping period from the shorter silence timeout. A peer whose silence timeout is
-    /// unknown gets a ping in every interval: version 0.2.0 closes a connection after four silent
+    /// unknown gets a ping in every interval: version 0.1.3 closes a connection after four silent
     /// intervals.
     pub(crate) fn new(timing: &Timing, peer_silence_timeout: Option<Duration>) -> Self {
         let silence_timeout = peer_silence_timeout.unwrap_or_default().min(timing.silence_timeout);

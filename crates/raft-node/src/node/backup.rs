@@ -104,7 +104,7 @@ pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, B
     let mut checkpoint = Checkpoint::at_the_beginning(cluster_id, settings.bootstrap_members());
     checkpoint.at.at = old.at.at;
     if old.feature_level > SUBMISSIONS {
-        // The state holds data that releases before 0.2.0 cannot read.
+        // The state holds data that releases before 0.1.3 cannot read.
         checkpoint.feature_level = old.feature_level;
     }
     checkpoint.records = with_timeline(&old, &checkpoint);

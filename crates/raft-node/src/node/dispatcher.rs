@@ -263,7 +263,7 @@ impl<S: StateStore> Dispatcher<S> {
             return self.retry(job, NO_LEADER);
         };
 
-        // A leader of a release before 0.2.0 would not even reject an envelope.
+        // A leader of a release before 0.1.3 would not even reject an envelope.
         if envelope.is_some() && leader != self.own {
             let Some(leader_level) = lock(&self.levels).of_peer(leader) else {
                 return self.retry(job, NO_LEADER);

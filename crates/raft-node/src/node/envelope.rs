@@ -23,7 +23,7 @@ const KIND: u8 = 3;
 /// Enough for an envelope without marks, and for the tag of a submitted command.
 const HEADER_BYTES: usize = 64;
 
-/// Version 0.2.0 has one mark for a whole command, and one for each step of this size in it.
+/// Version 0.1.3 has one mark for a whole command, and one for each step of this size in it.
 const BYTES_PER_MARK: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(crate) struct Envelope {
 pub(crate) enum Purpose {
     /// Nothing but the level is checked.
     Plain,
-    /// A typed command for version 0.2.0, which halts if it would ignore a field whose bit is not
+    /// A typed command for version 0.1.3, which halts if it would ignore a field whose bit is not
     /// set in these marks. This release does not read them.
     Marked(Vec<u8>),
     /// A message of `comparison`, which the state does not see.
@@ -73,7 +73,7 @@ impl Envelope {
         }
     }
 
-    /// Returns true if a release before 0.2.0 applies the command correctly in another form.
+    /// Returns true if a release before 0.1.3 applies the command correctly in another form.
     pub(super) fn can_be_downgraded(&self) -> bool {
         match self.purpose {
             Purpose::Typed(_) => true,
@@ -82,7 +82,7 @@ impl Envelope {
         }
     }
 
-    /// Returns the envelope for the next older release: for version 0.2.0 one in which every mark
+    /// Returns the envelope for the next older release: for version 0.1.3 one in which every mark
     /// is set, and then none for version 0.1.2.
     pub(super) fn downgraded(&self, command: &[u8]) -> Option<Self> {
         let Purpose::Typed(_) = self.purpose else { return None };

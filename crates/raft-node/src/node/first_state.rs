@@ -1,7 +1,7 @@
 //! [`FirstState`]: makes all members begin with the state of the cluster's first leader.
 //!
 //! The *first state* is the application's initial state, before any command. The leader appends it
-//! to the record that names the timeline, which precedes every command. Releases before 0.2.0
+//! to the record that names the timeline, which precedes every command. Releases before 0.1.3
 //! ignore the appended part.
 //!
 //! ```text
@@ -24,7 +24,7 @@ use super::saved_state::StateSummary;
 use crate::problem::Problem;
 use crate::state::store::StateStore;
 
-/// The record must fit into an entry, and into the checkpoint in which releases before 0.2.0 keep
+/// The record must fit into an entry, and into the checkpoint in which releases before 0.1.3 keep
 /// it.
 const MAX_SNAPSHOT_BYTES: usize = 512 << 10;
 
@@ -56,7 +56,7 @@ impl FirstState {
         bytes
     }
 
-    /// Returns `None` for the record of a release before 0.2.0.
+    /// Returns `None` for the record of a release before 0.1.3.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (summary, rest) = wire::codec::decode(bytes).ok()?;
         Some(Self { summary, snapshot: rest.strip_prefix(&[1]).map(<[u8]>::to_vec) })

@@ -60,7 +60,7 @@ pub(super) enum Verdict {
     OldMember,
     /// The leader does not know which release a member runs.
     UnmetMember,
-    /// This member cannot read a command in an envelope. Releases before 0.2.0 send no such
+    /// This member cannot read a command in an envelope. Releases before 0.1.3 send no such
     /// commands.
     Unreadable {
         member: u64,

@@ -17,7 +17,7 @@ use crate::replica::is_running;
 /// The level of version 0.1.2, which reads submitted commands.
 pub(crate) const SUBMISSIONS: u32 = 1;
 
-/// The level of version 0.2.0, which reads envelopes.
+/// The level of version 0.1.3, which reads envelopes.
 pub(crate) const ENVELOPES: u32 = 2;
 
 /// The level of this release, which reads the writer of a typed command.
@@ -30,7 +30,7 @@ pub(crate) fn level_of(version: u16) -> u32 {
     PER_VERSION * u32::from(version) + WRITERS
 }
 
-/// Returns a level without what this crate has added since version 0.2.0.
+/// Returns a level without what this crate has added since version 0.1.3.
 pub(super) fn without_writers(level: u32) -> u32 {
     PER_VERSION * version_of(level) + ENVELOPES.min(level % PER_VERSION)
 }
@@ -92,7 +92,7 @@ impl Levels {
     }
 
     /// Returns the level with which a new cluster begins. It does not wait for unmet founders,
-    /// which may run version 0.2.0 of this crate.
+    /// which may run version 0.1.3 of this crate.
     pub(super) fn of_founders(&self, own: u32) -> u32 {
         without_writers(self.peers.values().copied().fold(own, u32::min))
     }

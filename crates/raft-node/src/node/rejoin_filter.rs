@@ -8,7 +8,7 @@
 //! 2. The leader then compacts its first entry, which makes the core send a snapshot.
 //! 3. The member ignores the beginning of the log, which the leader may have sent before that.
 //!
-//! A leader of a release up to 0.2.0 skips step 2. Its log is accepted, or the member would wait
+//! A leader of a release up to 0.1.3 skips step 2. Its log is accepted, or the member would wait
 //! for ever.
 //!
 //! A leader that has committed nothing cannot compact either. In both cases, the member replays the
@@ -25,7 +25,7 @@ use super::levels::{WRITERS, covers};
 
 #[derive(Debug, Default)]
 pub(super) struct RejoinFilter {
-    /// The peers that run version 0.2.0 of this crate, or an earlier one.
+    /// The peers that run version 0.1.3 of this crate, or an earlier one.
     old_peers: BTreeSet<NodeId>,
     /// Whether a peer has reported that it lost its whole log.
     pub(super) is_snapshot_awaited: bool,

@@ -3,8 +3,8 @@
 //! ```text
 //! frame   0: format version, term, index, voters, outgoing voters, learners, recorded members;
 //!            since 0.1.2, then the cluster id and the feature level;
-//!            since 0.2, then whether the log begins with the first state;
-//!            after 0.2.0, for a database, then the digest and the size of that state
+//!            since 0.1.3, then whether the log begins with the first state;
+//!            after 0.1.3, for a database, then the digest and the size of that state
 //! frames   : 0, then up to 256 KiB of the state
 //! last one : 1, then the length of the state in bytes
 //! ```
@@ -193,7 +193,7 @@ pub(crate) struct Checkpoint {
     /// Whether a node may replay the whole log, because that describes the application's initial
     /// state.
     pub(crate) is_first_state_logged: bool,
-    /// The database with which the cluster began. Releases up to 0.2.0 do not keep this.
+    /// The database with which the cluster began. Releases up to 0.1.3 do not keep this.
     pub(crate) first_database: Option<StateSummary>,
 }
 
@@ -241,7 +241,7 @@ impl Checkpoint {
 
         let mut bytes = Vec::new();
         // A release ignores the fields after those that it knows: 0.1.2 reads up to the feature
-        // level, and 0.2.0 one field more.
+        // level, and 0.1.3 one field more.
         let all = (header, self.cluster_id, self.feature_level, self.is_first_state_logged);
         codec::encode(&mut bytes, &all).map_err(io::Error::other)?;
         if let Some(summary) = &self.first_database {

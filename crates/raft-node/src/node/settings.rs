@@ -49,7 +49,7 @@ pub struct Settings {
     /// declines transfers, and is elected only if the others elect nobody, usually because they
     /// lack entries that it has. It then leads until one of them has caught up.
     pub never_leads: bool,
-    /// Whether a member may run version 0.1.1, which cannot read the commands of
+    /// Whether a member may run version 0.1.0, which cannot read the commands of
     /// [`submit`](crate::Node::submit). If so, followers forward commands only once the leader has
     /// seen every member run a later version; from then on, the cluster rejects that version. Clear
     /// it in a new cluster, so that forwarding does not wait for a member that never started.

@@ -354,7 +354,7 @@ impl<T: TypedState> Node<Typed<T>> {
     ///
     /// See [`start`](Self::start).
     pub fn start_typed(mut settings: Settings, empty: T) -> Result<Self, StartError> {
-        // Version 0.1.1 has no typed states, so no member can run it.
+        // Version 0.1.0 has no typed states, so no member can run it.
         settings.may_have_old_members = false;
         Self::start(settings, Typed::new(empty))
     }

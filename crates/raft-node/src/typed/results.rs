@@ -7,7 +7,7 @@
 //!
 //! To stay within its size, each node drops the oldest results by itself. Their keys remain, so a
 //! retry gets an error, and is not applied again. A program can choose to keep recent results
-//! instead. Only then does its leader decide to reject new keys, which in version 0.2.0 was
+//! instead. Only then does its leader decide to reject new keys, which in version 0.1.3 was
 //! not a choice.
 //!
 //! Commands that are in flight when such a table becomes full exceed its size. At twice the size,
@@ -51,7 +51,7 @@ pub(super) struct Tick {
     /// The leader's limits, by which every node forgets keys.
     min_millis: u64,
     keys: usize,
-    /// Only nodes of version 0.2.0 use this limit.
+    /// Only nodes of version 0.1.3 use this limit.
     bytes: usize,
     /// Whether new keys are rejected.
     is_full: bool,
