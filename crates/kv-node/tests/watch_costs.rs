@@ -74,6 +74,8 @@ impl Node {
     fn step_hub(&mut self) -> bool {
         let has_work = self.hub.due_in(self.now).is_zero() || self.reader.has_work();
         self.hub.step(self.now).unwrap();
+        // The allocations of the check would hide those of the hub.
+        allocation_counter::opt_out(|| assert_eq!(self.hub.check_invariants(), Ok(())));
         has_work
     }
 

@@ -47,7 +47,7 @@
 //!   [`salvage`]: saves its intact keys if there is no other.
 //! * [`snapshot`]: the whole store in pieces, for another node or for a backup. `redaction` keeps
 //!   the signing keys out of backups and archived entries.
-//! * `digest`: one number to compare replicas. `codec`: varints.
+//! * `digest`: one number to compare replicas. `codec`: varints. `invariants`: checks for tests.
 //!
 //! # Invariants
 //!
@@ -107,6 +107,7 @@ pub mod damaged;
 mod digest;
 mod error;
 mod feed;
+mod invariants;
 mod mvcc;
 mod observer;
 mod read;

@@ -38,6 +38,7 @@ impl Fed {
 
     fn pass(&mut self, millis: u64) {
         self.apply_bytes(&tick(millis)).result.expect("a tick cannot fail");
+        assert_eq!(self.store.check_invariants(), Ok(()));
     }
 }
 

@@ -64,6 +64,7 @@ impl Twins {
         assert_eq!(self.deferring.digest(), self.immediate.digest());
         assert_eq!(self.deferring.changed_keys(), self.immediate.changed_keys());
         assert_eq!(self.deferring.feed().unwrap().revision(), self.immediate.revision());
+        assert_eq!(self.deferring.check_invariants(), Ok(()));
         self.log.push(command);
         expected
     }

@@ -146,6 +146,12 @@ impl EventCache {
         self.shrink_before(revision, REPORTED_BYTES);
     }
 
+    /// Returns whether the size equals a recount, and is within the limit.
+    pub(super) fn is_consistent(&self) -> bool {
+        let bytes: usize = self.changes.values().map(|(_, bytes)| bytes).sum();
+        self.order.len() == self.changes.len() && self.bytes == bytes && bytes <= self.max_bytes
+    }
+
     fn shrink_before(&mut self, revision: Revision, kept_bytes: usize) {
         while self.bytes > kept_bytes
             && let Some(number) = self.order.pop_front_if(|number| {

@@ -10,6 +10,25 @@
 //! A scan that catches up is dissolved, and its watches join a *live* scan, which follows the end
 //! of the changes. Work that needs the disk or the store's index goes to another thread, and its
 //! result returns as a [`Message`].
+//!
+//! A scan that is far behind follows a *route* ([`Route`]): the changes that it must read to catch
+//! up. A *search* ([`Search`]) finds them by looking up the watched keys in the store's index. If
+//! that would cost more than it saves, the route includes every change.
+//!
+//! A large revision is reported in several replies, but etcd's API needs it in one message. The
+//! first reply therefore has an *excerpt* ([`Excerpt`]): a handle with which the gateway reads the
+//! watch's events of that revision again, instead of buffering them.
+//!
+//! # Invariants
+//!
+//! [`Hub::check_invariants`] checks these between two steps:
+//!
+//! 1. Every watch is in exactly one state, and is listed by its client. An ended watch leaves its
+//!    scan and its client's map immediately, and the queues only when its turn comes.
+//! 2. A watch that owes a progress report, or the end of a revision, is queued for it.
+//! 3. `stalled_at` is not ahead of any stalled watch, so the history that they need is pinned.
+//! 4. A scan waits during its search, and at most [`MAX_SEARCHES`] searches are in progress.
+//! 5. The number of stalled watches and the size of the event cache equal a recount.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::iter::Peekable;
@@ -954,6 +973,55 @@ impl Hub {
             scan.incomplete.push(id);
         }
     }
+
+    /// Checks the invariants at the head of this file, and returns the first violated one.
+    pub(super) fn check_invariants(&self) -> Result<(), &'static str> {
+        let stalled = || self.clients.values().flat_map(|it| &it.stalled).map(|(id, _)| id);
+
+        let queued = self.unplaced.iter().chain(stalled());
+        let queued = queued.filter(|id| self.watches.contains_key(*id));
+        let mut places: Vec<_> = queued.map(|id| (*id, None)).collect();
+        for (scan_id, scan) in &self.scans {
+            places.extend(scan.keys.watches().into_iter().map(|id| (id, Some(*scan_id))));
+        }
+        let mut expected: Vec<_> = self.watches.iter().map(|(id, it)| (*id, it.scan)).collect();
+        places.sort_unstable();
+        expected.sort_unstable();
+        rule(places == expected, "a watch is either unplaced, in its scan, or stalled")?;
+
+        let listed: usize = self.clients.values().map(|client| client.watches.len()).sum();
+        let are_listed = self.watches.iter().all(|(id, watch)| {
+            self.clients.get(&watch.client).and_then(|it| it.watches.get(&watch.id)) == Some(id)
+        });
+        rule(are_listed && listed == self.watches.len(), "clients list exactly their watches")?;
+
+        let mut asked = self.watches.iter().filter(|(_, watch)| watch.asked.is_some());
+        rule(asked.all(|(id, _)| self.asked.contains(id)), "a request for progress is queued")?;
+
+        let mut incomplete = self.watches.iter().filter(|(_, watch)| watch.incomplete.is_some());
+        let are_queued = incomplete.all(|(id, watch)| {
+            let scan = watch.scan.and_then(|scan| self.scans.get(&scan));
+            scan.is_none_or(|scan| scan.incomplete.contains(id))
+        });
+        rule(are_queued, "a scan lists its watches that have reported part of a revision")?;
+
+        let slowest = stalled().filter_map(|id| Some(self.watches.get(id)?.at.revision)).min();
+        let is_pinned = slowest.is_none_or(|it| self.stalled_at.is_some_and(|at| at <= it));
+        rule(is_pinned, "the history of stalled watches is pinned")?;
+
+        // The search of a dissolved scan counts until its result arrives.
+        let searching = || self.scans.values().filter(|scan| scan.searched_until.is_some());
+        let possible = searching().count()..=MAX_SEARCHES;
+        rule(possible.contains(&self.searches), "searches are counted and limited")?;
+        rule(searching().all(|scan| scan.is_waiting), "a scan waits during its search")?;
+
+        rule(self.stalled == stalled().count(), "the number of stalled watches equals a recount")?;
+        rule(self.cache.is_consistent(), "the size of the event cache is counted and limited")
+    }
+}
+
+fn rule(holds: bool, rule: &'static str) -> Result<(), &'static str> {
+    if holds { Ok(()) } else { Err(rule) }
 }
 
 /// Checks the limits of a new watch.

@@ -110,6 +110,12 @@ impl WatchRunner {
         self.hub.exhaust_shared_memory();
     }
 
+    /// Checks the invariants of the hub, and returns the first violated one. Only for tests and
+    /// simulations: it visits every watch and every cached event.
+    pub fn check_invariants(&self) -> Result<(), &'static str> {
+        self.hub.check_invariants()
+    }
+
     /// Returns how long the next step can wait, unless a message arrives.
     pub fn due_in(&self, now: Time) -> Duration {
         if self.has_more || !self.inbox.is_empty() {

@@ -21,11 +21,17 @@
 //! 2. `forgotten_until` is at or after the `until` of every outcome and of every client that was
 //!    dropped for its age or for space. An unconfirmed write with a later `until` was therefore
 //!    never applied if there is no outcome.
+//! 3. The outcomes of a client have ascending numbers, and no `until` later than the client's.
+//! 4. [`Ages`] follows from the clients alone.
+//!
+//! [`Outcomes::check_invariants`] checks 3 and 4. The others concern a history, not one state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use kv_proto::{Revision, WriteId};
+
+use crate::invariants::rule;
 
 /// Generous estimates of the memory for a client, and for an outcome without its response.
 const CLIENT_BYTES: usize = 256;
@@ -353,6 +359,28 @@ impl Outcomes {
     pub(crate) fn clients_after(&self, after: Option<u64>) -> impl Iterator<Item = (u64, &Client)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.clients.range((start, Bound::Unbounded)).map(|(id, client)| (*id, client))
+    }
+
+    /// Checks the invariants at the head of this file, and returns the first violated one.
+    pub(crate) fn check_invariants(&self) -> Result<(), &'static str> {
+        let mut recount = Ages::default();
+        for (id, client) in &self.clients {
+            let ascend = client.outcomes.iter().is_sorted_by(|a, b| a.number < b.number);
+            rule(ascend, "the outcomes of a client have ascending numbers")?;
+
+            recount.by_until.insert((client.until, *id));
+            recount.take(client.owner, CLIENT_BYTES);
+            for entry in &client.outcomes {
+                rule(entry.until <= client.until, "no outcome outlives its client")?;
+                recount.by_until.insert((entry.until, *id));
+                recount.take(client.owner, entry.memory_bytes());
+            }
+        }
+
+        let Ages { by_until, memory_bytes, by_owner } = recount;
+        rule(self.ages.by_until == by_until, "exactly the deadlines in use are listed")?;
+        rule(self.ages.memory_bytes == memory_bytes, "the size of all outcomes equals a recount")?;
+        rule(self.ages.by_owner == by_owner, "the size of a user's outcomes equals a recount")
     }
 }
 

@@ -38,6 +38,10 @@
 //!    whatever is applied and written later.
 //! 5. Unwritten, recent and cached values have a memory limit each. Besides them, a record takes
 //!    eight bytes of memory.
+//! 6. The records ascend within and across the segments, and are consecutive in memory.
+//!
+//! [`ValueLog::check_invariants`] checks 1, 2 and 6, and recounts the recent records and the
+//! garbage. It does not check the limits: a lowered one applies only from the next entry on.
 //!
 //! # What it does not do
 //!
@@ -89,6 +93,7 @@ use self::ancestry::Ancestry;
 use self::queue::{Changes, Queue};
 use self::writer::Writer;
 use crate::error::StoreError;
+use crate::invariants::rule;
 use crate::store::Options;
 use crate::tables::Tables;
 use crate::tables::journal::JournalRow;
@@ -242,6 +247,23 @@ impl ValueLog {
     /// Returns the error that ended the writer, if there was one.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         self.sources.queue.outcome().map(|_| ())
+    }
+
+    /// Checks the invariants at the head of this file, and returns the first violated one.
+    pub(crate) fn check_invariants(&self) -> Result<(), &'static str> {
+        let queue = &self.sources.queue;
+        queue.check_invariants()?;
+
+        // The writer may be running. It publishes a view before it tells the queue, so the queue
+        // must be read first.
+        let durable = queue.durable();
+        let written_seq = queue.written_seq();
+        let view = self.sources.view();
+        let committed = view.state.checkpoint.position;
+        rule(durable.index <= committed.index, "only committed entries count as durable")?;
+        rule(written_seq <= view.written_seq(), "only records in the files count as written")?;
+
+        view.check_invariants()
     }
 
     /// Waits until the file holds everything up to the last entry.

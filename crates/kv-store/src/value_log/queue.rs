@@ -21,6 +21,7 @@ use super::record::{EncodedRecord, Record};
 use super::schedule::Schedule;
 use super::steps::Steps;
 use crate::error::StoreError;
+use crate::invariants::rule;
 use crate::store::Options;
 use crate::tables::cluster::ImportState;
 use crate::tables::journal::JournalRow;
@@ -452,6 +453,11 @@ impl Queue {
         self.lock().durable.position
     }
 
+    /// The number of the first record that is not in the files, committed or not.
+    pub(super) fn written_seq(&self) -> u64 {
+        self.lock().written_seq
+    }
+
     /// Sets the tables that are in the files, and the ancestry of their records.
     pub(super) fn set_loaded(&self, tables: &Tables, ancestry: Ancestry) {
         let mut inner = self.lock();
@@ -589,6 +595,31 @@ impl Queue {
     pub(crate) fn close(&self) {
         self.lock().is_closing = true;
         self.to_writer.notify_one();
+    }
+
+    /// Checks that every record is written or on its way, in a batch of whole entries.
+    pub(super) fn check_invariants(&self) -> Result<(), &'static str> {
+        let inner = self.lock();
+        let recent = &inner.recent;
+        recent.check_invariants()?;
+
+        let has_unwritten =
+            recent.first() <= inner.written_seq && inner.applied.next_seq <= recent.end();
+        rule(has_unwritten, "a record that is not in a synced file is in memory")?;
+
+        // A batch that is blocked or has failed still counts as being written.
+        let is_writing = inner.writing_bytes > 0;
+        let is_next = recent.first_untaken() == inner.written_seq;
+        rule(is_writing || is_next, "the writer continues at the first unwritten record")?;
+
+        // The waiting sums cannot be recounted: they are estimates after a large deletion.
+        let is_empty = inner.waiting_bytes == 0
+            && inner.waiting_records == 0
+            && inner.garbage.is_empty()
+            && inner.journal.is_empty()
+            && inner.tables.is_none();
+        let is_complete = inner.checkpoint.map_or(is_empty, |last| last == inner.applied);
+        rule(is_complete, "the waiting changes end with the last entry")
     }
 }
 

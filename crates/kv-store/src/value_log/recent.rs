@@ -11,6 +11,7 @@ use std::sync::Arc;
 use kv_proto::{Bytes, Revision};
 
 use super::record::{EncodedRecord, PutRecord, Record};
+use crate::invariants::rule;
 
 /// A chunk is frozen at this size.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -237,6 +238,11 @@ impl Recent {
         self.frozen.range(self.frozen.len() - self.new_chunks..)
     }
 
+    /// The number of the first record that the writer has not taken.
+    pub(super) fn first_untaken(&self) -> u64 {
+        self.untaken().next().map_or(self.open.first, |chunk| chunk.first)
+    }
+
     /// The number of the next record.
     pub(super) fn end(&self) -> u64 {
         self.open.end()
@@ -306,6 +312,21 @@ impl Recent {
             chunks.push(Arc::new(self.open.since(seq)));
         }
         Some(chunks)
+    }
+
+    /// Checks that the records are consecutive, and recounts their memory.
+    pub(super) fn check_invariants(&self) -> Result<(), &'static str> {
+        let mut next = self.first();
+        for chunk in self.frozen.iter().map(Arc::as_ref).chain([&self.open]) {
+            rule(chunk.first == next, "the records in memory are consecutive")?;
+            next = chunk.end();
+
+            let shared_bytes: usize = chunk.shared.iter().map(|(_, value)| value.len()).sum();
+            rule(chunk.shared_bytes == shared_bytes, "the size of shared values equals a recount")?;
+        }
+
+        let frozen_bytes: usize = self.frozen.iter().map(|chunk| chunk.held_bytes()).sum();
+        rule(self.frozen_bytes == frozen_bytes, "the size of the recent records equals a recount")
     }
 }
 

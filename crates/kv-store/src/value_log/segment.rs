@@ -21,6 +21,7 @@ use super::files::{SECTOR_BYTES, StateFile, in_memory};
 use super::frame::{Frame, KeyList, Listed, frame_bytes};
 use super::record::{EncodedRecord, Record};
 use crate::error::StoreError;
+use crate::invariants::rule;
 
 /// The size of the reads and writes that go through a whole segment.
 const STREAM_BYTES: usize = 1 << 20;
@@ -426,6 +427,28 @@ impl Segment {
         }
         run.records = records;
         Ok(())
+    }
+
+    /// Checks the locations against the extent, and recounts the garbage.
+    pub(super) fn check_invariants(&self) -> Result<(), &'static str> {
+        let locations = self.locations();
+        let own = &locations.all[..self.records];
+        let ascend = own.is_sorted_by(|a, b| a.seq < b.seq && a.end < b.end);
+        rule(ascend, "the records of a segment ascend")?;
+
+        let end = self.extent.first + own.last().map_or(0, |last| u64::from(last.seq) + 1);
+        let end_offset = own.last().map_or(0, |last| u64::from(last.end));
+        let is_complete = self.end == end && self.extent.frame_bytes == end_offset;
+        rule(is_complete, "a segment ends with its last record")?;
+
+        let mut records = 0;
+        let mut bytes = 0;
+        for at in (0..self.records).filter(|at| self.is_garbage_at(*at)) {
+            records += 1;
+            bytes += locations.frame(at).len() as u64;
+        }
+        let is_counted = self.garbage_records == records && self.garbage_bytes == bytes;
+        rule(is_counted, "the garbage of a segment equals a recount")
     }
 }
 

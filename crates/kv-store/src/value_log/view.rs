@@ -5,6 +5,7 @@ use super::manifest::Manifest;
 use super::segment::{Run, Segment};
 use super::segments::scan;
 use crate::error::StoreError;
+use crate::invariants::rule;
 
 /// The files of a state at one moment, whatever is written since. While it exists, the disk does
 /// not get back the space of its segments that are removed meanwhile.
@@ -68,5 +69,15 @@ impl View {
 
     pub(crate) fn size_bytes(&self) -> u64 {
         self.manifest.size_bytes + self.segments.iter().map(Segment::size_bytes).sum::<u64>()
+    }
+
+    /// Checks each segment, and their order.
+    pub(super) fn check_invariants(&self) -> Result<(), &'static str> {
+        let end = self.segments.last().map_or(0, |last| last.end);
+        rule(end <= self.state.checkpoint.next_seq, "a commit has no record of a later entry")?;
+
+        let ascend = self.written().is_sorted_by(|a, b| a.end <= b.extent.first);
+        rule(ascend, "the segments are in the order of their records")?;
+        self.written().iter().try_for_each(Segment::check_invariants)
     }
 }

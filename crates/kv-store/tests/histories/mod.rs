@@ -39,6 +39,7 @@ proptest! {
         let mut run = Run::new();
         for step in &history {
             run.step(step);
+            assert_eq!(run.store.check_invariants(), Ok(()));
         }
         run.check_everything();
     }

@@ -117,6 +117,7 @@ impl Stepped {
     /// Lets the writer write a batch, and collect some garbage.
     pub(crate) fn step(&self) -> Result<(), StoreError> {
         self.steps.step();
+        assert_eq!(self.store.check_invariants(), Ok(()));
         self.store.check()
     }
 
@@ -162,6 +163,7 @@ pub(crate) fn reference(options: &Options, index: u64) -> Store {
 
 /// Panics unless everything that can be asked of the two is answered alike.
 pub(crate) fn assert_same(left: &Store, right: &Store) {
+    assert_eq!(left.check_invariants(), Ok(()));
     assert_eq!(left.position(), right.position());
     assert_eq!(left.digest(), right.digest());
     assert_eq!(left.members(), right.members());

@@ -39,7 +39,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 25] = {
+pub const PATCHES: [Patch; 26] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -76,12 +76,13 @@ pub const PATCHES: [Patch; 25] = {
         patch!("state-file", Test),
         patch!("rights", Test),
         patch!("client", Test),
+        patch!("bookkeeping", Test),
     ]
 };
 
 /// The mistakes that an ordinary test finds, except those in [`etcd::BUGS`]. Each row has the
 /// mistake's name, the test binary, and a part of the test's name.
-pub const FOUND_BY_TESTS: [(&str, &str, &str); 14] = [
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 17] = [
     ("leftover-believed", "operator", "a_careless_operator"),
     ("caller-adopted", "operator", "a_careless_operator"),
     ("listed-cluster-ignored", "operator", "a_careless_operator"),
@@ -96,6 +97,9 @@ pub const FOUND_BY_TESTS: [(&str, &str, &str); 14] = [
     ("rollback-confirms", "raft", "the_wait_for_a_member_outlasts_restarts"),
     ("copy-commits", "raft", "a_heartbeat_does_not_commit_replaced_entries"),
     ("read-below-commit", "raft", "a_node_ahead_of_its_leader_serves_no_read"),
+    ("cancelled-watch-counted", "watch_costs", "stalled_watches_resume_even_if"),
+    ("forgotten-client-counted", "store", "outcomes_go_when_the_client_has_them"),
+    ("evicted-overhead-counted", "store", "the_log_continues_after_repeated_losses"),
 ];
 
 #[derive(Clone, Copy, Debug)]

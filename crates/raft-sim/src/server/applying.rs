@@ -18,7 +18,7 @@ use super::node::{NodeFailure, Unread};
 use super::schedule::{Step, Timer};
 use super::threads::SPACE_CHECK_INTERVAL;
 use super::world::World;
-use crate::violation::{Checked, check};
+use crate::violation::{Checked, Violation, check};
 
 /// How many more entries must be durable before the loop is told immediately.
 const STORED_STEP: u64 = 1024;
@@ -87,6 +87,7 @@ impl World {
                 if let Err(error) = process.hub.step(self.now) {
                     return self.store_failed(node_index, &error);
                 }
+                process.hub.check_invariants().map_err(|rule| violated_by(node_index, rule))?;
             }
         }
 
@@ -267,6 +268,7 @@ impl World {
     fn save_step(&mut self, node_index: usize) -> Checked {
         let Some(process) = self.nodes[node_index].process.as_mut() else { return Ok(()) };
         process.steps.step();
+        process.applier.store().check_invariants().map_err(|rule| violated_by(node_index, rule))?;
         if let Err(error) = process.applier.store().check() {
             return self.store_failed(node_index, &error);
         }
@@ -280,4 +282,8 @@ impl World {
         }
         self.dispatch_queued(node_index, events.into_iter().collect())
     }
+}
+
+fn violated_by(node_index: usize, rule: &'static str) -> Violation {
+    Violation { rule, detail: format!("node {} breaks an invariant of its own", node_index + 1) }
 }

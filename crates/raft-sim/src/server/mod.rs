@@ -41,6 +41,7 @@
 //! 11. On slow hardware, the cluster elects a leader that stays and serves (`slow_hardware`).
 //! 12. A standby equals its source at every complete revision. It accepts only its mirrors' steps
 //!     before it opens, and none afterwards (`ledger`). Rule 3 exempts an incomplete copy.
+//! 13. The watch hub, the outcomes and the value log keep their own invariants (`applying`).
 //!
 //! With 150 seeds or more, a path that was never reached fails the run.
 //!
