@@ -1,4 +1,7 @@
-//! `cargo xtask macos`: type-checks for macOS, without a Mac.
+//! `cargo xtask macos`: type-checks for macOS, without a Mac, and with the minimum Rust version.
+//!
+//! Another target shares no build with the tests, so the older compiler costs no extra time. That
+//! compiler does not see Linux-only code, where clippy reports newer items of the standard library.
 //!
 //! `cargo check` needs no linker, but it runs build scripts, and that of `aws-lc-sys` compiles C
 //! against Apple's SDK. So this command overrides that one script with the output that Rust needs.
@@ -18,18 +21,24 @@
 //! `cargo test` skips the tests that need `/proc`, `setsid` or Linux's listen queue.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 use xtask::failure::{Context, Failure};
 use xtask::{toolchain, workspace};
 
 const TARGET: &str = "aarch64-apple-darwin";
 
+/// The `rust-version` of the workspace.
+const MINIMUM_RUST: &str = env!("CARGO_PKG_RUST_VERSION");
+
 const HELP: &str = "\
 Type-check what `cargo test` and `cargo xtask demo` build, for macOS on Apple silicon
 
 Usage: cargo xtask macos
 
-Needs `rustup target add aarch64-apple-darwin`. Nothing is linked or run.";
+Needs the minimum Rust version, with the target aarch64-apple-darwin, from rustup or in
+$XTASK_TOOLCHAIN. Nothing is linked or run.";
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if crate::wants_help(arguments) {
@@ -39,19 +48,47 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure::new(format!("unexpected argument {argument:?}\n\n{HELP}")));
     }
-    if !toolchain::has_target(TARGET) {
-        return Err(Failure::new(format!(
-            "not run: this task needs the standard library for macOS: `rustup target add {TARGET}`"
-        )));
-    }
+    require_compiler()?;
 
     // The launcher is not a default member, so the second check omits it.
     check(&["--package", "xtask"])?;
     check(&["--all-targets"])
 }
 
+/// Fails unless the compiler has the minimum version, and the standard library for macOS.
+fn require_compiler() -> Result<(), Failure> {
+    let version = rustc_output(&["--version"]);
+    let library = rustc_output(&["--print", "target-libdir", "--target", TARGET]);
+    if version.starts_with(&format!("rustc {MINIMUM_RUST}.")) && Path::new(&library).is_dir() {
+        println!("checking with {version}");
+        return Ok(());
+    }
+
+    let needs = format!(
+        "Rust {MINIMUM_RUST}, and no other version in $XTASK_TOOLCHAIN: \
+         `rustup toolchain install {MINIMUM_RUST} --target {TARGET}`"
+    );
+    Err(Failure::not_run("the check for macOS", &needs))
+}
+
+/// Returns what the compiler prints, which is nothing if it is not installed.
+fn rustc_output(args: &[&str]) -> String {
+    let mut rustc = toolchain::command("rustc");
+    select_minimum_rust(&mut rustc);
+
+    let printed = rustc.args(args).output().map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&printed).trim().to_owned()
+}
+
+fn select_minimum_rust(command: &mut Command) {
+    command.env("RUSTUP_TOOLCHAIN", MINIMUM_RUST).env("RUSTUP_AUTO_INSTALL", "0");
+    // Cargo would prefer a compiler that the user's environment or configuration names.
+    command.env("RUSTC", "rustc");
+}
+
 fn check(selection: &[&str]) -> Result<(), Failure> {
     let mut cargo = toolchain::cargo(&["check", "--locked", "--keep-going", "--target", TARGET]);
+    select_minimum_rust(&mut cargo);
     cargo.args(selection);
     // A directory of its own has a lock of its own, so other builds can run concurrently.
     cargo.arg("--target-dir").arg(workspace::target_directory()?.join("macos"));

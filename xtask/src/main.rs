@@ -36,7 +36,7 @@ const COMMANDS: [(&str, Handler, &str); 23] = [
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
     ("ci", BuiltIn(ci::run), "Run everything that a change has to pass"),
     ("tidy", Tool("xtask-tidy"), "Check crate dependencies, pure code, leftovers and links"),
-    ("macos", BuiltIn(macos::run), "Type-check the crates and their tests for macOS"),
+    ("macos", BuiltIn(macos::run), "Type-check for macOS, with the minimum Rust version"),
     ("sim", Tool("xtask-sim"), "Run deterministic simulations, one per seed"),
     ("model", Tool("xtask-sim"), "Model-check every reachable state of a small cluster"),
     ("system-tests", BuiltIn(system_tests::run), "Test the binaries as processes, under faults"),
