@@ -1,6 +1,7 @@
 //! Bad requests, half requests and web pages of strangers.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
@@ -9,6 +10,16 @@ use crate::client::{Served, healthy, serve, serve_with};
 
 fn served() -> Served {
     serve(|| (Some(healthy()), Some(())))
+}
+
+/// Returns what arrives until the gateway closes or resets the connection.
+#[track_caller]
+fn read_until_closed(mut client: TcpStream) -> Vec<u8> {
+    let mut received = Vec::new();
+    if let Err(error) = client.read_to_end(&mut received) {
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the connection stays open");
+    }
+    received
 }
 
 #[test]
@@ -31,8 +42,7 @@ fn a_bad_request_gets_an_error() {
         let mut client = served.connect(HttpVersion::Http1, b"");
         // The gateway may answer and close the connection before it has read everything.
         let _ = client.write_all(request.as_bytes());
-        let mut answer = Vec::new();
-        let _ = client.read_to_end(&mut answer);
+        let answer = read_until_closed(client);
         let answer = String::from_utf8_lossy(&answer);
         let shown = &request[..request.len().min(80)];
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{shown:?}: {answer:?}");
@@ -148,18 +158,17 @@ fn http_2_is_served_too() {
     }
 }
 
-/// A request that the node never answers, a half request, and connections without one.
+/// A half request, and connections without one.
 #[test]
 fn a_stop_ends_every_connection() {
-    let served = served();
+    // Only the stop may close them, and not the timeout for a request's head.
+    let served = serve_with(Duration::from_hours(1), || (Some(healthy()), Some(())));
     let half = served.connect(HttpVersion::Http1, b"GET /metr");
     let idle = served.connect(HttpVersion::Http1, b"");
     let http2 = served.connect(HttpVersion::Http2, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
 
     served.stop();
-    for mut client in [half, idle, http2] {
-        let mut rest = Vec::new();
-        // The connection may also be reset.
-        let _ = client.read_to_end(&mut rest);
+    for client in [half, idle, http2] {
+        read_until_closed(client);
     }
 }
