@@ -33,7 +33,7 @@
 //! 3. The leader is killed, its clients move to another member, and the previous phase is repeated.
 //! 4. Both survivors return all keys, and a lease that nobody has renewed has expired.
 //!
-//! The command fails if etcd serves and Quorate does not in three of three trials, except for
+//! The command fails if etcd always serves and Quorate fails two of up to three trials, except for
 //! `KNOWN_LOSSES`. It also fails on any wrong result from Quorate: a stale read, a skipped,
 //! duplicate or reordered event, or an early expiry.
 //!

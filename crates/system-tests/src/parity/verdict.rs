@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A loss must occur in this many consecutive trials.
-const TRIALS_FOR_LOSS: usize = 3;
+/// After a failed trial, the majority of up to three trials decides.
+const FAILURES_FOR_LOSS: usize = 2;
 
 pub(super) const TABLE_HEADER: &str = "\
 | seed | condition | etcd | Quorate, etcd's flags | Quorate, defaults |
@@ -111,15 +111,16 @@ impl Comparison {
 
     fn verdict(&self, subject: Subject) -> Verdict {
         let outcomes = &self.outcomes[&subject];
+        let served = outcomes.iter().filter(|outcome| outcome.is_served()).count();
+        let failed = outcomes.len() - served;
 
         if subject == Subject::Etcd {
             Verdict::Pass
         } else if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Wrong(_))) {
             Verdict::Wrong
-        } else if outcomes.iter().any(Outcome::is_served) || !self.has_always_served(Subject::Etcd)
-        {
+        } else if served > failed || !self.has_always_served(Subject::Etcd) {
             Verdict::Pass
-        } else if outcomes.len() < TRIALS_FOR_LOSS {
+        } else if failed < FAILURES_FOR_LOSS {
             Verdict::Undecided
         } else if self.known_losers.contains(&subject) {
             Verdict::KnownLoss
@@ -180,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_repeated_loss_fails() {
-        let comparison = compare(["sss", "s", "uuu"], &[]);
+        let comparison = compare(["ss", "s", "uu"], &[]);
 
         assert!(comparison.has_failed());
         assert_eq!(comparison.cell(Subject::Etcd), "7 ms / 2.0 s");
@@ -188,18 +189,23 @@ mod tests {
     }
 
     #[test]
+    fn a_success_between_two_losses_does_not_excuse_them() {
+        assert!(compare(["sss", "usu", "s"], &[]).has_failed());
+    }
+
+    #[test]
     fn a_loss_that_does_not_repeat_passes_but_is_shown() {
-        let comparison = compare(["sss", "uus", "s"], &[]);
+        let comparison = compare(["sss", "uss", "s"], &[]);
 
         assert!(!comparison.has_failed());
-        assert_eq!(comparison.cell(Subject::EtcdFlags), "7 ms / 2.0 s (served 1 of 3)");
-        assert!(!compare(["ssu", "uuu", "s"], &[]).has_failed());
+        assert_eq!(comparison.cell(Subject::EtcdFlags), "7 ms / 2.0 s (served 2 of 3)");
+        assert!(!compare(["su", "uu", "s"], &[]).has_failed());
     }
 
     #[test]
     fn a_known_loss_excuses_only_its_subject() {
-        assert!(!compare(["sss", "s", "uuu"], &[Subject::Defaults]).has_failed());
-        assert!(compare(["sss", "uuu", "uuu"], &[Subject::Defaults]).has_failed());
+        assert!(!compare(["ss", "s", "uu"], &[Subject::Defaults]).has_failed());
+        assert!(compare(["ss", "uu", "uu"], &[Subject::Defaults]).has_failed());
     }
 
     #[test]
