@@ -20,10 +20,17 @@ pub fn records(cluster: &Cluster, root: &mut Client, node: usize) -> Vec<Value> 
         page.ok().filter(|page| page.recorded_index >= committed)
     });
 
-    // A client probes a slow node with a status request. Whether a probe falls between enabling
-    // authentication and the client's login depends on the load of the machine.
-    let records = page.lines.iter().rev().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    records.filter(|record| record["detail"] != "status: not logged in").collect()
+    let parse = |line: &String| serde_json::from_str::<Value>(line).unwrap();
+    let mut records: Vec<_> = page.lines.iter().rev().map(parse).collect();
+
+    // A client probes a slow node with a status request. So on a busy machine, the connection that
+    // enables authentication may send one before it has logged in.
+    let enabling = records.iter().filter(|it| it["action"] == "auth-enable");
+    let addresses: Vec<_> = enabling.map(|it| it["address"].clone()).collect();
+    records.retain(|it| {
+        it["detail"] != "status: not logged in" || !addresses.contains(&it["address"])
+    });
+    records
 }
 
 /// Returns user, action, key and detail of the records with one of these actions.

@@ -6,9 +6,10 @@ use kv_gateway::etcd::messages::{
 };
 use kv_proto::audit::AuditFilter;
 use kv_proto::auth::ROOT;
-use kv_proto::{Put, Revision, RpcError, Setting, Transaction, Watch};
+use kv_proto::{Put, Revision, Rpc, RpcError, Setting, Transaction, Watch};
 use kv_testkit::audit::{records, select};
 use kv_testkit::grpc::Client as EtcdClient;
+use kv_testkit::native::RawClient;
 use kv_testkit::users::{PASSWORD, config, enable_auth, status_code, token};
 use kv_testkit::{Cluster, wait_for};
 
@@ -42,11 +43,17 @@ fn logins_denials_and_backups_are_recorded_once_and_a_flood_is_only_counted() {
             &SnapshotRequest {},
         );
     }
+    RawClient::call(&address, Rpc::Status).unwrap_err();
     // Someone types the password in place of the name.
     Client::with_config([&address], config(PASSWORD)).unwrap().users().unwrap_err();
     let found = records(&cluster, &mut root, 1);
     let denials = ["ann denied other put: no permission", "ann denied other watch: no permission"];
-    let rest = ["ann denied administration: no permission", "root backup", "login-failed"];
+    let rest = [
+        "ann denied administration: no permission",
+        "root backup",
+        "denied status: not logged in",
+        "login-failed",
+    ];
     assert_eq!(
         select(&found, &["denied", "backup", "login-failed"]),
         [&denials[..], &denials, &rest].concat()
@@ -64,8 +71,8 @@ fn logins_denials_and_backups_are_recorded_once_and_a_flood_is_only_counted() {
     cluster.restart(1);
     let found = records(&cluster, &mut root, 1);
     let denied: Vec<_> = found.iter().filter(|it| it["action"] == "denied").collect();
-    assert_eq!(denied.iter().map(|it| it["count"].as_u64().unwrap_or(1)).sum::<u64>(), 256);
-    assert!(denied.len() < 256 && denied.iter().any(|it| it["key"] == "real"));
+    assert_eq!(denied.iter().map(|it| it["count"].as_u64().unwrap_or(1)).sum::<u64>(), 257);
+    assert!(denied.len() < 257 && denied.iter().any(|it| it["key"] == "real"));
     assert!(select(&found, &["gap"])[0].contains("only counted"));
 }
 
