@@ -2,11 +2,13 @@
 
 use kv_client::{Client, Kv};
 use kv_gateway::etcd::messages::{
-    PutRequest, SnapshotRequest, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion,
+    AlarmAction, AlarmRequest, AlarmType, PutRequest, SnapshotRequest, WatchCreateRequest,
+    WatchRequest, WatchRequestRequestUnion,
 };
+use kv_proto::admin::Alarm;
 use kv_proto::audit::AuditFilter;
 use kv_proto::auth::ROOT;
-use kv_proto::{Put, Revision, Rpc, RpcError, Setting, Transaction, Watch};
+use kv_proto::{AlarmCommand, Put, Revision, Rpc, RpcError, Setting, Transaction, Watch};
 use kv_testkit::audit::{records, select};
 use kv_testkit::grpc::Client as EtcdClient;
 use kv_testkit::native::RawClient;
@@ -74,6 +76,31 @@ fn logins_denials_and_backups_are_recorded_once_and_a_flood_is_only_counted() {
     assert_eq!(denied.iter().map(|it| it["count"].as_u64().unwrap_or(1)).sum::<u64>(), 257);
     assert!(denied.len() < 257 && denied.iter().any(|it| it["key"] == "real"));
     assert!(select(&found, &["gap"])[0].contains("only counted"));
+}
+
+#[test]
+fn a_change_of_alarms_is_recorded_once_through_either_protocol() {
+    let cluster = Cluster::in_process(1);
+    let mut root = enable_auth(&cluster);
+    let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
+    let as_root = token(&mut etcd, ROOT);
+
+    let raise = AlarmCommand::Raise { kind: Alarm::NoSpace, member: 9, clears_itself: false };
+    root.change_alarms(raise).unwrap();
+    let disarm = AlarmRequest {
+        action: AlarmAction::Deactivate as i32,
+        member_id: 9,
+        alarm: AlarmType::Nospace as i32,
+    };
+    assert_eq!(
+        status_code(&mut etcd, "/etcdserverpb.Maintenance/Alarm", Some(&as_root), &disarm),
+        0
+    );
+
+    assert_eq!(
+        select(&records(&cluster, &mut root, 1), &["alarm"]),
+        ["root alarm raise NOSPACE for node 9", "root alarm disarm NOSPACE for node 9"]
+    );
 }
 
 #[test]
