@@ -322,7 +322,7 @@ fn cluster_label(command: &ClusterCommand) -> &'static str {
         ClusterCommand::Settings(_) => "settings",
         ClusterCommand::Auth(_) => "users",
         ClusterCommand::Standby(_) => "standby",
-        _ => "other",
+        ClusterCommand::Alarm(_) => "alarm",
     }
 }
 

@@ -17,7 +17,7 @@ const MAX_RAISED: usize = 256;
 
 /// A change of the alarms. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AlarmCommand {
     /// Raises an alarm.
     Raise {

@@ -19,7 +19,7 @@ pub const MAX_TTL_MILLIS: u64 = 9_000_000_000_000;
 
 /// A write that changes leases. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum LeaseCommand {
     /// Grants a lease.
     Grant {

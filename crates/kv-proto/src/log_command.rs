@@ -37,7 +37,7 @@ pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
 use crate::members::MemberCommand;
 use crate::profile::MemberProfile;
 use crate::settings::SettingsChange;
-use crate::standby::StandbyCommand;
+use crate::standby::{StandbyCommand, Step};
 use crate::write::Write;
 use crate::write_id::WriteId;
 
@@ -60,7 +60,7 @@ const PROVEN_ORIGIN_PREFIX: [u8; 9] = [ENVELOPE, 6, 0, 0, 0, 9, 0, 0, 0];
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum LogCommand<'a> {
     /// A client write.
     Write(Write<'a>),
@@ -74,7 +74,7 @@ pub enum LogCommand<'a> {
 
 /// A command that the cluster issues itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum ClusterCommand {
     /// Raises the feature level to one that every member supports. Never lowers it.
     RaiseFeatureLevel(u32),
@@ -374,20 +374,25 @@ impl WriteId {
 impl ClusterCommand {
     /// Returns the lowest feature level that can apply the command.
     pub fn feature_level(&self) -> u32 {
+        // Nested commands are listed too: a new one must not inherit a released level.
         match self {
-            Self::RaiseFeatureLevel(_) | Self::BeginTimeline { .. } | Self::Members(_) => {
-                ENVELOPE_LEVEL
-            }
+            Self::RaiseFeatureLevel(_)
+            | Self::BeginTimeline { .. }
+            | Self::Members(
+                MemberCommand::Add { .. }
+                | MemberCommand::Promote { .. }
+                | MemberCommand::Remove { .. }
+                | MemberCommand::Move { .. },
+            ) => ENVELOPE_LEVEL,
             Self::Tick { .. } => LEASE_LEVEL,
             Self::Settings(_) => SETTINGS_LEVEL,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
-            Self::Auth(AuthCommand::Keyring(
-                KeyringCommand::Record(_) | KeyringCommand::RevokeUser { .. },
-            )) => PROOF_LEVEL,
-            Self::Auth(_) | Self::Describe(..) | Self::Alarm(_) => AUTH_LEVEL,
+            Self::Auth(command) => auth_level(command),
+            Self::Describe(..)
+            | Self::Alarm(AlarmCommand::Raise { .. } | AlarmCommand::Disarm { .. }) => AUTH_LEVEL,
             Self::FreezeLeases | Self::ThawLeases => FREEZE_LEVEL,
             Self::LimitMemory { .. } => MEMORY_LEVEL,
-            Self::Standby(_) => STANDBY_LEVEL,
+            Self::Standby(command) => standby_level(&command.step),
         }
     }
 
@@ -418,6 +423,56 @@ impl ClusterCommand {
             out.extend_from_slice(&command.changes);
         }
         Ok(())
+    }
+}
+
+fn auth_level(command: &AuthCommand) -> u32 {
+    match command {
+        AuthCommand::Enable
+        | AuthCommand::Disable
+        | AuthCommand::AddUser { .. }
+        | AuthCommand::DeleteUser { .. }
+        | AuthCommand::SetPassword { .. }
+        | AuthCommand::GrantRole { .. }
+        | AuthCommand::RevokeRole { .. }
+        | AuthCommand::AddRole { .. }
+        | AuthCommand::DeleteRole { .. }
+        | AuthCommand::GrantPermission { .. }
+        | AuthCommand::RevokePermission { .. }
+        | AuthCommand::ProvideTokenKey(_)
+        | AuthCommand::ResetRoot { .. } => AUTH_LEVEL,
+        AuthCommand::Keyring(change) => match change {
+            KeyringCommand::AddJoinToken(_)
+            | KeyringCommand::Revoke { .. }
+            | KeyringCommand::Rotate
+            | KeyringCommand::FinishRotation
+            | KeyringCommand::UseJoinToken { .. }
+            | KeyringCommand::Publish { .. }
+            | KeyringCommand::Confirm { .. }
+            | KeyringCommand::Advance { .. }
+            | KeyringCommand::Found { .. }
+            | KeyringCommand::Provide { .. } => AUTH_LEVEL,
+            KeyringCommand::Record(_) | KeyringCommand::RevokeUser { .. } => PROOF_LEVEL,
+        },
+    }
+}
+
+fn standby_level(step: &Step) -> u32 {
+    match step {
+        Step::Attach(_)
+        | Step::Users { .. }
+        | Step::Stage { .. }
+        | Step::Copy { .. }
+        | Step::Follow { .. }
+        | Step::Leases { .. }
+        | Step::Progress { .. }
+        | Step::Problem(_)
+        | Step::Compared { .. }
+        | Step::Switch
+        | Step::Drain { .. }
+        | Step::Cancel
+        | Step::Open
+        | Step::Promote { .. } => STANDBY_LEVEL,
     }
 }
 

@@ -12,7 +12,7 @@ use crate::table;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum MemberCommand {
     /// Adds a member.
     Add {

@@ -99,9 +99,13 @@ impl<'a> Write<'a> {
     /// Returns the feature level that the cluster must have before the write may enter the log.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Self::Command(_) => 0,
+            Self::Command(Command::Put(_) | Command::Delete(_) | Command::Compact(_)) => 0,
             Self::Transaction(transaction) => transaction.feature_level(),
-            Self::Lease(_) => LEASE_LEVEL,
+            Self::Lease(
+                LeaseCommand::Grant { .. }
+                | LeaseCommand::Renew { .. }
+                | LeaseCommand::Revoke { .. },
+            ) => LEASE_LEVEL,
             Self::Import(_) => IMPORT_LEVEL,
         }
     }

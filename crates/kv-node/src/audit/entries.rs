@@ -1,5 +1,7 @@
 //! [`EntryRecorder`]: turns applied entries into audit records.
 
+#![deny(clippy::wildcard_enum_match_arm, reason = "a new command must not miss the audit log")]
+
 use std::sync::Arc;
 
 use kv_proto::audit::AuditRecord;
@@ -229,7 +231,7 @@ fn cause_of_changes(command: &LogCommand<'_>) -> Option<&'static str> {
             Write::Import(_) => Some("imported"),
             Write::Command(_) | Write::Transaction(_) => None,
         },
-        _ => None,
+        LogCommand::Cluster(_) | LogCommand::Outcome(_) => None,
     }
 }
 
@@ -242,7 +244,7 @@ pub(super) fn operation(command: &[u8]) -> (&'static str, Option<&[u8]>) {
             Write::Command(Command::Put(put)) => return ("put", Some(put.key)),
             Write::Command(Command::Delete(delete)) => return ("delete", Some(delete.key)),
             Write::Transaction(_) => return ("transaction", None),
-            _ => {}
+            Write::Command(Command::Compact(_)) | Write::Lease(_) | Write::Import(_) => {}
         }
     }
     (describe(&command).map_or("write", |(action, _)| action), None)
@@ -250,42 +252,70 @@ pub(super) fn operation(command: &[u8]) -> (&'static str, Option<&[u8]>) {
 
 /// Returns the action and the detail of a command, apart from the keys that it changes.
 fn describe(command: &LogCommand<'_>) -> Option<(&'static str, String)> {
-    Some(match command {
-        LogCommand::Write(write) | LogCommand::Identified(_, write) => match write {
-            Write::Command(Command::Compact(compact)) => ("compact", describe_compaction(*compact)),
-            Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis }) => {
+    match command {
+        LogCommand::Write(write) | LogCommand::Identified(_, write) => describe_write(write),
+        LogCommand::Cluster(command) => describe_cluster_command(command),
+        LogCommand::Outcome(_) => None,
+    }
+}
+
+fn describe_write(write: &Write<'_>) -> Option<(&'static str, String)> {
+    Some(match write {
+        Write::Command(Command::Compact(compact)) => ("compact", describe_compaction(*compact)),
+        Write::Lease(command) => match command {
+            LeaseCommand::Grant { id: Some(id), ttl_millis } => {
                 ("lease-grant", format!("{id}, for {ttl_millis} ms"))
             }
-            Write::Lease(LeaseCommand::Revoke { id }) => ("lease-revoke", id.to_string()),
-            _ => return None,
+            LeaseCommand::Revoke { id } => ("lease-revoke", id.to_string()),
+            // The store rejects a grant without an ID, and clients renew all the time.
+            LeaseCommand::Grant { id: None, .. } | LeaseCommand::Renew { .. } => return None,
         },
-        LogCommand::Cluster(ClusterCommand::Settings(change)) => {
-            ("config", describe_settings(change))
-        }
-        LogCommand::Cluster(ClusterCommand::Auth(command)) => describe_auth(command)?,
-        LogCommand::Cluster(ClusterCommand::Standby(command)) => describe_standby(&command.step)?,
-        LogCommand::Cluster(ClusterCommand::Members(command)) => match command {
-            MemberCommand::Add { id, raft_address, .. } => {
-                ("member-add", format!("node {id} at {raft_address}"))
-            }
-            MemberCommand::Move { id, raft_address, .. } => {
-                ("member-move", format!("node {id} to {raft_address}"))
-            }
-            MemberCommand::Promote { id } => ("member-promote", format!("node {id}")),
-            MemberCommand::Remove { id } => ("member-remove", format!("node {id}")),
-            _ => return None,
-        },
-        _ => return None,
+        // Their keys get records.
+        Write::Command(Command::Put(_) | Command::Delete(_))
+        | Write::Transaction(_)
+        | Write::Import(_) => return None,
     })
+}
+
+fn describe_cluster_command(command: &ClusterCommand) -> Option<(&'static str, String)> {
+    match command {
+        ClusterCommand::Settings(change) => Some(("config", describe_settings(change))),
+        ClusterCommand::Auth(command) => describe_auth(command),
+        ClusterCommand::Standby(command) => describe_standby(&command.step),
+        ClusterCommand::Members(command) => Some(describe_members(command)),
+        // Nodes issue these by themselves.
+        ClusterCommand::RaiseFeatureLevel(_)
+        | ClusterCommand::BeginTimeline { .. }
+        | ClusterCommand::NameTimeline { .. }
+        | ClusterCommand::Tick { .. }
+        | ClusterCommand::FreezeLeases
+        | ClusterCommand::ThawLeases
+        | ClusterCommand::Describe(..)
+        | ClusterCommand::LimitMemory { .. }
+        | ClusterCommand::Alarm(_) => None,
+    }
+}
+
+fn describe_members(command: &MemberCommand) -> (&'static str, String) {
+    match command {
+        MemberCommand::Add { id, raft_address, .. } => {
+            ("member-add", format!("node {id} at {raft_address}"))
+        }
+        MemberCommand::Move { id, raft_address, .. } => {
+            ("member-move", format!("node {id} to {raft_address}"))
+        }
+        MemberCommand::Promote { id } => ("member-promote", format!("node {id}")),
+        MemberCommand::Remove { id } => ("member-remove", format!("node {id}")),
+    }
 }
 
 fn describe_standby(step: &Step) -> Option<(&'static str, String)> {
     Some(match step {
         Step::Attach(source) => describe_attachment(source),
         Step::Users { commands, source } => {
-            let names = commands.iter().filter_map(|command| match command {
-                AuthCommand::AddUser { name, .. } => Some(name.as_str()),
-                _ => None,
+            let names = commands.iter().filter_map(|command| {
+                let AuthCommand::AddUser { name, .. } = command else { return None };
+                Some(name.as_str())
             });
             let names = names.collect::<Vec<_>>().join(", ");
             let state = if source.is_enabled { "enabled" } else { "disabled" };

@@ -59,7 +59,7 @@ impl Store {
             ClusterCommand::LimitMemory { member, bytes } => self.note_memory_limit(member, bytes),
             ClusterCommand::Standby(command) => self.command_standby(&command)?,
             // The timeline was named before.
-            _ => {}
+            ClusterCommand::BeginTimeline { .. } | ClusterCommand::NameTimeline { .. } => {}
         }
         Ok(())
     }

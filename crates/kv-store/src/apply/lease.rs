@@ -168,7 +168,6 @@ impl Store {
             LeaseCommand::Revoke { id } => {
                 Ok(LeaseReply::Revoked { deleted: self.end_leases(&[id]) })
             }
-            _ => Err(RpcError::malformed("an unknown change of leases").into()),
         }
     }
 

@@ -97,7 +97,7 @@ impl Store {
             Err(LogCommandError::NeedsLevel(level)) => {
                 return Err(StoreError::NeedsLevel(level).into());
             }
-            Ok(_) | Err(_) => {
+            Err(_) => {
                 return Err(RpcError::malformed("a command of an unknown kind").into());
             }
         };

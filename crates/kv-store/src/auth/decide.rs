@@ -60,12 +60,40 @@ impl Auth {
             Need::Auth(AuthCall::Keyring(call)) => {
                 !matches!(call, KeyringCall::Status | KeyringCall::List)
             }
-            Need::Command(LogCommand::Cluster(ClusterCommand::Auth(command))) => {
-                self.concerns_root(command)
-            }
-            // A mirror sets root's password.
-            Need::Command(LogCommand::Cluster(ClusterCommand::Standby(_))) => true,
-            _ => false,
+            Need::Command(LogCommand::Cluster(command)) => match command {
+                ClusterCommand::Auth(command) => self.concerns_root(command),
+                // A mirror sets root's password.
+                ClusterCommand::Standby(_) => true,
+                ClusterCommand::Members(_)
+                | ClusterCommand::Settings(_)
+                | ClusterCommand::Alarm(_)
+                | ClusterCommand::RaiseFeatureLevel(_)
+                | ClusterCommand::BeginTimeline { .. }
+                | ClusterCommand::NameTimeline { .. }
+                | ClusterCommand::Tick { .. }
+                | ClusterCommand::FreezeLeases
+                | ClusterCommand::ThawLeases
+                | ClusterCommand::Describe(..)
+                | ClusterCommand::LimitMemory { .. } => false,
+            },
+            Need::Command(
+                LogCommand::Write(_) | LogCommand::Identified(..) | LogCommand::Outcome(_),
+            )
+            | Need::Auth(
+                AuthCall::Status
+                | AuthCall::Login(_)
+                | AuthCall::Hash(_)
+                | AuthCall::User(_)
+                | AuthCall::Users
+                | AuthCall::Role(_)
+                | AuthCall::Roles
+                | AuthCall::Audit(_),
+            )
+            | Need::AnyUser
+            | Need::Root
+            | Need::Read(..)
+            | Need::Write(_)
+            | Need::Lease(_) => false,
         };
         if !is_reserved || !self.is_secure() {
             return Ok(());
@@ -169,7 +197,18 @@ fn is_for_nodes(need: Need<'_>) -> bool {
     };
     match command {
         AuthCommand::Keyring(change) => change.is_for_nodes(),
-        _ => matches!(command, AuthCommand::ProvideTokenKey(_) | AuthCommand::ResetRoot { .. }),
+        AuthCommand::ProvideTokenKey(_) | AuthCommand::ResetRoot { .. } => true,
+        AuthCommand::Enable
+        | AuthCommand::Disable
+        | AuthCommand::AddUser { .. }
+        | AuthCommand::DeleteUser { .. }
+        | AuthCommand::SetPassword { .. }
+        | AuthCommand::GrantRole { .. }
+        | AuthCommand::RevokeRole { .. }
+        | AuthCommand::AddRole { .. }
+        | AuthCommand::DeleteRole { .. }
+        | AuthCommand::GrantPermission { .. }
+        | AuthCommand::RevokePermission { .. } => false,
     }
 }
 
@@ -229,7 +268,7 @@ impl PermissionCheck<'_> {
             Write::Lease(LeaseCommand::Grant { .. }) => true,
             Write::Lease(LeaseCommand::Renew { ids }) => ids.iter().all(|id| self.controls(*id)),
             Write::Lease(LeaseCommand::Revoke { id }) => self.controls(*id),
-            Write::Command(Command::Compact(_)) | Write::Import(_) | Write::Lease(_) => false,
+            Write::Command(Command::Compact(_)) | Write::Import(_) => false,
         }
     }
 
