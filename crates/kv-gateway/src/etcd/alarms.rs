@@ -4,9 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use kv_node::admission::Action;
 use kv_proto::admin::Alarm;
 use kv_proto::{AlarmCommand, ClusterCommand, Rpc, RpcError};
 
+use super::auth::Freshness;
 use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use super::server::Etcd;
 use super::status::{Result, Status};
@@ -24,7 +26,7 @@ impl<N: Node> Etcd<N> {
         };
         let action = AlarmAction::try_from(request.action).map_err(unknown)?;
         if action != AlarmAction::Get {
-            self.administer("alarm").await?;
+            self.authorize(Action::Administer, Freshness::Required).await?;
         }
 
         // Another node may just have changed the alarms. A failure to catch up is ignored: without

@@ -9,8 +9,8 @@ use kv_proto::auth::{AuthCommand, Right};
 use kv_proto::keyring::KeyringCommand;
 use kv_proto::standby::{SourceCluster, Step};
 use kv_proto::{
-    ClusterCommand, Command, LeaseCommand, LogCommand, MemberCommand, Origin, RpcError, RpcReply,
-    SettingsChange, Source, Write,
+    AlarmCommand, ClusterCommand, Command, LeaseCommand, LogCommand, MemberCommand, Origin,
+    RpcError, RpcReply, SettingsChange, Source, Write,
 };
 use kv_store::{Auth, LeaseCounts, Store};
 
@@ -117,6 +117,9 @@ impl EntryRecorder {
                 "lease-revoke" => store.lease_counts().ended > leases.ended,
                 // The leader compacts as often as every second.
                 "compact" => origin.source.address().is_some(),
+                // The leader's own alarms carry no time. Any writer at the quota can cause them,
+                // and could thus displace the records of root.
+                "alarm" => origin.unix_millis != 0,
                 _ => true,
             };
             let action =
@@ -156,7 +159,7 @@ impl EntryRecorder {
     }
 }
 
-/// Returns whether the last command has changed members, settings or users, and no keys.
+/// Returns whether the last command has changed members, settings, users or alarms, and no keys.
 fn is_administration(store: &Store, command: Option<(&[u8], &RpcReply)>) -> bool {
     let Some((bytes, RpcReply::Applied)) = command else { return false };
     store.changed_keys().is_empty()
@@ -283,6 +286,7 @@ fn describe_cluster_command(command: &ClusterCommand) -> Option<(&'static str, S
         ClusterCommand::Auth(command) => describe_auth(command),
         ClusterCommand::Standby(command) => describe_standby(&command.step),
         ClusterCommand::Members(command) => Some(describe_members(command)),
+        ClusterCommand::Alarm(command) => Some(("alarm", describe_alarm(*command))),
         // Nodes issue these by themselves.
         ClusterCommand::RaiseFeatureLevel(_)
         | ClusterCommand::BeginTimeline { .. }
@@ -291,8 +295,7 @@ fn describe_cluster_command(command: &ClusterCommand) -> Option<(&'static str, S
         | ClusterCommand::FreezeLeases
         | ClusterCommand::ThawLeases
         | ClusterCommand::Describe(..)
-        | ClusterCommand::LimitMemory { .. }
-        | ClusterCommand::Alarm(_) => None,
+        | ClusterCommand::LimitMemory { .. } => None,
     }
 }
 
@@ -307,6 +310,14 @@ fn describe_members(command: &MemberCommand) -> (&'static str, String) {
         MemberCommand::Promote { id } => ("member-promote", format!("node {id}")),
         MemberCommand::Remove { id } => ("member-remove", format!("node {id}")),
     }
+}
+
+fn describe_alarm(command: AlarmCommand) -> String {
+    let (verb, kind, member) = match command {
+        AlarmCommand::Raise { kind, member, .. } => ("raise", kind, member),
+        AlarmCommand::Disarm { kind, member } => ("disarm", kind, member),
+    };
+    format!("{verb} {} for node {member}", kind.name())
 }
 
 fn describe_standby(step: &Step) -> Option<(&'static str, String)> {
