@@ -58,12 +58,18 @@ impl Received {
         bootstrap_members: &ClusterConfig,
     ) -> Result<Self, String> {
         let at = position(restored.position());
-        let lacks_members = restored.members().is_empty() && bootstrap_members.voters.is_empty();
-        let members = read_members(restored.members(), bootstrap_members)?;
-        let has_other_members = !lacks_members && members != *announced.cluster;
-        if at != announced.at || has_other_members {
+        if at != announced.at {
             let end = announced.at;
             return Err(format!("the received snapshot ends at {at}, but was announced as {end}"));
+        }
+
+        let lacks_members = restored.members().is_empty() && bootstrap_members.voters.is_empty();
+        let members = read_members(restored.members(), bootstrap_members)?;
+        if !lacks_members && members != *announced.cluster {
+            return Err(format!(
+                "the received snapshot has the members {members:?}, but was announced with {:?}",
+                announced.cluster
+            ));
         }
 
         let missing_members = lacks_members.then(|| write_members(&announced.cluster));
