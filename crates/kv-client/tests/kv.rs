@@ -1,13 +1,13 @@
 //! Tests the client for many threads: shared connections, transactions and watches.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Barrier, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use kv_client::kv_proto::{
     Error as ServerError, Event, EventKind, KeyValue, OperationReply, Outcome, Part, PutReply,
-    RangeReply, Revision, Rpc, RpcReply, Watch, WatchEnd, WatchReply,
+    Range, RangeReply, Revision, Rpc, RpcReply, Watch, WatchEnd, WatchReply,
 };
 use kv_client::{Error, Kv, Options, Watcher};
 
@@ -41,33 +41,42 @@ fn a_hundred_threads_share_one_connection() {
     assert!(pairs.iter().all(|pair| &*pair.value == b"19" && pair.version == 20));
 }
 
-/// Many requests wait at the server concurrently: none waits for the response to another.
 #[test]
-fn responses_find_the_threads_that_wait_for_them() {
-    const THREADS: usize = 20;
+fn responses_find_their_threads_while_an_earlier_request_waits() {
     // The fake server has one thread per connection, so it cannot delay a response without
-    // delaying the later ones. It omits the first responses instead.
+    // delaying the later ones. It omits the first response instead.
     let asked = AtomicUsize::new(0);
+    let (tell, omitted) = mpsc::channel();
     let server = Fake::single(move |call| match call {
-        Rpc::Range(_) if asked.fetch_add(1, Ordering::SeqCst) < THREADS => Play::Hang,
-        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
-    });
-    let options = Options { timeout: Duration::from_millis(300) };
-    let kv = Kv::with_options([server.address.as_str()], options).expect("the address is valid");
-
-    let together = Arc::new(Barrier::new(THREADS));
-    thread::scope(|scope| {
-        for _ in 0..THREADS {
-            let kv = kv.clone();
-            let together = Arc::clone(&together);
-            scope.spawn(move || {
-                together.wait();
-                let _ = kv.get("k");
-            });
+        Rpc::Range(_) if asked.fetch_add(1, Ordering::SeqCst) == 0 => {
+            tell.send(()).expect("the test waits");
+            Play::Hang
         }
+        Rpc::Range(range) => {
+            let count = range.key[0].into();
+            Play::Reply(RpcReply::Range(RangeReply { count, ..RangeReply::default() }))
+        }
+        _ => Play::Drop,
     });
+    let kv = at(&server);
+    let echo = |number: u8| {
+        let response = kv.range(&Range::key(vec![number])).expect("it gets a response");
+        assert_eq!(response.reply.count, u64::from(number));
+    };
 
-    assert_eq!(at(&server).get("k"), Ok(None));
+    thread::scope(|scope| {
+        scope.spawn(move || echo(100));
+        omitted.recv_timeout(Duration::from_secs(30)).expect("the first request arrives");
+
+        thread::scope(|scope| {
+            for number in 1..=20 {
+                scope.spawn(move || echo(number));
+            }
+        });
+
+        // This makes the client retry the first request.
+        kv.put("k", "v").expect_err("the server closes the connection");
+    });
 }
 
 #[test]
