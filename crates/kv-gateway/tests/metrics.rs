@@ -208,7 +208,9 @@ fn the_reference_has_every_metric() {
         writeln!(page, "| `{name}` | {kind} | {labels} | {help} |").unwrap();
     }
 
-    for name in include_str!("../src/metrics.rs").split("\"kv_").skip(1) {
+    let source = include_str!("../src/metrics.rs");
+    assert!(source.contains("\"kv_"), "the metrics have moved to another file");
+    for name in source.split("\"kv_").skip(1) {
         let name = format!("`kv_{}", name.split('"').next().unwrap());
         assert!(page.contains(&name), "the report lacks {name}");
     }

@@ -147,7 +147,9 @@ fn one_wrong_response_among_many_is_found() {
             .iter_mut()
             .rev()
             .find(|operation| operation.call == Call::Read && operation.answer.is_some());
-        let Some(Operation { answer: Some(answer), .. }) = read else { continue };
+        let Some(Operation { answer: Some(answer), .. }) = read else {
+            panic!("seed {seed} has no read with a response")
+        };
         answer.value = Some(7);
         assert!(!is_linearizable(&history), "seed {seed}: nobody ever wrote 7");
     }

@@ -303,7 +303,9 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
 
         cluster.stop(1);
         let files = fs::read_dir(cluster.data_dir(1)).unwrap().map(|it| it.unwrap().path());
-        for segment in files.filter(|it| it.extension().is_some_and(|it| it == "log")) {
+        let segments: Vec<_> = files.filter(|it| it.extension() == Some("log".as_ref())).collect();
+        assert!(!segments.is_empty());
+        for segment in segments {
             let bytes = segment.metadata().unwrap().len();
             assert!(bytes < 20_000_000, "the whole log was copied into {}", segment.display());
         }
