@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv_client::tls::{ClientTls, KeyFiles, Options};
-use kv_client::{BackupOptions, Client, Config, Connection, Credentials, Deadline};
+use kv_client::{
+    BackupOptions, Client, Config, Connection, ConnectionError, Credentials, Deadline,
+};
 use kv_proto::auth::{AuthCommand, AuthError, ROOT};
 use kv_proto::keyring::{KeyringCommand, Stage};
 use kv_proto::{Range, Rpc, RpcError};
@@ -96,10 +98,15 @@ pub(crate) fn issue(cluster: &Cluster, root: &mut Client, user: &str) -> (PathBu
 
 /// Makes one attempt to read from node 1.
 fn read(cluster: &Cluster, config: &Config) -> Result<Connection, String> {
+    let reason = |why: ConnectionError| {
+        assert_ne!(why, ConnectionError::TimedOut, "a timeout is not a rejection");
+        why.to_string()
+    };
+
     let deadline = Deadline::after(TIMEOUT);
     let opened = Connection::open_with(&cluster.client_address(1), config, &deadline);
-    let mut connection = opened.map_err(|why| why.to_string())?;
-    connection.call(Rpc::Range(Range::key("k")), &deadline).map_err(|why| why.to_string())?;
+    let mut connection = opened.map_err(reason)?;
+    connection.call(Rpc::Range(Range::key("k")), &deadline).map_err(reason)?;
     Ok(connection)
 }
 

@@ -85,7 +85,8 @@ fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
 
     let node = Principal::Node.to_bytes();
     assert!(ann.call(Rpc::Forward(Forward::on_behalf_of(&node, &inner)), &deadline).is_err());
-    assert!(anonymous.call(Rpc::Status, &deadline).is_err());
+    let denial = anonymous.call(Rpc::Status, &deadline).err();
+    assert_eq!(denial, Some(RpcError::from(AuthError::NoCredentials).into()));
 
     let status = Client::with_config([&address], config("ann")).unwrap().status(&address).unwrap();
     assert_eq!(status.reply.node.state_digest, 0, "it could reveal values");

@@ -17,7 +17,7 @@ use kv_gateway::etcd::messages::{
 use kv_proto::admin::Alarm;
 use kv_proto::auth::AuthCommand;
 use kv_proto::standby::{Phase, Problem, Standby, StandbyCommand, Step};
-use kv_proto::{AlarmCommand, LeaseCommand, LeaseId, Revision, Setting};
+use kv_proto::{AlarmCommand, LeaseCommand, LeaseId, Revision, RpcError, Setting};
 use kv_testkit::faults::{Relay, Tripwire};
 use kv_testkit::semantics::leased;
 use kv_testkit::users::{self, PASSWORD};
@@ -566,8 +566,9 @@ fn a_frozen_cluster_keeps_its_revision_until_the_freeze_is_cancelled() {
     assert_eq!(out, "frozen at revision 2\n");
     cluster.kill(1);
     cluster.restart(1);
-    assert!(cluster.kv().put("k", "w").is_err());
-    assert!(cluster.kv().delete("k").is_err());
+    let frozen = Some(RpcError::Alarm(Alarm::Corrupt));
+    assert_eq!(cluster.kv().put("k", "w").unwrap_err().rpc_error(), frozen);
+    assert_eq!(cluster.kv().delete("k").unwrap_err().rpc_error(), frozen);
 
     succeeds(printed(&err, "run"));
     assert_eq!(cluster.kv().put("k", "w").unwrap().get(), 3);
