@@ -48,6 +48,7 @@ type traffic struct {
 	// The highest revision that was acknowledged to a writer.
 	revision              atomic.Int64
 	writes, lists, leases atomic.Int64
+	renewals, denials     atomic.Int64
 
 	lock         sync.Mutex
 	lastWrite    time.Time
@@ -72,8 +73,8 @@ func startTraffic(site *site) *traffic {
 	for _, client := range servers {
 		t.every(5*time.Second, func() { t.list(client) })
 		t.every(time.Second, func() { t.report(client) })
-		t.every(time.Second, func() { trespass(client) })
-		t.every(2*time.Second, hold(client))
+		t.every(time.Second, func() { t.trespass(client) })
+		t.every(2*time.Second, t.hold(client))
 	}
 	t.every(time.Minute, t.compactor())
 	return t
@@ -164,22 +165,28 @@ func (t *traffic) report(client kubernetes.Client) {
 }
 
 // hold returns a step that renews a lease, which must never expire.
-func hold(client kubernetes.Client) func() {
+func (t *traffic) hold(client kubernetes.Client) func() {
 	lease := Must(client.Grant(running, heldTTL)).ID
 	return func() {
 		_, err := request(func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
 			return client.KeepAliveOnce(ctx, lease)
 		})
 		Expect(!errors.Is(err, rpctypes.ErrLeaseNotFound), "lease %x has expired while it was renewed", lease)
+		if err == nil {
+			t.renewals.Add(1)
+		}
 	}
 }
 
 // trespass checks that no fault lets a user write outside its prefix.
-func trespass(client kubernetes.Client) {
+func (t *traffic) trespass(client kubernetes.Client) {
 	ctx, cancel := context.WithTimeout(running, requestTimeout)
 	defer cancel()
 	_, err := client.Put(ctx, "/forbidden", "")
 	Expect(err != nil, "a user has written a key without the permission")
+	if errors.Is(err, rpctypes.ErrPermissionDenied) {
+		t.denials.Add(1)
+	}
 }
 
 // compactor returns a step that discards the history before its previous step, as Kubernetes does.
@@ -239,5 +246,11 @@ func (t *traffic) finish(site *site) (revision int64) {
 	}
 	log.Printf("%d acknowledged writes, %d lists, %d expired leases, %d events, %d watches behind a compaction",
 		t.writes.Load(), t.lists.Load(), t.leases.Load(), events, relists)
+
+	// The steps tolerate errors during faults, so a step that always fails would check nothing.
+	Expect(t.lists.Load() > 0, "no list has succeeded")
+	Expect(t.leases.Load() > 0, "no lease was granted")
+	Expect(t.renewals.Load() > 0, "no lease was renewed")
+	Expect(t.denials.Load() > 0, "no write was denied for a missing permission")
 	return revision
 }
