@@ -28,11 +28,6 @@ const MAX_REDIAL: Duration = Duration::from_millis(500);
 /// For how many of those pauses a node listens before it founds a cluster.
 const REDIALS_BEFORE_FOUNDING: u32 = 3;
 
-/// The minimum timeout for each step of an inquiry: the name lookup, the connection, TLS and the
-/// response. Silence can permit a bootstrap, so this must not shrink with the Raft timing. A
-/// refused connection fails immediately.
-const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// The minimum time between two rounds of inquiries.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
@@ -84,7 +79,8 @@ impl Inquirer {
             security: security.clone(),
             survey: Survey::default(),
             marks: None,
-            timeout: timing.connect_timeout.max(MIN_STEP_TIMEOUT),
+            // Silence can permit a bootstrap. This timeout stays long even with a fast Raft timing.
+            timeout: timing.connect_timeout,
             skips_reserved_ports: false,
             listening: REDIALS_BEFORE_FOUNDING * timing.backoff_max,
             listens_since: Instant::now(),

@@ -9,7 +9,7 @@ use raft_node::{Node, RejoinError, Settings, StartError};
 
 use crate::{Cluster, Text, ports, settings, wait_until};
 
-const DELAY: Duration = Duration::from_secs(1);
+const DELAY: Duration = Duration::from_millis(500);
 
 #[test]
 fn an_emptied_node_does_not_bootstrap_beside_a_distant_member() {
@@ -58,8 +58,8 @@ fn distant_settings(cluster: &Cluster) -> Settings {
 
     // Even twenty election timeouts are shorter than the delay.
     let mut settings = settings(2, members, cluster.dir.path());
-    settings.heartbeat_interval = Duration::from_millis(10);
-    settings.election_timeout = (Duration::from_millis(30), Duration::from_millis(45));
+    settings.heartbeat_interval = Duration::from_millis(5);
+    settings.election_timeout = (Duration::from_millis(15), Duration::from_millis(20));
     settings
 }
 
