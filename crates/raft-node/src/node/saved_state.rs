@@ -522,7 +522,7 @@ impl SnapshotFiles for StateFile {
         reader.finish().map_err(|error| self.snapshot_error(error))?;
 
         if at != *announced {
-            let why = format!("it ends at {}, but was announced as {}", at.at, announced.at);
+            let why = format!("it holds {at:?}, but was announced as {announced:?}");
             return Err(SnapshotError::Refused(why));
         }
         Ok(())
