@@ -30,7 +30,7 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 23] = [
+const COMMANDS: [(&str, Handler, &str); 24] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
@@ -48,6 +48,7 @@ const COMMANDS: [(&str, Handler, &str); 23] = [
     ("etcd", Tool("system-tests"), "Run etcd's own clients and tools against real nodes"),
     ("parity", Tool("system-tests"), "Compare with etcd on slow disks, links and CPUs"),
     ("dist", Tool("xtask-release"), "Build an archive, a Debian package and a container image"),
+    ("package", Tool("xtask-release"), "Package the libraries as quorate-*, and test them"),
     ("deploy", Tool("xtask-release"), "Test the image, Compose file, chart and alerts"),
     ("systemd", Tool("xtask-release"), "Install, upgrade and recover under a real systemd"),
     ("vm", Tool("xtask-release"), "Test power cuts, cgroup v2 and Docker in a virtual machine"),

@@ -18,13 +18,15 @@ use cargo_metadata::{Metadata, MetadataCommand, Package};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
+use crate::package::LIBRARIES;
+
 /// Address of the project's repository in the READMEs.
 const ADDRESS: &str = "REPOSITORY";
 
 const SERVER: &str = "kv-server";
 const BACKUP: &str = "kv-backup";
 
-/// The crate that is published only because other libraries need it.
+/// The crate that is packaged only because other libraries need it.
 const INTERNAL: &str = "raft-lifecycle";
 
 /// Installs the programs and libraries in every way that the READMEs describe, and uses them.
@@ -55,28 +57,11 @@ pub(crate) fn run() -> Result<(), Failure> {
     smoke_test(&installer.folder.join("from-package/bin").join(SERVER), &binaries)
 }
 
-/// Runs the `cargo package` command of `docs/internals/testing.md`, which compiles each package.
-pub(crate) fn package_libraries() -> Result<(), Failure> {
-    let root = metadata()?.workspace_root;
-    let line = package_command(root.as_std_path())?;
-
-    // The documented command creates a temporary directory, and does not remove it.
-    let folder = tempfile::tempdir().context(|| "cannot make a temporary folder".into())?;
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("{line} --allow-dirty")]).env("TMPDIR", folder.path());
-    // The packages have no profiles of their own, and nothing runs what this compiles.
-    succeed(shell.current_dir(root).env("CARGO_PROFILE_DEV_DEBUG", "0"))
-}
-
 /// Returns the members of the workspace and their dependencies. Downloads nothing.
 fn metadata() -> Result<Metadata, Failure> {
     let mut command = MetadataCommand::new();
     command.current_dir(workspace::root()).no_deps();
     command.exec().context(|| "cargo cannot describe the workspace".into())
-}
-
-fn package_command(root: &Path) -> Result<String, Failure> {
-    line_of(&root.join("docs/internals/testing.md"), "cargo package ")
 }
 
 fn backup_command(root: &Path) -> Result<String, Failure> {
@@ -198,11 +183,10 @@ impl Installer {
 
 /// Returns the dependency line from the README of each library that is meant for other projects.
 fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
-    let packages = metadata.workspace_packages();
-    let libraries = packages.iter().filter(|it| it.publish.is_none() && it.name != INTERNAL);
-    let line = |library: &&Package| {
-        let readme = library.manifest_path.with_file_name("README.md");
-        line_of(readme.as_std_path(), &format!("{} = ", library.name))
+    let libraries = LIBRARIES.into_iter().filter(|library| *library != INTERNAL);
+    let line = |library: &str| {
+        let readme = metadata.workspace_root.join(format!("crates/{library}/README.md"));
+        line_of(readme.as_std_path(), &format!("{library} = "))
     };
     libraries.map(line).collect()
 }
@@ -282,17 +266,8 @@ mod tests {
         let metadata = metadata().expect("cargo describes the workspace");
         let packed = with_dependencies(&metadata, SERVER);
         assert_eq!(packed[0].name.as_str(), SERVER);
-        for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
-            assert!(packed.iter().any(|it| it.name == library.name), "{} is missing", library.name);
-        }
-    }
-
-    #[test]
-    fn the_documented_command_packages_every_published_library() {
-        let metadata = metadata().expect("cargo describes the workspace");
-        let line = package_command(metadata.workspace_root.as_std_path()).expect("it is there");
-        for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
-            assert!(line.split(' ').any(|word| library.name == word), "{}", library.name);
+        for library in LIBRARIES {
+            assert!(packed.iter().any(|it| it.name.as_str() == library), "{library} is missing");
         }
     }
 

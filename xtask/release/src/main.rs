@@ -9,6 +9,7 @@ mod install;
 mod kubeadm;
 mod machines;
 mod namespace;
+mod package;
 
 use std::process::ExitCode;
 
@@ -21,6 +22,8 @@ use xtask::workspace::{self, succeed};
 enum Task {
     /// Build an archive, a Debian package and a container image
     Dist(dist::Options),
+    /// Package the libraries as quorate-* in target/libraries, and test them (publishes nothing)
+    Package,
     /// Test the image, the Compose file, the chart and the alerts (needs root)
     Deploy(deploy::Options),
     /// Install the packages under a real systemd, and follow the manual (needs root)
@@ -37,13 +40,13 @@ enum Task {
         checks: Vec<String>,
     },
     Packages,
-    CargoPackage,
     Install,
 }
 
 fn main() -> ExitCode {
     failure::exit_code(match Task::parse() {
         Task::Dist(options) => dist::run(&options),
+        Task::Package => package::run(),
         Task::Deploy(options) => deploy::run(&options),
         Task::Systemd(options) => machines::systemd::run(&options),
         Task::Vm(options) => machines::vm::run(&options),
@@ -51,7 +54,6 @@ fn main() -> ExitCode {
         Task::Namespace(options) => namespace::run(&options),
         Task::Deny { checks } => deny(&checks),
         Task::Packages => deploy::run_briefly(),
-        Task::CargoPackage => install::package_libraries(),
         Task::Install => install::run(),
     })
 }

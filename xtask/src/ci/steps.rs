@@ -82,7 +82,7 @@ pub(super) const JOBS: &[Row] = &[
     (Release, "full-size", "FULL_SIZE=1 cargo xtask system-tests --test-threads 2"),
     (Release, "older-releases (programs)", "system-tests programs older"),
     (Release, "older-releases (upgrade)", "system-tests upgrades older"),
-    (Release, "cargo-package", "xtask-release cargo-package"),
+    (Release, "cargo-package", "xtask-release package"),
     (Release, "install", "xtask-release install"),
     (Release, "mutations", "xtask-sim mutations"),
     (Release, "fresh-seeds", "xtask-sim fresh-seeds"),
