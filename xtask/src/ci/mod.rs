@@ -154,6 +154,21 @@ mod tests {
     }
 
     #[test]
+    fn the_hosted_workflow_runs_every_step_once() {
+        let listed = |job: &str| {
+            let lines = job.lines().filter_map(|line| line.trim().strip_prefix("- steps: "));
+            let mut steps: Vec<_> = lines.flat_map(str::split_whitespace).collect();
+            steps.sort_unstable();
+            steps.join(", ")
+        };
+
+        let workflow = include_str!("../../../.github/workflows/ci.yml");
+        let (for_changes, _) = workflow.split_once("\n  release:\n").expect("it has that job");
+        assert_eq!(listed(for_changes), list(&selected("").expect("no arguments are needed")));
+        assert_eq!(listed(workflow), list(JOBS));
+    }
+
+    #[test]
     fn a_named_step_runs_alone_whatever_its_stage() {
         let rows = selected("deny clippy").expect("both exist");
         assert_eq!(list(&rows), "clippy, deny");

@@ -1,0 +1,61 @@
+# Runs the steps of xtask/src/ci/steps.rs in parallel. A test checks that each is listed here once.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  change:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - steps: tests tools simulation
+          - steps: format clippy features docs tidy macos
+          - steps: programs upgrade
+          - steps: system-tests torture
+          - steps: console go etcd-clients
+    steps: &run
+      - uses: actions/checkout@v5
+        with:
+          # Released versions are built from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      # Pinned, because lints and instruction counts change with the compiler.
+      - run: rustup toolchain install 1.95 --component clippy,rustfmt && rustup default 1.95
+      # The steps need root, and some tests run the binaries as another user.
+      - run: chmod o+x "$HOME"
+      - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run ${{ matrix.steps }}
+
+  release:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - steps: deny advisories
+          - steps: mutations
+          - steps: fresh-seeds instructions
+          - steps: older-releases full-size
+          - steps: cargo-package install
+          - steps: packages systemd vm
+          - steps: architectures
+    steps: *run
