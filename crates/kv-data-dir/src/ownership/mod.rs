@@ -175,7 +175,8 @@ pub fn warn_of_start_as_root(dir: &Path) {
     }
 
     if let Some(owner) = Owner::of_node(&node_files(dir)) {
-        warn!(target: LOG_TARGET,
+        warn!(
+            target: LOG_TARGET,
             "this node runs as root in a directory of user {}. If you later start the node as \
              that user, first run: {}",
             owner.user,
