@@ -1,7 +1,8 @@
 //! The reference model's rules of time and leases.
 //!
 //! 1. The clock of the store never falls, and never runs ahead of real time.
-//! 2. No lease expires before its TTL has passed since its last renewal was sent.
+//! 2. No lease expires before its TTL has passed since its last renewal was sent. Nor is a lease
+//!    ever due to: that shows a fast clock even if another renewal comes in time.
 //! 3. No key outlives its lease.
 //! 4. No two leases expire in the same revision.
 
@@ -61,7 +62,7 @@ impl Leases {
 
         for id in (1..=LEASES).map(LeaseId::new) {
             let lease = store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 0);
-            if let LeaseReply::Remaining { granted_millis, .. } = lease {
+            if let LeaseReply::Remaining { granted_millis, remaining_millis, .. } = lease {
                 let is_new = !self.promised.contains_key(&id);
                 if is_new {
                     self.granted.insert(id, now);
@@ -73,14 +74,16 @@ impl Leases {
                     let until = self.promised.entry(id).or_default();
                     *until = (origin.sent + Duration::from_millis(granted_millis)).max(*until);
                 }
+
+                if let Some(&until) = self.promised.get(&id) {
+                    check_end(id, now + Duration::from_millis(remaining_millis), until)?;
+                }
             } else if let Some(until) = self.promised.remove(&id)
                 && what != Some(ClientRequest::Write(Change::Revoke(id)))
                 && !matches!(what, Some(ClientRequest::Standby(_)))
             {
                 tally.reach("leases ended");
-                check(now >= until, "a lease lives as long as its client counts on it", || {
-                    format!("lease {id} ends at {now:?}, and is held until {until:?}")
-                })?;
+                check_end(id, now, until)?;
             }
         }
         Ok(())
@@ -118,4 +121,11 @@ impl Leases {
     pub(super) fn count(&self) -> usize {
         self.promised.len()
     }
+}
+
+/// Checks rule 2 for a lease that ends at the real time `end`.
+fn check_end(id: LeaseId, end: Duration, promised: Duration) -> Checked {
+    check(end >= promised, "a lease lives as long as its client counts on it", || {
+        format!("lease {id} ends at {end:?}, and is held until {promised:?}")
+    })
 }
