@@ -205,7 +205,7 @@ impl Setting {
                 format!("at least 2, or a watch would block its connection; {NO_LIMIT}")
             }
             Self::MaxRequestMemory | Self::MaxAnswerMemory if value < 4 << 20 => {
-                format!("at least 4MiB, to fit the largest message; {NO_LIMIT}")
+                format!("at least 4MiB; {NO_LIMIT}")
             }
             Self::AuthTokenTtl if value < 1000 => {
                 format!("at least 1s, or nobody could use a token; {NO_LIMIT}")
