@@ -4,6 +4,7 @@
 mod cluster;
 mod commit_notices;
 mod commit_record;
+mod compaction;
 mod corrupt_alarm;
 mod disk;
 mod freeing;

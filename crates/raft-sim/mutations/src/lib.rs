@@ -39,7 +39,7 @@ pub const SETUP: Patch = Patch {
 };
 
 /// The patches with the mistakes, in the order in which they are applied.
-pub const PATCHES: [Patch; 26] = {
+pub const PATCHES: [Patch; 27] = {
     use Level::{Clusters, Model, Nodes, Servers, Test};
     macro_rules! patch {
         ($name:literal, $found_by:expr) => {
@@ -77,12 +77,13 @@ pub const PATCHES: [Patch; 26] = {
         patch!("rights", Test),
         patch!("client", Test),
         patch!("bookkeeping", Test),
+        patch!("new-leaders", Test),
     ]
 };
 
 /// The mistakes that an ordinary test finds, except those in [`etcd::BUGS`]. Each row has the
 /// mistake's name, the test binary, and a part of the test's name.
-pub const FOUND_BY_TESTS: [(&str, &str, &str); 17] = [
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 18] = [
     ("leftover-believed", "operator", "a_careless_operator"),
     ("caller-adopted", "operator", "a_careless_operator"),
     ("listed-cluster-ignored", "operator", "a_careless_operator"),
@@ -100,6 +101,7 @@ pub const FOUND_BY_TESTS: [(&str, &str, &str); 17] = [
     ("cancelled-watch-counted", "watch_costs", "stalled_watches_resume_even_if"),
     ("forgotten-client-counted", "store", "outcomes_go_when_the_client_has_them"),
     ("evicted-overhead-counted", "store", "the_log_continues_after_repeated_losses"),
+    ("compacts-before-applying", "replica", "a_new_leader_compacts_only_when"),
 ];
 
 #[derive(Clone, Copy, Debug)]
