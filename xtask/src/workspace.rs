@@ -17,8 +17,10 @@ use crate::failure::{Context, Failure};
 pub enum Profile {
     /// Fastest to build, for the demo.
     Quickstart,
-    /// Optimised, for production and for benchmarks.
+    /// Optimised, as by `cargo install`.
     Release,
+    /// Optimised at any cost in build time, for the packages and for benchmarks.
+    ReleaseLto,
     /// Shares everything that `cargo test` has built.
     Test,
 }
@@ -26,15 +28,14 @@ pub enum Profile {
 impl Profile {
     pub fn build_command(self, binaries: &[&str]) -> Command {
         let selection: &[&str] = match self {
-            Self::Quickstart => &["--profile", "quickstart", "-p", "kv-server", "-p", "kv-cli"],
-            // Built alone, or the features of its S3 client would be compiled into the server.
-            Self::Release if binaries == ["kv-backup"] => &["--release", "-p", "kv-backup"],
-            Self::Release => &["--release", "-p", "kv-server", "-p", "kv-cli"],
             // With an example, cargo includes the features that dev-dependencies enable.
-            Self::Test => &["--profile", "test", "--workspace", "--example", "election"],
+            Self::Test => &["--workspace", "--example", "election"],
+            // Built alone, or the features of its S3 client would be compiled into the server.
+            _ if binaries == ["kv-backup"] => &["-p", "kv-backup"],
+            _ => &["-p", "kv-server", "-p", "kv-cli"],
         };
 
-        let mut build = cargo(&["build"]);
+        let mut build = cargo(&["build", "--profile", self.name()]);
         build.args(selection).args(binaries.iter().flat_map(|binary| ["--bin", binary]));
         // Piped input is for the binary that runs afterwards.
         build.stdin(Stdio::null());
@@ -43,11 +44,17 @@ impl Profile {
 
     /// Returns the directory of the binaries.
     pub fn directory(self) -> Result<PathBuf, Failure> {
-        Ok(target_directory()?.join(match self {
+        let name = if self == Self::Test { "debug" } else { self.name() };
+        Ok(target_directory()?.join(name))
+    }
+
+    fn name(self) -> &'static str {
+        match self {
             Self::Quickstart => "quickstart",
             Self::Release => "release",
-            Self::Test => "debug",
-        }))
+            Self::ReleaseLto => "release-lto",
+            Self::Test => "test",
+        }
     }
 }
 

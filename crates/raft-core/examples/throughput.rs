@@ -1,7 +1,7 @@
 //! The throughput of the protocol alone: three nodes on one thread, with no clock, disk or network.
 //! Commands have 16 bytes, and the *depth* is the number that are proposed together.
 //!
-//! `cargo run --release -p raft-core --example throughput`
+//! `cargo run --profile release-lto -p raft-core --example throughput`
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 //! throughput in commands with many messages in flight.
 //!
 //! ```text
-//! cargo run --release -p raft-net-tcp --example message_rate
+//! cargo run --profile release-lto -p raft-net-tcp --example message_rate
 //! ```
 
 use std::error::Error;

@@ -1,7 +1,7 @@
 //! Measures writes during the saves of a large state, and the memory of a very slow follower.
 //!
 //! ```text
-//! cargo run --release -p raft-node --example large-state -- DIR [STATE_MIB]
+//! cargo run --profile release-lto -p raft-node --example large-state -- DIR [STATE_MIB]
 //! ```
 //!
 //! Three processes replicate a state of 1024 MiB. Node 1 leads, and overwrites it three times, in

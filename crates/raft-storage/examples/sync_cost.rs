@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! cargo xtask bench storage log --directory DIRECTORY
-//! cargo run --release -p raft-storage --example sync_cost [DIRECTORY]
+//! cargo run --profile release-lto -p raft-storage --example sync_cost [DIRECTORY]
 //! ```
 //!
 //! A disk's latency drifts, so the variants alternate within one run, and medians are compared.

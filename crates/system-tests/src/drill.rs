@@ -86,10 +86,10 @@ impl Options {
     fn binary(&self, name: &str) -> Result<PathBuf, Failure> {
         match (name, &self.binaries, &self.released_binaries) {
             ("quorate", Some(given), _) | ("previous-quorate", _, Some(given)) => Ok(given.clone()),
-            ("quorate", ..) => Ok(workspace::build_programs(Profile::Release)?.server),
+            ("quorate", ..) => Ok(workspace::build_programs(Profile::ReleaseLto)?.server),
             ("previous-quorate", ..) => releases::optimised_server(),
             ("kv-cli", Some(server), _) => Ok(server.with_file_name(name)),
-            ("kv-cli", ..) => Ok(workspace::build_programs(Profile::Release)?.cli),
+            ("kv-cli", ..) => Ok(workspace::build_programs(Profile::ReleaseLto)?.cli),
             _ => etcd::build_named(name),
         }
     }

@@ -39,8 +39,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let binaries = if let Some(dir) = &options.binaries {
         dir.clone()
     } else {
-        workspace::build_programs(Profile::Release)?;
-        workspace::build_backup(Profile::Release)?.with_file_name("")
+        workspace::build_programs(Profile::ReleaseLto)?;
+        workspace::build_backup(Profile::ReleaseLto)?.with_file_name("")
     };
 
     let work = tempfile::Builder::new().prefix("kv-soak-").tempdir();

@@ -59,13 +59,13 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 fn measure(program: &Program, target: &Path, parent: &Path) -> Result<(), Failure> {
-    let mut build = workspace::cargo(&["build", "--release", "--locked"]);
+    let mut build = workspace::cargo(&["build", "--profile=release-lto", "--locked"]);
     build.args(["--package", program.package, "--example", program.example]);
     succeed(&mut build)?;
 
     let directory = tempfile::tempdir_in(parent)
         .context(|| format!("cannot make a folder in {}", parent.display()))?;
     println!("\n=== {} ({})", program.example, program.package);
-    let mut run = Command::new(target.join("release/examples").join(program.example));
+    let mut run = Command::new(target.join("release-lto/examples").join(program.example));
     succeed(run.arg(directory.path()))
 }

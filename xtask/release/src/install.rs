@@ -23,6 +23,9 @@ use crate::package::LIBRARIES;
 /// Address of the project's repository in the READMEs.
 const ADDRESS: &str = "REPOSITORY";
 
+/// The build directory in the documented commands.
+const BUILD: &str = "quorate-build";
+
 const SERVER: &str = "kv-server";
 const BACKUP: &str = "kv-backup";
 
@@ -65,7 +68,7 @@ fn metadata() -> Result<Metadata, Failure> {
 }
 
 fn backup_command(root: &Path) -> Result<String, Failure> {
-    let start = format!("cargo install --locked --git {ADDRESS} {BACKUP}");
+    let start = format!("cargo install --locked --git {ADDRESS} --target-dir {BUILD} {BACKUP}");
     line_of(&root.join("docs/start/install.md"), &start)
 }
 
@@ -120,6 +123,8 @@ impl Installer {
         let line = line.replace(ADDRESS, address);
         let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
         let mut install = self.cargo(&arguments);
+        // The command creates its build directory in the working directory.
+        install.current_dir(&self.folder);
         succeed(install.args(["--debug", "--root"]).arg(self.folder.join("from-git")))
     }
 
@@ -259,6 +264,8 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -276,6 +283,35 @@ mod tests {
         let metadata = metadata().expect("cargo describes the workspace");
         let lines = dependency_lines(&metadata).expect("each README has one");
         assert!(lines.iter().any(|line| line.starts_with("raft-core = ")), "{lines:?}");
+    }
+
+    /// Returns `library` and everything below it, with the features that `program` gives them.
+    fn features_below(library: &str, program: &str) -> BTreeSet<String> {
+        let mut tree = workspace::cargo(&["tree", "--no-dedupe", "--package", program]);
+        tree.args(["--edges", "normal,build", "--prefix", "depth", "--format", " {p} {f}"]);
+        let tree = crate::dist::output_of(&mut tree).expect("cargo prints the tree");
+
+        let rows = tree.lines().map(|line| {
+            let (depth, package) = line.split_once(' ').expect("a depth and a package");
+            (depth.parse::<usize>().expect("a depth"), package.to_owned())
+        });
+        let mut rows = rows.skip_while(|(_, package)| package.split(' ').next() != Some(library));
+        let (top, first) = rows.next().expect("the program depends on the library");
+
+        let below = rows.take_while(|(depth, _)| *depth > top).map(|(_, package)| package);
+        below.chain([first]).collect()
+    }
+
+    #[test]
+    fn an_installation_compiles_the_store_and_tls_once() {
+        for library in ["kv-store", "rustls"] {
+            let of_server = features_below(library, SERVER);
+            for program in ["kv-cli", BACKUP] {
+                let own = features_below(library, program);
+                let differences: Vec<_> = own.symmetric_difference(&of_server).collect();
+                assert!(differences.is_empty(), "unify in shared-features: {differences:#?}");
+            }
+        }
     }
 
     #[test]

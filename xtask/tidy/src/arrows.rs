@@ -17,6 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("durable-fs", &[]),
     ("pacing", &[]),
     ("platform", &[]),
+    ("shared-features", &[]),
     ("flags", &["wire", "kv-proto", "addresses"]),
     ("etcd-file", &["kv-proto", "kv-store"]),
     ("etcd-messages", &[]),
@@ -114,6 +115,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kv-server",
         &[
+            "shared-features",
             "allocator",
             "wire",
             "wire-tls",
@@ -144,6 +146,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kv-cli",
         &[
+            "shared-features",
             "kv-activity",
             "kv-client",
             "kv-connect",
@@ -162,6 +165,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kv-backup",
         &[
+            "shared-features",
             "allocator",
             "kv-client",
             "kv-connect",

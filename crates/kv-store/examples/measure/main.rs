@@ -1,7 +1,7 @@
 //! What a put costs in processor time, a key in memory and on disk, and how long anything waits.
 //!
 //! ```text
-//! cargo run --release -p kv-store --example measure -- [DIR|memory] [WHAT] [N]
+//! cargo run --profile release-lto -p kv-store --example measure -- [DIR|memory] [WHAT] [N]
 //! ```
 //!
 //! WHAT is one of `random`, `ascending`, `opening`, `ageing`, `history` and `stalls`.

@@ -107,7 +107,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 
     let server = match &options.server {
         Some(server) => server.clone(),
-        None => build_programs(Profile::Release)?.server,
+        None => build_programs(Profile::ReleaseLto)?.server,
     };
     let etcd = options.etcd.clone().map_or_else(crate::etcd::build_latest_server, Ok)?;
     for program in [&server, &etcd] {

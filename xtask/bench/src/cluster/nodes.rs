@@ -31,7 +31,7 @@ pub(super) fn start(
 pub(super) fn with_three_nodes(
     measure: fn(&Cluster) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let server = workspace::build_programs(Profile::Release)?.server;
+    let server = workspace::build_programs(Profile::ReleaseLto)?.server;
     let directory = run_dir::create(&workspace::target_directory()?)?;
 
     let outcome = start(&server, 3, directory.path(), &[]).and_then(|cluster| {

@@ -48,7 +48,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let server = match &options.server {
         Some(server) => server.clone(),
-        None => workspace::build_programs(Profile::Release)?.server,
+        None => workspace::build_programs(Profile::ReleaseLto)?.server,
     };
 
     let mut columns = Vec::new();

@@ -29,7 +29,7 @@ impl ServerOptions {
         let etcd = self.peer_program.as_deref().map(program::named).transpose()?;
         let quorate = match &self.server {
             Some(server) => server.clone(),
-            None => workspace::build_programs(Profile::Release)?.server,
+            None => workspace::build_programs(Profile::ReleaseLto)?.server,
         };
 
         let mut servers = vec![Server::Quorate(quorate)];

@@ -59,7 +59,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let server = match &options.programs {
         Some(dir) => dir.join("kv-server"),
-        None => workspace::build_programs(Profile::Release)?.server,
+        None => workspace::build_programs(Profile::ReleaseLto)?.server,
     };
     let directory = tempfile::tempdir().context(|| "cannot create a directory".into())?;
     let cluster = nodes::start(&server, 3, directory.path(), &FLAGS)?;

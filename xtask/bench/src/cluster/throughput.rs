@@ -151,7 +151,7 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
     let programs = match (options.server.clone(), options.cli.clone()) {
         (Some(server), Some(cli)) => Programs { server, cli },
         (server, cli) => {
-            let built = workspace::build_programs(Profile::Release)?;
+            let built = workspace::build_programs(Profile::ReleaseLto)?;
             Programs { server: server.unwrap_or(built.server), cli: cli.unwrap_or(built.cli) }
         }
     };

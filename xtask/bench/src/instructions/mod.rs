@@ -7,7 +7,7 @@
 //! work of the kernel.
 //!
 //! If a count has grown, find the cause with
-//! `valgrind --tool=callgrind target/release/hot-paths PATH` and `callgrind_annotate`. If the
+//! `valgrind --tool=callgrind target/release-lto/hot-paths PATH` and `callgrind_annotate`. If the
 //! increase is justified, store the new figures with `--store`, and give the reason in the commit
 //! message.
 //!
@@ -84,10 +84,11 @@ fn figures_file() -> PathBuf {
 /// Builds the paths and returns the program. Incremental builds are off, because they produce other
 /// code.
 fn build() -> Result<PathBuf, Failure> {
-    let mut build = workspace::cargo(&["build", "--release", "--locked", "--package", "hot-paths"]);
+    let mut build =
+        workspace::cargo(&["build", "--profile=release-lto", "--locked", "--package", "hot-paths"]);
     succeed(build.env("CARGO_INCREMENTAL", "0"))?;
     let target = workspace::target_directory()?;
-    Ok(target.join("release/hot-paths"))
+    Ok(target.join("release-lto/hot-paths"))
 }
 
 /// A path, as `xtask/hot-paths` lists it.

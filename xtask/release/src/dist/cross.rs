@@ -85,7 +85,8 @@ impl CrossToolchain {
         // kv-backup is built alone, or the server would get the features of its S3 client.
         let [server, cli, backup] = BINARIES;
         for names in [&[server, cli][..], &[backup]] {
-            let mut cargo = toolchain::cargo(&["build", "--release", "--target", &triple]);
+            let mut cargo =
+                toolchain::cargo(&["build", "--profile=release-lto", "--target", &triple]);
             cargo.args(names.iter().flat_map(|name| ["--package", name, "--bin", name]));
             cargo.env(format!("CC_{suffix}"), &gcc);
             cargo.env(format!("AR_{suffix}"), tool_name(self.architecture, "ar"));
@@ -97,7 +98,7 @@ impl CrossToolchain {
             cargo.env_remove("RUSTFLAGS").env(rustflags, format!("-Clinker={gcc} {own_flags}"));
             succeed(&mut cargo)?;
         }
-        Ok(workspace::target_directory()?.join(triple).join("release"))
+        Ok(workspace::target_directory()?.join(triple).join("release-lto"))
     }
 
     /// Copies a binary without its debug information, after checking that it runs on the target.

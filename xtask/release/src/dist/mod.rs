@@ -54,7 +54,7 @@ To install the toolchain on an x86-64 machine with Debian or Ubuntu:
 
 Only arm64 needs the Rust target and QEMU, under which its binaries print their man
 pages. On Ubuntu 25.10 or later, QEMU's package is qemu-user. Without rustup, add
-rust=1.94 and rust-std-aarch64-unknown-linux-gnu=1.94 to the last command."#;
+rust=1.93 and rust-std-aarch64-unknown-linux-gnu=1.93 to the last command."#;
 
 /// The options of `cargo xtask dist`.
 #[derive(Args, Clone, Debug, Default)]
@@ -120,7 +120,7 @@ struct Target {
 
 /// Builds the packages, and prints their paths.
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    for file in build(options, Profile::Release, Packer::small())? {
+    for file in build(options, Profile::ReleaseLto, Packer::small())? {
         println!("{}", file.display());
     }
     Ok(())
@@ -145,7 +145,7 @@ pub(crate) fn package_all_targets(output: &Path) -> Result<(), Failure> {
         output: Some(output.to_owned()),
         ..Options::default()
     };
-    build(&options, Profile::Release, Packer::quick()).map(drop)
+    build(&options, Profile::ReleaseLto, Packer::quick()).map(drop)
 }
 
 /// Returns the paths of the packages. `host_profile` applies only without `--target`.

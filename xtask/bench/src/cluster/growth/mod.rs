@@ -37,7 +37,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 
     let server = match &options.server {
         Some(server) => server.clone(),
-        None => workspace::build_programs(Profile::Release)?.server,
+        None => workspace::build_programs(Profile::ReleaseLto)?.server,
     };
 
     println!("| case | N | root: ms at N/10, at N | growth | limited user | growth |");
