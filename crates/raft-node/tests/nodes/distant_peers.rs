@@ -81,7 +81,10 @@ fn start_delaying_proxy(target: String) -> String {
             });
         }
     });
-    address
+
+    // With another host name, the node does not recognise a listener of its own process, which
+    // would have to accept promptly even on an overloaded machine.
+    address.replace("127.0.0.1", "LOCALHOST")
 }
 
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {
