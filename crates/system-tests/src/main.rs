@@ -95,7 +95,7 @@ fn run(task: Task) -> Result<(), Failure> {
     match task {
         Task::Torture { server: Some(server), options } => torture::run(&server, options),
         Task::Torture { server: None, options } => {
-            torture::run(&build_programs(Profile::ReleaseLto)?.server, options)
+            torture::run(&build_programs(Profile::Release)?.server, options)
         }
         Task::Upgrade(options) => options.releases().try_for_each(upgrade),
         Task::Secure => torture::secure::run(&build_programs(Profile::Test)?),
