@@ -1,8 +1,7 @@
 //! The step `install` of `cargo xtask ci --release`: tests every way to install the programs and
 //! libraries that the READMEs describe.
 //!
-//! 1. The command of the README installs the programs from a git address, and that of the manual
-//!    adds `kv-backup`.
+//! 1. The command of the README installs the programs from a git address.
 //! 2. Cargo understands the dependency line of every library.
 //! 3. The server is installed from its package, which has only the files of its own crate.
 //!
@@ -18,13 +17,14 @@ use cargo_metadata::{Metadata, MetadataCommand, Package};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
+use crate::dist::output_of;
 use crate::package::LIBRARIES;
 
 /// Address of the project's repository in the READMEs.
 const ADDRESS: &str = "REPOSITORY";
 
-/// The build directory in the documented commands.
-const BUILD: &str = "quorate-build";
+/// How the documented command begins.
+const INSTALL: &str = "cargo install ";
 
 const SERVER: &str = "kv-server";
 const BACKUP: &str = "kv-backup";
@@ -47,9 +47,8 @@ pub(crate) fn run() -> Result<(), Failure> {
     make_empty(&installer.folder)?;
     let address = installer.make_repository()?;
 
-    let readme_command = line_of(&installer.root.join("README.md"), "cargo install ")?;
-    installer.install_from_git(&readme_command, &address)?;
-    installer.install_from_git(&backup_command(&installer.root)?, &address)?;
+    let command = line_of(&installer.root.join("README.md"), INSTALL)?;
+    succeed(&mut installer.install_from_git(&command, &address)?)?;
     let binaries = installer.folder.join("from-git/bin");
     smoke_test(&binaries.join(SERVER), &binaries)?;
     succeed(Command::new(binaries.join(BACKUP)).arg("--version"))?;
@@ -65,11 +64,6 @@ fn metadata() -> Result<Metadata, Failure> {
     let mut command = MetadataCommand::new();
     command.current_dir(workspace::root()).no_deps();
     command.exec().context(|| "cargo cannot describe the workspace".into())
-}
-
-fn backup_command(root: &Path) -> Result<String, Failure> {
-    let start = format!("cargo install --locked --git {ADDRESS} --target-dir {BUILD} {BACKUP}");
-    line_of(&root.join("docs/start/install.md"), &start)
 }
 
 struct Installer {
@@ -118,14 +112,18 @@ impl Installer {
         git
     }
 
-    /// Runs a documented installation command.
-    fn install_from_git(&self, line: &str, address: &str) -> Result<(), Failure> {
-        let line = line.replace(ADDRESS, address);
-        let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
+    /// Returns the documented installation command in `line`, as a shell expands it.
+    fn install_from_git(&self, line: &str, address: &str) -> Result<Command, Failure> {
+        // The line creates its build directory in the working directory.
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("printf '%s\\n' {line}")).current_dir(&self.folder);
+        let words = output_of(&mut shell)?.replace(ADDRESS, address);
+
+        let arguments: Vec<&str> = words.lines().skip(1).collect();
         let mut install = self.cargo(&arguments);
-        // The command creates its build directory in the working directory.
         install.current_dir(&self.folder);
-        succeed(install.args(["--debug", "--root"]).arg(self.folder.join("from-git")))
+        install.args(["--debug", "--root"]).arg(self.folder.join("from-git"));
+        Ok(install)
     }
 
     /// Lets cargo resolve a project with the dependency lines of all libraries. Compiling them is
@@ -289,7 +287,7 @@ mod tests {
     fn features_below(library: &str, program: &str) -> BTreeSet<String> {
         let mut tree = workspace::cargo(&["tree", "--no-dedupe", "--package", program]);
         tree.args(["--edges", "normal,build", "--prefix", "depth", "--format", " {p} {f}"]);
-        let tree = crate::dist::output_of(&mut tree).expect("cargo prints the tree");
+        let tree = output_of(&mut tree).expect("cargo prints the tree");
 
         let rows = tree.lines().map(|line| {
             let (depth, package) = line.split_once(' ').expect("a depth and a package");
@@ -314,10 +312,45 @@ mod tests {
         }
     }
 
+    fn documented_command(page: &str) -> String {
+        line_of(&workspace::source_path(page), INSTALL).expect("the page has the command")
+    }
+
     #[test]
-    fn the_manual_installs_kv_backup() {
-        let metadata = metadata().expect("cargo describes the workspace");
-        backup_command(metadata.workspace_root.as_std_path()).expect("it is there");
+    fn the_manual_has_the_command_of_the_readme() {
+        assert_eq!(documented_command("docs/start/install.md"), documented_command("README.md"));
+    }
+
+    /// Writes a workspace whose three programs print `word`.
+    fn write_programs(root: &Path, word: &str) -> Result<(), Failure> {
+        for program in [SERVER, "kv-cli", BACKUP] {
+            let package = root.join(program);
+            make_directory(&package.join("src"))?;
+
+            let manifest = format!("[package]\nname = \"{program}\"\nedition = \"2024\"\n");
+            write(&package.join("Cargo.toml"), &manifest)?;
+            write(&package.join("src/main.rs"), &format!("fn main() {{ print!(\"{word}\") }}"))?;
+        }
+        write(&root.join("Cargo.toml"), "[workspace]\nresolver = \"3\"\nmembers = [\"kv-*\"]\n")
+    }
+
+    #[test]
+    fn a_second_installation_has_the_code_of_its_own_commit() -> Result<(), Failure> {
+        let temporary = tempfile::tempdir().expect("a temporary folder");
+        let root = temporary.path().join("sources");
+        let installer = Installer { root, folder: temporary.path().into() };
+        let command = documented_command("README.md");
+
+        for word in ["old", "new"] {
+            write_programs(&installer.root, word)?;
+            let address = installer.make_repository()?;
+            let mut install = installer.install_from_git(&command, &address)?;
+            succeed(install.env("CARGO_HOME", temporary.path().join("home")))?;
+
+            let server = installer.folder.join("from-git/bin").join(SERVER);
+            assert_eq!(output_of(&mut Command::new(server))?, word);
+        }
+        Ok(())
     }
 
     #[test]
