@@ -23,8 +23,8 @@ use crate::lifecycle::rejoin::{Rejoin, RejoinError};
 /// Programs filter their logs by this name, so it is independent of the module's path.
 const LOG_TARGET: &str = "raft_node::node::arrive";
 
-/// For how many of the longest election timeouts an empty node retries before its start fails. A
-/// round of inquiries that has begun is always completed.
+/// For how many of the longest election timeouts an empty node retries before its last round of
+/// inquiries.
 const RESPONSE_TIMEOUTS: u32 = 20;
 
 /// A rejoin learns a member's term after a name lookup, a connection, TLS, the handshake and a
@@ -80,6 +80,9 @@ pub(super) fn find_cluster(
             marks.former.take_if(|former| former.cluster_id != intent.cluster_id);
         }
 
+        // A silent peer can make one round outlast the timeout, and outdate the other responses.
+        // So only a round that begins late fails the start.
+        let waited = begun.elapsed();
         let decision = inquirer.decide(&intent, contents, &marks);
         if is_restored && (decision.former.is_some() || intent.rejoins) {
             return Err(RejoinError::StateIsThere { file: file.path().to_owned() }.into());
@@ -141,7 +144,7 @@ pub(super) fn find_cluster(
             Plan::Wait(Reason::Suspended) | Plan::SetAside => {
                 return Err(StartError::Superseded { marker: dir.join(SUPERSEDED) });
             }
-            Plan::Reject(reason) if begun.elapsed() >= QUIET_TIME => {
+            Plan::Reject(reason) if waited >= QUIET_TIME => {
                 return Err(start_error(&reason, timeout));
             }
             Plan::Wait(reason) | Plan::Reject(reason) => reason,
@@ -152,7 +155,7 @@ pub(super) fn find_cluster(
         };
 
         markers.note_waiting(&reason);
-        if !waits_indefinitely(&reason) && begun.elapsed() >= timeout {
+        if !waits_indefinitely(&reason) && waited >= timeout {
             return Err(start_error(&reason, timeout));
         }
         if begun.elapsed() >= QUIET_TIME && reminders.is_due((), Instant::now()) {

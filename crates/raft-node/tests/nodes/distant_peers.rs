@@ -18,7 +18,7 @@ fn an_emptied_node_does_not_bootstrap_beside_a_distant_member() {
 
     // At its old address, the node would also learn of the cluster from the calls of node 1.
     cluster.members.insert(2, ports::free_address());
-    let started = Node::start(distant_settings(&cluster), Text::default());
+    let started = Node::start(distant_settings(&cluster, 0), Text::default());
 
     let error = started.map(drop).expect_err("the node has bootstrapped a second cluster");
     assert!(matches!(error, StartError::Rejoin(RejoinError::Unanswered { .. })), "{error}");
@@ -27,7 +27,19 @@ fn an_emptied_node_does_not_bootstrap_beside_a_distant_member() {
 #[test]
 fn an_emptied_node_rejoins_distant_members() {
     let cluster = cluster_with_emptied_second_node();
-    let mut settings = distant_settings(&cluster);
+    let mut settings = distant_settings(&cluster, 0);
+    settings.rejoins = true;
+
+    Node::start(settings, Text::default()).unwrap().stop();
+}
+
+#[test]
+fn a_rejoin_asks_again_after_a_round_that_has_outlasted_its_timeout() {
+    let mut cluster = cluster_with_emptied_second_node();
+
+    // At its old address, the node would not depend on the responses.
+    cluster.members.insert(2, ports::free_address());
+    let mut settings = distant_settings(&cluster, 1);
     settings.rejoins = true;
 
     Node::start(settings, Text::default()).unwrap().stop();
@@ -49,11 +61,12 @@ fn cluster_with_emptied_second_node() -> Cluster {
     cluster
 }
 
-/// Returns settings for node 2 with a proxy in front of each running node.
-fn distant_settings(cluster: &Cluster) -> Settings {
+/// Returns settings for node 2 with a proxy in front of each running node. Each proxy never
+/// responds to its first `ignored` connections.
+fn distant_settings(cluster: &Cluster, ignored: usize) -> Settings {
     let mut members = cluster.members.clone();
     for id in cluster.nodes.keys() {
-        members.insert(*id, start_delaying_proxy(cluster.members[id].clone()));
+        members.insert(*id, start_delaying_proxy(cluster.members[id].clone(), ignored));
     }
 
     // Even twenty election timeouts are shorter than the delay.
@@ -64,12 +77,15 @@ fn distant_settings(cluster: &Cluster) -> Settings {
 }
 
 /// Returns the address of a proxy that holds each connection for [`DELAY`] before it forwards it.
-fn start_delaying_proxy(target: String) -> String {
+fn start_delaying_proxy(target: String, ignored: usize) -> String {
     let address = ports::free_address();
     let listener = TcpListener::bind(&address).unwrap();
 
     thread::spawn(move || {
-        for caller in listener.incoming().map_while(Result::ok) {
+        let mut callers = listener.incoming().map_while(Result::ok);
+        let _kept_open: Vec<_> = callers.by_ref().take(ignored).collect();
+
+        for caller in callers {
             let target = target.clone();
             thread::spawn(move || {
                 thread::sleep(DELAY);
