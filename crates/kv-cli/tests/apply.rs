@@ -85,6 +85,28 @@ fn a_dry_run_shows_the_diff_and_a_check_exits_with_3() {
 }
 
 #[test]
+fn a_closed_pipe_does_not_hide_a_failed_check() {
+    let desk = desk();
+    // Descriptor 4 is a pipe whose reader has gone, as `head` does after its last line.
+    let closed = "rm -f pipe; mkfifo pipe; exec 3<>pipe 4>pipe 3<&-";
+
+    desk.fails(&format!("{closed}; {APPLY} --check >&4"), 3, "differs from the file");
+    desk.expect(&format!("{closed}; {APPLY} --dry-run >&4"), "");
+
+    for flags in ["--dry-run", ""] {
+        let txn = format!("kv txn {flags} if missing app/host then put a 1 else put b 1");
+        desk.fails(&format!("{closed}; {txn} >&4"), 3, "a comparison failed");
+    }
+
+    let applied = apply(&desk, "", 0);
+    let (_, undo) = applied.err.trim_end().split_once("run: kv-cli ").unwrap();
+    desk.sh("kv put app/host later");
+    for flags in ["--dry-run", ""] {
+        desk.fails(&format!("{closed}; kv {undo} {flags} >&4"), 3, "later revisions");
+    }
+}
+
+#[test]
 fn json_and_tables_have_values_only_in_a_dry_run() {
     let desk = desk();
     assert!(apply(&desk, "--dry-run -o table", 0).out.contains("secret"));

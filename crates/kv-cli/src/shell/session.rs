@@ -307,8 +307,10 @@ impl Session {
         };
 
         // The output must appear before any message on standard error.
-        written(out.flush())?;
-        match result {
+        let flushed = written(out.flush());
+
+        // A closed pipe counts as success, so it must not replace the failure of the command.
+        match result.and(flushed) {
             Ok(()) => Ok(0),
             Err(failure) => Err(self.explain(failure)),
         }

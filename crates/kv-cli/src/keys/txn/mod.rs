@@ -50,15 +50,19 @@ pub(crate) fn run(
     if is_dry_run {
         let mut preview = Preview::default();
         let holds = preview.add_transaction(&transaction, client)?;
-        preview.print(format, out)?;
-        return if holds { Ok(()) } else { Err(Failure::Comparison("a comparison failed".into())) };
+        let printed = preview.print(format, out);
+        return if holds {
+            printed
+        } else {
+            Err(Failure::Comparison("a comparison failed".into()))
+        };
     }
 
     let response = client.transaction(&transaction).map_err(Failure::Write)?;
     let reply = response.reply;
 
     let steps = if reply.succeeded { &script.then } else { &script.otherwise };
-    match format {
+    let printed = match format {
         Format::Json => {
             let replies =
                 steps.iter().zip(&reply.replies).map(|(step, reply)| JsonStep::new(step, reply));
@@ -67,13 +71,11 @@ pub(crate) fn run(
                 succeeded: reply.succeeded,
                 replies: replies.collect(),
             };
-            written(output::json(out, &json))?;
+            output::json(out, &json)
         }
-        Format::Text | Format::Table => {
-            written(print(out, format, steps, response.header.revision, &reply))?;
-        }
-    }
-    written(out.flush())?;
+        Format::Text | Format::Table => print(out, format, steps, response.header.revision, &reply),
+    };
+    let printed = written(printed.and_then(|()| out.flush()));
 
     let branch = if reply.succeeded { &transaction.then } else { &transaction.otherwise };
     if let Some(receipt) = receipt(branch, &reply, response.header.revision) {
@@ -81,7 +83,7 @@ pub(crate) fn run(
     }
 
     if reply.succeeded {
-        Ok(())
+        printed
     } else if script.otherwise.is_empty() {
         Err(Failure::Comparison("a comparison failed".into()))
     } else {

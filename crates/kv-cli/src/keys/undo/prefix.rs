@@ -68,9 +68,9 @@ pub(super) fn run(
     }
 
     if args.dry_run {
-        written(dry_run::print(&plan.steps, format, out))?;
+        let printed = written(dry_run::print(&plan.steps, format, out));
         restore::warn_of_leases(&plan.steps);
-        return expect_complete(&plan);
+        return expect_complete(&plan).and(printed);
     }
 
     // A second attempt at the latest change must spare what other clients have written since.
@@ -82,7 +82,7 @@ pub(super) fn run(
     let batches = plan.batches(max_operations, batch::MAX_BYTES);
     let receipt = revert(&batches, &retry, kv, client)?;
 
-    written(print_counts(&plan, &request.revisions, format, out))?;
+    let printed = written(print_counts(&plan, &request.revisions, format, out));
     restore::warn_of_leases(&plan.steps);
     if let Some(latest) = latest
         && !plan.steps.is_empty()
@@ -91,7 +91,7 @@ pub(super) fn run(
         explain(&latest, prefix, kv, invocation);
     }
     receipt.print("this undo", kv, invocation);
-    expect_complete(&plan)
+    expect_complete(&plan).and(printed)
 }
 
 /// Returns what to revert, and the latest change if the user has `chosen` no revisions.
