@@ -180,6 +180,21 @@ fn an_empty_broken_or_mistaken_file_changes_nothing() {
 }
 
 #[test]
+fn a_file_that_repeats_the_prefix_causes_a_warning_and_never_prunes_the_original_keys() {
+    let desk = desk();
+    desk.sh("kv export app/ > app.jsonl");
+
+    let doubling = "kv apply app.jsonl --prefix app/";
+    desk.fails(doubling, 0, "every name in the file already starts with the prefix");
+    desk.fails(&format!("{doubling} --prune"), 2, "would become app/app/gone");
+
+    for command in ["kv apply app.jsonl --prefix ''", APPLY] {
+        let run = desk.sh(command);
+        assert!(run.code == 0 && !run.err.contains("warning"), "{run:?}");
+    }
+}
+
+#[test]
 fn leased_keys_and_objects_of_kubernetes_are_never_changed() {
     let desk = desk();
     desk.sh("kv put app/owner ann --lease $(kv lease grant 600); kv put app/pod k8s:enc:x");

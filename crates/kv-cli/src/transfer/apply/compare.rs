@@ -1,6 +1,6 @@
 //! Compares a file with the cluster, and decides which keys `apply` changes.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Kv;
@@ -16,6 +16,17 @@ use crate::{escape, interrupt, output};
 pub(super) fn plan(mut file: Content, args: &ApplyArgs, kv: &Kv) -> Result<Plan, Failure> {
     let mut plan = Plan::default();
     let Some(range) = range(&file, args) else { return Ok(plan) };
+
+    // Only a warning, because a document may have a section that is named like its prefix.
+    let prefix = args.prefix.as_bytes();
+    let repeating = names_with_prefix(&file, prefix);
+    if let Some(name) = repeating.first().filter(|_| repeating.len() == file.values.len()) {
+        output::warn(&format!(
+            "every name in the file already starts with the prefix, which gives keys such as {}; \
+             to avoid that, remove the prefix from the file, or pass --prefix ''",
+            escape::abridged(&[prefix, name].concat())
+        ));
+    }
 
     let mut spared: BTreeMap<&str, Vec<Bytes>> = BTreeMap::new();
     for stored in kv.pairs(range) {
@@ -40,6 +51,9 @@ pub(super) fn plan(mut file: Content, args: &ApplyArgs, kv: &Kv) -> Result<Plan,
                 )));
             }
             Some(reason) => spared.entry(reason).or_default().push(stored.key),
+            None if value.is_none() && repeating.contains(&*stored.key) => {
+                return Err(repeated_prefix(&stored.key, prefix));
+            }
             None if differs => {
                 let before = value.map(|value| wanted(&stored.key, value));
                 plan.steps.push(Difference { before, after: Some(stored) });
@@ -51,7 +65,6 @@ pub(super) fn plan(mut file: Content, args: &ApplyArgs, kv: &Kv) -> Result<Plan,
     for (key, value) in file.values {
         plan.steps.push(Difference { before: Some(wanted(&key, value)), after: None });
     }
-    expect_single_prefix(&plan.steps, args.prefix.as_bytes())?;
 
     for (reason, keys) in spared {
         let example = escape::abridged(&keys[0]);
@@ -100,17 +113,19 @@ fn wanted(key: &[u8], value: Vec<u8>) -> KeyValue {
     }
 }
 
-/// Fails if the steps replace `app/x` with `app/app/x`, as they would for an export of `app/`.
-fn expect_single_prefix(steps: &[Difference], prefix: &[u8]) -> Result<(), Failure> {
-    let created = steps.iter().filter(|step| step.after.is_none());
-    let names: HashSet<_> = created.filter_map(|step| step.key().strip_prefix(prefix)).collect();
+/// Returns the names in the file that already start with the prefix, as all names of an export do.
+fn names_with_prefix(file: &Content, prefix: &[u8]) -> BTreeSet<Vec<u8>> {
+    let names = file.values.keys().filter_map(|key| key.strip_prefix(prefix));
+    let repeating = names.filter(|name| !prefix.is_empty() && name.starts_with(prefix));
+    repeating.map(<[u8]>::to_vec).collect()
+}
 
-    let mut deleted = steps.iter().filter(|step| step.before.is_none()).map(Difference::key);
-    let Some(key) = deleted.find(|key| names.contains(key)) else { return Ok(()) };
-    Err(Failure::Usage(format!(
+/// Returns the failure for a file that would replace `app/x` with `app/app/x`.
+fn repeated_prefix(key: &[u8], prefix: &[u8]) -> Failure {
+    Failure::Usage(format!(
         "nothing was changed: the file repeats the prefix, so {} would become {}; remove the \
-         prefix from the file, or if you mean that, apply it without --prune first",
+         prefix from the file, or if you mean that, apply it without --prune and delete the key",
         escape::abridged(key),
         escape::abridged(&[prefix, key].concat())
-    )))
+    ))
 }
