@@ -71,7 +71,7 @@ fn an_undo_without_an_effect_fails_and_names_one_that_has_an_effect() {
         desk.expect("kv get app/HOST", "good\n");
     }
 
-    desk.fails("kv rollback app/ --to 2", 0, "warning: nothing was changed");
+    desk.fails("kv rollback app/ --to 2", 0, "warning: no value was changed");
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(super) fn report(
 
     let is_repeatable = args.revision.is_some() || args.since.is_some();
     if is_repeatable && !ambiguity::is_at_terminal() {
-        output::warn(&format!("nothing was changed: {why}"));
+        output::warn(&format!("no value was changed: {why}"));
         return Ok(());
     }
     Err(Failure::Comparison(why))
