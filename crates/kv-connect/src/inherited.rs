@@ -4,7 +4,7 @@
 //! flags, its file, and the variables that differ from the parent's [`Record`]. Then:
 //!
 //! 1. A context or a directory of credentials replaces everything.
-//! 2. A user or a certificate replaces the identity, and keeps the cluster and its CA.
+//! 2. A user or another certificate replaces the identity, and keeps the cluster and its CA.
 //! 3. Addresses keep the identity only if they belong to the inherited cluster.
 //! 4. The inherited password goes to no other cluster, regardless of the user.
 //!
@@ -119,7 +119,7 @@ impl Inherited {
     fn split(&self, own: &ConnectArgs) -> (Vec<&'static str>, Vec<&'static str>) {
         // The check may ask the nodes, so it runs only if an option depends on it.
         let is_same = LazyCell::new(|| self.is_same_cluster(own));
-        let has_certificate = own.tls.cert.is_some();
+        let has_certificate = self.has_other_certificate(own);
         let has_user = own.login.user.is_some();
         let uses_tls = own.tls.is_used(own.address_list()) == Ok(true);
 
@@ -145,6 +145,16 @@ impl Inherited {
             }
             _ => *is_same,
         })
+    }
+
+    /// Returns true if the command names another certificate than its parent. A script may pass the
+    /// same flags to every command, and leave the login to variables.
+    fn has_other_certificate(&self, own: &ConnectArgs) -> bool {
+        let inherited = self.record.values.get("cert").and_then(|file| real_path(file.as_ref()));
+        own.tls
+            .cert
+            .as_deref()
+            .is_some_and(|file| inherited.is_none() || real_path(file) != inherited)
     }
 
     /// Returns true if addresses without a scheme still mean TLS, even at another cluster. Only

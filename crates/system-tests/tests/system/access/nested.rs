@@ -199,6 +199,17 @@ fn the_addresses_of_another_cluster_keep_tls_and_a_denial_names_the_cause() {
 }
 
 #[test]
+fn the_certificate_of_the_outer_command_keeps_its_login() {
+    let site = Site::new();
+    let cli = "@ --endpoints $PROD --cacert both.crt --cert prod/client.pem";
+    let login = "KV_USER=bob KV_PASSWORD=of-prod";
+
+    site.expect(&format!("{login} {cli}"), "prod", "bob");
+    site.expect(&format!("{login} {cli} lock a -- {cli}"), "prod", "bob");
+    site.expect(&format!("{login} {cli} lock a -- @ --cert prod-ann/client.pem"), "prod", "ann");
+}
+
+#[test]
 fn a_relative_path_in_another_directory_names_another_cluster() {
     let site = Site::new();
     site.output("mkdir other; cp -RL staging other/prod");
