@@ -147,9 +147,15 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
         let all = details.iter().filter_map(|it| it.settings.as_ref());
         let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
 
-        // These defaults follow each machine's memory, and versions before 0.1.2 lack the two
-        // settings.
-        let may_differ = matches!(setting, Setting::KeepMemory | Setting::CacheSize);
+        // These defaults follow each machine's memory, and versions before 0.1.2 lack the first
+        // two settings.
+        let may_differ = matches!(
+            setting,
+            Setting::KeepMemory
+                | Setting::CacheSize
+                | Setting::MaxRequestMemory
+                | Setting::MaxAnswerMemory
+        );
         if values.len() > 1 && !may_differ {
             let values: Vec<_> = values.iter().map(|it| setting_text(setting, *it)).collect();
             findings.push(Finding::new(
@@ -372,6 +378,26 @@ mod tests {
         assert!(warning_after(0).unwrap().ends_with("directory 0 min ago"));
         assert!(warning_after(23 * 60).unwrap().ends_with("directory 23 h ago"));
         assert_eq!(warning_after(24 * 60), None);
+    }
+
+    #[test]
+    fn defaults_that_follow_the_memory_of_each_machine_may_differ() {
+        let settings = [
+            Setting::KeepMemory,
+            Setting::CacheSize,
+            Setting::MaxRequestMemory,
+            Setting::MaxAnswerMemory,
+        ];
+        let node = |mib: u64| Details {
+            settings: Some(settings.into_iter().map(|it| (it, mib << 20)).collect()),
+            ..Details::default()
+        };
+        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+
+        let found = examine(&cluster, &[node(242), node(243)]);
+
+        let problems: Vec<_> = found.iter().map(|it| it.problem.as_str()).collect();
+        assert!(problems.is_empty(), "{problems:?}");
     }
 
     #[test]
