@@ -289,6 +289,25 @@ fn check_token(settings: &Settings, view: &ClusterView, id: u64) -> Result<(), S
     joins::decide(applicant, rules).map_err(|why| why.to_string())
 }
 
+/// Rejects a role that the cluster would ignore, because an announced member keeps its own.
+fn check_role(role: NewMember, view: &ClusterView, id: u64) -> Result<(), String> {
+    let record = view.records.get(&id);
+    let has_other_role =
+        record.is_some_and(|it| it.is_announced() && it.wanted != Wanted::Member(role));
+
+    match role {
+        NewMember::ReplacementOf(old) if has_other_role => Err(format!(
+            "'etcdctl member add' has announced it as an additional member: start it without \
+             --replace, and then run 'kv-cli member remove {old}'"
+        )),
+        NewMember::Learner if has_other_role => Err(format!(
+            "'etcdctl member add' has announced it as a voter: start it without --learner, or run \
+             'kv-cli member remove {id}' and 'etcdctl member add --learner' first"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Has the cluster record the new member `id`.
 fn add(
     mut view: ClusterView,
@@ -304,6 +323,7 @@ fn add(
     }
 
     check_token(settings, &view, id)?;
+    check_role(settings.role, &view, id)?;
 
     // An interrupted rejoin concerned a member that has been removed since.
     Rejoin::abandon(&settings.data_dir)?;

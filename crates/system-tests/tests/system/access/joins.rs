@@ -156,6 +156,21 @@ fn without_open_joins_no_port_of_any_member_admits_an_unannounced_server() {
 }
 
 #[test]
+fn an_announced_server_does_not_ignore_its_flag_to_replace_a_member() {
+    let mut cluster = Cluster::start_with(1, &[CLOSED]);
+    let contact = cluster.raft_address(1);
+    let node = cluster.add(&["--join", &contact, "--replace=1"]);
+    announce(&mut cluster.client(), 2, cluster.raft_address(node));
+
+    cluster.spawn(node);
+    assert_rejected(&mut cluster, node, "start it without --replace");
+
+    cluster.set_member_flags(node, &["--join", &contact]);
+    cluster.spawn(node);
+    assert_eq!(cluster.wait_until_ready(node), 2);
+}
+
+#[test]
 fn without_open_joins_a_join_token_admits_a_server() {
     let mut cluster = Cluster::unstarted(2);
     cluster.restart_as(1, secure::node(&cluster, 1, &["--secure", CLOSED]));
