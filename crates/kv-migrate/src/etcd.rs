@@ -10,9 +10,9 @@ use addresses::Address;
 use etcd_file::{Auth, Reader};
 use etcd_messages::{
     AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, AuthenticateRequest,
-    AuthenticateResponse, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
-    ResponseHeader, SnapshotResponse, StatusResponse,
+    AuthenticateResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue, LeaseLeasesResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse,
+    RangeRequest, RangeResponse, ResponseHeader, SnapshotResponse, StatusResponse,
 };
 use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, SourceAuth, SourceCluster, SourceMember};
@@ -196,6 +196,20 @@ impl Etcd {
             Err(Status { code: Status::OUT_OF_RANGE, .. }) => Ok(false),
             Err(status) => Err(self.failed(&status)),
         }
+    }
+
+    /// Returns whether a `CORRUPT` alarm rejects a deletion. The range of that deletion is empty.
+    pub(crate) fn rejects_deletions(&mut self) -> Result<bool> {
+        let request = DeleteRangeRequest { key: "b".into(), range_end: "a".into(), prev_kv: false };
+        let is_rejected = self.retry(|etcd| {
+            let call = etcd.begin("KV/DeleteRange", &request)?.half_close();
+            match call.only_response::<DeleteRangeResponse>(etcd.timeout) {
+                Ok(_) => Ok(false),
+                Err(status) if status.message.ends_with("corrupt cluster") => Ok(true),
+                Err(status) => Err(status),
+            }
+        });
+        is_rejected.map_err(|status| self.failed(&status))
     }
 
     pub(crate) fn status(&mut self) -> Result<StatusResponse> {

@@ -241,6 +241,12 @@ impl Switch {
     /// Freezes the source, copies the rest, and returns the final revision.
     fn freeze(&mut self, position: u64) -> Result<u64> {
         self.alarms.raise(&mut self.follower.source, position)?;
+        if !self.follower.source.rejects_deletions()? {
+            return Err(Error::other(
+                "the source still accepts deletions after a CORRUPT alarm: if it runs Quorate \
+                 0.3.0 or earlier, upgrade all its members first",
+            ));
+        }
 
         self.follower.sync_leases()?;
         let revision = self.follower.catch_up()?;

@@ -349,6 +349,23 @@ fn a_change_of_the_users_during_the_freeze_cancels_the_switch() {
 }
 
 #[test]
+fn a_source_that_still_accepts_deletions_is_not_drained() {
+    let site = Site::new(1);
+    let tripwire = Tripwire::to(site.source.client_address(1), site.freeze_detector());
+    let mut switch =
+        Process::spawn(&mut site.migrate(&["switch", "--from-etcd", &tripwire.address()]));
+
+    // Without its alarm, the source accepts deletions, as 0.3.0 does with it.
+    tripwire.wait();
+    site.disarm();
+    tripwire.release();
+
+    switch.wait_for_log("still accepts deletions");
+    assert!(!switch.wait_for_exit().success());
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+#[test]
 fn a_write_behind_a_disarmed_alarm_discards_the_drain() {
     let mut site = Site::new(1);
     let switch = site.drain();
