@@ -1,10 +1,10 @@
-//! Adds the cause of the `NOSPACE` alarm to the error of a write that the alarm has rejected.
+//! Adds the cause of an alarm to the error of a write that the alarm has rejected.
 //!
-//! The error is a replicated result, so a node cannot add which limit was reached, or whose.
+//! The error is a replicated result, so a node cannot add which limit was reached, or that a
+//! migration may have frozen the cluster.
 
 use kv_client::Client;
 use kv_client::kv_proto::RpcError;
-use kv_client::kv_proto::admin::Alarm;
 use kv_doctor::{Availability, Verdict};
 
 use super::health;
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 /// Returns the failure unchanged if it has another reason, or if the cause cannot be found.
 pub(crate) fn explain(failure: Failure, client: &mut Client) -> Failure {
     let Failure::Write(error) = &failure else { return failure };
-    if error.rpc_error() != Some(RpcError::Alarm(Alarm::NoSpace)) {
+    if !matches!(error.rpc_error(), Some(RpcError::Alarm(_))) {
         return failure;
     }
 

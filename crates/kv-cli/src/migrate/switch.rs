@@ -46,7 +46,7 @@ pub(super) fn switch(
     if args.cancel {
         run.cancel()?;
         run.warn_about_moved_urls()?;
-        let text = "the switch is cancelled: the source accepts writes, and the mirror can resume";
+        let text = "the switch is cancelled: its alarm is disarmed, and the mirror can resume";
         return run.print(text, false, format, out);
     }
 

@@ -143,8 +143,10 @@ fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Fin
     let (cause, remedy) = match alarm {
         Alarm::NoSpace => lack_of_space(seen, leader),
         _ => (
-            ": a client has reported a corrupt state".into(),
-            "replace the node that 'etcdctl alarm list' names if its state is wrong, then run \
+            ": a client has frozen the cluster, or reported a corrupt state".into(),
+            "if 'etcdctl alarm list' shows an ID that begins with 9080 and is no member's, \
+             'kv-cli migrate' has frozen the cluster: finish that migration, or use its --cancel. \
+             Otherwise, replace the listed node if its state is wrong, then run \
              'etcdctl alarm disarm'"
                 .into(),
         ),

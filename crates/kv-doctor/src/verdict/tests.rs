@@ -256,6 +256,13 @@ fn learners_that_are_down_are_not_missed() {
 }
 
 #[test]
+fn a_corrupt_alarm_may_be_the_freeze_of_a_migration() {
+    expect(Availability::RejectsWrites, "'kv-cli migrate'", |it| {
+        it.health(1).alarms = vec![Alarm::Corrupt];
+    });
+}
+
+#[test]
 fn an_alarm_is_explained_by_its_cause() {
     let no_space = |text, quota_bytes: u64, memory_bytes: u64| {
         expect(Availability::RejectsWrites, text, |it| {
