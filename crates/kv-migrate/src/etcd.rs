@@ -234,6 +234,18 @@ impl Etcd {
         Ok(cluster)
     }
 
+    /// Returns each peer URL with the ID of its member.
+    pub(crate) fn peer_urls(&mut self) -> Result<Vec<(u64, String)>> {
+        let request = MemberListRequest { linearizable: true };
+        let response: MemberListResponse = self.ask("Cluster/MemberList", &request)?;
+
+        let mut urls = Vec::new();
+        for member in response.members {
+            urls.extend(member.peer_urls.into_iter().map(|url| (member.id, url)));
+        }
+        Ok(urls)
+    }
+
     /// Returns the version of the users and roles. Needs etcd 3.5 or later.
     pub fn auth_version(&mut self) -> Result<SourceAuth> {
         let status: AuthStatusResponse = self.ask("Auth/AuthStatus", &())?;

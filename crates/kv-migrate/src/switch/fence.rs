@@ -5,6 +5,7 @@
 //! 1. A member is *gone* if it has closed a stream that this process held, and its address then
 //!    refuses connections or responds as the standby. A refusal alone is no proof: during a
 //!    graceful shutdown, etcd serves its streams for seconds after it has closed its listener.
+//!    Its [peer port](PeerPorts) must be closed too, if this process could reach that.
 //! 2. For any other member, the operator must state that it is down.
 //! 3. No statement counts while some address responds as the source.
 //!
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use kv_client::kv_proto::standby::{SourceCluster, SourceMember};
 
+use super::peer_ports::PeerPorts;
 use super::probe::{Probe, Prober, Sighting};
 
 /// The time between two probes of an address.
@@ -47,6 +49,7 @@ pub(super) struct Fence {
     members: Vec<SourceMember>,
     addresses: BTreeMap<String, Evidence>,
     sightings: Receiver<(String, Sighting)>,
+    peer_ports: PeerPorts,
     highest_revision: u64,
 }
 
@@ -82,7 +85,17 @@ impl Fence {
         let addresses = urls_of(source).map(|url| (url.clone(), Evidence::default())).collect();
         let mut members = source.members.clone();
         members.retain(|member| !assumed_down.iter().any(|word| is_named(member, word)));
-        Self { members, addresses, sightings, highest_revision: 0 }
+        let peer_ports = PeerPorts::default();
+        Self { members, addresses, sightings, peer_ports, highest_revision: 0 }
+    }
+
+    /// Also waits for the peer ports of the members that respond now.
+    pub(super) fn include_peer_ports(&mut self, peer_urls: &[(u64, String)]) {
+        for (member, peer_url) in peer_urls {
+            for client_url in urls_that_respond(&self.addresses, *member) {
+                self.peer_ports.add(*member, client_url, peer_url);
+            }
+        }
     }
 
     /// Takes the results of the probes. Waits briefly if there is none.
@@ -97,6 +110,8 @@ impl Fence {
             }
             evidence.latest = Some(sighting);
         }
+
+        self.peer_ports.update(|member| urls_that_respond(&self.addresses, member).is_empty());
     }
 
     /// Returns the highest revision that a member has reported.
@@ -152,8 +167,23 @@ impl Fence {
 
         let is_unclear =
             |url: &&String| matches!(self.addresses[*url].latest, Some(Sighting::Unclear(_)));
-        witnesses.find(is_unclear).map(describe)
+        if let Some(url) = witnesses.find(is_unclear) {
+            return Some(describe(url));
+        }
+
+        let peer = self.peer_ports.open_address(member.id)?;
+        let has_left = urls_that_respond(&self.addresses, member.id).is_empty();
+        has_left.then(|| format!("{peer}: its peer port is still open, as during a shutdown"))
     }
+}
+
+/// Returns the URLs at which the latest response was that of `member`.
+fn urls_that_respond(addresses: &BTreeMap<String, Evidence>, member: u64) -> Vec<&String> {
+    let responds = |evidence: &Evidence| match evidence.latest {
+        Some(Sighting::Source { member: seen, .. }) => seen == Some(member),
+        _ => false,
+    };
+    addresses.iter().filter(|(_, it)| responds(it)).map(|(url, _)| url).collect()
 }
 
 fn keep_probing(mut probe: Probe, url: &str, sightings: &Sender<(String, Sighting)>) {
@@ -178,6 +208,8 @@ pub(super) fn is_named(member: &SourceMember, word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::Sighting::{Refused, Standby};
     use super::*;
 
@@ -223,6 +255,45 @@ mod tests {
             assert!(!is_closed(&[], story), "{story:?}");
             assert!(is_closed(&["a".into()], story), "{story:?}");
         }
+    }
+
+    /// Returns the fence of a member that has left `client_url`, and has this peer port.
+    fn after_departure(client_url: &str, peer_port: &TcpListener) -> Fence {
+        let mut member = SourceMember::default();
+        member.id = 1;
+        member.client_urls = vec![client_url.into()];
+        let mut source = SourceCluster::default();
+        source.members = vec![member];
+
+        let (sender, sightings) = mpsc::channel();
+        let mut fence = Fence::new(&source, &[], sightings);
+        sender.send((client_url.to_owned(), MEMBER)).unwrap();
+        fence.update();
+        fence.include_peer_ports(&[(1, format!("https://{}", peer_port.local_addr().unwrap()))]);
+        assert_eq!(fence.doubts(), [], "a member that responds is in no doubt");
+
+        sender.send((client_url.to_owned(), Refused)).unwrap();
+        fence.update();
+        fence
+    }
+
+    #[test]
+    fn a_member_that_shuts_down_is_gone_only_when_its_peer_port_has_closed() {
+        // No other test listens at this address, so none can take over the port.
+        let host = if cfg!(target_os = "linux") { "127.0.0.9" } else { "127.0.0.1" };
+        let peer_port = TcpListener::bind((host, 0)).unwrap();
+        let mut fence = after_departure(&format!("http://{host}:2379"), &peer_port);
+        assert!(!fence.is_closed());
+
+        drop(peer_port);
+        fence.update();
+        assert!(fence.is_closed());
+    }
+
+    #[test]
+    fn a_peer_url_with_another_host_is_no_reason_to_wait() {
+        let peer_port = TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(after_departure("http://member.invalid:2379", &peer_port).is_closed());
     }
 
     #[test]

@@ -20,6 +20,7 @@
 mod alarms;
 mod checks;
 mod fence;
+mod peer_ports;
 mod probe;
 
 use std::thread;
@@ -94,6 +95,8 @@ pub struct Switch {
     follower: Follower,
     /// The source, with the members that must be gone.
     source: SourceCluster,
+    /// The peer URLs of those members, once the checks have read them.
+    peer_urls: Vec<(u64, String)>,
     alarms: Alarms,
     prober: Prober,
     fence: Option<Fence>,
@@ -116,7 +119,8 @@ impl Switch {
 
         source.set_timeout(SOURCE_TIMEOUT);
         let follower = Follower::new(source, standby);
-        Ok(Self { follower, source: cluster, alarms: Alarms::of(timeline), prober, fence: None })
+        let alarms = Alarms::of(timeline);
+        Ok(Self { follower, source: cluster, peer_urls: Vec::new(), alarms, prober, fence: None })
     }
 
     /// Returns the phase that was read last.
@@ -137,6 +141,7 @@ impl Switch {
     /// Checks that the standby can replace the source, and changes nothing.
     pub fn check(&mut self, waivers: Waivers) -> Result<()> {
         self.source.members = self.follower.source.cluster()?.members;
+        self.peer_urls = self.follower.source.peer_urls()?;
         self.alarms.expect_no_other(&mut self.follower.source)?;
         self.wait_for_mirror()?;
 
@@ -192,8 +197,9 @@ impl Switch {
             }
         }
 
-        let fence = Fence::surround(&self.source, assumed_down, &self.prober)
+        let mut fence = Fence::surround(&self.source, assumed_down, &self.prober)
             .map_err(|error| Error::other(format!("cannot start a thread: {error}")))?;
+        fence.include_peer_ports(&self.peer_urls);
         self.fence = Some(fence);
         self.wait(Duration::ZERO)
     }
