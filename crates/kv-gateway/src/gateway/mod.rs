@@ -199,10 +199,11 @@ async fn serve_connection<N: Node>(
         HttpVersion::Http2 => {
             let gate = routes.gate();
             if !gate.is_open() {
-                let held =
-                    timeout(head_timeout, gate.hold_handshake(&mut socket, &mut first_bytes));
+                // No timeout applies. Each closed connection would lengthen the client's backoff,
+                // so the client would return long after the gate has opened.
+                let held = gate.hold_handshake(&mut socket, &mut first_bytes);
                 tokio::select! {
-                    released = Box::pin(held) => released??,
+                    released = Box::pin(held) => released?,
                     () = drain.begun() => return Ok(()),
                 }
             }
@@ -262,4 +263,59 @@ async fn serve_http1<N: Node>(
 
     connection.as_mut().graceful_shutdown();
     connection.await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::{TcpListener, TcpStream};
+
+    use kv_node::admission::Action;
+    use kv_proto::{RpcError, RpcRequest};
+
+    use super::*;
+    use crate::node::stub_other_methods;
+    use crate::{Gate, Report, Responder, WatchCall};
+
+    struct Idle;
+
+    impl Node for Idle {
+        type Request = ();
+
+        fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+            Ok(())
+        }
+
+        fn submit(&self, _: Vec<()>) {}
+
+        stub_other_methods!();
+    }
+
+    #[test]
+    fn a_handshake_waits_for_the_gate_beyond_the_head_timeout() {
+        let gate = Gate::closed(Duration::ZERO);
+        let head_timeout = Duration::from_millis(100);
+        let settings =
+            Settings { head_timeout, gate: gate.clone(), ..Settings::without_timeouts() };
+        let (connections, inboxes) = crate::connections(1);
+        let gateway = Gateway::start(inboxes, Idle, settings).unwrap();
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        connections.accept(listener.accept().unwrap().0, HttpVersion::Http2, preface.to_vec());
+
+        client.set_read_timeout(Some(head_timeout * 10)).unwrap();
+        let received = client.read(&mut [0]).map_err(|error| error.kind());
+        assert_eq!(
+            received,
+            Err(io::ErrorKind::WouldBlock),
+            "the connection stays open and silent"
+        );
+
+        gate.open();
+        client.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+        client.read_exact(&mut [0]).expect("the server's settings");
+        gateway.stop();
+    }
 }
