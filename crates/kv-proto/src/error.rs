@@ -347,7 +347,7 @@ const IMPORTING: &str = "import in progress: writes and watches are rejected unt
 const OVER_QUOTA: &str = "the NOSPACE alarm rejects writes that add data: delete keys and compact, \
                           or raise the quota or the nodes' memory; if the alarm stays, run \
                           'etcdctl alarm disarm'";
-const CORRUPT: &str = "a client has raised the CORRUPT alarm: run 'etcdctl alarm disarm'";
+const CORRUPT: &str = "a client has raised the CORRUPT alarm: run 'kv-cli doctor'";
 const STANDBY: &str = "this cluster is a read-only standby: write to its source, or open the \
                        standby with 'kv-cli migrate switch'";
 const STANDBY_MOVED: &str =

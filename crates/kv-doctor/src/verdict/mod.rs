@@ -152,7 +152,8 @@ fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Fin
         ),
     };
 
-    let problem = format!("the alarm {} rejects writes that add data{cause}", alarm.name());
+    let rejected = if alarm == Alarm::NoSpace { "writes that add data" } else { "all writes" };
+    let problem = format!("the alarm {} rejects {rejected}{cause}", alarm.name());
     Finding::new(None, problem, remedy).causing(Availability::RejectsWrites)
 }
 

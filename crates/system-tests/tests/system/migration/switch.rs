@@ -587,6 +587,9 @@ fn a_frozen_cluster_keeps_its_revision_until_the_freeze_is_cancelled() {
     assert_eq!(cluster.kv().put("k", "w").unwrap_err().rpc_error(), frozen);
     assert_eq!(cluster.kv().delete("k").unwrap_err().rpc_error(), frozen);
 
+    let message = cluster.kv().put("k", "w").unwrap_err().to_string();
+    assert!(!message.contains("disarm"), "a later write would miss the snapshot: {message}");
+
     succeeds(printed(&err, "run"));
     assert_eq!(cluster.kv().put("k", "w").unwrap().get(), 3);
 }
