@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use kv_proto::Setting;
-use kv_testkit::Cluster;
 use kv_testkit::native::{RawClient, write_put};
 use kv_testkit::workload::key;
+use kv_testkit::{Cluster, wait_until};
 
 fn put_mebibytes(cluster: &Cluster, count: u32) {
     let mut client = cluster.client();
@@ -15,9 +15,7 @@ fn put_mebibytes(cluster: &Cluster, count: u32) {
     }
 }
 
-fn has_installed_a_snapshot(cluster: &Cluster, node: usize) -> bool {
-    cluster.latest_log(node).contains("has installed a snapshot")
-}
+const INSTALLED: &str = "has installed a snapshot";
 
 /// Restarts nodes 1 and 2. Each commits its state, and then compacts its log as far as it will.
 fn restart_majority(cluster: &mut Cluster, meanwhile: impl Fn(&Cluster, usize)) {
@@ -29,8 +27,8 @@ fn restart_majority(cluster: &mut Cluster, meanwhile: impl Fn(&Cluster, usize)) 
     cluster.kv().put("restarted", "yes").unwrap();
 }
 
-/// Returns whether a node needs a snapshot for 12,000 small writes, beside a state of 16 MiB.
-fn does_a_short_absence_cost_a_snapshot(mut cluster: Cluster) -> bool {
+/// Returns the cluster when node 3 has caught up on 12,000 small writes, beside a state of 16 MiB.
+fn after_a_short_absence(mut cluster: Cluster) -> Cluster {
     put_mebibytes(&cluster, 16);
     cluster.wait_until_equal();
     cluster.stop(3);
@@ -47,22 +45,26 @@ fn does_a_short_absence_cost_a_snapshot(mut cluster: Cluster) -> bool {
 
     cluster.restart(3);
     cluster.wait_until_equal();
-    has_installed_a_snapshot(&cluster, 3)
+    cluster
 }
 
 #[test]
 fn a_short_absence_costs_only_the_missed_entries() {
-    assert!(!does_a_short_absence_cost_a_snapshot(Cluster::start(3)));
+    let mut cluster = after_a_short_absence(Cluster::start(3));
+
+    // A node prints its log on another thread, so only the log of a stopped node is complete.
+    cluster.stop(3);
+    assert!(!cluster.latest_log(3).contains(INSTALLED));
 }
 
 #[test]
 fn a_chosen_number_of_entries_limits_the_log_even_if_it_equals_the_default() {
     let with_flag = Cluster::start_with(3, &["--log-keep-entries=10000"]);
-    assert!(does_a_short_absence_cost_a_snapshot(with_flag));
+    after_a_short_absence(with_flag).wait_for_log(3, INSTALLED);
 
     let with_setting = Cluster::start(3);
     with_setting.set(Setting::LogKeepEntries, 10_000);
-    assert!(does_a_short_absence_cost_a_snapshot(with_setting));
+    after_a_short_absence(with_setting).wait_for_log(3, INSTALLED);
 }
 
 #[test]
@@ -83,8 +85,8 @@ fn damage_that_a_start_has_skipped_costs_a_snapshot_and_stops_no_node() {
 
     cluster.restart(3);
     cluster.wait_until_equal();
-    assert!(has_installed_a_snapshot(&cluster, 3));
-    assert!(has_found_damage(&cluster));
+    cluster.wait_for_log(3, INSTALLED);
+    wait_until("the report of the damage", || has_found_damage(&cluster));
     assert!(cluster.is_running(1) && cluster.is_running(2));
 }
 
