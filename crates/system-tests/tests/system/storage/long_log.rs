@@ -23,8 +23,11 @@ fn restart_majority(cluster: &mut Cluster, meanwhile: impl Fn(&Cluster, usize)) 
         cluster.stop(node);
         meanwhile(cluster, node);
         cluster.restart(node);
+
+        // The node must apply an entry as a follower. A new leader keeps its log for node 3.
+        cluster.kv().put("restarted", "yes").unwrap();
+        cluster.wait_until_equal();
     }
-    cluster.kv().put("restarted", "yes").unwrap();
 }
 
 /// Returns the cluster when node 3 has caught up on 12,000 small writes, beside a state of 16 MiB.
