@@ -25,22 +25,51 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const MIN_GAIN_BYTES: i64 = 4 << 20;
 const MIN_GAIN_PART: i64 = 16;
 
+const MMAP_THRESHOLD: Parameter = Parameter {
+    number: libc::M_MMAP_THRESHOLD,
+    variable: "MALLOC_MMAP_THRESHOLD_",
+    tunable: "malloc.mmap_threshold",
+};
+const TRIM_THRESHOLD: Parameter = Parameter {
+    number: libc::M_TRIM_THRESHOLD,
+    variable: "MALLOC_TRIM_THRESHOLD_",
+    tunable: "malloc.trim_threshold",
+};
+const ARENA_MAX: Parameter = Parameter {
+    number: libc::M_ARENA_MAX,
+    variable: "MALLOC_ARENA_MAX",
+    tunable: "malloc.arena_max",
+};
+
 pub(crate) fn start() {
-    set_threshold(libc::M_MMAP_THRESHOLD, "MALLOC_MMAP_THRESHOLD_", "malloc.mmap_threshold");
-    set_threshold(libc::M_TRIM_THRESHOLD, "MALLOC_TRIM_THRESHOLD_", "malloc.trim_threshold");
+    MMAP_THRESHOLD.set(THRESHOLD_BYTES);
+    TRIM_THRESHOLD.set(THRESHOLD_BYTES);
 
     if let Err(error) = thread::Builder::new().name("trim".into()).spawn(trim_regularly) {
         log::warn!("cannot start the thread that returns freed memory: {error}");
     }
 }
 
-/// Sets a threshold, unless the environment does.
-#[expect(unsafe_code, reason = "a foreign function")]
-fn set_threshold(parameter: libc::c_int, variable: &str, tunable: &str) {
-    let tunables = env::var("GLIBC_TUNABLES").unwrap_or_default();
-    if env::var_os(variable).is_none() && !tunables.contains(tunable) {
-        // SAFETY: it takes no pointer, and blocks that exist are valid under any threshold.
-        unsafe { libc::mallopt(parameter, THRESHOLD_BYTES) };
+pub(crate) fn share_one_arena() {
+    ARENA_MAX.set(1);
+}
+
+/// A parameter of `mallopt`, with the names under which the environment can set it.
+struct Parameter {
+    number: libc::c_int,
+    variable: &'static str,
+    tunable: &'static str,
+}
+
+impl Parameter {
+    /// Sets the parameter, unless the environment does.
+    #[expect(unsafe_code, reason = "a foreign function")]
+    fn set(&self, value: libc::c_int) {
+        let tunables = env::var("GLIBC_TUNABLES").unwrap_or_default();
+        if env::var_os(self.variable).is_none() && !tunables.contains(self.tunable) {
+            // SAFETY: it takes no pointer, and blocks that exist are valid under any value.
+            unsafe { libc::mallopt(self.number, value) };
+        }
     }
 }
 

@@ -21,3 +21,13 @@ pub fn return_freed_memory() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     glibc::start();
 }
+
+/// Lets all threads allocate from one arena. Call this before any thread starts. Does nothing
+/// without glibc.
+///
+/// Each arena keeps a few megabytes despite [`return_freed_memory`], and short-lived threads leave
+/// many arenas behind. The price is that threads wait for each other's larger allocations.
+pub fn share_one_arena() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    glibc::share_one_arena();
+}

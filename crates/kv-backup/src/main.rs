@@ -75,6 +75,11 @@ fn execute(args: Args) -> Result<(), Failure> {
         return Err(Failure::usage("a command is required: see 'kv-backup --help'"));
     };
     start_logging(&action);
+
+    // The archiver runs for months, with new threads for each full backup and each pruning.
+    if matches!(action, Action::Run(_)) {
+        allocator::share_one_arena();
+    }
     allocator::return_freed_memory();
 
     let out = &mut io::stdout();
