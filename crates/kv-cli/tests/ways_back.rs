@@ -37,6 +37,28 @@ fn a_bulk_change_has_a_dry_run_and_names_its_way_back() {
 }
 
 #[test]
+fn a_dry_run_fails_where_its_command_would() {
+    let desk = Desk::new();
+    desk.sh("kv put k 2; kv put k 3; kv put k 4; kv lease grant 600 --id 7");
+
+    for (verb, rest, code) in [
+        ("compact", "1", 0),
+        ("compact", "3", 0),
+        ("compact", "3", 2),
+        ("compact", "2", 2),
+        ("compact", "99", 2),
+        ("compact", "--keep 99", 0),
+        ("txn", "if exists k then put l v --lease 7", 0),
+        ("txn", "if exists k then put l v --lease 8", 1),
+        ("txn", "if missing k then put l v --lease 8", 3),
+    ] {
+        let dry_run = desk.sh(&format!("kv {verb} --dry-run {rest}"));
+        let command = desk.sh(&format!("kv {verb} {rest}"));
+        assert_eq!((dry_run.code, command.code), (code, code), "{dry_run:?} {command:?}");
+    }
+}
+
+#[test]
 fn the_keys_of_a_revoked_lease_return_with_it() {
     let desk = Desk::new();
     desk.sh("kv put k v --lease $(kv lease grant 600 --id 7)");

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use kv_client::kv_proto::{Compact, Revision};
+use kv_client::kv_proto::{Compact, Error as RpcError, Revision};
 use kv_client::{Client, Kv};
 use serde::Serialize;
 
@@ -47,23 +47,36 @@ pub(crate) fn preview(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let oldest = kv.oldest_revision()?.get();
-    let revision = kv.revision()?.get();
+    let oldest = kv.oldest_revision()?;
+    let current = kv.revision()?;
+    let revision = current.get();
     let wanted = match request(args)? {
-        Compact::Revision(wanted) => wanted.get(),
+        Compact::Revision(asked) => {
+            check_revision(asked, oldest, current).map_err(kv_client::Error::Server)?;
+            asked.get()
+        }
         Compact::Keep(keep) => revision.saturating_sub(keep),
     };
-    if wanted > revision {
-        let why = format!("revision {wanted} does not exist yet: the current one is {revision}");
-        return Err(Failure::Usage(why));
-    }
 
-    let compacted = wanted.max(oldest);
-    let count = compacted - oldest;
+    let compacted = wanted.max(oldest.get());
+    let count = compacted - oldest.get();
     output::note(&format!("dry run: {count} revisions would be discarded, which cannot be undone"));
 
     let text = format!("the oldest revision that can be read would be {compacted}");
     output::result(out, format, &text, &JsonCompacted { revision, compacted })
+}
+
+/// Fails as the store would for a compaction at revision `asked`.
+fn check_revision(asked: Revision, oldest: Revision, current: Revision) -> Result<(), RpcError> {
+    if asked > current {
+        return Err(RpcError::FutureRevision { asked, current });
+    }
+
+    // The first revision is also the oldest one of a store that was never compacted.
+    if asked < oldest || asked == oldest && oldest != Revision::FRESH {
+        return Err(RpcError::Compacted { asked, compacted: oldest });
+    }
+    Ok(())
 }
 
 fn request(args: CompactArgs) -> Result<Compact, Failure> {

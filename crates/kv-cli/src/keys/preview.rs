@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use kv_client::kv_proto::{EventKind, Operation, Range, Transaction};
+use kv_client::kv_proto::{
+    Error as RpcError, EventKind, LeaseChange, LeaseQuery, LeaseReply, Operation, Put, Range,
+    Transaction,
+};
 use kv_client::{Client, Kv};
 use serde_json::json;
 
@@ -39,7 +42,10 @@ impl Preview {
         let branch = if holds { &transaction.then } else { &transaction.otherwise };
         for operation in branch {
             match operation {
-                Operation::Put(put) => self.add(EventKind::Put, put.key),
+                Operation::Put(put) => {
+                    check_put(put, &kv)?;
+                    self.add(EventKind::Put, put.key);
+                }
                 Operation::Delete(delete) => {
                     let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
                     range.options.revision = Some(compared.header.revision);
@@ -71,6 +77,17 @@ impl Preview {
         output::note(&format!("dry run: {puts} would be written, {deletions} would be deleted"));
         Ok(())
     }
+}
+
+/// Fails as the store would for a put with a lease that does not exist.
+fn check_put(put: &Put<'_>, kv: &Kv) -> Result<(), kv_client::Error> {
+    let LeaseChange::Attach(lease) = put.lease else { return Ok(()) };
+
+    let reply = kv.query_leases(LeaseQuery::TimeToLive { id: lease, keys: false })?.reply;
+    if reply == LeaseReply::Unknown {
+        return Err(kv_client::Error::Server(RpcError::LeaseNotFound { lease }));
+    }
+    Ok(())
 }
 
 fn to_json(action: &str, key: &[u8]) -> serde_json::Value {
