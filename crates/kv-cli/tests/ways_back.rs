@@ -42,7 +42,7 @@ fn a_dry_run_fails_where_its_command_would() {
     desk.sh("kv put k 2; kv put k 3; kv put k 4; kv lease grant 600 --id 7");
 
     for (verb, rest, code) in [
-        ("compact", "1", 0),
+        ("compact", "1", 2),
         ("compact", "3", 0),
         ("compact", "3", 2),
         ("compact", "2", 2),

@@ -71,9 +71,7 @@ fn check_revision(asked: Revision, oldest: Revision, current: Revision) -> Resul
     if asked > current {
         return Err(RpcError::FutureRevision { asked, current });
     }
-
-    // The first revision is also the oldest one of a store that was never compacted.
-    if asked < oldest || asked == oldest && oldest != Revision::FRESH {
+    if asked <= oldest {
         return Err(RpcError::Compacted { asked, compacted: oldest });
     }
     Ok(())
