@@ -372,6 +372,18 @@ mod tests {
         assert!(rule("kv-node", "tokio", "").is_some() && rule("kv-node", "mio", "").is_some());
     }
 
+    /// Only a release runs `cargo deny`, which would be a late time to find this.
+    #[test]
+    fn cargo_deny_admits_every_home_of_the_runtime() {
+        let bans = include_str!("../../../deny.toml");
+        let ban = bans.lines().find(|line| line.contains(r#"crate = "tokio""#));
+        let ban = ban.expect("deny.toml restricts tokio");
+
+        for home in RUNTIME_HOMES {
+            assert!(ban.contains(&format!("{home:?}")), "add {home} to its wrappers: {ban}");
+        }
+    }
+
     #[test]
     fn only_tests_know_the_simulator_and_the_model() {
         assert!(rule("kv-store", "raft-sim", "").is_some());
