@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use kv_client::Client;
-use kv_client::kv_proto::standby::Phase;
+use kv_client::kv_proto::standby::{Phase, Problem};
 use kv_migrate::switch::{Doubt, Loss, Survey, Switch, Waivers};
 use serde::Serialize;
 
@@ -222,8 +222,14 @@ impl<'a> Run<'a> {
             certificates: skipped.contains(&Check::Certificates),
             logins: skipped.contains(&Check::Logins),
         };
-        self.switch.check(waivers).map_err(|error| match phase {
-            Phase::Mirroring => error.into(),
+        self.switch.check(waivers).map_err(|error| match (phase, &error) {
+            (Phase::Mirroring, kv_migrate::Error::Source(Problem::Unreachable, _)) => {
+                let promote = self.command("promote");
+                Failure::from(error).with_advice(format!(
+                    "a switch needs the source. If the source is gone for good, run: {promote}"
+                ))
+            }
+            (Phase::Mirroring, _) => error.into(),
             _ => self.left_frozen(error),
         })
     }

@@ -549,7 +549,8 @@ fn a_promotion_without_a_drain_names_the_loss_and_leaves_no_history_to_resume() 
 
     site.source.kill_all();
     send(&site.standby, &Step::Problem(Problem::Unreachable));
-    let output = fails(site.migrate(&["promote"]), "may be lost");
+    let output = fails(site.migrate(&["switch"]), "gone for good");
+    let output = fails(printed(&output, "run"), "may be lost");
     assert!(output.contains("hold locks"), "{output}");
     assert_eq!(site.phase(), Phase::Mirroring);
 
