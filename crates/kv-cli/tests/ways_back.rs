@@ -40,6 +40,10 @@ fn a_bulk_change_has_a_dry_run_and_names_its_way_back() {
 fn a_dry_run_fails_where_its_command_would() {
     let desk = Desk::new();
     desk.sh("kv put k 2; kv put k 3; kv put k 4; kv lease grant 600 --id 7");
+    desk.sh("for n in 128 129; do seq -f 'then put m/%g v' $n >$n.txn; done");
+    desk.sh("printf 'then put %s %01000000d\\n' a 0 >fits.txn");
+    desk.sh("printf 'then put %s %01200000d\\n' a 0 >value.txn");
+    desk.sh("printf 'then put %s %0900000d\\n' a 0 b 0 >request.txn");
 
     for (verb, rest, code) in [
         ("compact", "1", 2),
@@ -51,6 +55,15 @@ fn a_dry_run_fails_where_its_command_would() {
         ("txn", "if exists k then put l v --lease 7", 0),
         ("txn", "if exists k then put l v --lease 8", 1),
         ("txn", "if missing k then put l v --lease 8", 3),
+        ("txn", "if missing k then put '' v", 2),
+        ("txn", "then get k --revision 3 then put l v", 0),
+        ("txn", "then get k --revision 2 then put l v", 2),
+        ("txn", "128.txn", 0),
+        ("txn", "129.txn", 2),
+        ("txn", "fits.txn", 0),
+        ("txn", "value.txn", 2),
+        ("txn", "request.txn", 2),
+        ("lease revoke", "8", 1),
     ] {
         let dry_run = desk.sh(&format!("kv {verb} --dry-run {rest}"));
         let command = desk.sh(&format!("kv {verb} {rest}"));

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::{EventKind, LeaseCommand, LeaseId, LeaseQuery, LeaseReply};
+use kv_client::kv_proto::{EventKind, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, RpcError};
 use kv_client::{Client, Kv, Options};
 use log::warn;
 use serde::Serialize;
@@ -108,7 +108,9 @@ fn revoke(
 
 fn preview_revoke(id: LeaseId, client: &mut Client) -> Result<Preview, Failure> {
     let reply = client.query_leases(LeaseQuery::TimeToLive { id, keys: true })?.reply;
-    let LeaseReply::Remaining { keys, more, .. } = reply else { return Err(Failure::NotFound) };
+    let LeaseReply::Remaining { keys, more, .. } = reply else {
+        return Err(kv_client::Error::from(RpcError::LeaseNotFound { lease: id }).into());
+    };
     if more {
         warn!("more keys would be deleted: the list does not fit in one response");
     }

@@ -60,7 +60,8 @@ pub(crate) fn preview(
 
     let compacted = wanted.max(oldest.get());
     let count = compacted - oldest.get();
-    output::note(&format!("dry run: {count} revisions would be discarded, which cannot be undone"));
+    let noun = if count == 1 { "revision" } else { "revisions" };
+    output::note(&format!("dry run: {count} {noun} would be discarded, which cannot be undone"));
 
     let text = format!("the oldest revision that can be read would be {compacted}");
     output::result(out, format, &text, &JsonCompacted { revision, compacted })

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use kv_client::kv_proto::{
-    Error as RpcError, EventKind, LeaseChange, LeaseQuery, LeaseReply, Operation, Put, Range,
-    Transaction,
+    ClusterSettings, EventKind, LeaseChange, LeaseQuery, LeaseReply, Limits, Operation, Part, Put,
+    Range, RpcError, Setting, Transaction,
 };
 use kv_client::{Client, Kv};
 use serde_json::json;
@@ -32,11 +32,13 @@ impl Preview {
     pub(super) fn add_transaction(
         &mut self,
         transaction: &Transaction<'_>,
-        client: &Client,
+        client: &mut Client,
     ) -> Result<bool, Failure> {
-        transaction.check_duplicates().map_err(kv_client::Error::Server)?;
+        let [_, settings] = client.settings()?.reply;
+        check_limits(transaction, &settings).map_err(kv_client::Error::from)?;
+
         let kv = Kv::with_config(client.endpoints().all(), client.config())?;
-        let compared = kv.transaction(&Transaction::new(transaction.compare.clone(), []))?;
+        let compared = kv.transaction(&without_writes(transaction))?;
         let holds = compared.reply.succeeded;
 
         let branch = if holds { &transaction.then } else { &transaction.otherwise };
@@ -79,13 +81,38 @@ impl Preview {
     }
 }
 
+/// Fails as the cluster would before it reads any key.
+fn check_limits(transaction: &Transaction<'_>, settings: &ClusterSettings) -> Result<(), RpcError> {
+    let limits = Limits::of(settings);
+    transaction.validate(&limits)?;
+    transaction.check_operations(settings.limit(Setting::MaxTxnOps))?;
+
+    let mut request = Vec::new();
+    transaction.encode(&mut request)?;
+    let size_bytes = request.len() as u64;
+    let limit_bytes = limits.max_request_bytes.into();
+    if size_bytes > limit_bytes {
+        return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
+    }
+    Ok(())
+}
+
+/// Keeps the reads of both branches, because a read can fail the whole transaction.
+fn without_writes<'a>(transaction: &Transaction<'a>) -> Transaction<'a> {
+    let mut reads = transaction.clone();
+    for branch in [&mut reads.then, &mut reads.otherwise] {
+        branch.retain(|operation| matches!(operation, Operation::Range(_)));
+    }
+    reads
+}
+
 /// Fails as the store would for a put with a lease that does not exist.
 fn check_put(put: &Put<'_>, kv: &Kv) -> Result<(), kv_client::Error> {
     let LeaseChange::Attach(lease) = put.lease else { return Ok(()) };
 
     let reply = kv.query_leases(LeaseQuery::TimeToLive { id: lease, keys: false })?.reply;
     if reply == LeaseReply::Unknown {
-        return Err(kv_client::Error::Server(RpcError::LeaseNotFound { lease }));
+        return Err(RpcError::LeaseNotFound { lease }.into());
     }
     Ok(())
 }
