@@ -38,7 +38,7 @@ impl Preview {
         check_limits(transaction, &settings).map_err(kv_client::Error::from)?;
 
         let kv = Kv::with_config(client.endpoints().all(), client.config())?;
-        let compared = kv.transaction(&without_writes(transaction))?;
+        let compared = kv.transaction(&Transaction::new(transaction.compare.clone(), []))?;
         let holds = compared.reply.succeeded;
 
         let branch = if holds { &transaction.then } else { &transaction.otherwise };
@@ -57,6 +57,7 @@ impl Preview {
                         self.add(EventKind::Delete, &pair?.key);
                     }
                 }
+                Operation::Range(query) => check_read(&query.range, &kv)?,
                 _ => {}
             }
         }
@@ -97,13 +98,12 @@ fn check_limits(transaction: &Transaction<'_>, settings: &ClusterSettings) -> Re
     Ok(())
 }
 
-/// Keeps the reads of both branches, because a read can fail the whole transaction.
-fn without_writes<'a>(transaction: &Transaction<'a>) -> Transaction<'a> {
-    let mut reads = transaction.clone();
-    for branch in [&mut reads.then, &mut reads.otherwise] {
-        branch.retain(|operation| matches!(operation, Operation::Range(_)));
-    }
-    reads
+/// Fails as the store would for a read of a revision that it does not have.
+fn check_read(range: &Range, kv: &Kv) -> Result<(), kv_client::Error> {
+    // The values could exceed the limit of a response, even if the transaction deletes them first.
+    let mut count = range.clone();
+    count.options.count_only = true;
+    kv.range(&count).map(drop)
 }
 
 /// Fails as the store would for a put with a lease that does not exist.

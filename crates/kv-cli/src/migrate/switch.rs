@@ -226,7 +226,7 @@ impl<'a> Run<'a> {
             (Phase::Mirroring, kv_migrate::Error::Source(Problem::Unreachable, _)) => {
                 let promote = self.command("promote");
                 Failure::from(error).with_advice(format!(
-                    "a switch needs the source. If the source is gone for good, run: {promote}"
+                    "check --from-etcd. Only if the source is gone for good, run: {promote}"
                 ))
             }
             (Phase::Mirroring, _) => error.into(),
