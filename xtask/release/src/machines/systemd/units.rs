@@ -19,6 +19,13 @@ fn install<'a>(site: &'a Site, options: &str) -> Result<Container<'a>, Failure> 
     Ok(node)
 }
 
+/// Installs the previous release with a configuration file that every user can read, as a node
+/// with another user or group needs.
+fn install_previous_with_public_config(node: &Container<'_>) -> Result<(), Failure> {
+    node.run("dpkg -i /packages/previous.deb")?;
+    node.run(&format!("chown root:root {CONFIG}; chmod 644 {CONFIG}")).map(drop)
+}
+
 /// Waits until systemd has restarted a unit `count` times. Fails if systemd has given up.
 fn await_restarts(node: &Container<'_>, unit: &str, count: u32) -> Result<(), Failure> {
     let has_restarted = format!("(($(systemctl show {unit} -P NRestarts) >= {count}))");
@@ -128,7 +135,8 @@ pub(super) fn drop_ins(site: &Site) -> Result<(), Failure> {
         "DynamicUser=yes\nExecStart=\nExecStart=kv-server --data-dir ${STATE_DIRECTORY}",
     ] {
         node.write(DROP_IN, &format!("[Service]\n{options}"))?;
-        node.run(&format!("dpkg -i /packages/previous.deb; systemctl start kv-server; {PUT}"))?;
+        install_previous_with_public_config(&node)?;
+        node.run(&format!("systemctl start kv-server; {PUT}"))?;
         let access = node.run(ACCESS)?;
 
         node.run("dpkg -i /packages/quorate.deb; systemctl restart kv-server")?;
@@ -205,12 +213,10 @@ pub(super) fn private_config(site: &Site) -> Result<(), Failure> {
     for (user, expected) in [("kv-server", "kv-server:640"), ("daemon", "root:644")] {
         let drop_in = format!("[Service]\nUser={user}");
         node.write(DROP_IN, &drop_in)?;
+        node.run("dpkg --purge quorate")?;
+        install_previous_with_public_config(&node)?;
         node.run(&format!(
-            "dpkg --purge quorate
-            dpkg -i /packages/previous.deb
-            echo 'name = \"edited\"' >>{CONFIG}
-            chown root:root {CONFIG}
-            chmod 644 {CONFIG}
+            "echo 'name = \"edited\"' >>{CONFIG}
             systemctl start kv-server
             kv-cli --timeout 60s put colour {user}
 
