@@ -50,16 +50,19 @@ type sent struct {
 	grpc.ClientStream
 	output protoreflect.MessageDescriptor
 	cancel context.CancelFunc
+	// What has been received so far.
+	whole    result
+	hasEnded bool
 }
 
-func (s side) send(t *testing.T, name string, request proto.Message) sent {
+func (s side) send(t *testing.T, name string, request proto.Message) *sent {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*timeout)
 	method := findMethod(name)
 	stream := openStream(ctx, s.conn, method)
 	// Receiving reports the error.
 	stream.SendMsg(request)
 	stream.CloseSend()
-	return sent{stream, method.Output(), cancel}
+	return &sent{ClientStream: stream, output: method.Output(), cancel: cancel}
 }
 
 // A result is a response or an error.
@@ -68,24 +71,32 @@ type result struct {
 	err      error
 }
 
-// receive merges the messages of RangeStream, because each server may cut them where it likes.
-func (s sent) receive() (whole result) {
+func (s *sent) receive() result {
 	defer s.cancel()
-	for {
-		message := newMessage(s.output)
-		if err := s.RecvMsg(message); err == io.EOF {
-			return whole
-		} else if err != nil {
-			return result{err: err}
+	for !s.hasEnded {
+		s.receiveMessage()
+	}
+	return s.whole
+}
+
+// receiveMessage merges the messages of RangeStream, because each server may cut them where it likes.
+func (s *sent) receiveMessage() {
+	message := newMessage(s.output)
+	if err := s.RecvMsg(message); err != nil {
+		s.hasEnded = true
+		if err != io.EOF {
+			s.whole = result{err: err}
 		}
-		if part, is := message.(*pb.RangeStreamResponse); is {
-			message = part.RangeResponse
-		}
-		if whole.response == nil {
-			whole.response = message
-		} else {
-			proto.Merge(whole.response, message)
-		}
+		return
+	}
+
+	if part, is := message.(*pb.RangeStreamResponse); is {
+		message = part.RangeResponse
+	}
+	if s.whole.response == nil {
+		s.whole.response = message
+	} else {
+		proto.Merge(s.whole.response, message)
 	}
 }
 
@@ -124,17 +135,22 @@ func (h *history) do(method, text string) result {
 // background sends a read that races with the next requests.
 func (h *history) background(method, text string) *exchange {
 	e := &exchange{method: method, text: text, request: parse(method, text)}
-	stream := h.ours.send(h.T, method, e.request)
-	e.inFlight = &stream
+	e.inFlight = h.ours.send(h.T, method, e.request)
 	h.pending = append(h.pending, e)
 	return e
 }
 
-// pinned sends a read, and waits until its response has begun.
+// pinned sends a read, and waits until our node has chosen its revision.
 func (h *history) pinned(method, text string) {
 	e := h.background(method, text)
-	e.inFlight.Header()
 	e.isPinned = true
+
+	if method == "KV.RangeStream" {
+		// The headers of a stream are sent before anything is read.
+		e.inFlight.receiveMessage()
+	} else {
+		e.inFlight.Header()
+	}
 }
 
 // check replays the pending requests to etcd, and compares all responses and events so far.
