@@ -91,6 +91,11 @@ fn a_person_is_asked_before_the_first_change() {
     program.args(["--endpoints", &desk.server.client_address(1), "--timeout", "20s"]);
     let mut person = Person::running(&mut program);
 
+    // The command would ask for consent, so its dry run only warns.
+    person.sees("kv> ");
+    person.types(b"mv a/ b/ --prefix --dry-run\r");
+    assert!(person.sees("3 would be written").contains("not atomic"));
+
     for (reply, result, left) in [("\n", "nothing was changed", "3\n"), ("y\n", "run: undo", "0\n")]
     {
         person.sees("kv> ");

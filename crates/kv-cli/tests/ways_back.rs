@@ -65,11 +65,36 @@ fn a_dry_run_fails_where_its_command_would() {
         ("txn", "value.txn", 2),
         ("txn", "request.txn", 2),
         ("lease revoke", "8", 1),
+        ("mv", "m/ n/ --prefix", 2),
+        ("mv", "m/ n/ --prefix --non-atomic", 0),
     ] {
-        let dry_run = desk.sh(&format!("kv {verb} --dry-run {rest}"));
-        let command = desk.sh(&format!("kv {verb} {rest}"));
-        assert_eq!((dry_run.code, command.code), (code, code), "{dry_run:?} {command:?}");
+        assert_both_exit_with(code, &desk, verb, rest);
     }
+}
+
+#[test]
+fn a_dry_run_needs_permission_for_the_reads_of_both_branches() {
+    let desk = Desk::new();
+    desk.sh("kv put app/k 2; kv put app/k 3; kv compact 3");
+    desk.limit_to("app/");
+
+    for (operations, code) in [
+        ("if exists app/k then put app/l v else get secret", 6),
+        ("if missing app/k then get secret else put app/l v", 6),
+        ("if exists app/k then put app/l v else delete secret --prev", 6),
+        ("then put secret v --prev", 6),
+        ("if exists app/k then put app/l v --prev else get app/k --revision 2", 0),
+    ] {
+        assert_both_exit_with(code, &desk, "txn", operations);
+    }
+}
+
+/// Asserts the exit code of a dry run, and then of the command itself.
+#[track_caller]
+fn assert_both_exit_with(code: i32, desk: &Desk, verb: &str, rest: &str) {
+    let dry_run = desk.sh(&format!("kv {verb} --dry-run {rest}"));
+    let command = desk.sh(&format!("kv {verb} {rest}"));
+    assert_eq!((dry_run.code, command.code), (code, code), "{dry_run:?} {command:?}");
 }
 
 #[test]

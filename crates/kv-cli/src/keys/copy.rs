@@ -394,8 +394,8 @@ impl Transfer<'_> {
         self.expect_free(&keys, revision)?;
 
         let why = format!("{why}, so this is not atomic: other clients can see a part of it");
-        if self.args.dry_run {
-            output::warn(&format!("{why}; a script needs --non-atomic"));
+        if self.args.dry_run && (self.args.non_atomic || can_ask()) {
+            output::warn(&why);
             return Ok(());
         }
         if self.args.non_atomic || confirm(&why) {
@@ -458,9 +458,13 @@ fn span(first: &[u8], last: &[u8]) -> Range {
     if first == last { Range::key(first) } else { Range::new(first.into(), [last, b"\0"].concat()) }
 }
 
+fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Asks the person at the terminal, if there is one.
 fn confirm(why: &str) -> bool {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !can_ask() {
         return false;
     }
     if write!(io::stderr(), "kv-cli: {why}\nContinue? [y/N] ").is_err() {

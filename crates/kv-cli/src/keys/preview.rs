@@ -38,6 +38,13 @@ impl Preview {
         check_limits(transaction, &settings).map_err(kv_client::Error::from)?;
 
         let kv = Kv::with_config(client.endpoints().all(), client.config())?;
+
+        // The cluster authorizes both branches, but checks revisions only in the one that runs.
+        let operations = transaction.then.iter().chain(&transaction.otherwise);
+        for range in operations.filter_map(returned_keys) {
+            check_read(&range, &kv)?;
+        }
+
         let compared = kv.transaction(&Transaction::new(transaction.compare.clone(), []))?;
         let holds = compared.reply.succeeded;
 
@@ -57,7 +64,9 @@ impl Preview {
                         self.add(EventKind::Delete, &pair?.key);
                     }
                 }
-                Operation::Range(query) => check_read(&query.range, &kv)?,
+                Operation::Range(query) if query.range.options.revision.is_some() => {
+                    check_read(&query.range, &kv)?;
+                }
                 _ => {}
             }
         }
@@ -98,7 +107,18 @@ fn check_limits(transaction: &Transaction<'_>, settings: &ClusterSettings) -> Re
     Ok(())
 }
 
-/// Fails as the store would for a read of a revision that it does not have.
+/// Returns the keys that the response to `operation` can show.
+fn returned_keys(operation: &Operation<'_>) -> Option<Range> {
+    let (key, range_end) = match operation {
+        Operation::Range(query) => (&*query.range.key, &*query.range.range_end),
+        Operation::Put(put) if put.prev => (put.key, &[][..]),
+        Operation::Delete(delete) if delete.prev => (delete.key, delete.range_end),
+        _ => return None,
+    };
+    Some(Range::new(key.to_vec(), range_end.to_vec()))
+}
+
+/// Fails as the store would for a read without permission, or of a revision that it does not have.
 fn check_read(range: &Range, kv: &Kv) -> Result<(), kv_client::Error> {
     // The values could exceed the limit of a response, even if the transaction deletes them first.
     let mut count = range.clone();
