@@ -67,6 +67,7 @@ fn overlapping_prefixes_lose_no_key() {
 fn several_transactions_need_consent_and_a_free_destination() {
     let desk = desk("$(seq -f a/%03g 300) c/300");
     desk.fails("kv mv a/ b/ --prefix", 2, "not atomic");
+    desk.expect("kv mv a/ b/ --prefix --dry-run | wc -l", "600\n");
     desk.fails("kv cp a/ c/ --prefix --non-atomic", 3, "c/300 exists");
     desk.expect("kv list --count-only", "301\n");
 
@@ -94,7 +95,8 @@ fn a_person_is_asked_before_the_first_change() {
     // The command would ask for consent, so its dry run only warns.
     person.sees("kv> ");
     person.types(b"mv a/ b/ --prefix --dry-run\r");
-    assert!(person.sees("3 would be written").contains("not atomic"));
+    person.sees("3 would be written");
+    person.sees("not atomic");
 
     for (reply, result, left) in [("\n", "nothing was changed", "3\n"), ("y\n", "run: undo", "0\n")]
     {

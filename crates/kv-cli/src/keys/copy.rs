@@ -109,7 +109,7 @@ pub(crate) fn run(
     }
 
     if args.dry_run {
-        return transfer.preview()?.print(format, out);
+        return transfer.preview(format, out);
     }
 
     let mut done = Transferred::default();
@@ -209,7 +209,8 @@ impl Transfer<'_> {
             }
 
             if batch.rest.is_some() && !has_consent {
-                self.get_consent()?;
+                let why = self.check_split()?;
+                self.get_consent(&why)?;
                 has_consent = true;
                 // The user may have taken a while, so the batch is read again.
                 continue;
@@ -231,15 +232,13 @@ impl Transfer<'_> {
         Err(Failure::Comparison("other clients keep changing these keys".into()))
     }
 
-    /// Returns what [`run`](Self::run) would change, after the same checks.
-    fn preview(&self) -> Result<Preview, Failure> {
+    /// Prints what [`run`](Self::run) would change, with the same checks.
+    fn preview(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
         let first = self.read(&self.whole_source())?;
         if first.pairs.is_empty() {
             return Err(self.not_found());
         }
-        if first.rest.is_some() {
-            self.get_consent()?;
-        }
+        let why = first.rest.as_ref().map(|_| self.check_split()).transpose()?;
 
         let keys = self.keys(self.whole_source(), first.revision)?;
         self.expect_free(&keys, first.revision)?;
@@ -254,7 +253,10 @@ impl Transfer<'_> {
         for key in &keys {
             preview.add(EventKind::Put, &self.target(key));
         }
-        Ok(preview)
+        preview.print(format, out)?;
+
+        // The list comes first, because the user needs it to decide.
+        why.map_or(Ok(()), |why| self.get_consent(&why))
     }
 
     fn not_found(&self) -> Failure {
@@ -372,8 +374,8 @@ impl Transfer<'_> {
         Ok(copied)
     }
 
-    /// Fails unless the transfer can take several transactions, and the user accepts that.
-    fn get_consent(&self) -> Result<(), Failure> {
+    /// Fails unless the transfer can take several transactions. Returns why that needs consent.
+    fn check_split(&self) -> Result<String, Failure> {
         let revision = self.kv.revision()?;
         let keys = self.keys(self.whole_source(), revision)?;
         let why = format!(
@@ -393,12 +395,16 @@ impl Transfer<'_> {
         // A conflict must be found before the first write, and not halfway through the transfer.
         self.expect_free(&keys, revision)?;
 
-        let why = format!("{why}, so this is not atomic: other clients can see a part of it");
+        Ok(format!("{why}, so this is not atomic: other clients can see a part of it"))
+    }
+
+    /// Fails unless the user accepts several transactions. A dry run asks no question.
+    fn get_consent(&self, why: &str) -> Result<(), Failure> {
         if self.args.dry_run && (self.args.non_atomic || can_ask()) {
-            output::warn(&why);
+            output::warn(why);
             return Ok(());
         }
-        if self.args.non_atomic || confirm(&why) {
+        if self.args.non_atomic || confirm(why) {
             return Ok(());
         }
         Err(Failure::Usage(format!("nothing was changed: {why}; to accept that, add --non-atomic")))
