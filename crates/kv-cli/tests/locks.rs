@@ -5,6 +5,7 @@ use std::fs;
 use kv_testkit::{programs, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::desk::Desk;
 use crate::live::{Node, Running};
 use crate::prompt::Person;
 
@@ -95,6 +96,29 @@ fn workers_are_gone_when_a_holder_exits_because_of_a_loss_or_a_signal() {
         assert_eq!(holder.wait(), Some(code));
         assert!(workers.are_gone() && queue(&node).is_empty(), "exit code {code}");
     }
+}
+
+/// A standby can wait for months. Meanwhile, a package manager renames a new binary over its own.
+#[test]
+fn a_waiter_runs_its_command_after_an_upgrade_of_its_binary() {
+    let script = r#"
+        queue_reaches() {
+            until [ "$(kv list job/ --count-only)" = $1 ]; do kill -0 $!; sleep 0.1; done
+        }
+
+        trap 'touch upgraded' EXIT
+        cp "$PROGRAM" installed
+        kv lock job -- sh -c 'until [ -e upgraded ]; do sleep 0.1; done' &
+        queue_reaches 1
+        ./installed --timeout 20s lock job -- echo ran &
+        queue_reaches 2
+
+        cp "$PROGRAM" new
+        mv new installed
+        touch upgraded
+        wait $!
+    "#;
+    Desk::new().expect(script, "ran\n");
 }
 
 #[test]

@@ -8,6 +8,8 @@ mod hangup;
 mod open_files;
 mod progress_line;
 
+use std::path::PathBuf;
+
 pub use hangup::ignores_hangup;
 pub use open_files::{open_file_limit, raise_open_file_limit};
 pub use progress_line::ProgressLine;
@@ -15,4 +17,12 @@ pub use progress_line::ProgressLine;
 /// Returns the name that `hostname` prints.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Returns a path that starts this program again, even after an upgrade has replaced its binary.
+pub fn own_program() -> PathBuf {
+    // After a replacement, Linux appends " (deleted)" to the path, so only /proc/self/exe works.
+    // That link is the last resort, because `ps` shows its process as "exe".
+    let installed = std::env::current_exe().ok().filter(|path| path.exists());
+    installed.unwrap_or_else(|| "/proc/self/exe".into())
 }

@@ -4,7 +4,6 @@
 //! even if this one is suspended or killed. This side extends the deadline after each renewal,
 //! forwards signals, and asks the command to terminate when the lease is about to expire.
 
-use std::env;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -43,7 +42,7 @@ pub(crate) fn run(
         return Err(Failure::LockLost);
     }
 
-    let mut launcher = Command::new(env::current_exe().map_err(cannot_run)?);
+    let mut launcher = Command::new(platform::own_program());
     environment.apply(&mut launcher, kv);
     launcher.env("KV_LOCK_KEY", OsStr::from_bytes(held.key()));
     launcher.env("KV_LOCK_TOKEN", held.token().to_string());

@@ -15,7 +15,6 @@
 //!
 //! It cannot stop processes of other users, or work on other machines. That takes fencing.
 
-use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -239,7 +238,7 @@ impl Job {
         let has_terminal = File::open("/dev/tty").is_ok();
         let mut descendants = Descendants::adopt_new();
 
-        let mut launcher = Command::new(env::current_exe()?);
+        let mut launcher = Command::new(platform::own_program());
         launcher.args([RUN_WITH_PARENT, &process::id().to_string(), "--"]).args(command);
         if !has_terminal {
             launcher.process_group(0);

@@ -67,14 +67,10 @@ impl Halt {
 /// Replaces the process with a new run of itself. Like a crash, this leaves no thread that could
 /// still respond to a client or a peer.
 pub(crate) fn restart() -> io::Error {
-    // If a package has replaced the binary, only /proc/self/exe still leads to it.
-    let program = std::env::current_exe().ok().filter(|it| it.exists());
-    let program = program.unwrap_or_else(|| "/proc/self/exe".into());
-
     stdio::finish();
 
     let mut arguments = std::env::args_os();
     // The name is kept, because a binary that is called `etcd` takes etcd's flags.
     let name = arguments.next().unwrap_or_default();
-    std::process::Command::new(program).arg0(name).args(arguments).exec()
+    std::process::Command::new(platform::own_program()).arg0(name).args(arguments).exec()
 }
