@@ -15,7 +15,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_proto::auth::AuthError;
 use kv_proto::{
@@ -615,13 +615,35 @@ fn read_frame<T, E: Display>(
             return Ok(decoded);
         }
 
-        let left = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
-        stream.socket().set_read_timeout(Some(left))?;
-        match frames.fill(&mut RetryInterrupted(stream)) {
-            Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
-            Ok(_) => {}
-            Err(error) => return Err(error.into()),
+        let timeout = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
+        if fill_within(stream, frames, timeout)? == 0 {
+            return Err(ConnectionError::Lost(CLOSED.into()));
         }
+    }
+}
+
+/// Reads once, and returns the number of bytes. Signals neither end the wait nor extend it.
+fn fill_within(
+    mut stream: &dyn Transport,
+    frames: &mut FrameReader,
+    timeout: Duration,
+) -> io::Result<usize> {
+    let began = Instant::now();
+    let mut left = timeout;
+
+    loop {
+        // With no time left, read once more: the response may have arrived while this process was
+        // stopped. A socket rejects a timeout of zero.
+        stream.socket().set_read_timeout(Some(left.max(Duration::from_micros(1))))?;
+        match frames.fill(&mut stream) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        left = timeout.saturating_sub(began.elapsed());
     }
 }
 
@@ -640,7 +662,8 @@ fn next_frame<T, E: Display>(
     }
 }
 
-/// A reader that retries the reads that a signal interrupts.
+/// A reader that retries the reads that a signal interrupts. Not for a socket with a timeout, which
+/// every retry would restart.
 struct RetryInterrupted<'a>(&'a dyn Transport);
 
 impl Read for RetryInterrupted<'_> {

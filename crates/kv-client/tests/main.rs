@@ -9,4 +9,5 @@ mod fake;
 mod kv;
 mod leases;
 mod namespaces;
+mod signals;
 mod slow_networks;
