@@ -51,6 +51,7 @@ impl RawClient {
             match self.reader.fill(&mut self.stream) {
                 Ok(0) => return None,
                 Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return None,
                 Err(error) => {
                     panic!("the server neither responded nor closed the connection: {error}")

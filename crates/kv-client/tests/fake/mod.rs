@@ -294,6 +294,7 @@ impl Server {
                 Ok(count) if count > 0 => {}
                 // A connection with watches waits only for a moment, and then looks at the store.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 _ => return,
             }
 

@@ -254,6 +254,7 @@ impl FakePeer {
             match self.frames.fill(&mut self.stream) {
                 Ok(0) => return None,
                 Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return None,
                 Err(error) => panic!("nothing came: {error}"),
             }
@@ -278,6 +279,7 @@ impl FakePeer {
             match self.stream.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return,
                 Err(error) => panic!("the connection stays open: {error}"),
             }

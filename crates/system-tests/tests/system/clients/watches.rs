@@ -57,6 +57,7 @@ impl Connection {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 Some(false)
             }
+            Err(error) if error.kind() == ErrorKind::Interrupted => self.fill(),
             Err(_) => None,
         }
     }
