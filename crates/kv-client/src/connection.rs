@@ -15,7 +15,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_proto::auth::AuthError;
 use kv_proto::{
@@ -24,6 +24,7 @@ use kv_proto::{
 };
 use log::debug;
 use socket2::{SockRef, TcpKeepalive};
+use wire::timed::TimedReader;
 use wire::transport::Transport;
 
 use crate::answer::Answer;
@@ -616,34 +617,13 @@ fn read_frame<T, E: Display>(
         }
 
         let timeout = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
-        if fill_within(stream, frames, timeout)? == 0 {
-            return Err(ConnectionError::Lost(CLOSED.into()));
-        }
-    }
-}
-
-/// Reads once, and returns the number of bytes. Signals neither end the wait nor extend it.
-fn fill_within(
-    mut stream: &dyn Transport,
-    frames: &mut FrameReader,
-    timeout: Duration,
-) -> io::Result<usize> {
-    let began = Instant::now();
-    let mut left = timeout;
-
-    loop {
-        // With no time left, read once more: the response may have arrived while this process was
-        // stopped. A socket rejects a timeout of zero.
-        stream.socket().set_read_timeout(Some(left.max(Duration::from_micros(1))))?;
-        match frames.fill(&mut stream) {
+        match frames.fill(&mut TimedReader::new(stream, timeout)) {
+            Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
+            Ok(_) => {}
+            // A part of a TLS record has arrived, so the node is not silent.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            result => return result,
+            Err(error) => return Err(error.into()),
         }
-
-        if left.is_zero() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        left = timeout.saturating_sub(began.elapsed());
     }
 }
 

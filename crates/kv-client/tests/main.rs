@@ -6,8 +6,8 @@ mod calls;
 mod cluster;
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 mod fake;
+mod interruptions;
 mod kv;
 mod leases;
 mod namespaces;
-mod signals;
 mod slow_networks;

@@ -5,6 +5,7 @@
 //! - [`frame`] prefixes a body with a checksummed header, and reads frames from an untrusted
 //!   stream.
 //! - [`transport`] is the underlying connection: plain TCP, or TLS from `wire-tls`.
+//! - [`timed`] reads from that connection with a timeout that signals do not restart.
 //!
 //! Every format built on it follows one rule: **metadata goes through the codec, keys and values
 //! follow it as raw bytes.** No serializer processes a large value byte by byte, and an announced
@@ -17,6 +18,7 @@
 pub mod codec;
 pub mod frame;
 mod platform;
+pub mod timed;
 pub mod transport;
 
 /// Returns the CRC-32C (Castagnoli) of `bytes`. Uses hardware acceleration if available.

@@ -31,8 +31,8 @@ pub trait Transport: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// See [`receive`](Self::receive). Also `Interrupted` if bytes have arrived that cannot be
-    /// decoded yet.
+    /// See [`receive`](Self::receive). Also `Interrupted`, without an error number of the system,
+    /// if bytes have arrived that cannot be decoded yet.
     fn receive_step(&self, buffer: &mut [u8]) -> io::Result<usize> {
         self.receive(buffer)
     }

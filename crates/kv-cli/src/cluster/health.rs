@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use kv_client::kv_proto::{ClusterSettings, Range};
 use kv_client::{Client, ClusterStatus, Config, Deadline, Error};
 use kv_doctor::{Details, Endpoint, Metrics, Observation, Survey};
+use wire::timed::TimedReader;
 use wire::transport::Transport;
 
 /// How long to wait for each response of a node.
@@ -179,13 +180,13 @@ fn fetch_metrics(address: &str, config: &Config, deadline: &Deadline) -> io::Res
     };
 
     let mut stream = &*connection;
-    stream.socket().set_read_timeout(Some(left()?))?;
+    let reader = TimedReader::new(stream, left()?);
     stream.socket().set_write_timeout(Some(left()?))?;
 
     // With this version of HTTP, the response is not chunked and ends with the connection.
     write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
     let mut response = String::new();
-    stream.take(MAX_METRICS_BYTES).read_to_string(&mut response)?;
+    reader.take(MAX_METRICS_BYTES).read_to_string(&mut response)?;
     Ok(Metrics::parse(&response))
 }
 
