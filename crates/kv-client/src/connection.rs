@@ -23,6 +23,7 @@ use kv_proto::{
     RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
 use log::debug;
+use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 use wire::timed::TimedReader;
 use wire::transport::Transport;
@@ -412,9 +413,10 @@ impl Connection {
                 return Ok(Some(response));
             }
 
-            match self.frames.fill(&mut RetryInterrupted(&**self.stream)) {
+            match self.frames.fill(&mut &**self.stream) {
                 Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
                 Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
@@ -479,9 +481,12 @@ impl Receiver {
             }
         }
 
-        match self.frames.fill(&mut RetryInterrupted(&*self.stream))? {
-            0 => Err(ConnectionError::Lost(CLOSED.into())),
-            _ => Ok(None),
+        match self.frames.fill(&mut Stepwise(&*self.stream)) {
+            Ok(0) => Err(ConnectionError::Lost(CLOSED.into())),
+            Ok(_) => Ok(None),
+            // On a slow link, one TLS record can take longer than a node may be silent.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -642,15 +647,15 @@ fn next_frame<T, E: Display>(
     }
 }
 
-/// A reader that retries the reads that a signal interrupts. Not for a socket with a timeout, which
-/// every retry would restart.
-struct RetryInterrupted<'a>(&'a dyn Transport);
+/// A reader for a socket without a timeout. Like a [`TimedReader`], it ignores signals and reports
+/// a part of a TLS record as `Interrupted`.
+struct Stepwise<'a>(&'a dyn Transport);
 
-impl Read for RetryInterrupted<'_> {
+impl Read for Stepwise<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            match self.0.receive(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            match self.0.receive_step(buffer) {
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::INTR) => {}
                 other => return other,
             }
         }
@@ -707,6 +712,43 @@ mod tests {
         );
 
         assert_eq!(opened.expect("the third one has room").welcome().node_id, 3);
+    }
+
+    /// A transport on which a record is arriving, and never completes.
+    #[derive(Debug)]
+    struct SlowRecord(TcpStream);
+
+    impl Transport for SlowRecord {
+        fn socket(&self) -> &TcpStream {
+            &self.0
+        }
+
+        fn receive(&self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::Error::other("this call would wait for the whole record"))
+        }
+
+        fn receive_step(&self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::ErrorKind::Interrupted.into())
+        }
+
+        fn send(&self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.send(bytes)
+        }
+
+        fn send_now(&self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.send_now(bytes)
+        }
+    }
+
+    #[test]
+    fn a_receiver_reports_a_part_of_a_record_as_progress() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("a bound socket");
+        let stream = Arc::new(SlowRecord(TcpStream::connect(address).expect("a listener")));
+        let frames = FrameReader::new(MAX_HELLO_BYTES);
+        let mut receiver = Receiver { stream, frames, awaited: None };
+
+        assert_eq!(receiver.advance().map(|response| response.is_none()), Ok(true));
     }
 
     #[test]
