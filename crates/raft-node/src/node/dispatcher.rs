@@ -67,7 +67,8 @@ pub(super) struct Dispatcher<S: StateStore> {
 struct Timer<S: StateStore> {
     /// The jobs, oldest first. Completed ones leave when they reach the front.
     jobs: VecDeque<Arc<Job<S>>>,
-    retries: Vec<Arc<Job<S>>>,
+    /// Each job with the reason why its last attempt failed.
+    retries: Vec<(Arc<Job<S>>, RequestError)>,
     failures: Vec<(Arc<Job<S>>, RequestError)>,
 }
 
@@ -236,13 +237,11 @@ impl<S: StateStore> Dispatcher<S> {
         lock(&self.timer).failures.push((Arc::clone(job), why));
     }
 
-    /// Schedules the next attempt after one that had no effect, or fails the job with `why`.
+    /// Schedules the next attempt after one that had no effect. Without time for it, the job fails
+    /// with `why`.
     fn retry(&self, job: &Arc<Job<S>>, why: RequestError) {
-        if job.time_left() < LAST_ATTEMPT {
-            return self.fail_later(job, why);
-        }
         job.end_attempt();
-        lock(&self.timer).retries.push(Arc::clone(job));
+        lock(&self.timer).retries.push((Arc::clone(job), why));
     }
 
     /// Sends a command with a tag to the current leader.
@@ -426,8 +425,14 @@ impl<S: StateStore> Dispatcher<S> {
 
     fn tick(self: &Arc<Self>) {
         let retries = std::mem::take(&mut lock(&self.timer).retries);
-        for job in retries {
-            self.attempt(&job);
+        for (job, why) in retries {
+            // The time is checked here because this thread may be late. An attempt at the deadline
+            // would turn "not applied" into an unknown outcome.
+            if job.time_left() < LAST_ATTEMPT {
+                job.fail(why);
+            } else {
+                self.attempt(&job);
+            }
         }
 
         let now = Instant::now();
@@ -539,5 +544,56 @@ fn verdict(response: Response) -> Option<Verdict> {
 impl<S: StateStore> fmt::Debug for Waiter<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Waiter")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+    use crate::state::machine::View;
+    use crate::state::store::Batch;
+
+    struct Empty;
+
+    impl StateStore for Empty {
+        type Output = ();
+
+        fn apply_committed(&mut self, _: &Batch<'_>) -> io::Result<Vec<()>> {
+            Ok(Vec::new())
+        }
+
+        fn view(&self) -> io::Result<View<'_>> {
+            Ok(View::blocking(|_| Ok(())))
+        }
+
+        fn load(&mut self, _: &mut dyn io::Read, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_late_timer_reports_the_last_rejection_instead_of_retrying() {
+        let timeout = 4 * LAST_ATTEMPT;
+        let published = Published::new(Term::new(1));
+        let levels = Arc::new(Mutex::new(Levels::new(0)));
+        let (to_loop, attempts) = handoff::unbounded();
+        let dispatcher =
+            Dispatcher::<Empty>::new(NodeId::new(1), timeout, published, levels, to_loop);
+
+        // The timer runs shortly before the deadline, and then long after it.
+        for delay in [3 * LAST_ATTEMPT, 2 * timeout] {
+            let (sender, results) = mpsc::channel();
+            let done = move |result| _ = sender.send(result);
+            let job = dispatcher.begin_command(b"x", Route::Retried, |_| Ok(()), done);
+            dispatcher.retry(&job, NO_LEADER);
+
+            thread::sleep(delay);
+            dispatcher.tick();
+
+            assert_eq!(attempts.try_iter().count(), 1);
+            assert_eq!(results.try_recv(), Ok(Err(NO_LEADER)));
+        }
     }
 }

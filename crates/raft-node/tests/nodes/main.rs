@@ -296,19 +296,25 @@ fn a_node_without_a_majority_says_that_nothing_was_done() {
     settings.timeout = Duration::from_millis(200);
     let node = Node::start(settings, Text::default()).unwrap();
 
-    // A node that stalls for the whole timeout has not looked at the command, so it cannot tell.
+    // Any one request times out if the machine stalls until its deadline.
     wait_until("the node rejects the command in time", || {
         let refused = node.propose(b"text".to_vec()).expect_err("nobody leads");
         if matches!(refused, RequestError::TimedOut { .. }) {
             return false;
         }
+        assert_eq!(refused, RequestError::Rejected(Rejection::NotLeader { leader: None }));
         assert_eq!((refused.may_be_applied(), refused.leader()), (false, None));
         true
     });
 
     let refused: RequestError = node.read(|text| text.0.len()).expect_err("nobody leads");
     assert!(!refused.may_be_applied());
-    wait_until("a local read succeeds", || node.read_local(|text| text.0.len()) == Ok(0));
+
+    wait_until("a local read returns in time", || {
+        let length = node.read_local(|text| text.0.len());
+        assert!(matches!(length, Ok(0) | Err(RequestError::TimedOut { .. })), "{length:?}");
+        length.is_ok()
+    });
 }
 
 #[test]
