@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpStream};
 
 use kv_testkit::http::{get, metrics, request, send};
 use kv_testkit::native::RawClient;
+use kv_testkit::workload::incompressible;
 use kv_testkit::{Cluster, TIMEOUT, free_address, wait_for, wait_until};
 
 #[test]
@@ -17,14 +18,15 @@ fn metrics_follow_the_work_of_the_clients() {
     let before = metrics(&address);
 
     for number in 0..20_u32 {
-        client.put(&number.to_le_bytes(), &[b'v'; 1000]).unwrap();
+        // A follower that catches up would receive repetitive values in far fewer bytes.
+        client.put(&number.to_le_bytes(), &incompressible(number, 1000)).unwrap();
     }
     client.get(b"first").unwrap();
     // `kv-client` would not send this.
     RawClient::greeted(&address).put(1, b"", b"no key");
 
-    let after = metrics(&address);
-    let grew = |series: &str| after.value(series) - before.value(series);
+    // A write needs only a majority, so any one node, even the leader, may store it later.
+    let grew = |series: &str| metrics(&address).value(series) - before.value(series);
     for (series, at_least) in [
         ("kv_request_seconds_count{operation=\"put\"}", 20.0),
         ("kv_request_seconds_count{operation=\"range\"}", 1.0),
@@ -37,7 +39,7 @@ fn metrics_follow_the_work_of_the_clients() {
         ("kv_store_keys", 20.0),
         ("kv_store_revision", 20.0),
     ] {
-        assert!(grew(series) >= at_least, "{series} grew by {}", grew(series));
+        wait_until(&format!("{series} to grow by {at_least}"), || grew(series) >= at_least);
     }
 
     // The state file follows the log a little later.
@@ -46,6 +48,7 @@ fn metrics_follow_the_work_of_the_clients() {
         (commits >= 1.0).then_some(())
     });
 
+    let after = metrics(&address);
     assert!(after.value("kv_client_connections{protocol=\"native\"}") >= 1.0);
     assert!(after.value("kv_client_connections{protocol=\"http\"}") >= 1.0);
     assert!(after.value("kv_raft_elections_won_total") >= 1.0);
@@ -53,9 +56,14 @@ fn metrics_follow_the_work_of_the_clients() {
 
     for id in (1..=3).filter(|id| *id != leader) {
         let peer = format!("{{peer=\"{id}\"}}");
-        assert!(after.value(&format!("kv_peer_sent_bytes_total{peer}")) > 20_000.0);
+        let sent = format!("kv_peer_sent_bytes_total{peer}");
+        wait_until("the writes to be sent", || metrics(&address).value(&sent) > 20_000.0);
         after.value(&format!("kv_peer_lag_entries{peer}"));
-        let follower = metrics(&cluster.client_address(id));
+
+        let follower = wait_for("the follower to apply the writes", || {
+            let page = metrics(&cluster.client_address(id));
+            (page.value("kv_store_keys") >= 21.0).then_some(page)
+        });
         assert!(follower.value("etcd_server_has_leader") > 0.5);
         assert!(follower.value("etcd_server_is_leader") < 0.5);
     }
