@@ -1,7 +1,7 @@
 //! Tests the output and the exit code of every command, against a server with the real protocol.
 
 use kv_proto::{Difference, KeyValue, RangeReply, Revision, Role, Rpc, RpcReply, Sending};
-use kv_testkit::programs;
+use kv_testkit::{Process, Signal, programs, wait_until};
 use serde_json::{Value, json};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
@@ -358,6 +358,27 @@ fn status_fails_if_nothing_can_be_read_or_written() {
             assert!(run.err.contains("cannot serve reads or writes"), "{}", run.err);
             assert!(!run.out.is_empty() && !run.out.contains("leads in term"), "{}", run.out);
         }
+    }
+}
+
+#[test]
+fn signals_do_not_prolong_the_wait_for_metrics() {
+    // This server reports its status, but never responds to an HTTP request.
+    let server = Fake::store();
+
+    for (name, verdict) in [("status", "1 of 1 nodes up"), ("doctor", "only one node")] {
+        let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
+        command.args(["--endpoints", &server.address, "--timeout", "20s", name]);
+        let mut cli = Process::spawn(&mut command);
+
+        // Each stop interrupts the reads of all threads.
+        wait_until("the command to give up on the metrics", || {
+            cli.signal(Signal::STOP);
+            cli.signal(Signal::CONT);
+            cli.exit_status().is_some()
+        });
+
+        assert!(cli.log().contains(verdict), "{}", cli.log());
     }
 }
 
