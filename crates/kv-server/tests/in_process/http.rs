@@ -19,20 +19,23 @@ fn metrics_follow_the_work_of_the_clients() {
 
     for number in 0..20_u32 {
         // A follower that catches up would receive repetitive values in far fewer bytes.
-        client.put(&number.to_le_bytes(), &incompressible(number, 1000)).unwrap();
+        client.put(&number.to_le_bytes(), &incompressible(number, 10_000)).unwrap();
     }
     client.get(b"first").unwrap();
     // `kv-client` would not send this.
     RawClient::greeted(&address).put(1, b"", b"no key");
 
-    // A write needs only a majority, so any one node, even the leader, may store it later.
+    // Requests for the metrics raise this counter too, so a wait for it would always succeed.
     let grew = |series: &str| metrics(&address).value(series) - before.value(series);
+    let received = grew("kv_client_received_bytes_total");
+    assert!(received >= 200_000.0, "only {received} bytes were counted");
+
+    // A write needs only a majority, so any one node, even the leader, may store it later.
     for (series, at_least) in [
         ("kv_request_seconds_count{operation=\"put\"}", 20.0),
         ("kv_request_seconds_count{operation=\"range\"}", 1.0),
         ("kv_requests_failed_total{reason=\"empty_key\"}", 1.0),
-        ("kv_client_received_bytes_total", 20_000.0),
-        ("kv_log_written_bytes_total", 20_000.0),
+        ("kv_log_written_bytes_total", 200_000.0),
         ("kv_log_sync_seconds_count", 1.0),
         ("etcd_disk_wal_fsync_duration_seconds_count", 1.0),
         ("etcd_server_proposals_applied_total", 20.0),
@@ -57,7 +60,8 @@ fn metrics_follow_the_work_of_the_clients() {
     for id in (1..=3).filter(|id| *id != leader) {
         let peer = format!("{{peer=\"{id}\"}}");
         let sent = format!("kv_peer_sent_bytes_total{peer}");
-        wait_until("the writes to be sent", || metrics(&address).value(&sent) > 20_000.0);
+        // Heartbeats alone reach only a tenth of this bound before the wait ends.
+        wait_until("the writes to be sent", || metrics(&address).value(&sent) > 200_000.0);
         after.value(&format!("kv_peer_lag_entries{peer}"));
 
         let follower = wait_for("the follower to apply the writes", || {
