@@ -176,6 +176,32 @@ impl FrameReader {
         self.start < self.end
     }
 
+    /// Returns the announced length of the next frame's body, and the part that has arrived. Only
+    /// [`next_frame`](Self::next_frame) verifies that length, so call this after it has returned
+    /// `None`.
+    pub fn partial_body(&self) -> Option<(usize, &[u8])> {
+        let (&[a, b, c, d, ..], body) = self.arrived().split_first_chunk::<HEADER_BYTES>()?;
+        Some((u32::from_le_bytes([a, b, c, d]) as usize, body))
+    }
+
+    /// Sets the size of the buffer, which always keeps the unread bytes. A caller that has a budget
+    /// uses this to allocate exactly one large frame, and to free that memory afterwards.
+    pub fn resize_buffer(&mut self, bytes: usize) {
+        let unread = self.arrived();
+        let mut buffer = vec![0; bytes.max(unread.len())];
+        buffer[..unread.len()].copy_from_slice(unread);
+
+        self.end = unread.len();
+        self.start = 0;
+        self.buffer = buffer;
+    }
+
+    /// Discards the unread bytes and the buffer. The next byte that this reader gets must begin a
+    /// frame.
+    pub fn clear(&mut self) {
+        *self = Self::new(self.max_body_bytes);
+    }
+
     /// Returns the current size of the buffer in bytes.
     pub fn held_bytes(&self) -> usize {
         self.buffer.len()

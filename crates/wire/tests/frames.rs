@@ -220,6 +220,26 @@ fn memory_is_given_back_after_a_large_frame() {
 }
 
 #[test]
+fn a_caller_can_allocate_exactly_one_frame_or_drop_it() {
+    let mut frame = Vec::new();
+    write_frame(&mut frame, &(), &[&[7; 5000]]).expect("a frame");
+    let (first, mut rest) = frame.split_at(HEADER_BYTES + 3);
+
+    let mut reader = FrameReader::new(LIMIT_BYTES);
+    reader.fill(&mut &frame[..20]).expect("a part");
+    reader.clear();
+    assert_eq!((reader.partial_body(), reader.held_bytes()), (None, 0));
+
+    reader.fill(&mut &*first).expect("a part");
+    assert_eq!(reader.partial_body(), Some((5000, [7; 3].as_slice())));
+
+    reader.resize_buffer(frame.len());
+    reader.fill(&mut rest).expect("the rest");
+    assert_eq!(reader.held_bytes(), frame.len());
+    assert_eq!(reader.next_frame(), Ok(Some([7; 5000].as_slice())));
+}
+
+#[test]
 fn metadata_stands_before_the_raw_pieces() {
     let mut out = vec![0xEE];
     write_frame(&mut out, &(7_u16, true), &[b"key", b"", b"value"]).expect("a small frame");
