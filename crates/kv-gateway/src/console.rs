@@ -105,7 +105,7 @@ async fn read_call<N: Node>(
         _ => (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
     };
 
-    let upload = upload::read(etcd.calls(), body).await;
+    let upload = upload::read(etcd.calls(), body, None).await;
     if upload::needs_login_first(&upload)
         && let Err(error) = etcd.require_login().await
     {
@@ -123,7 +123,7 @@ async fn read_call<N: Node>(
         let why = format!("the request exceeds the limit of {MAX_VALUES} JSON values");
         return Err((StatusCode::PAYLOAD_TOO_LARGE, why));
     }
-    held.grow(values * VALUE_BYTES).map_err(rejection)?;
+    held.grow(values * VALUE_BYTES).await.map_err(rejection)?;
     Ok((json, held))
 }
 

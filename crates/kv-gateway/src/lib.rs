@@ -54,6 +54,7 @@ mod routes;
 mod settings;
 mod socket;
 mod upload;
+mod wait_limit;
 mod waiting;
 mod watches;
 

@@ -381,6 +381,8 @@ impl Page<'_> {
         self.gauge(&["kv_request_memory_bytes"], help, clients.request_memory_bytes)?;
         let help = "The budget for that memory, max-request-memory";
         self.gauge(&["kv_request_memory_limit_bytes"], help, clients.max_request_memory_bytes)?;
+        let help = "Requests that wait for that memory";
+        self.gauge(&["kv_request_memory_waiting_requests"], help, clients.waiting_requests)?;
 
         self.counter(
             &["kv_client_received_bytes", "etcd_network_client_grpc_received_bytes"],

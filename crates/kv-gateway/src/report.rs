@@ -213,6 +213,8 @@ pub struct ClientReport {
     /// What requests have taken of `max-request-memory`, and that setting.
     pub request_memory_bytes: u64,
     pub max_request_memory_bytes: u64,
+    /// The requests that wait for that memory.
+    pub waiting_requests: u64,
     /// Connections that were refused, because there were too many.
     pub refused_connections: u64,
     /// TLS handshakes that failed, or were given up.

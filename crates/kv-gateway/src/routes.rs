@@ -44,30 +44,30 @@ impl<N: Node> Service for Routes<N> {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
         let token = etcd::grpc_token(&head.fields);
         let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
-        let charge = || {
+        let set_login = || {
             let login = login_of(sender.as_deref());
-            stream.charge_to(self.etcd.calls().request_memory().reserve(login));
+            stream.set_login(login);
             login
         };
 
         if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() || !self.gate().is_open() {
-            charge();
+            set_login();
             let routes = Arc::clone(self);
             let body = stream.clone();
             return stream.respond_later(async move { routes.serve_rare(head, body).await });
         }
 
         // The most frequent calls need no task, if the node knows their sender already.
-        let call = GrpcCall::new(head, stream.clone(), self.etcd.calls().message_limit());
+        let call = GrpcCall::new(head, stream.clone(), self.etcd.calls());
         let is_free = stream.is_free();
-        if (is_free || charge() == Login::Valid)
+        if (is_free || set_login() == Login::Valid)
             && sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some()
         {
             return;
         }
         if is_free {
             // The task may decompress the request.
-            charge();
+            set_login();
         }
 
         let routes = Arc::clone(self);
@@ -158,7 +158,7 @@ impl<N: Node> Routes<N> {
             }
 
             let token = etcd::grpc_token(&head.fields);
-            let call = GrpcCall::new(head, body, self.etcd.calls().message_limit());
+            let call = GrpcCall::new(head, body, self.etcd.calls());
             self.sender_of_call(token, &call).await.serve_grpc(call).await
         };
         self.for_origin(request, serve).await
@@ -226,11 +226,10 @@ impl<N: Node> Routes<N> {
         self.etcd.for_sender(token.as_ref(), self.certified.as_deref()).await
     }
 
-    /// As [`sender`](Self::sender). The call was charged as one without a login so far.
+    /// As [`sender`](Self::sender). The call has counted as one without a login so far.
     async fn sender_of_call(&self, token: Option<HeaderValue>, call: &GrpcCall) -> Arc<Etcd<N>> {
         let sender = self.sender(token).await;
-        let calls = sender.calls();
-        call.stream().charge_to(calls.request_memory().reserve(calls.login()));
+        call.stream().set_login(sender.calls().login());
         sender
     }
 

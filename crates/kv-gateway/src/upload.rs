@@ -1,12 +1,16 @@
 //! Reads the whole body of a JSON request, within its size limit and the node's memory budget.
 
+use std::future::poll_fn;
 use std::io;
 use std::sync::{Mutex, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use kv_node::request_memory::{Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL};
+use kv_node::request_memory::{
+    Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL, UNRESERVED_UPLOAD_BYTES,
+};
 use log::warn;
 use pacing::LogThrottle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -15,6 +19,7 @@ use crate::calls::Calls;
 use crate::http2::StreamHandle;
 use crate::incoming::Incoming;
 use crate::node::Node;
+use crate::wait_limit::WaitLimit;
 
 /// How long the rest of a rejected body is read, and how long its client may pause meanwhile.
 const SKIP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,22 +66,32 @@ impl From<io::Error> for UploadError {
 pub(crate) struct Held {
     bytes: usize,
     holder: Holder,
+    wait_limit: WaitLimit,
 }
 
 #[derive(Debug)]
 enum Holder {
     Request(Reservation),
-    /// HTTP/2 charges content when it arrives, before it is read.
+    /// HTTP/2 counts content when it arrives, before it is read.
     Stream(StreamHandle),
 }
 
 impl Held {
-    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), UploadError> {
-        self.bytes += bytes;
+    /// Waits for more memory.
+    pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), UploadError> {
+        let all_bytes = self.bytes + bytes;
         match &mut self.holder {
-            Holder::Request(reservation) => Ok(reservation.resize(self.bytes)?),
-            Holder::Stream(stream) => Ok(stream.hold(bytes)?),
+            Holder::Request(reservation) => {
+                reserve(reservation, all_bytes, &mut self.wait_limit).await?;
+            }
+            Holder::Stream(stream) => {
+                stream.reserve(all_bytes, &mut self.wait_limit).await?;
+                stream.hold(bytes);
+            }
         }
+
+        self.bytes = all_bytes;
+        Ok(())
     }
 }
 
@@ -99,14 +114,23 @@ pub(crate) fn needs_login_first(upload: &Upload) -> bool {
     }
 }
 
-pub(crate) async fn read<N: Node>(calls: &Calls<N>, body: Incoming) -> Upload {
+/// Reads a body. `timeout` is the client's own, and limits the wait for memory.
+pub(crate) async fn read<N: Node>(
+    calls: &Calls<N>,
+    body: Incoming,
+    timeout: Option<Duration>,
+) -> Upload {
     let max_bytes = calls.message_limit().json_bytes();
-    let reservation = calls.request_memory().reserve(calls.login());
+    let wait_limit = calls.wait_limit(timeout);
 
     match body {
-        Incoming::Http2(stream) => read_http2(stream, max_bytes, reservation).await,
+        Incoming::Http2(stream) => {
+            stream.set_login(calls.login());
+            read_http2(stream, max_bytes, wait_limit).await
+        }
         Incoming::Http1(mut body) => {
-            let upload = read_http1(&mut body, max_bytes, reservation).await;
+            let reservation = calls.request_memory().reserve(calls.login());
+            let upload = read_http1(&mut body, max_bytes, reservation, wait_limit).await;
             if upload.is_err() {
                 Box::pin(skip_rest(body)).await;
             }
@@ -115,18 +139,23 @@ pub(crate) async fn read<N: Node>(calls: &Calls<N>, body: Incoming) -> Upload {
     }
 }
 
-async fn read_http2(stream: StreamHandle, max_bytes: usize, reservation: Reservation) -> Upload {
-    stream.charge_to(reservation);
-    let mut held = Held { bytes: 0, holder: Holder::Stream(stream.clone()) };
+async fn read_http2(stream: StreamHandle, max_bytes: usize, wait_limit: WaitLimit) -> Upload {
+    let size = BodySize::new(stream.content_length(), max_bytes)?;
+    let mut held = Held { bytes: 0, holder: Holder::Stream(stream.clone()), wait_limit };
 
     let mut content = Vec::new();
-    while let Some(data) = stream.data().await.transpose()? {
+    let mut expected_bytes = size.expected_bytes(0)?;
+    while let Some(data) = stream.data(expected_bytes, &mut held.wait_limit).await.transpose()? {
         held.bytes += data.len();
-        if held.bytes > max_bytes {
-            return Err(UploadError::TooLarge(max_bytes));
-        }
+        expected_bytes = size.expected_bytes(held.bytes)?;
         content.extend_from_slice(&data);
     }
+
+    // An estimate may have been too high, and a short body has reserved nothing yet.
+    if expected_bytes > held.bytes {
+        stream.release(0);
+    }
+    stream.reserve(held.bytes, &mut held.wait_limit).await?;
     Ok((content, held))
 }
 
@@ -134,10 +163,9 @@ async fn read_http1(
     body: &mut hyper::body::Incoming,
     max_bytes: usize,
     mut reservation: Reservation,
+    mut wait_limit: WaitLimit,
 ) -> Upload {
-    if body.size_hint().lower() > max_bytes as u64 {
-        return Err(UploadError::TooLarge(max_bytes));
-    }
+    let size = BodySize::new(body.size_hint().exact(), max_bytes)?;
 
     let mut content = Vec::new();
     let mut check_at = Instant::now() + STALL_CHECK_INTERVAL;
@@ -152,16 +180,62 @@ async fn read_http1(
             }
         };
 
-        let bytes = content.len() + data.len();
-        if bytes > max_bytes {
-            return Err(UploadError::TooLarge(max_bytes));
+        // The socket is not read during this wait, so TCP holds the client back.
+        let arrived_bytes = content.len() + data.len();
+        let expected_bytes = size.expected_bytes(arrived_bytes)?;
+        if arrived_bytes >= UNRESERVED_UPLOAD_BYTES {
+            reserve(&mut reservation, expected_bytes, &mut wait_limit).await?;
         }
-        reservation.resize(bytes)?;
         content.extend_from_slice(&data);
     }
 
-    let held = Held { bytes: content.len(), holder: Holder::Request(reservation) };
+    // An estimate may have been too high, and a short body has reserved nothing yet.
+    reservation.shrink(content.len());
+    reserve(&mut reservation, content.len(), &mut wait_limit).await?;
+
+    let held = Held { bytes: content.len(), holder: Holder::Request(reservation), wait_limit };
     Ok((content, held))
+}
+
+/// Waits until the only request of a connection has this much memory.
+async fn reserve(
+    reservation: &mut Reservation,
+    bytes: usize,
+    limit: &mut WaitLimit,
+) -> Result<(), Exhausted> {
+    let attempt = poll_fn(|context| {
+        let polled = reservation.poll_grow(bytes, bytes, context.waker());
+        let is_late = limit.is_exceeded(polled.is_pending(), context);
+        if is_late { Poll::Ready(Err(Exhausted)) } else { polled }
+    });
+    attempt.await
+}
+
+/// What is known of the size of a body before it has arrived.
+#[derive(Clone, Copy)]
+struct BodySize {
+    announced_bytes: Option<usize>,
+    max_bytes: usize,
+}
+
+impl BodySize {
+    fn new(content_length: Option<u64>, max_bytes: usize) -> Result<Self, UploadError> {
+        let announced_bytes = content_length.map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        if announced_bytes.is_some_and(|bytes| bytes > max_bytes) {
+            return Err(UploadError::TooLarge(max_bytes));
+        }
+        Ok(Self { announced_bytes, max_bytes })
+    }
+
+    /// Returns the memory to reserve for a body of which this much has arrived.
+    fn expected_bytes(self, arrived_bytes: usize) -> Result<usize, UploadError> {
+        if arrived_bytes > self.max_bytes {
+            return Err(UploadError::TooLarge(self.max_bytes));
+        }
+
+        let doubled_bytes = (arrived_bytes + 1).next_power_of_two().min(self.max_bytes);
+        Ok(self.announced_bytes.unwrap_or(doubled_bytes))
+    }
 }
 
 /// Many clients send the whole request before they read. Closing a socket with unread input would

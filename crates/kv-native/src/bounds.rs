@@ -39,6 +39,6 @@ impl Default for Bounds {
     }
 }
 
-/// The memory of incomplete requests, and of unread responses, that each connection may
+/// The memory of an incomplete request, and of unread responses, that each connection may
 /// always use. So clients with small requests are served while others use up the rest.
 pub const FREE_HELD_BYTES: usize = 64 << 10;

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 use kv_gateway::HttpVersion;
@@ -15,7 +16,7 @@ use kv_node::admission::{Admitted, Forwarded, admit_request};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
-use kv_node::request_memory::{Exhausted, Login};
+use kv_node::request_memory::Login;
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::{SharedEvent, SharedReply};
 use kv_node::watches::{WatchCall, WatchUpdate};
@@ -33,7 +34,6 @@ use mio::unix::SourceFd;
 use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
-use crate::bounds::FREE_HELD_BYTES;
 use crate::counters::ClientCounters;
 use crate::first_bytes::{Protocol, protocol};
 use crate::handshakes::Opened;
@@ -41,7 +41,7 @@ use crate::joins::JoinCheck;
 use crate::oversized::Oversized;
 use crate::permits::Permit;
 use crate::unread::Share;
-use crate::uploads::Uploads;
+use crate::uploads::{Permission, Uploads};
 use crate::watch_responses::{self, WatchResponses};
 use crate::{Reply, Services};
 
@@ -146,12 +146,13 @@ pub(crate) enum Reading {
     /// There may be more input, but the other connections come first.
     More,
     Http(HttpVersion),
-    /// The request that is arriving does not fit into the budget.
+    /// A request got no memory, and was rejected. There may be more input.
     OutOfMemory,
     Closed,
 }
 
 impl Connection {
+    /// `waker` must make the thread read this connection again.
     pub(crate) fn new(
         id: usize,
         caller: Caller,
@@ -159,6 +160,7 @@ impl Connection {
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
         services: &Services,
+        waker: Waker,
     ) -> Self {
         Self {
             id,
@@ -171,7 +173,7 @@ impl Connection {
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
-            uploads: Uploads::new(services.request_memory.clone()),
+            uploads: Uploads::new(services.request_memory.clone(), waker),
             unsent: Vec::new(),
             sent: 0,
             waiting: VecDeque::new(),
@@ -225,24 +227,20 @@ impl Connection {
                 }
                 Some(Protocol::Native) | None => {}
             }
+            self.uploads.trim(&mut self.reader);
 
             self.is_paused = self.is_saturated();
             if self.is_paused {
                 return Reading::Done;
             }
 
-            // The charge precedes the admission of these bytes, so a rejection has no effect.
-            let filled = self.reader.fill(&mut &*self.stream);
-            if self.charge_buffer(auth).is_err() {
-                return Reading::OutOfMemory;
+            if let Some(stopped) = self.await_memory(auth) {
+                return stopped;
             }
 
-            match filled {
+            match self.uploads.read(&mut self.reader, &mut &*self.stream) {
                 Ok(0) => return self.closed("it closed the connection"),
-                Ok(count) => {
-                    self.uploads.received_bytes += count as u64;
-                    self.count(&self.counters.received_bytes, count);
-                }
+                Ok(count) => self.count(&self.counters.received_bytes, count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Reading::Done,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return self.closed(&error.to_string()),
@@ -313,7 +311,7 @@ impl Connection {
     fn is_saturated(&self) -> bool {
         let is_at_request_limit = !self.is_new() && self.in_flight >= self.max_in_flight;
         let is_at_byte_limit = self.unfetched_bytes() + self.promised_bytes >= self.max_owed_bytes;
-        is_at_request_limit || is_at_byte_limit || !self.has_space() || self.uploads.must_pause()
+        is_at_request_limit || is_at_byte_limit || !self.has_space()
     }
 
     /// Handles complete frames while no limit is reached. Returns false if the connection must be
@@ -342,12 +340,17 @@ impl Connection {
                 continue;
             }
 
-            let request = match RpcRequest::decode(body) {
+            let mut request = match RpcRequest::decode(body) {
                 Ok(request) => request,
                 // Without the ID of the request, nothing can be responded to.
                 Err(error) => return self.fail(error),
             };
             let id = request.id;
+
+            let upload = self.uploads.finish();
+            if let Some(upload) = &upload {
+                request.timeout_millis = upload.remaining_millis();
+            }
 
             if let Some(certified) = &self.certified {
                 // A login replaces the certificate, also if it fails. Until then the name is looked
@@ -403,9 +406,8 @@ impl Connection {
             }
 
             let is_in_flight = matches!(admitted, Ok(Admitted::Request(_) | Admitted::Forward(_)));
-            if is_in_flight && size_bytes > FREE_HELD_BYTES && self.is_client() {
-                let login = login(self.caller, self.certified.as_deref(), auth);
-                self.uploads.charge_request(id, size_bytes, login);
+            if let Some(upload) = upload.filter(|_| is_in_flight) {
+                self.uploads.keep(upload);
             }
 
             match admitted {
@@ -692,15 +694,28 @@ impl Connection {
             || self.watch_responses.as_ref().is_some_and(|responses| !responses.is_empty())
     }
 
-    /// Charges the memory of an incomplete request.
-    fn charge_buffer(&mut self, auth: &Auth) -> Result<(), Exhausted> {
+    /// Gets the memory of the request that is arriving. Returns why reading stops, if it must.
+    fn await_memory(&mut self, auth: &Auth) -> Option<Reading> {
         // A member has charged the requests that it forwards to its own budget.
         if !self.is_client() {
-            return Ok(());
+            return None;
         }
 
         let login = || login(self.caller, self.certified.as_deref(), auth);
-        self.uploads.charge_buffer(&self.reader, login)
+        match self.uploads.prepare(&mut self.reader, login) {
+            Ok(Permission::Granted) => None,
+            Ok(Permission::Pending) => Some(Reading::Done),
+            Ok(Permission::Rejected(id)) => {
+                let error = RpcError::Busy;
+                self.counters.failed(&error);
+                self.write(RpcResponse::Failed { id, error });
+                Some(Reading::OutOfMemory)
+            }
+            Err(error) => {
+                self.fail(error);
+                Some(Reading::Closed)
+            }
+        }
     }
 
     /// Returns true if the client has stopped in the middle of a request whose memory others need.

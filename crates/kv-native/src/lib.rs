@@ -18,8 +18,8 @@
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its responses
 //!   that are expected or unread ([`Bounds::max_owed_bytes`]): the thread stops reading the
 //!   connection until there is space, so the client's sends block.
-//! - The memory of requests, on all connections (`uploads`): a connection with large requests in
-//!   flight is paused, and one whose incomplete request does not fit is told "busy" and is closed.
+//! - The memory of requests, on all connections (`uploads`): a connection is not read while its
+//!   large request waits for memory. That request is rejected as "busy" just before its deadline.
 //! - Responses that clients do not read, on all connections (`unread`): large reads wait, and
 //!   connections that have stopped reading are closed.
 //! - The queue to the event loop: a thread blocks, and with it all of its clients.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{self, Wake};
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -36,6 +37,8 @@ struct Mailbox {
     replies: Sender<Batch>,
     /// Responses to watches, each with its connection. The watches limit their size.
     of_watches: Sender<(u64, WatchUpdate)>,
+    /// The connections whose request has got its memory.
+    resumed: Sender<usize>,
     waker: Waker,
     /// The thread was woken and has not read the queue yet, so another system call to wake it is
     /// not needed.
@@ -47,7 +50,14 @@ struct Mailbox {
 pub(crate) struct ReplyQueue {
     receiver: Receiver<Batch>,
     of_watches: Receiver<(u64, WatchUpdate)>,
+    resumed: Receiver<usize>,
     is_woken: Arc<AtomicBool>,
+}
+
+/// Tells a thread to read one of its connections again.
+struct Resume {
+    mailboxes: Mailboxes,
+    connection: usize,
 }
 
 /// Creates a queue for the thread of each waker. `http` takes the responses for its clients.
@@ -59,10 +69,16 @@ pub(crate) fn queues(
     let both_ends = |waker| {
         let (replies, receiver) = unbounded();
         let (watch_sender, of_watches) = unbounded();
+        let (resume_sender, resumed) = unbounded();
         let is_woken = Arc::default();
-        let mailbox =
-            Mailbox { replies, of_watches: watch_sender, waker, is_woken: Arc::clone(&is_woken) };
-        (mailbox, ReplyQueue { receiver, of_watches, is_woken })
+        let mailbox = Mailbox {
+            replies,
+            of_watches: watch_sender,
+            resumed: resume_sender,
+            waker,
+            is_woken: Arc::clone(&is_woken),
+        };
+        (mailbox, ReplyQueue { receiver, of_watches, resumed, is_woken })
     };
 
     let (threads, queues): (Vec<_>, _) = wakers.into_iter().map(both_ends).unzip();
@@ -123,6 +139,11 @@ impl Mailboxes {
         }
     }
 
+    /// Returns a waker that makes the thread of this connection read it again.
+    pub(crate) fn waker_for(&self, connection: usize) -> task::Waker {
+        Arc::new(Resume { mailboxes: self.clone(), connection }).into()
+    }
+
     /// Returns the thread of a connection with this number.
     #[expect(clippy::cast_possible_truncation, reason = "below the number of threads")]
     pub(crate) fn thread_of(&self, number: u64) -> usize {
@@ -147,6 +168,15 @@ impl Mailboxes {
     }
 }
 
+impl Wake for Resume {
+    fn wake(self: Arc<Self>) {
+        let thread = self.mailboxes.thread_of(self.connection as u64);
+        if self.mailboxes.threads[thread].resumed.send(self.connection).is_ok() {
+            self.mailboxes.wake(thread);
+        }
+    }
+}
+
 impl ReplyQueue {
     pub(crate) fn next_batch(&self) -> Option<Batch> {
         // The flag is cleared before the queue is read, so that later responses wake the thread
@@ -160,6 +190,11 @@ impl ReplyQueue {
     /// which clears the flag.
     pub(crate) fn next_of_watches(&self) -> Option<(u64, WatchUpdate)> {
         self.of_watches.try_recv().ok()
+    }
+
+    /// Returns the connections to read again. Must be called after `next_batch` too.
+    pub(crate) fn resumed(&self) -> impl Iterator<Item = usize> {
+        self.resumed.try_iter()
     }
 }
 

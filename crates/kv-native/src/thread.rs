@@ -56,6 +56,8 @@ const FIRST_BYTES_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a failure to accept a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+const NO_MEMORY: &str = "large requests have used up max-request-memory";
+
 /// Stands for all listeners: they are few, so each of them is tried.
 pub(crate) const LISTENER: Token = Token(0);
 pub(crate) const WAKER: Token = Token(1);
@@ -136,6 +138,8 @@ pub(crate) struct ClientThread {
     bounds: Bounds,
     /// When to look for stalled uploads. `None` while no large request is incomplete.
     check_uploads_at: Option<Instant>,
+    /// When the next wait for memory ends at the earliest.
+    end_waits_at: Option<Instant>,
     /// The memory of responses that clients have not read.
     unread: Unread,
     warnings: LogThrottle,
@@ -190,6 +194,7 @@ impl ClientThread {
             reply_delay: common.reply_delay,
             bounds: common.bounds.clone(),
             check_uploads_at: None,
+            end_waits_at: None,
             unread: common.unread.for_thread(),
             warnings: LogThrottle::new(WARNING_PAUSE),
             incoming: Incoming::default(),
@@ -225,6 +230,10 @@ impl ClientThread {
 
             self.handle_events(&events);
             self.take_replies();
+            self.readable.extend(self.queue.resumed());
+            if self.end_waits_at.is_some_and(|at| at <= Instant::now()) {
+                self.end_waits();
+            }
 
             // Taking the replies has re-armed the waker, so no new connection is missed from here.
             while let Ok(accepted) = self.accepted.try_recv() {
@@ -290,8 +299,8 @@ impl ClientThread {
         while !self.connections.is_empty() {
             for id in std::mem::take(&mut self.readable) {
                 match self.connections.get_mut(&id).map(Connection::linger) {
-                    Some(Reading::More) => self.readable.push(id),
-                    Some(Reading::Closed | Reading::OutOfMemory) => self.close(id),
+                    Some(Reading::More | Reading::OutOfMemory) => self.readable.push(id),
+                    Some(Reading::Closed) => self.close(id),
                     Some(Reading::Done | Reading::Http(_)) | None => {}
                 }
             }
@@ -374,6 +383,7 @@ impl ClientThread {
             self.drain_by.map(|_| FIRST_BYTES_POLL_INTERVAL),
             self.unread.check_at.map(until),
             self.check_uploads_at.map(until),
+            self.end_waits_at.map(until),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -511,8 +521,9 @@ impl ClientThread {
 
         let counters = Arc::clone(&self.counters);
         let max_owed_bytes = self.bounds.max_owed_bytes;
+        let waker = self.mailboxes.waker_for(id);
         let connection =
-            Connection::new(id, caller, opened, max_owed_bytes, counters, &self.services);
+            Connection::new(id, caller, opened, max_owed_bytes, counters, &self.services, waker);
         self.connections.insert(id, connection);
 
         if matches!(caller, Caller::Client(..)) {
@@ -663,13 +674,25 @@ impl ClientThread {
             self.close_for_requests(id);
         }
 
-        let has_uploads = self.connections.values().any(|it| it.uploads.has_large_buffer());
+        let has_uploads = self.connections.values().any(|it| it.uploads.is_in_progress());
         self.check_uploads_at = has_uploads.then(|| Instant::now() + STALL_CHECK_INTERVAL);
     }
 
-    /// Closes a connection to free the memory of its incomplete request. The client retries.
+    /// Schedules a read of the connections whose request has waited for too long, which rejects it.
+    #[cold]
+    fn end_waits(&mut self) {
+        let now = Instant::now();
+        let waits =
+            self.connections.iter().filter_map(|(id, it)| Some((*id, it.uploads.waits_until()?)));
+        let (ended, remaining): (Vec<_>, Vec<_>) = waits.partition(|(_, until)| *until <= now);
+
+        self.readable.extend(ended.into_iter().map(|(id, _)| id));
+        self.end_waits_at = remaining.into_iter().map(|(_, until)| until).min();
+    }
+
+    /// Closes a connection to free the memory of its stalled request. The client retries.
     fn close_for_requests(&mut self, id: usize) {
-        self.warn(&"disconnecting a client: large requests have used up max-request-memory");
+        self.warn(&format_args!("disconnecting a client whose upload has stalled: {NO_MEMORY}"));
 
         let Some(mut connection) = self.remove(id) else { return };
         connection.say_goodbye(RpcError::Busy);
@@ -688,8 +711,11 @@ impl ClientThread {
 
             let reading =
                 connection.read(&self.welcome, &self.bounds.settings, &auth, &mut self.incoming);
-            if connection.uploads.has_large_buffer() {
+            if connection.uploads.is_in_progress() {
                 self.check_uploads_at.get_or_insert_with(|| Instant::now() + STALL_CHECK_INTERVAL);
+            }
+            if let Some(until) = connection.uploads.waits_until() {
+                self.end_waits_at = Some(self.end_waits_at.map_or(until, |at| at.min(until)));
             }
 
             match reading {
@@ -700,7 +726,9 @@ impl ClientThread {
                     continue;
                 }
                 Reading::OutOfMemory => {
-                    self.close_for_requests(id);
+                    self.warn(&format_args!("rejecting a request: {NO_MEMORY}"));
+                    self.readable.push(id);
+                    self.unsent.push(id);
                     continue;
                 }
                 Reading::Closed => {

@@ -1,50 +1,141 @@
 //! [`Uploads`]: one native connection's part of the [`RequestMemory`].
+//!
+//! The first [`FREE_HELD_BYTES`] of a frame are free. The connection is read further only when the
+//! whole frame has its memory, so TCP holds the client back while a request waits.
 
-use kv_node::request_memory::{Exhausted, Login, RequestMemory, Reservation};
+use std::io::{self, Read};
+use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
+
+use kv_node::request_memory::{Exhausted, Login, RequestMemory, Reservation, max_wait};
+use kv_proto::{HEADER_BYTES, RpcError};
+use wire::codec;
 use wire::frame::FrameReader;
 
 use crate::bounds::FREE_HELD_BYTES;
 
-/// A [`FrameReader`] keeps a buffer of up to this size between requests.
-const KEPT_BUFFER_BYTES: usize = 128 << 10;
-
 #[derive(Debug)]
 pub(crate) struct Uploads {
     memory: RequestMemory,
-    /// Covers the read buffer, which has at most twice the bytes that have arrived.
-    buffer: Reservation,
+    /// Makes the thread read this connection again.
+    waker: Waker,
+    /// The large request that is arriving.
+    arriving: Option<Upload>,
     /// The large requests that have no response yet, with their IDs.
     in_flight: Vec<(u64, Reservation)>,
-    pub(crate) received_bytes: u64,
+    /// The rest of a rejected request, which is read and dropped.
+    skipped_bytes: usize,
+    received_bytes: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Upload {
+    id: u64,
+    reservation: Reservation,
+    began: Instant,
+    timeout: Duration,
+    /// How long the request has waited for its memory, once it has that.
+    waited: Option<Duration>,
+}
+
+/// Whether a connection may be read.
+#[derive(Debug)]
+pub(crate) enum Permission {
+    Granted,
+    Pending,
+    /// The request with this ID got no memory. The connection continues with the next one.
+    Rejected(u64),
 }
 
 impl Uploads {
-    pub(crate) fn new(memory: RequestMemory) -> Self {
-        let buffer = memory.reserve(Login::Missing);
-        Self { memory, buffer, in_flight: Vec::new(), received_bytes: 0 }
+    pub(crate) fn new(memory: RequestMemory, waker: Waker) -> Self {
+        Self {
+            memory,
+            waker,
+            arriving: None,
+            in_flight: Vec::new(),
+            skipped_bytes: 0,
+            received_bytes: 0,
+        }
     }
 
-    /// Charges the read buffer. `login` is called only if that buffer is large.
-    pub(crate) fn charge_buffer(
+    /// Gets the memory for the next read, after `reader` has returned all complete frames. `login`
+    /// is called only for a large request.
+    pub(crate) fn prepare(
         &mut self,
-        reader: &FrameReader,
+        reader: &mut FrameReader,
         login: impl FnOnce() -> Login,
-    ) -> Result<(), Exhausted> {
-        let free_bytes = if reader.has_partial() { FREE_HELD_BYTES } else { KEPT_BUFFER_BYTES };
-        if reader.held_bytes() <= free_bytes {
-            return self.buffer.resize(0);
-        }
+    ) -> Result<Permission, RpcError> {
+        let is_large = reader.unread().len() >= FREE_HELD_BYTES;
+        let Some((body_bytes, arrived)) = reader.partial_body().filter(|_| is_large) else {
+            return Ok(Permission::Granted);
+        };
 
-        let login = login();
-        if login != self.buffer.login() {
-            self.buffer = self.memory.reserve(login);
+        let upload = match &mut self.arriving {
+            Some(upload) if upload.waited.is_some() => return Ok(Permission::Granted),
+            Some(upload) => upload,
+            none => none.insert(Upload::begin(arrived, self.memory.reserve(login()))?),
+        };
+
+        let in_flight_bytes: usize = self.in_flight.iter().map(|(_, it)| it.bytes()).sum();
+        match upload.reservation.poll_grow(body_bytes, in_flight_bytes + body_bytes, &self.waker) {
+            Poll::Ready(Ok(())) => {
+                upload.waited = Some(upload.began.elapsed());
+                reader.resize_buffer(HEADER_BYTES + body_bytes);
+                Ok(Permission::Granted)
+            }
+            Poll::Pending if Instant::now() < upload.waits_until() => Ok(Permission::Pending),
+            Poll::Pending | Poll::Ready(Err(Exhausted)) => {
+                let id = upload.id;
+                self.arriving = None;
+                self.skipped_bytes = body_bytes - arrived.len();
+                reader.clear();
+                Ok(Permission::Rejected(id))
+            }
         }
-        self.buffer.resize(reader.held_bytes())
     }
 
-    /// Charges an admitted request until its [response](Self::release).
-    pub(crate) fn charge_request(&mut self, id: u64, size_bytes: usize, login: Login) {
-        self.in_flight.push((id, self.memory.charge(login, size_bytes)));
+    /// Reads once. Returns the number of bytes; 0 at the end of the stream.
+    pub(crate) fn read(
+        &mut self,
+        reader: &mut FrameReader,
+        stream: &mut impl Read,
+    ) -> io::Result<usize> {
+        if self.skipped_bytes > 0 {
+            return self.skip(stream);
+        }
+
+        let count = reader.fill(stream)?;
+        self.received_bytes += count as u64;
+        Ok(count)
+    }
+
+    #[cold]
+    fn skip(&mut self, stream: &mut impl Read) -> io::Result<usize> {
+        let mut dropped = [0; 16 << 10];
+        let space = self.skipped_bytes.min(dropped.len());
+
+        let count = stream.read(&mut dropped[..space])?;
+        self.skipped_bytes -= count;
+        Ok(count)
+    }
+
+    /// Returns the upload of the frame that has just been completed, if that is a large one.
+    pub(crate) fn finish(&mut self) -> Option<Upload> {
+        self.arriving.take()
+    }
+
+    /// Frees the buffer of a large frame that `reader` has returned.
+    pub(crate) fn trim(&self, reader: &mut FrameReader) {
+        let is_idle = self.arriving.is_none() && !reader.has_partial();
+        if is_idle && reader.held_bytes() > FREE_HELD_BYTES {
+            reader.resize_buffer(FREE_HELD_BYTES);
+        }
+    }
+
+    /// Keeps the memory of an admitted request until its [response](Self::release).
+    pub(crate) fn keep(&mut self, upload: Upload) {
+        self.in_flight.push((upload.id, upload.reservation));
     }
 
     pub(crate) fn release(&mut self, id: u64) {
@@ -53,16 +144,38 @@ impl Uploads {
         }
     }
 
-    /// Returns whether the connection must wait for a response before it is read again.
-    pub(crate) fn must_pause(&self) -> bool {
-        !self.in_flight.is_empty() && self.memory.is_scarce()
+    /// Returns whether a large request is incomplete.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.arriving.is_some()
     }
 
-    pub(crate) fn has_large_buffer(&self) -> bool {
-        !self.buffer.is_empty()
+    /// Returns when the request that waits for memory must be rejected.
+    pub(crate) fn waits_until(&self) -> Option<Instant> {
+        self.arriving.as_ref().filter(|upload| upload.waited.is_none()).map(Upload::waits_until)
     }
 
     pub(crate) fn is_stalled(&mut self) -> bool {
-        self.buffer.is_stalled(self.received_bytes)
+        self.arriving.as_mut().is_some_and(|it| it.reservation.is_stalled(self.received_bytes))
+    }
+}
+
+impl Upload {
+    /// `arrived` is the beginning of the request's body.
+    fn begin(arrived: &[u8], reservation: Reservation) -> Result<Self, RpcError> {
+        // Every request begins with these two fields.
+        let ((id, timeout_millis), _): ((u64, u32), _) = codec::decode(arrived)?;
+
+        let timeout = Duration::from_millis(timeout_millis.into());
+        Ok(Self { id, reservation, began: Instant::now(), timeout, waited: None })
+    }
+
+    /// Returns what the wait for memory has left of the request's timeout.
+    pub(crate) fn remaining_millis(&self) -> u32 {
+        let remaining = self.timeout.saturating_sub(self.waited.unwrap_or_default());
+        u32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
+    }
+
+    fn waits_until(&self) -> Instant {
+        self.began + max_wait(self.timeout)
     }
 }

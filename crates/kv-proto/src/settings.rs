@@ -42,8 +42,7 @@ pub enum Setting {
     MaxWatches = 8,
     /// The maximum number of watches per connection, or of streams per HTTP/2 connection.
     MaxStreams = 9,
-    /// The memory of a node's requests in flight, on all protocols. Beyond it, large requests are
-    /// rejected as busy.
+    /// The memory of a node's requests in flight, on all protocols. Beyond it, large requests wait.
     MaxRequestMemory = 10,
     /// The memory of a node's large responses, on all protocols. Beyond it, large reads wait. It
     /// applies separately to the streams of etcd's API, and to events that wait for their revision.

@@ -11,7 +11,8 @@
 //! program may write on one connection and read on another, so all threads share the [`Revisions`].
 //!
 //! Unlike `kv-client`, the gateway cannot move to another node. So it returns "busy" and "disk
-//! full" to its client, unless the write is in doubt.
+//! full" to its client, unless the write is in doubt. A read or a large write that merely lacks
+//! memory queues again.
 //!
 //! A thread learns the leader from a redirect by its own node, and relies on that for
 //! `LEADER_CACHE_TTL`. Under load, a single write fetches the next redirect early. The leader's
@@ -27,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_node::admission::Action;
-use kv_node::request_memory::{Login, RequestMemory};
+use kv_node::request_memory::{Login, RequestMemory, SMALL_REQUEST_BYTES};
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
@@ -42,6 +43,7 @@ use crate::dispatch::Dispatcher;
 use crate::leader::{Backlog, Leader, Target};
 use crate::message_limit::MessageLimit;
 use crate::node::{Audited, Node, Responder};
+use crate::wait_limit::WaitLimit;
 
 /// Unlike a client, the gateway does not try other nodes when one is overloaded or shutting down.
 const CAN_FAIL_OVER: bool = false;
@@ -68,6 +70,9 @@ const MAX_IDLE_USERS: usize = 4096;
 
 /// How long a read may wait for memory for its response. Clients of etcd do not retry "busy".
 const MAX_READ_WAIT: Duration = Duration::from_mins(10);
+
+/// The longest pause before a large write queues again. Each attempt may send all of it.
+const MAX_REQUEUE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Executes operations on behalf of one caller.
 pub(crate) struct Calls<N: Node> {
@@ -387,16 +392,23 @@ impl<N: Node> Calls<N> {
                     _ => self.attempt(call, retry, left, Abandon::OnSuccessor).await,
                 };
 
-                match retry.after(Attempt::Response(result.as_ref().map(|(_, reply)| reply))) {
+                let attempt = Attempt::Response(result.as_ref().map(|(_, reply)| reply));
+                let pause = match retry.after(attempt) {
+                    Decision::Return if must_requeue(call, &result, left, deadline) => {
+                        let waited = self.shared.timeout.saturating_sub(left);
+                        waited.clamp(POLL_INTERVAL, MAX_REQUEUE_PAUSE)
+                    }
                     Decision::Return => return Some(result),
                     Decision::NewId => return None,
                     Decision::Unknown => break,
-                    Decision::Retry => {}
-                }
+                    Decision::Retry => {
+                        retry.next_pause(self.shared.started_at.elapsed().subsec_micros())
+                    }
+                };
 
                 let reports_doubt =
                     matches!(result, Err(RpcError::Timeout { outcome: Outcome::Unknown, .. }));
-                match retry.next_pause(self.shared.started_at.elapsed().subsec_micros()) {
+                match pause {
                     pause if Instant::now() + pause < deadline => pause,
                     _ if retry.is_in_doubt() && !reports_doubt => break,
                     _ => return Some(result),
@@ -411,6 +423,11 @@ impl<N: Node> Calls<N> {
 
     pub(crate) fn request_memory(&self) -> &RequestMemory {
         &self.shared.request_memory
+    }
+
+    /// Returns how long a request that arrives now may wait for memory, given its own timeout.
+    pub(crate) fn wait_limit(&self, timeout: Option<Duration>) -> WaitLimit {
+        WaitLimit::new(timeout, self.shared.timeout)
     }
 
     /// Returns whether the caller has a login, according to what this node has applied so far.
@@ -615,6 +632,18 @@ impl<N: Node> Calls<N> {
     fn state(&self) -> MutexGuard<'_, ClientState> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether an attempt with this `timeout` has failed only because the leader's write queue
+/// lacks memory. A large write has its memory on this node, so it can wait here.
+fn must_requeue(call: &Rpc<'_>, result: &RpcResult, timeout: Duration, deadline: Instant) -> bool {
+    let (Rpc::Write(bytes) | Rpc::WriteOnce(_, bytes)) = call else { return false };
+    if !matches!(result, Err(RpcError::Busy)) || bytes.len() <= SMALL_REQUEST_BYTES {
+        return false;
+    }
+
+    // In the second half of a timeout, the queue rejects a write that would miss its deadline.
+    deadline.saturating_duration_since(Instant::now()) > timeout / 2
 }
 
 /// Returns whether a call can be sent to the next leader without a response from the last one.

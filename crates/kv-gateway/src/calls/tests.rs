@@ -61,6 +61,21 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
     }
 }
 
+#[tokio::test]
+async fn a_large_write_queues_again_until_its_deadline() {
+    use RpcError::{Busy, KeyNotFound};
+
+    for (errors, timeout, right) in [
+        (vec![Busy, Busy, KeyNotFound], Duration::from_mins(1), KeyNotFound),
+        (vec![Busy], 4 * POLL_INTERVAL, Busy),
+    ] {
+        let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
+        calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
+        let put = Write::Command(Command::Put(Put::new(b"k", &[0; SMALL_REQUEST_BYTES])));
+        assert_eq!(calls.write(&put).await.unwrap_err(), right);
+    }
+}
+
 const HEADER: Header = Header { cluster_id: 7, node_id: 1, revision: Revision::FRESH, term: 1 };
 
 /// The id and the address of a leader. After the id has become 0, the follower knows none.

@@ -1,9 +1,9 @@
 //! [`Decoding`]: requests with many elements take turns at the memory for their decoded form.
 //!
-//! A request of 2 KiB can take thirty times as much while it is executed. Unlike an upload, such a
-//! request is complete, and needs nothing more from its client. So it can wait without a deadlock.
+//! A request of 2 KiB can take thirty times as much while it is executed. A request that has its
+//! turn waits for no further memory, so turns and uploads cannot wait for each other in a circle.
 
-use kv_node::request_memory::{Login, RequestMemory, Reservation};
+use kv_node::request_memory::{RequestMemory, Reservation};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// A request with up to this many elements needs no turn.
@@ -36,6 +36,6 @@ impl Decoding {
         let parts = (bytes as u64 * u64::from(PARTS)).div_ceil(all_bytes as u64);
 
         let permit = self.0.acquire_many(u32::try_from(parts).unwrap_or(PARTS)).await;
-        Turn { _permit: permit.ok(), _charge: memory.charge(Login::Valid, bytes) }
+        Turn { _permit: permit.ok(), _charge: memory.charge(bytes) }
     }
 }

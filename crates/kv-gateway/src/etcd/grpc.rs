@@ -18,9 +18,12 @@ use prost::bytes::{Buf, BytesMut};
 
 use super::status::{Code, Result, Status};
 use crate::body::Body;
+use crate::calls::Calls;
 use crate::http2::{Exceeded, Fields, Head, StreamHandle};
 use crate::message_limit::MessageLimit;
+use crate::node::Node;
 use crate::upload::UploadError;
+use crate::wait_limit::WaitLimit;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -53,17 +56,19 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(
+    pub(crate) fn new<N: Node>(
         Head { path, fields, .. }: Head,
         body: StreamHandle,
-        limit: MessageLimit,
+        calls: &Calls<N>,
     ) -> Self {
         let needs_leader = fields.get("hasleader").is_some_and(|value| value == "true");
         let timeout = timeout(fields.get("grpc-timeout").map(|it| &**it), Code::Internal);
+        let wait_limit = calls.wait_limit(timeout.as_ref().ok().copied().flatten());
+
         Self {
             path,
             limits: timeout.map(|timeout| CallLimits { timeout, needs_leader }),
-            messages: Messages::new(body, &fields, limit),
+            messages: Messages::new(body, &fields, calls.message_limit(), wait_limit),
         }
     }
 
@@ -74,7 +79,9 @@ impl Call {
     /// Restores a call whose message was only [peeked at](Messages::peek_only).
     pub(super) fn again(path: &'static str, limits: CallLimits, body: StreamHandle) -> Self {
         // The message was admitted, and may have been applied, so a lower limit must not reject it.
-        let messages = Messages::new(body, &Fields::default(), MessageLimit::HIGHEST);
+        // It has its memory already.
+        let messages =
+            Messages::new(body, &Fields::default(), MessageLimit::HIGHEST, WaitLimit::default());
         Self { path: PathAndQuery::from_static(path), limits: Ok(limits), messages }
     }
 }
@@ -237,6 +244,7 @@ pub(crate) struct Messages {
     encoding: Encoding,
     has_content_length: bool,
     limit: MessageLimit,
+    wait_limit: WaitLimit,
 }
 
 /// How the messages that are marked as compressed are encoded.
@@ -248,7 +256,12 @@ enum Encoding {
 }
 
 impl Messages {
-    fn new(body: StreamHandle, fields: &Fields, limit: MessageLimit) -> Self {
+    fn new(
+        body: StreamHandle,
+        fields: &Fields,
+        limit: MessageLimit,
+        wait_limit: WaitLimit,
+    ) -> Self {
         let encoding = match fields.get("grpc-encoding").map(|it| &**it) {
             None | Some(b"identity") => Encoding::Identity,
             Some(b"gzip") => Encoding::Gzip,
@@ -263,6 +276,7 @@ impl Messages {
             encoding,
             has_content_length,
             limit,
+            wait_limit,
         }
     }
 
@@ -290,15 +304,22 @@ impl Messages {
             }
         }
 
+        let max_bytes = self.limit.protobuf_bytes();
         loop {
-            if let Some((flag, message)) = self.buffered.take(self.limit.protobuf_bytes())? {
-                self.held_bytes = PREFIX_BYTES + message.len();
+            let announced_bytes = self.buffered.announced_bytes(max_bytes)?.unwrap_or(0);
+            if let Some(whole) = self.buffered.held().get(..announced_bytes) {
+                let bytes = announced_bytes + expanded_bytes(whole).min(max_bytes);
+                self.body.reserve(bytes, &mut self.wait_limit).await.map_err(UploadError::from)?;
+            }
+
+            if let Some((flag, message)) = self.buffered.take(max_bytes)? {
+                self.held_bytes = announced_bytes;
                 let message = if flag == 0 { message } else { self.expand(flag, &message)? };
                 return Ok(Some(message));
             }
 
             self.buffered.free_taken();
-            match self.body.data().await {
+            match self.body.data(announced_bytes, &mut self.wait_limit).await {
                 Some(Ok(data)) => self.buffered.push(data),
                 Some(Err(error)) => return Err(read_failure(error)),
                 None if self.buffered.is_empty() => return Ok(None),
@@ -310,10 +331,8 @@ impl Messages {
     #[cold]
     fn expand(&mut self, flag: u8, compressed: &[u8]) -> Result<Bytes> {
         let message = decompress(flag, self.encoding, compressed, self.limit.protobuf_bytes())?;
-        // The expanded size counts against the memory limit. Otherwise, a few bytes on the wire
-        // would hold a thousand times as much memory unnoticed.
         self.held_bytes += message.len();
-        self.body.hold(message.len()).map_err(UploadError::from)?;
+        self.body.hold(message.len());
         Ok(message)
     }
 
@@ -321,12 +340,21 @@ impl Messages {
     pub(crate) async fn only(&mut self) -> Result<Bytes> {
         let message = self.next().await?;
         // The exception: only the end of the stream shows whether a content length is right.
-        while self.has_content_length
-            && let Some(data) = self.body.data().await
-        {
-            self.body.release(data.map_err(read_failure)?.len());
+        if self.has_content_length {
+            Box::pin(self.body.discard()).await.map_err(read_failure)?;
         }
         message.ok_or(Status::new(Code::Internal, "the request has no message"))
+    }
+}
+
+/// Returns the memory that decompressing a message with its prefix adds. Without this, a few bytes
+/// on the wire would hold a thousand times as much unnoticed.
+///
+/// gzip ends with the expanded size (RFC 1952, section 2.3.1), and the decoder rejects a wrong one.
+fn expanded_bytes(message: &[u8]) -> usize {
+    match message {
+        [1, .., a, b, c, d] => u32::from_le_bytes([*a, *b, *c, *d]) as usize,
+        _ => 0,
     }
 }
 
@@ -400,7 +428,14 @@ impl Buffered {
             self.first = data;
             return;
         }
-        self.joined.extend_from_slice(&std::mem::take(&mut self.first));
+
+        if self.joined.is_empty() {
+            // Doubling from a power of two ends at the initial window, which an upload may hold for
+            // as long as it waits. From another size, it could take twice as much.
+            let bytes = self.first.len() + data.len();
+            self.joined = BytesMut::with_capacity(bytes.next_power_of_two());
+            self.joined.extend_from_slice(&std::mem::take(&mut self.first));
+        }
         self.joined.extend_from_slice(&data);
     }
 
@@ -412,24 +447,32 @@ impl Buffered {
         }
     }
 
-    /// Takes the next message with its compression flag, if all of it is there.
-    pub(crate) fn take(&mut self, max_bytes: usize) -> Result<Option<(u8, Bytes)>> {
-        let held: &[u8] = if self.joined.is_empty() { &self.first } else { &self.joined };
-        let Some((&[flag, a, b, c, d], rest)) = held.split_first_chunk() else {
-            return Ok(None);
-        };
+    fn held(&self) -> &[u8] {
+        if self.joined.is_empty() { &self.first } else { &self.joined }
+    }
+
+    /// Returns the size of the next message with its prefix, if that prefix is there.
+    fn announced_bytes(&self, max_bytes: usize) -> Result<Option<usize>> {
+        let Some(&[_, a, b, c, d]) = self.held().first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if length > max_bytes {
             return Err(too_large(length, max_bytes));
         }
-        if rest.len() < length {
-            return Ok(None);
-        }
+        Ok(Some(PREFIX_BYTES + length))
+    }
 
+    /// Takes the next message with its compression flag, if all of it is there.
+    pub(crate) fn take(&mut self, max_bytes: usize) -> Result<Option<(u8, Bytes)>> {
+        let announced_bytes = self.announced_bytes(max_bytes)?;
+        let Some(bytes) = announced_bytes.filter(|bytes| *bytes <= self.held().len()) else {
+            return Ok(None);
+        };
+
+        let flag = self.held()[0];
         let mut message = if self.joined.is_empty() {
-            self.first.split_to(PREFIX_BYTES + length)
+            self.first.split_to(bytes)
         } else {
-            self.joined.split_to(PREFIX_BYTES + length).freeze()
+            self.joined.split_to(bytes).freeze()
         };
         message.advance(PREFIX_BYTES);
         self.has_taken = true;
@@ -523,6 +566,8 @@ mod tests {
 
         let sent = zeros(9);
         assert_eq!(code(1, Encoding::Gzip, &sent[..sent.len() - 1]), Err(Code::Internal));
+        let understated = [&sent[..sent.len() - 4], &[8, 0, 0, 0]].concat();
+        assert_eq!(code(1, Encoding::Gzip, &understated), Err(Code::Internal));
         assert_eq!(code(1, Encoding::Gzip, &sent.repeat(2)), Err(Code::Internal));
         assert_eq!(code(2, Encoding::Gzip, &sent), Err(Code::Internal));
         assert_eq!(code(1, Encoding::Identity, &sent), Err(Code::Internal));

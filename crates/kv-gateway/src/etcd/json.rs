@@ -11,6 +11,7 @@ use std::sync::Arc;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::format::Format;
 use super::from_json::{Converted, parse};
@@ -148,13 +149,20 @@ impl<N: Node> Etcd<N> {
         headers: &HeaderMap,
         body: Incoming,
     ) -> Result<(CallLimits, Converted, Held)> {
-        let upload = upload::read(&self.calls, body).await;
+        let began = Instant::now();
+        let limits = limits(headers);
+        let timeout = limits.as_ref().ok().and_then(|limits| limits.timeout);
+
+        let upload = upload::read(&self.calls, body, timeout).await;
         if upload::needs_login_first(&upload) && method.path != LOGIN {
             self.require_login().await?;
         }
 
         let (json, held) = upload?;
-        let limits = limits(headers)?;
+        // The wait for memory is a part of the call's one deadline.
+        let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+        let limits = CallLimits { timeout, ..limits? };
+
         let messages = parse(method, &json, self.calls.message_limit())?;
         drop(json);
 

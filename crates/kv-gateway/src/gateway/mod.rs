@@ -64,7 +64,7 @@ impl Gateway {
         let head_timeout = settings.head_timeout;
         let mut relayed = Some(relayed);
         let routes = Routes::new(Arc::new(node), settings);
-        let memory = Memory::default();
+        let memory = Memory::new(routes.etcd().calls().request_memory().clone());
 
         let start = |(thread, Inbox { events, responses })| {
             let routes = routes.for_thread(thread);

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kv_node::request_memory::Login;
+use kv_node::request_memory::{Login, RequestMemory};
 
 /// A connection may hold this much whatever the others do: enough for a thousand streams.
 const OWN_BYTES: usize = 4 << 20;
@@ -23,6 +23,7 @@ pub(crate) struct Memory {
     own_bytes: usize,
     login: Login,
     sums: Arc<Sums>,
+    requests: RequestMemory,
 }
 
 #[derive(Debug, Default)]
@@ -33,13 +34,23 @@ struct Sums {
 
 impl Default for Memory {
     fn default() -> Self {
-        Self { own_bytes: 0, login: Login::Valid, sums: Arc::default() }
+        Self::new(RequestMemory::default())
     }
 }
 
 impl Memory {
+    pub(crate) fn new(requests: RequestMemory) -> Self {
+        Self { own_bytes: 0, login: Login::Valid, sums: Arc::default(), requests }
+    }
+
     pub(crate) fn for_connection(&self) -> Self {
-        Self { own_bytes: 0, login: Login::Valid, sums: Arc::clone(&self.sums) }
+        let requests = self.requests.clone();
+        Self { own_bytes: 0, login: Login::Valid, sums: Arc::clone(&self.sums), requests }
+    }
+
+    /// Returns the budget for the content of requests.
+    pub(super) fn requests(&self) -> &RequestMemory {
+        &self.requests
     }
 
     pub(super) fn login(&self) -> Login {

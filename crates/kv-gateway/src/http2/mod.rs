@@ -9,7 +9,8 @@
 //!   for it. All responses that are ready at the same moment leave in one write.
 //! * A task with more content than the output holds writes to the socket itself. If it waited for
 //!   another turn, a busy thread would accept writes faster than it sends their events.
-//! * [`Memory`] limits the bytes that open streams and unsent responses hold.
+//! * [`Memory`] limits the bytes that open streams and unsent responses hold. `inflow` grants a
+//!   client only the windows for which the node has memory.
 //!
 //! A connection is closed if it floods the server with stream resets, sends endless headers, or
 //! stalls in the handshake. Headers that are merely too large fail only their request. Responses
@@ -21,6 +22,7 @@
 mod frame;
 mod head;
 mod hpack;
+mod inflow;
 mod memory;
 mod pings;
 #[cfg(test)]
@@ -28,6 +30,8 @@ mod properties;
 mod session;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod upload_properties;
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -40,7 +44,7 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes};
 use hyper::{Method, Response};
-use kv_node::request_memory::{Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL};
+use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, timeout};
 
@@ -51,6 +55,7 @@ use self::session::{EndStream, STOPPING, Session};
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
 use crate::socket::Socket;
+use crate::wait_limit::WaitLimit;
 
 pub use self::frame::has_request;
 pub(crate) use self::head::{Fields, Head};
@@ -201,6 +206,7 @@ struct Connection<S> {
 impl<S: Service> Connection<S> {
     /// Moves bytes in both directions. Is ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.session.lock().grant_windows();
         let _ = self.session.poll_flush(context)?;
         self.poll_upload_timer(context);
 
@@ -242,7 +248,7 @@ impl<S: Service> Connection<S> {
 
     fn poll_upload_timer(&mut self, context: &mut Context<'_>) {
         let mut session = self.session.lock();
-        while session.content_bytes() > SMALL_REQUEST_BYTES {
+        while session.has_large_requests() {
             let timer =
                 self.upload_timer.get_or_insert_with(|| Box::pin(sleep(STALL_CHECK_INTERVAL)));
             if timer.as_mut().poll(context).is_pending() {
@@ -342,7 +348,8 @@ impl StreamHandle {
         self.session.lock().has_stream(self.id)
     }
 
-    /// Shows `look` the content of the request, if all of it has arrived. It stays unread.
+    /// Shows `look` the content of the request, if all of it has arrived and has its memory. The
+    /// content stays unread.
     pub(crate) fn peek_whole<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
         let content = Bytes::from(std::mem::take(self.session.lock().whole_content(self.id)?));
         let seen = look(content.clone());
@@ -405,31 +412,81 @@ impl StreamHandle {
         })
     }
 
-    /// Returns the next bytes of the request, or `None` after the last ones.
-    pub(crate) fn poll_data(&self, context: &Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
-        self.session.lock().poll_data(self.id, context)
+    /// Returns the next bytes of the request, or `None` after the last ones. Loses nothing if it is
+    /// cancelled.
+    ///
+    /// The caller expects its current message to have `message_bytes`. If the rest of that gets no
+    /// memory within `limit`, this fails with [`io::ErrorKind::OutOfMemory`].
+    pub(crate) fn data(
+        &self,
+        message_bytes: usize,
+        limit: &mut WaitLimit,
+    ) -> impl Future<Output = Option<io::Result<Bytes>>> {
+        self.within(limit, move |session, id, context| {
+            session.poll_data(id, message_bytes, context)
+        })
     }
 
-    /// Waits for [`poll_data`](Self::poll_data). Loses nothing if it is cancelled.
-    pub(crate) fn data(&self) -> impl Future<Output = Option<io::Result<Bytes>>> {
-        poll_fn(|context| self.poll_data(context))
+    /// Waits until the request has this much memory. Keeps its place if it is cancelled.
+    pub(crate) async fn reserve(
+        &self,
+        bytes: usize,
+        limit: &mut WaitLimit,
+    ) -> Result<(), Exhausted> {
+        if bytes <= SMALL_REQUEST_BYTES {
+            return Ok(());
+        }
+        self.within(limit, |session, id, context| session.poll_reserve(id, bytes, context)).await
     }
 
-    /// Returns whether [charging](Self::charge_to) would change nothing: the request is complete
-    /// and small, and its connection has had a login.
+    /// Runs `poll` until it is ready, and makes it fail if it waits for memory beyond `limit`.
+    fn within<T>(
+        &self,
+        limit: &mut WaitLimit,
+        poll: impl Fn(&mut Session, StreamId, &Context<'_>) -> Poll<T>,
+    ) -> impl Future<Output = T> {
+        poll_fn(move |context| {
+            let mut session = self.session.lock();
+            let polled = poll(&mut session, self.id, context);
+            let is_late = limit.is_exceeded(session.waits_for_memory(self.id), context);
+            if polled.is_ready() || !is_late {
+                return polled;
+            }
+
+            session.drop_content(self.id);
+            poll(&mut session, self.id, context)
+        })
+    }
+
+    /// Reads the rest of the request, and drops it.
+    pub(crate) async fn discard(&self) -> io::Result<()> {
+        // Content that is dropped immediately needs no memory.
+        let mut limit = WaitLimit::default();
+        while let Some(data) = self.data(0, &mut limit).await {
+            self.release(data?.len());
+        }
+        Ok(())
+    }
+
+    /// Returns the announced size of a request that was not read yet.
+    pub(crate) fn content_length(&self) -> Option<u64> {
+        self.session.lock().content_length(self.id)
+    }
+
+    /// Returns whether the request's [login](Self::set_login) would change nothing: the request is
+    /// complete and small, and its connection has had a login.
     pub(crate) fn is_free(&self) -> bool {
         self.session.lock().is_free(self.id)
     }
 
-    /// Charges the request to this reservation. If that fails, now or later, reading the request
-    /// fails with [`io::ErrorKind::OutOfMemory`].
-    pub(crate) fn charge_to(&self, reservation: Reservation) {
-        self.session.lock().charge_to(self.id, reservation);
+    /// Chooses the pool of the request's memory, before it is read.
+    pub(crate) fn set_login(&self, login: Login) {
+        self.session.lock().set_login(self.id, login);
     }
 
-    /// Counts more memory for the request, which must fail after an error.
-    pub(crate) fn hold(&self, bytes: usize) -> Result<(), Exhausted> {
-        self.session.lock().hold(self.id, bytes)
+    /// Counts bytes that the task has derived from the request, and has [reserved](Self::reserve).
+    pub(crate) fn hold(&self, bytes: usize) {
+        self.session.lock().hold(self.id, bytes);
     }
 
     /// Notes that this many bytes of the request are not in memory any more. The others count until

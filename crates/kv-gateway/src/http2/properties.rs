@@ -146,7 +146,7 @@ impl Model {
             }
             Step::SocketFull if self.checked_bytes > 0 => self.session.on_socket_full(),
             Step::Read(id) => {
-                let read = self.session.poll_data(id, &Context::from_waker(Waker::noop()));
+                let read = self.session.poll_data(id, 0, &Context::from_waker(Waker::noop()));
                 if let Poll::Ready(Some(Ok(content))) = read {
                     self.session.release(id, content.len());
                 }

@@ -1,4 +1,4 @@
-//! [`Session`]: the streams of one connection, and their flow control.
+//! [`Session`]: the streams of one connection, and the flow control of their responses.
 //!
 //! Sections refer to RFC 9113. A `Violation` is a connection error, and a `reset` is a stream error
 //! (section 5.4).
@@ -7,8 +7,8 @@
 //!
 //! 1. A stream is in `streams` from its head to the end of its response, or to its reset. If the
 //!    server has reset it, later frames are dropped: they may have been in flight (section 5.1).
-//! 2. `memory` has the `head_bytes` and `response_bytes` of all streams, and `content_bytes` is the
-//!    sum of their `content_bytes`.
+//! 2. `memory` has the `head_bytes` and `response_bytes` of all streams, and `inflow` counts
+//!    their `upload`.
 //! 3. A stream with unsent bytes and space in its own window is in `sendable`.
 //!
 //! # Window probes
@@ -28,23 +28,14 @@ use std::task::{Context, Poll, Waker};
 
 use hyper::body::{Buf, Bytes};
 use hyper::{HeaderMap, StatusCode};
-use kv_node::request_memory::{Exhausted, Login, Reservation, SMALL_REQUEST_BYTES};
+use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
 use super::head::{Fields, Head, MAX_HEAD_BYTES, PartialHead};
 use super::hpack::{Decoder, Encoder, GRPC_OK, GRPC_TYPE, Plain, plain};
+use super::inflow::{DEFAULT_WINDOW_BYTES, Inflow, Upload};
 use super::memory::Memory;
-
-/// Every window has this size until its receiver says otherwise.
-const DEFAULT_WINDOW_BYTES: u32 = 65_535;
-
-/// The bytes that a client may send on a stream before its request reads it.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-
-/// The bytes in flight on all streams. They are granted again on arrival, so that a
-/// request that does not read holds up no other one.
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// Beyond this much output, the content of responses waits in its stream.
 const FULL_OUTPUT_BYTES: usize = 128 << 10;
@@ -114,12 +105,10 @@ pub(super) struct Session {
     is_going_away: bool,
     early_resets: usize,
     memory: Memory,
-    content_bytes: usize,
     limits: Limits,
 
     decoder: Decoder,
-    /// Bytes that have arrived since the window of the connection was last extended.
-    arrived_bytes: usize,
+    inflow: Inflow,
 
     encoder: Encoder,
     block: Vec<u8>,
@@ -169,19 +158,13 @@ struct Stream {
 
     /// Content of the request that was not read yet.
     unread: Vec<u8>,
-    /// Bytes that have arrived since the window of the stream was last extended.
-    arrived_bytes: usize,
     is_request_complete: bool,
     /// The rest of the content length, if the request has one.
     missing_bytes: Option<u64>,
     reader: Option<Waker>,
     head_bytes: usize,
 
-    /// The memory of the request: its unread content, and what its task holds.
-    content_bytes: usize,
-    /// Covers `content_bytes`, from the moment when the service knows the sender.
-    reservation: Option<Reservation>,
-    received_bytes: u64,
+    upload: Upload,
     /// Content was dropped for lack of memory. The task learns that only if it reads on, so a
     /// request that it is executing is not affected.
     has_lost_content: bool,
@@ -200,22 +183,14 @@ type Requests = Vec<(StreamId, Head)>;
 // The connection as a whole.
 impl Session {
     pub(super) fn new(memory: Memory, limits: Limits) -> Self {
-        let sizes = [
-            (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
-            (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES),
-        ];
+        let head_bytes = (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES);
         // `limits.streams` is not advertised: clients would wait at it without a message.
         let streams = limits.advertised_streams.map(|count| (frame::MAX_CONCURRENT_STREAMS, count));
-        let mut settings = Vec::new();
-        for (name, value) in sizes.into_iter().chain(streams) {
-            settings.extend(name.to_be_bytes());
-            settings.extend(value.to_be_bytes());
-        }
+        let settings = settings_payload([head_bytes].into_iter().chain(streams));
 
         let mut output = Vec::new();
         frame::put(&mut output, frame::SETTINGS, 0, 0, &settings);
-        let more = CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES;
-        frame::put(&mut output, frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
+        let window_bytes = DEFAULT_WINDOW_BYTES.cast_signed() as i64;
 
         Self {
             expected: Expected::Preface,
@@ -225,15 +200,14 @@ impl Session {
             is_stop_announced: false,
             is_going_away: false,
             early_resets: 0,
+            inflow: Inflow::new(memory.requests().clone()),
             memory,
-            content_bytes: 0,
             limits,
             decoder: Decoder::new(),
-            arrived_bytes: 0,
             encoder: Encoder::default(),
             block: Vec::new(),
-            window_bytes: DEFAULT_WINDOW_BYTES.into(),
-            initial_window_bytes: DEFAULT_WINDOW_BYTES.into(),
+            window_bytes,
+            initial_window_bytes: window_bytes,
             probe: None,
             sendable: VecDeque::new(),
             output,
@@ -349,7 +323,7 @@ impl Session {
     fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
         self.memory.remove(stream.head_bytes + stream.response_bytes);
-        self.content_bytes -= stream.content_bytes;
+        self.inflow.forget(&stream.upload);
         wake(&mut stream.reader);
         if self.sendable.len() > 2 * self.streams.len() {
             self.sendable.retain(|id| self.streams.contains_key(id));
@@ -379,7 +353,7 @@ impl Session {
         let mut settings = 0;
         while let Some(frame) = Frame::take(&mut rest)? {
             self.on_frame(frame, requests)?;
-            settings += usize::from(frame.kind == frame::SETTINGS);
+            settings += usize::from(frame.kind == frame::SETTINGS && !frame.has(frame::ACK));
 
             let max_early_resets = MAX_EARLY_RESETS + self.limits.streams;
             if self.early_resets > max_early_resets || settings > MAX_SETTINGS {
@@ -591,10 +565,7 @@ impl Session {
 
         // The client's window counts padding too (section 6.1), and frames for streams that are
         // closed here (section 6.9).
-        self.arrived_bytes += frame.payload.len();
-        if let Some(more) = extension(&mut self.arrived_bytes, CONNECTION_WINDOW_BYTES) {
-            self.put(frame::WINDOW_UPDATE, 0, 0, &more);
-        }
+        self.inflow.on_frame(frame.payload.len());
 
         let Some(stream) = self.streams.get_mut(&id) else {
             if id > self.last_abandoned {
@@ -603,11 +574,9 @@ impl Session {
             return Ok(());
         };
 
-        stream.arrived_bytes += frame.payload.len();
-        stream.received_bytes += content.len() as u64;
         if stream.is_request_complete {
             self.reset(id, Code::StreamClosed);
-        } else if stream.arrived_bytes > STREAM_WINDOW_BYTES as usize {
+        } else if self.inflow.on_stream_frame(&mut stream.upload, frame.payload.len()).is_err() {
             self.reset(id, Code::FlowControlError);
         } else if !stream.count_content(content.len(), frame.has(frame::END_STREAM)) {
             self.reset(id, Code::ProtocolError);
@@ -617,10 +586,7 @@ impl Session {
 
             if !stream.has_lost_content {
                 stream.unread.extend_from_slice(content);
-                // Waiting would not help: incomplete requests may hold all of the memory.
-                if stream.hold(content.len(), &mut self.content_bytes).is_err() {
-                    self.drop_content(id);
-                }
+                self.inflow.hold(&mut stream.upload, content.len());
             }
         }
         Ok(())
@@ -673,56 +639,87 @@ impl Session {
 
 // The memory of requests.
 impl Session {
+    /// Lets the client send more, as far as the requests have memory. The tasks should have had
+    /// their turn since the last input, or their content counts as uncovered.
+    pub(super) fn grant_windows(&mut self) {
+        if let Some(bytes) = self.inflow.adapt_initial_window() {
+            let settings = settings_payload([(frame::INITIAL_WINDOW_SIZE, number(bytes))]);
+            self.put(frame::SETTINGS, 0, 0, &settings);
+
+            // The change applies to open streams too (section 6.9.2), and may close their windows.
+            self.streams.values_mut().for_each(|stream| wake(&mut stream.reader));
+        }
+
+        let has_output = !self.output.is_empty();
+        if let Some(bytes) = self.inflow.extend_connection(self.memory.login(), has_output) {
+            self.put(frame::WINDOW_UPDATE, 0, 0, &number(bytes).to_be_bytes());
+        }
+    }
+
     pub(super) fn is_free(&self, id: StreamId) -> bool {
-        let is_small =
-            |it: &Stream| it.is_request_complete && it.content_bytes <= SMALL_REQUEST_BYTES;
+        let is_small = |it: &Stream| {
+            it.is_request_complete && it.upload.content_bytes() <= SMALL_REQUEST_BYTES
+        };
         self.memory.login() == Login::Valid && self.streams.get(&id).is_some_and(is_small)
     }
 
-    /// Charges a request to this reservation from now on, with the content that it has already.
-    pub(super) fn charge_to(&mut self, id: StreamId, reservation: Reservation) {
+    pub(super) fn set_login(&mut self, id: StreamId, login: Login) {
         // One login is enough: a client logs in again on the same connection, without a token.
-        if reservation.login() == Login::Valid {
+        if login == Login::Valid {
             self.memory.set_login(Login::Valid);
         }
 
-        let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.reservation = Some(reservation);
-        if stream.resize_reservation(self.content_bytes).is_err() {
-            self.drop_content(id);
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.upload.login = login;
         }
     }
 
-    /// Counts more memory for a request. After an error, the caller must release it or fail.
-    pub(super) fn hold(&mut self, id: StreamId, bytes: usize) -> Result<(), Exhausted> {
-        let stream = self.streams.get_mut(&id).ok_or(Exhausted)?;
-        stream.hold(bytes, &mut self.content_bytes)
+    pub(super) fn poll_reserve(
+        &mut self,
+        id: StreamId,
+        bytes: usize,
+        context: &Context<'_>,
+    ) -> Poll<Result<(), Exhausted>> {
+        match self.streams.get_mut(&id).filter(|stream| !stream.has_lost_content) {
+            Some(stream) => self.inflow.poll_reserve(&mut stream.upload, bytes, context.waker()),
+            None => Poll::Ready(Err(Exhausted)),
+        }
+    }
+
+    pub(super) fn waits_for_memory(&self, id: StreamId) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.upload.is_waiting())
+    }
+
+    pub(super) fn hold(&mut self, id: StreamId, bytes: usize) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            self.inflow.hold(&mut stream.upload, bytes);
+        }
     }
 
     pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.content_bytes -= bytes;
-        self.content_bytes -= bytes;
-
-        // Shrinking cannot fail.
-        let _ = stream.resize_reservation(self.content_bytes);
+        let expects_more = !stream.is_request_complete && !stream.has_lost_content;
+        self.inflow.release(&mut stream.upload, bytes, expects_more);
     }
 
-    pub(super) fn content_bytes(&self) -> usize {
-        self.content_bytes
+    pub(super) fn has_large_requests(&self) -> bool {
+        self.inflow.has_large_requests()
     }
 
     /// Fails the requests whose client has stopped sending, if others need their memory.
     pub(super) fn drop_stalled_uploads(&mut self) {
-        let streams = self.streams.iter_mut();
-        let stalled = streams.filter_map(|(id, stream)| stream.is_stalled().then_some(*id));
+        let stalled = self.streams.iter_mut().filter_map(|(id, stream)| {
+            let waits_for_client = stream.reader.is_some();
+            (self.inflow.is_stalled(&mut stream.upload) && waits_for_client).then_some(*id)
+        });
         for id in stalled.collect::<Vec<_>>() {
             self.drop_content(id);
         }
     }
 
+    /// Rejects a request for lack of memory, when its task reads on.
     #[cold]
-    fn drop_content(&mut self, id: StreamId) {
+    pub(super) fn drop_content(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.has_lost_content = true;
         wake(&mut stream.reader);
@@ -734,37 +731,58 @@ impl Session {
 
 // Calls of the tasks that serve requests.
 impl Session {
+    /// Returns the next content. The task expects its current message to have `message_bytes`.
     pub(super) fn poll_data(
         &mut self,
         id: StreamId,
+        message_bytes: usize,
         context: &Context<'_>,
     ) -> Poll<Option<io::Result<Bytes>>> {
+        let failure = |kind: io::ErrorKind| Poll::Ready(Some(Err(kind.into())));
         let Some(stream) = self.streams.get_mut(&id) else {
-            return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
+            return failure(io::ErrorKind::ConnectionReset);
         };
         if stream.has_lost_content {
-            return Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())));
+            return failure(io::ErrorKind::OutOfMemory);
         }
 
-        let next = if !stream.unread.is_empty() {
-            Poll::Ready(Some(Ok(take(&mut stream.unread).into())))
-        } else if stream.is_request_complete {
-            Poll::Ready(None)
-        } else {
-            stream.reader = Some(context.waker().clone());
-            Poll::Pending
-        };
-
-        if let Some(more) = extension(&mut stream.arrived_bytes, STREAM_WINDOW_BYTES) {
-            self.put(frame::WINDOW_UPDATE, 0, id, &more);
+        if !stream.unread.is_empty() {
+            return Poll::Ready(Some(Ok(take(&mut stream.unread).into())));
         }
-        next
+        if stream.is_request_complete {
+            return Poll::Ready(None);
+        }
+
+        let reserved = self.inflow.poll_expect(&mut stream.upload, message_bytes, context.waker());
+        if reserved == Poll::Ready(Err(Exhausted)) {
+            self.drop_content(id);
+            return failure(io::ErrorKind::OutOfMemory);
+        }
+
+        stream.reader = Some(context.waker().clone());
+        if let Some(bytes) = self.inflow.extend_stream(&mut stream.upload) {
+            self.put(frame::WINDOW_UPDATE, 0, id, &number(bytes).to_be_bytes());
+        }
+        Poll::Pending
     }
 
-    /// Returns the content of a complete request, as far as it was not read.
+    /// Returns the size of a request that was not read yet, if it has a content length.
+    pub(super) fn content_length(&self, id: StreamId) -> Option<u64> {
+        let stream = self.streams.get(&id)?;
+        Some(stream.missing_bytes? + stream.unread.len() as u64)
+    }
+
+    /// Returns the unread content of a request that is complete, and need not wait for memory.
     pub(super) fn whole_content(&mut self, id: StreamId) -> Option<&mut Vec<u8>> {
         let stream = self.streams.get_mut(&id)?;
-        (stream.is_request_complete && !stream.has_lost_content).then_some(&mut stream.unread)
+        if !stream.is_request_complete || stream.has_lost_content {
+            return None;
+        }
+
+        // A request that must wait keeps its place in the queue for the task that it then gets.
+        let bytes = stream.upload.content_bytes();
+        let reserved = self.inflow.poll_reserve(&mut stream.upload, bytes, Waker::noop());
+        (reserved == Poll::Ready(Ok(()))).then_some(&mut stream.unread)
     }
 
     pub(super) fn has_stream(&self, id: StreamId) -> bool {
@@ -931,29 +949,6 @@ impl Session {
 }
 
 impl Stream {
-    fn hold(&mut self, bytes: usize, connection_bytes: &mut usize) -> Result<(), Exhausted> {
-        self.content_bytes += bytes;
-        *connection_bytes += bytes;
-        self.resize_reservation(*connection_bytes)
-    }
-
-    fn resize_reservation(&mut self, connection_bytes: usize) -> Result<(), Exhausted> {
-        let Some(reservation) = &mut self.reservation else { return Ok(()) };
-
-        // Renewals and watches must not suffer from the uploads on their connection. Only such
-        // streaming calls receive content after the head of their response.
-        if self.has_response {
-            return reservation.resize(self.content_bytes);
-        }
-        reservation.resize_among(self.content_bytes, connection_bytes)
-    }
-
-    fn is_stalled(&mut self) -> bool {
-        let Some(reservation) = &mut self.reservation else { return false };
-        let waits_for_client = self.reader.is_some();
-        reservation.is_stalled(self.received_bytes) && waits_for_client
-    }
-
     /// Returns false if this content contradicts the content length (section 8.1.1).
     fn count_content(&mut self, bytes: usize, is_last: bool) -> bool {
         let Some(missing_bytes) = self.missing_bytes else { return true };
@@ -992,9 +987,16 @@ fn extend(window_bytes: &mut i64, more_bytes: i64) -> Result<(), Violation> {
     if *window_bytes > MAX_NUMBER.into() { Err(WINDOW_TOO_LARGE) } else { Ok(()) }
 }
 
-/// Returns the payload that extends a window of the client, once a quarter of it is used.
-fn extension(arrived_bytes: &mut usize, window_bytes: u32) -> Option<[u8; 4]> {
-    let used = u32::try_from(*arrived_bytes).ok().filter(|used| *used >= window_bytes / 4)?;
-    *arrived_bytes = 0;
-    Some(used.to_be_bytes())
+fn settings_payload(settings: impl IntoIterator<Item = (u16, u32)>) -> Vec<u8> {
+    let mut payload = Vec::new();
+    for (name, value) in settings {
+        payload.extend(name.to_be_bytes());
+        payload.extend(value.to_be_bytes());
+    }
+    payload
+}
+
+/// Converts the size of one of the server's windows, which is far below the maximum.
+fn number(bytes: usize) -> u32 {
+    u32::try_from(bytes).unwrap_or(MAX_NUMBER)
 }

@@ -27,11 +27,15 @@ impl Service for Echo {
     }
 
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
-        let body = crate::incoming::Incoming::Http2(stream.clone());
-        let (head, body) = head.into_request(body).into_parts();
+        let (head, body) = head.into_request(stream.clone()).into_parts();
         stream.respond_later(async move {
-            let content = body.collect().await.unwrap_or_default().to_bytes();
-            let mut response = Response::new(Body::Whole(content));
+            let mut content = Vec::new();
+            while let Some(Ok(data)) = body.data(0, &mut WaitLimit::default()).await {
+                content.extend_from_slice(&data);
+                body.release(data.len());
+            }
+
+            let mut response = Response::new(Body::Whole(content.into()));
             *response.headers_mut() = head.headers;
             response
         });
@@ -427,8 +431,6 @@ fn answers_that_are_not_fetched_stay_within_the_limit() {
 
 #[test]
 fn streams_without_a_login_have_a_small_limit_of_their_own() {
-    use kv_node::request_memory::Login;
-
     let memory = Memory::default();
     let limits = Limits { streams: 5000, memory_bytes: 8 << 20, ..LIMITS };
     let opened = frames((1..3000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
@@ -446,8 +448,6 @@ fn streams_without_a_login_have_a_small_limit_of_their_own() {
 
 #[test]
 fn only_a_small_complete_request_after_a_login_is_free() {
-    use kv_node::request_memory::Login;
-
     for (login, flags, bytes, is_free) in [
         (Login::Valid, END_STREAM, SMALL_REQUEST_BYTES, true),
         (Login::Valid, END_STREAM, SMALL_REQUEST_BYTES + 1, false),
@@ -462,6 +462,45 @@ fn only_a_small_complete_request_after_a_login_is_free() {
         session.receive(&input, &mut Vec::new()).unwrap();
         assert_eq!(session.is_free(1), is_free, "{login:?}, {flags}, {bytes}");
     }
+}
+
+#[test]
+fn an_announced_length_is_reserved_only_after_enough_has_arrived() {
+    let memory = Memory::default();
+    let mut session = Session::new(memory.for_connection(), LIMITS);
+    session.receive(&frames([(HEADERS, END_HEADERS, 1, POST)]), &mut Vec::new()).unwrap();
+    session.set_login(1, Login::Valid);
+
+    let used_bytes = [(); 3].map(|()| {
+        let mut input = Vec::new();
+        frame::put(&mut input, DATA, 0, 1, &[0; 16 << 10]);
+        session.receive(&input, &mut Vec::new()).unwrap();
+
+        let context = Context::from_waker(std::task::Waker::noop());
+        while session.poll_data(1, 1 << 20, &context).is_ready() {}
+        memory.requests().used_bytes()
+    });
+    assert_eq!(used_bytes, [0, 0, 1 << 20]);
+}
+
+#[test]
+fn a_client_that_ignores_the_narrow_window_is_reset() {
+    let mut session = Session::new(Memory::default(), LIMITS);
+    session.receive(&frames([]), &mut Vec::new()).unwrap();
+
+    // No task reads these requests, so all of their content is uncovered.
+    for id in (1..40).step_by(2) {
+        let mut input = Vec::new();
+        frame::put(&mut input, HEADERS, END_HEADERS, id, POST);
+        frame::put(&mut input, DATA, 0, id, &[0; 16 << 10]);
+        session.receive(&input, &mut Vec::new()).unwrap();
+        session.grant_windows();
+    }
+
+    let mut output = session.output();
+    let last = std::iter::from_fn(|| Frame::take(&mut output).unwrap());
+    let reset = last.filter(|it| it.kind == RST_STREAM).last().unwrap();
+    assert_eq!((reset.stream, reset.number()), (39, Code::FlowControlError as u32));
 }
 
 #[test]

@@ -18,11 +18,11 @@ use kv_node::request_memory::RequestMemory;
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::Watches;
 use kv_proto::{
-    ClientHello, Header, Limits, Range, RangeReply, Revision, Rpc, RpcError, RpcRequest,
-    RpcResponse, Setting, Welcome,
+    ClientHello, Command, Header, Limits, Put, Range, RangeReply, Revision, Rpc, RpcError,
+    RpcRequest, RpcResponse, Setting, Welcome,
 };
 use kv_store::SharedAuth;
-use wire::frame::{FrameReader, HEADER_BYTES, write_frame};
+use wire::frame::FrameReader;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -225,16 +225,24 @@ fn answers_that_are_not_fetched_have_a_limit_over_all_clients() {
     clients.stop().unwrap();
 }
 
-#[test]
-fn incomplete_requests_have_a_limit_over_all_clients_and_small_ones_are_still_served() {
-    let (clients, events) = start(limited(Setting::MaxRequestMemory, 2 << 20));
-    let mut frame = Vec::new();
-    write_frame(&mut frame, &(), &[&vec![0; 1 << 20]]).unwrap();
-    let half = &frame[..HEADER_BYTES + 8 * FREE_HELD_BYTES];
+/// Returns the frame of a put with a value of 1 MiB.
+fn large_put(id: u64) -> Vec<u8> {
+    let mut command = Vec::new();
+    Command::Put(Put::new(b"key", &vec![0; 1 << 20])).encode(&mut command).unwrap();
 
-    let mut hoarders: Vec<_> = (0..12).map(|_| Client::greeted(&clients)).collect();
+    let mut frame = Vec::new();
+    RpcRequest::new(id, 600_000, Rpc::Write(&command)).write(&mut frame).unwrap();
+    frame
+}
+
+#[test]
+fn stalled_requests_lose_their_memory_to_waiting_ones_and_small_ones_are_still_served() {
+    // One request fits, and another may exceed the budget.
+    let (clients, events) = start(limited(Setting::MaxRequestMemory, 2 << 20));
+    let frame = large_put(1);
+    let mut hoarders: Vec<_> = (0..3).map(|_| Client::greeted(&clients)).collect();
     for hoarder in &mut hoarders {
-        hoarder.say(half);
+        hoarder.say(&frame[..FREE_HELD_BYTES]);
     }
 
     let mut modest = Client::greeted(&clients);
@@ -242,18 +250,36 @@ fn incomplete_requests_have_a_limit_over_all_clients_and_small_ones_are_still_se
     answer(&clients, &events, 1, 1);
     modest.hear().expect("an answer");
 
-    // The server reads all input before it closes the connection.
+    let (sender, goodbyes) = crossbeam_channel::unbounded();
+    for mut hoarder in hoarders {
+        let sender = sender.clone();
+        std::thread::spawn(move || sender.send(hoarder.hear()));
+    }
+    let goodbye = goodbyes.recv().unwrap().expect("a goodbye");
+    assert_eq!(RpcResponse::decode(&goodbye), Ok(RpcResponse::Closing { error: RpcError::Busy }));
     clients.stop().unwrap();
-    let goodbyes = hoarders.iter_mut().filter_map(Client::hear);
-    let errors = goodbyes.map(|goodbye| match RpcResponse::decode(&goodbye).unwrap() {
-        RpcResponse::Closing { error } => error,
-        other => panic!("nothing was asked: {other:?}"),
+}
+
+#[test]
+fn a_large_request_waits_for_the_response_that_frees_its_memory() {
+    let (clients, events) = start(limited(Setting::MaxRequestMemory, 2 << 20));
+    let mut client = Client::greeted(&clients);
+    let writer = std::thread::spawn(move || {
+        client.say(&(1..=3).flat_map(large_put).collect::<Vec<_>>());
+        client
     });
 
-    // The connections within the limit stayed open.
-    let (early, late): (Vec<_>, Vec<_>) = errors.partition(|error| *error == RpcError::Busy);
-    assert!(!early.is_empty(), "all had room");
-    assert!(late.iter().all(|error| *error == RpcError::ShuttingDown), "{late:?}");
+    let mut admitted = Vec::new();
+    while admitted.len() < 2 {
+        admitted.extend(next_requests(&events));
+    }
+    assert!(events.recv_timeout(Duration::from_millis(200)).is_err(), "the third had memory");
+
+    clients.replies().send(vec![Reply::failed(admitted[0].waiter, RpcError::Overwritten)]);
+    assert_eq!(next_requests(&events)[0].waiter.request, 3);
+
+    drop(writer.join().unwrap());
+    clients.stop().unwrap();
 }
 
 #[test]

@@ -442,6 +442,7 @@ impl<H: Host> Applier<H> {
         self.notices.send(Notice::WantedLevel(wanted_level(&values)));
         self.shared.audit.set_size(value(Setting::AuditSize));
         self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
+        self.shared.request_memory.follow_settings();
 
         let entries = value(Setting::LogKeepEntries);
         let bytes = value(Setting::LogKeepSize);

@@ -112,6 +112,7 @@ impl Reporter {
             max_watches: self.bounds.settings.get(Setting::MaxWatches),
             request_memory_bytes: self.request_memory.used_bytes(),
             max_request_memory_bytes: self.bounds.settings.get(Setting::MaxRequestMemory),
+            waiting_requests: self.request_memory.waiting_requests(),
             refused_connections: count(&self.clients.refused_connections),
             rejected_handshakes: count(&self.clients.rejected_handshakes),
             received_bytes: count(&self.clients.received_bytes),

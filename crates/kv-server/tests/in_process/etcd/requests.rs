@@ -1,6 +1,7 @@
 //! Which gRPC requests are executed: their method, metadata and compression.
 
 use std::io::Read;
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
@@ -8,7 +9,8 @@ use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::Setting;
 use kv_testkit::etcd::{PUT, Served, put, range};
 use kv_testkit::grpc::encode;
-use kv_testkit::http::post_with;
+use kv_testkit::http::{metrics, post_with};
+use kv_testkit::wait_until;
 use prost::Message;
 
 fn compressed(request: &impl Message) -> Vec<u8> {
@@ -65,15 +67,27 @@ fn a_compressed_request_counts_with_its_full_size() {
     served.cluster.set(Setting::MaxRequestMemory, 6 << 20);
     let padded = PutRequest { value: vec![0; 2_000_000].into(), ..put("key", "") };
     let bytes = compressed(&padded);
+    let address = served.cluster.client_address(1);
+
     // A health watch keeps its request, and reads the key as the name of a service.
     let mut watches = served
         .client
-        .open_many_with("/grpc.health.v1.Health/Watch", &[("grpc-encoding", "gzip")], 5)
+        .open_many_with("/grpc.health.v1.Health/Watch", &[("grpc-encoding", "gzip")], 4)
         .unwrap();
-    let is_served = watches.iter_mut().map(|watch| {
-        watch.send_bytes(bytes.clone().into());
-        watch.receive::<()>().is_ok()
-    });
+    let (served_first, waiting) = watches.split_at_mut(3);
+
     // Two requests fit, and a third may exceed the budget.
-    assert_eq!(is_served.collect::<Vec<_>>(), [true, true, true, false, false]);
+    for watch in served_first {
+        watch.send_bytes(bytes.clone().into());
+        watch.receive::<()>().unwrap();
+    }
+
+    waiting[0].send_bytes(bytes.into());
+    wait_until("the fourth request to wait", || {
+        assert_eq!(waiting[0].receive_within::<()>(Duration::from_millis(1)), None);
+        metrics(&address).value("kv_request_memory_waiting_requests") > 0.0
+    });
+
+    watches.remove(0);
+    watches[2].receive::<()>().unwrap();
 }

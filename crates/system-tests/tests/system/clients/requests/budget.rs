@@ -1,21 +1,24 @@
 //! Many uploads that never finish, beside clients that must go on working.
 
-use std::io::Write;
-use std::net::TcpStream;
+use std::io::{self, Write};
+use std::thread;
 
 use kv_proto::{Delete, Put, Setting, Transaction};
 use kv_testkit::etcd::connect;
 use kv_testkit::native::{RawClient, write_put};
-use kv_testkit::{Cluster, http, users, wait_until};
+use kv_testkit::{Cluster, grpc, http, users, wait_until};
 
 use super::protocols::{Protocol, TXN, call_grpc, call_json, to_json, to_protobuf, with_prefix};
-use super::{MIB, capped_node, peak_mib};
+use super::{MIB, capped_node, peak_mib, waiting_requests};
 
 /// What a stalled upload sends of its request of 1 MiB.
 const SENT_BYTES: usize = 1_000_000;
 
-/// Opens a connection, and sends only the beginning of a large request.
-fn stall(protocol: Protocol, address: &str, sent_bytes: usize) -> TcpStream {
+const USED_UP: &str = "have used up max-request-memory";
+
+/// Opens a connection, and sends only the beginning of a large request. A thread sends as fast as
+/// the node allows, and ends with the connection.
+fn stall(protocol: Protocol, address: &str, sent_bytes: usize) {
     let content = vec![b' '; MIB];
     let mut bytes = Vec::new();
     let mut socket = match protocol {
@@ -24,8 +27,13 @@ fn stall(protocol: Protocol, address: &str, sent_bytes: usize) -> TcpStream {
             RawClient::greeted(address).clone_stream()
         }
         Protocol::Grpc => {
-            bytes = http2_request(&with_prefix(&content));
-            http::send(address, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            let mut client = grpc::Client::connect(address).unwrap();
+            thread::spawn(move || {
+                let Ok(mut call) = client.open(TXN, &[]) else { return };
+                call.send_bytes(with_prefix(&content).slice(..sent_bytes));
+                let _ = call.receive::<()>();
+            });
+            return;
         }
         Protocol::Json => {
             bytes = content;
@@ -34,40 +42,18 @@ fn stall(protocol: Protocol, address: &str, sent_bytes: usize) -> TcpStream {
         }
     };
 
-    // The node may close the connection during the write.
-    let _ = socket.write_all(&bytes[..sent_bytes]);
-    socket
+    thread::spawn(move || {
+        // The node may close the connection during the write.
+        let _ = socket.write_all(&bytes[..sent_bytes]);
+        let _ = io::copy(&mut socket, &mut io::sink());
+    });
 }
 
-/// Returns the SETTINGS, HEADERS and DATA frames of a gRPC call.
-fn http2_request(content: &[u8]) -> Vec<u8> {
-    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
-        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
-    };
-    let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
-
-    let fields = [
-        (":method", "POST"),
-        (":scheme", "http"),
-        (":path", TXN),
-        (":authority", "node"),
-        ("content-type", "application/grpc"),
-    ];
-    let head = fields.map(|(name, value)| [vec![0], text(name), text(value)].concat()).concat();
-
-    let mut frames = vec![frame(4, 0, 0, &[]), frame(1, 4, 1, &head)];
-    frames.extend(content.chunks(16 << 10).map(|piece| frame(0, 0, 1, piece)));
-    frames.concat()
-}
-
-fn stall_many(cluster: &Cluster, protocols: &[Protocol], count: usize) -> Vec<TcpStream> {
+fn stall_many(cluster: &Cluster, protocols: &[Protocol], count: usize) {
     let address = cluster.client_address(1);
-    let protocols = protocols.iter().cycle().take(count);
-    let stalled = protocols.map(|protocol| stall(*protocol, &address, SENT_BYTES)).collect();
-
-    cluster.wait_for_log(1, "have used up max-request-memory");
-    stalled
+    for protocol in protocols.iter().cycle().take(count) {
+        stall(*protocol, &address, SENT_BYTES);
+    }
 }
 
 #[test]
@@ -76,7 +62,8 @@ fn uploads_without_a_login_take_little_memory_and_fail_no_request_of_a_user() {
     let address = cluster.client_address(1);
     let mut root = users::enable_auth(&cluster);
     let before_mib = peak_mib(&cluster);
-    let _stalled = stall_many(&cluster, &Protocol::ALL, 150);
+    stall_many(&cluster, &Protocol::ALL, 150);
+    cluster.wait_for_log(1, USED_UP);
 
     let token = users::token(&mut connect(&cluster, 1), "ann");
     assert_eq!(http::get(&address, "/readyz").0, 200);
@@ -101,7 +88,10 @@ fn outlast_stalled_uploads(stalled: Protocol, working: Protocol) {
     let address = cluster.client_address(1);
     cluster.set(Setting::MaxRequestMemory, 4 << 20);
     call_json(&address, "/v3/lease/grant", None, r#"{"ID":7,"TTL":600}"#).unwrap();
-    let _stalled = stall_many(&cluster, &[stalled], 12);
+    stall_many(&cluster, &[stalled], 5);
+    wait_until("the budget to be used up", || {
+        waiting_requests(&cluster) > 0 || cluster.log(1).contains(USED_UP)
+    });
 
     assert_eq!(call_json(&address, "/v3/lease/keepalive", None, r#"{"ID":7}"#), Ok(()));
     assert_eq!(http::get(&address, "/health").0, 200);
@@ -110,14 +100,8 @@ fn outlast_stalled_uploads(stalled: Protocol, working: Protocol) {
     assert_eq!(working.send(&address, &modest), Ok(()));
 
     let large = Transaction::new([], [Put::new(b"large", &value).into()]);
-    wait_until("the stalled uploads to lose their memory", || {
-        let Err(error) = working.send(&address, &large) else { return true };
-        assert!(error.contains("too many requests") || error.contains("overloaded"), "{error}");
-        false
-    });
-
-    let stored = cluster.client().get(b"large").unwrap().reply.unwrap();
-    assert_eq!(stored.version, 1, "no rejected attempt was applied");
+    assert_eq!(working.send(&address, &large), Ok(()));
+    cluster.wait_for_log(1, USED_UP);
 }
 
 #[test]
@@ -141,15 +125,19 @@ fn an_announced_length_takes_nothing_from_the_budget() {
     let address = cluster.client_address(1);
     cluster.set(Setting::MaxRequestMemory, 4 << 20);
 
-    let protocols = Protocol::ALL.into_iter().cycle().take(30);
-    let _announced: Vec<_> = protocols.map(|it| stall(it, &address, 20_000)).collect();
+    for protocol in Protocol::ALL.into_iter().cycle().take(30) {
+        stall(protocol, &address, 20_000);
+    }
+    wait_until("the uploads to arrive", || {
+        http::metrics(&address).value("kv_client_received_bytes_total") >= 200_000.0
+    });
 
     let value = vec![7; MIB];
     let put = Transaction::new([], [Put::new(b"key", &value).into()]);
     for protocol in Protocol::ALL {
         assert_eq!(protocol.send(&address, &put), Ok(()));
     }
-    assert!(!cluster.log(1).contains("have used up"));
+    assert!(!cluster.log(1).contains(USED_UP));
 }
 
 #[test]

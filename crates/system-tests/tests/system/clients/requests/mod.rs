@@ -4,8 +4,9 @@ mod bounds;
 mod budget;
 mod protocols;
 mod responses;
+mod waiting;
 
-use kv_testkit::{Cluster, peak_memory_bytes};
+use kv_testkit::{Cluster, http, peak_memory_bytes};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 const MIB: usize = 1 << 20;
@@ -34,4 +35,9 @@ fn capped_node_with(memory_mib: u64, variables: &[(&str, &str)]) -> Cluster {
 
 fn peak_mib(cluster: &Cluster) -> u64 {
     peak_memory_bytes(cluster.pid(1)) >> 20
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count")]
+fn waiting_requests(cluster: &Cluster) -> usize {
+    http::metrics(&cluster.client_address(1)).value("kv_request_memory_waiting_requests") as usize
 }

@@ -13,6 +13,9 @@ use prost::bytes::Bytes;
 
 pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 
+/// As in the native protocol, so that a wait for memory outlasts a slow machine.
+const DEADLINE: &str = "30S";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Native,
@@ -46,7 +49,8 @@ pub(super) fn call_grpc(
     message: &[u8],
 ) -> Result<(), String> {
     let mut client = grpc::Client::connect(address).unwrap();
-    let headers = Vec::from_iter(token.map(|token| ("token", token)));
+    let mut headers = vec![("grpc-timeout", DEADLINE)];
+    headers.extend(token.map(|token| ("token", token)));
     let mut stream = client.open(method, &headers).unwrap();
     stream.send_bytes(with_prefix(message));
     stream.finish();
@@ -62,7 +66,8 @@ pub(super) fn call_json(
     body: &str,
 ) -> Result<(), String> {
     let authorization = token.map(|token| format!("Authorization: {token}\r\n"));
-    let headers = authorization.unwrap_or_default() + "Content-Type: application/json\r\n";
+    let headers = format!("Content-Type: application/json\r\nGrpc-Timeout: {DEADLINE}\r\n");
+    let headers = headers + &authorization.unwrap_or_default();
     match http::post_with(address, path, &headers, body) {
         (200, _) => Ok(()),
         (status, error) => Err(format!("{status} {error}")),

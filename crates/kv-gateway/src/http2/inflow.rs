@@ -1,0 +1,329 @@
+//! [`Inflow`]: flow control for the content of requests, which keeps it within the node's budget.
+//!
+//! A client may send whatever its windows allow (RFC 9113, section 6.9), so each window is a
+//! promise of memory.
+//!
+//! * A stream begins with the *initial* window, and gets more only when it has a reservation. So an
+//!   upload that waits for memory stops by itself, and the connection is still read.
+//! * The connection's window is renewed whatever its streams do, so that no stream holds up another
+//!   one. Its first 64 KiB are free, and the budget covers the rest.
+//! * Content without a reservation is *uncovered*. Many streams could pile it up through their
+//!   initial windows. So if there is too much, the initial window becomes *narrow*: it then admits
+//!   only small requests, which need no reservation. The client learns that before the connection's
+//!   window is renewed again.
+//!
+//! Outside the budget, a connection therefore holds at most [`MAX_UNCOVERED_BYTES`], one free
+//! window, and a small request for each stream.
+//!
+//! The initial window is not always narrow, because every larger request would then take another
+//! round trip.
+
+use std::task::{Poll, Waker};
+
+use kv_node::request_memory::{
+    Exhausted, Login, RequestMemory, Reservation, SMALL_REQUEST_BYTES, UNRESERVED_UPLOAD_BYTES,
+    Window,
+};
+
+/// Every window has this size until its receiver says otherwise.
+pub(super) const DEFAULT_WINDOW_BYTES: usize = 65_535;
+
+const MAX_CONNECTION_WINDOW_BYTES: usize = 16 << 20;
+
+/// Beyond this much uncovered content, the initial window is narrow.
+const MAX_UNCOVERED_BYTES: usize = 64 << 10;
+
+/// Requests of up to this size are ranked apart from larger ones, so that they do not queue behind
+/// the uploads of their own connection.
+const MODEST_REQUEST_BYTES: usize = 64 << 10;
+
+/// The requests of one connection.
+#[derive(Debug)]
+pub(super) struct Inflow {
+    budget: RequestMemory,
+    /// The bytes that the client may still send on all streams together.
+    window_bytes: usize,
+    /// Covers what that window has beyond the default.
+    extra_window: Window,
+    is_narrow: bool,
+    /// What the client may have sent before it learned of the narrow window (section 6.9.3).
+    tolerated_bytes: usize,
+    /// The sum over all streams.
+    usage: Usage,
+    /// The bytes that have arrived for reservations. Streams take turns, so only their sum shows
+    /// whether the client has stalled.
+    uploaded_bytes: u64,
+}
+
+/// The request of one stream.
+#[derive(Debug, Default)]
+pub(super) struct Upload {
+    pub(super) login: Login,
+    /// The unread content, and what the stream's task holds.
+    content_bytes: usize,
+    /// The size that the task expects its current message to have.
+    wanted_bytes: usize,
+    /// Created on demand: most requests are small.
+    reservation: Option<Reservation>,
+    /// The stream's window minus the initial one.
+    window_offset: isize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    uncovered_bytes: usize,
+    /// Reserved bytes that have not arrived.
+    expected_bytes: usize,
+    modest_bytes: usize,
+    large_bytes: usize,
+    waiting_streams: usize,
+}
+
+/// The client has sent more than a stream's window allows.
+#[derive(Debug)]
+pub(super) struct WindowExceeded;
+
+// The connection as a whole.
+impl Inflow {
+    pub(super) fn new(budget: RequestMemory) -> Self {
+        Self {
+            extra_window: budget.window(),
+            budget,
+            window_bytes: DEFAULT_WINDOW_BYTES,
+            is_narrow: false,
+            tolerated_bytes: 0,
+            usage: Usage::default(),
+            uploaded_bytes: 0,
+        }
+    }
+
+    /// Returns whether any stream may have a reservation.
+    pub(super) fn has_large_requests(&self) -> bool {
+        self.usage.modest_bytes + self.usage.large_bytes > SMALL_REQUEST_BYTES
+    }
+
+    /// Counts a frame against the connection's window.
+    pub(super) fn on_frame(&mut self, payload_bytes: usize) {
+        self.window_bytes = self.window_bytes.saturating_sub(payload_bytes);
+    }
+
+    /// Returns the new initial window, if it has to change.
+    pub(super) fn adapt_initial_window(&mut self) -> Option<usize> {
+        let Usage { uncovered_bytes, waiting_streams, .. } = self.usage;
+        let must_be_narrow = if self.is_narrow {
+            waiting_streams > 0 || uncovered_bytes >= UNRESERVED_UPLOAD_BYTES
+        } else {
+            uncovered_bytes > MAX_UNCOVERED_BYTES
+        };
+        if must_be_narrow == self.is_narrow {
+            return None;
+        }
+
+        self.is_narrow = must_be_narrow;
+        self.tolerated_bytes = if self.is_narrow { self.window_bytes } else { 0 };
+        Some(self.initial_window_bytes())
+    }
+
+    /// Returns by how much to extend the connection's window now. The window follows the requests
+    /// in flight, so that a distant client can fill its link, and an idle one rarely keeps much.
+    pub(super) fn extend_connection(&mut self, login: Login, has_output: bool) -> Option<usize> {
+        let wanted_bytes = match login {
+            Login::Valid => self.usage.expected_bytes + 2 * self.usage.modest_bytes,
+            Login::Missing => 0,
+        };
+        let wanted_bytes = wanted_bytes.clamp(DEFAULT_WINDOW_BYTES, MAX_CONNECTION_WINDOW_BYTES);
+
+        // While the initial window is narrow, uncovered content stands in for the used window.
+        let kept_bytes = if self.is_narrow { self.extra_window.bytes() } else { 0 };
+        let extra_bytes = wanted_bytes.max(self.window_bytes) - DEFAULT_WINDOW_BYTES;
+        self.extra_window.resize(extra_bytes.max(kept_bytes));
+
+        let size_bytes = wanted_bytes.min(DEFAULT_WINDOW_BYTES + self.extra_window.bytes());
+        let more_bytes = size_bytes.saturating_sub(self.window_bytes);
+
+        // An update is cheap if it leaves with other output. Alone, it costs both sides a wakeup.
+        let min_bytes = if has_output { size_bytes / 4 } else { size_bytes / 2 };
+        if more_bytes < min_bytes {
+            return None;
+        }
+        self.window_bytes = size_bytes;
+        Some(more_bytes)
+    }
+
+    fn initial_window_bytes(&self) -> usize {
+        if self.is_narrow { SMALL_REQUEST_BYTES } else { DEFAULT_WINDOW_BYTES }
+    }
+}
+
+// One stream.
+impl Inflow {
+    /// Counts a frame against the stream's window.
+    pub(super) fn on_stream_frame(
+        &mut self,
+        upload: &mut Upload,
+        payload_bytes: usize,
+    ) -> Result<(), WindowExceeded> {
+        let excess_bytes = payload_bytes.saturating_sub(self.window_of(upload));
+        self.tolerated_bytes =
+            self.tolerated_bytes.checked_sub(excess_bytes).ok_or(WindowExceeded)?;
+        upload.window_offset -= payload_bytes.cast_signed();
+
+        if upload.reserved_bytes() > 0 {
+            self.uploaded_bytes += payload_bytes as u64;
+        }
+        Ok(())
+    }
+
+    /// Returns by how much to extend the window of a stream whose task waits for content.
+    pub(super) fn extend_stream(&mut self, upload: &mut Upload) -> Option<usize> {
+        let initial_bytes = self.initial_window_bytes();
+        let allowed_bytes = initial_bytes.max(upload.covered_bytes());
+        let size_bytes = allowed_bytes.checked_sub(upload.content_bytes).filter(|it| *it > 0)?;
+
+        let offset = size_bytes.cast_signed() - initial_bytes.cast_signed();
+        let more_bytes = usize::try_from(offset - upload.window_offset).ok()?;
+
+        // Small updates are left out, unless the client is about to need them.
+        let min_bytes = (initial_bytes / 4).min(self.window_of(upload)).max(1);
+        if more_bytes < min_bytes {
+            return None;
+        }
+        upload.window_offset = offset;
+        Some(more_bytes)
+    }
+
+    /// Notes the size of a message that is still arriving, and reserves it if that is due.
+    pub(super) fn poll_expect(
+        &mut self,
+        upload: &mut Upload,
+        bytes: usize,
+        waker: &Waker,
+    ) -> Poll<Result<(), Exhausted>> {
+        // An announced length costs nothing, until the client has sent enough or cannot send more.
+        let is_due = self.usage.uncovered_bytes >= UNRESERVED_UPLOAD_BYTES
+            || self.is_narrow
+            || upload.reserved_bytes() > 0
+            || upload.is_waiting();
+        if is_due {
+            return self.poll_reserve(upload, bytes, waker);
+        }
+
+        self.change(upload, |upload| upload.wanted_bytes = bytes);
+        Poll::Ready(Ok(()))
+    }
+
+    pub(super) fn poll_reserve(
+        &mut self,
+        upload: &mut Upload,
+        bytes: usize,
+        waker: &Waker,
+    ) -> Poll<Result<(), Exhausted>> {
+        if bytes <= upload.reserved_bytes().max(SMALL_REQUEST_BYTES) {
+            return Poll::Ready(Ok(()));
+        }
+
+        self.usage.subtract(upload.usage());
+        let similar_bytes = if bytes <= MODEST_REQUEST_BYTES {
+            self.usage.modest_bytes
+        } else {
+            self.usage.large_bytes
+        };
+
+        upload.wanted_bytes = bytes;
+        let reservation =
+            upload.reservation.get_or_insert_with(|| self.budget.reserve(upload.login));
+        let polled = reservation.poll_grow(bytes, similar_bytes + bytes, waker);
+
+        self.usage.add(upload.usage());
+        polled
+    }
+
+    /// Counts more content.
+    pub(super) fn hold(&mut self, upload: &mut Upload, bytes: usize) {
+        self.change(upload, |upload| upload.content_bytes += bytes);
+    }
+
+    /// Counts less content, and gives up any wait. The reservation keeps what the client may still
+    /// send beyond the initial window, unless no more content is accepted.
+    pub(super) fn release(&mut self, upload: &mut Upload, bytes: usize, expects_more: bool) {
+        let granted_bytes = if expects_more { upload.window_offset.max(0) } else { 0 };
+
+        self.change(upload, |upload| {
+            upload.content_bytes -= bytes;
+            if let Some(reservation) = &mut upload.reservation {
+                reservation.shrink(upload.content_bytes + granted_bytes.cast_unsigned());
+            }
+            upload.wanted_bytes = upload.reserved_bytes();
+        });
+    }
+
+    /// Stops counting a stream that has ended.
+    pub(super) fn forget(&mut self, upload: &Upload) {
+        self.usage.subtract(upload.usage());
+    }
+
+    pub(super) fn is_stalled(&self, upload: &mut Upload) -> bool {
+        upload.reservation.as_mut().is_some_and(|it| it.is_stalled(self.uploaded_bytes))
+    }
+
+    fn window_of(&self, upload: &Upload) -> usize {
+        self.initial_window_bytes().saturating_add_signed(upload.window_offset)
+    }
+
+    fn change(&mut self, upload: &mut Upload, change: impl FnOnce(&mut Upload)) {
+        self.usage.subtract(upload.usage());
+        change(upload);
+        self.usage.add(upload.usage());
+    }
+}
+
+impl Upload {
+    pub(super) fn content_bytes(&self) -> usize {
+        self.content_bytes
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.reservation.as_ref().is_some_and(Reservation::is_waiting)
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.reservation.as_ref().map_or(0, Reservation::bytes)
+    }
+
+    /// Includes the free allowance, so that a client can always send what follows a message.
+    fn covered_bytes(&self) -> usize {
+        self.reserved_bytes() + SMALL_REQUEST_BYTES
+    }
+
+    fn usage(&self) -> Usage {
+        let size_bytes = self.content_bytes.max(self.wanted_bytes);
+        let is_modest = size_bytes <= MODEST_REQUEST_BYTES;
+        Usage {
+            uncovered_bytes: self.content_bytes.saturating_sub(self.covered_bytes()),
+            expected_bytes: self.reserved_bytes().saturating_sub(self.content_bytes),
+            modest_bytes: if is_modest { size_bytes } else { 0 },
+            large_bytes: if is_modest { 0 } else { size_bytes },
+            waiting_streams: self.is_waiting().into(),
+        }
+    }
+}
+
+impl Usage {
+    fn add(&mut self, other: Self) {
+        self.combine(other, |sum, part| sum + part);
+    }
+
+    fn subtract(&mut self, other: Self) {
+        self.combine(other, |sum, part| sum - part);
+    }
+
+    fn combine(&mut self, other: Self, operation: impl Fn(usize, usize) -> usize) {
+        *self = Self {
+            uncovered_bytes: operation(self.uncovered_bytes, other.uncovered_bytes),
+            expected_bytes: operation(self.expected_bytes, other.expected_bytes),
+            modest_bytes: operation(self.modest_bytes, other.modest_bytes),
+            large_bytes: operation(self.large_bytes, other.large_bytes),
+            waiting_streams: operation(self.waiting_streams, other.waiting_streams),
+        };
+    }
+}

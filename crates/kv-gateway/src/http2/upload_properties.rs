@@ -1,0 +1,255 @@
+//! A seeded property test of uploads: a correct client, whose frames take any time in either
+//! direction, sends far more than the budget.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use hyper::StatusCode;
+use kv_node::request_memory::{Login, RequestMemory, SMALL_REQUEST_BYTES};
+use kv_node::settings::SettingsInForce;
+use kv_proto::Setting;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::frame::{
+    self, DATA, END_HEADERS, END_STREAM, Frame, HEADERS, MAX_PAYLOAD_BYTES, RST_STREAM, SETTINGS,
+    StreamId, WINDOW_UPDATE,
+};
+use super::tests::{LIMITS, POST, frames};
+use super::{EndStream, Memory, Session};
+use crate::seeded;
+
+const BUDGET_BYTES: usize = 512 << 10;
+const MAX_REQUEST_BYTES: usize = 200_000;
+
+/// The budget, its overdraft, and what a connection may hold besides.
+const MAX_HELD_BYTES: usize = BUDGET_BYTES + MAX_REQUEST_BYTES + (128 << 10);
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// The client begins this many requests of this size.
+    Open(usize, usize),
+    /// The client sends a frame of up to this size on each stream.
+    Send(usize),
+    /// The server reads this many frames.
+    Receive(usize),
+    RunTasks,
+    /// The server grants windows, and the client reads this many frames.
+    Fetch(usize),
+    /// The node responds to the requests that it has.
+    Respond,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let bytes = prop_oneof![1..=SMALL_REQUEST_BYTES, 1..=70_000_usize, 1..=MAX_REQUEST_BYTES];
+    prop_oneof![
+        2 => (1..8_usize, bytes).prop_map(|(count, bytes)| Step::Open(count, bytes)),
+        6 => (1..=MAX_PAYLOAD_BYTES).prop_map(Step::Send),
+        6 => (1..40_usize).prop_map(Step::Receive),
+        4 => Just(Step::RunTasks),
+        6 => (0..40_usize).prop_map(Step::Fetch),
+        1 => Just(Step::Respond),
+    ]
+}
+
+/// Set while a task must run.
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+struct Request {
+    size_bytes: usize,
+    sent_bytes: usize,
+    /// The stream's window as the client knows it.
+    window_bytes: isize,
+    task: Option<Arc<Woken>>,
+    is_at_node: bool,
+}
+
+struct Model {
+    session: Session,
+    requests: BTreeMap<StreamId, Request>,
+    next_stream: StreamId,
+    /// The windows as the client knows them.
+    window_bytes: isize,
+    initial_bytes: isize,
+    to_server: VecDeque<Vec<u8>>,
+}
+
+impl Model {
+    fn new(memory: &RequestMemory) -> Self {
+        let mut session = Session::new(Memory::new(memory.clone()), LIMITS);
+        session.receive(&frames([]), &mut Vec::new()).unwrap();
+        Self {
+            session,
+            requests: BTreeMap::new(),
+            next_stream: 1,
+            window_bytes: 65_535,
+            initial_bytes: 65_535,
+            to_server: VecDeque::new(),
+        }
+    }
+
+    fn take(&mut self, step: &Step) {
+        match *step {
+            Step::Open(count, bytes) => (0..count).for_each(|_| self.open(bytes)),
+            Step::Send(bytes) => self.send(bytes),
+            Step::Receive(count) => self.receive(count),
+            Step::RunTasks => self.run_tasks(),
+            Step::Fetch(count) => self.fetch(count),
+            Step::Respond => self.respond(),
+        }
+
+        // Whatever the client has sent will arrive, however long the requests wait.
+        let beyond_small = |it: &Request| it.sent_bytes.saturating_sub(2 * SMALL_REQUEST_BYTES);
+        let held_bytes: usize = self.requests.values().map(beyond_small).sum();
+        assert!(held_bytes <= MAX_HELD_BYTES, "{held_bytes} bytes");
+    }
+
+    fn open(&mut self, size_bytes: usize) {
+        let mut bytes = Vec::new();
+        frame::put(&mut bytes, HEADERS, END_HEADERS, self.next_stream, POST);
+        self.to_server.push_back(bytes);
+
+        let window_bytes = self.initial_bytes;
+        let request =
+            Request { size_bytes, sent_bytes: 0, window_bytes, task: None, is_at_node: false };
+        self.requests.insert(self.next_stream, request);
+        self.next_stream += 2;
+    }
+
+    fn send(&mut self, max_bytes: usize) {
+        for (id, request) in &mut self.requests {
+            let window_bytes = self.window_bytes.min(request.window_bytes).max(0).cast_unsigned();
+            let count = max_bytes.min(window_bytes).min(request.size_bytes - request.sent_bytes);
+            if count == 0 {
+                continue;
+            }
+
+            self.window_bytes -= count.cast_signed();
+            request.window_bytes -= count.cast_signed();
+            request.sent_bytes += count;
+
+            let flags = if request.sent_bytes == request.size_bytes { END_STREAM } else { 0 };
+            let mut bytes = Vec::new();
+            frame::put(&mut bytes, DATA, flags, *id, &vec![0; count]);
+            self.to_server.push_back(bytes);
+        }
+    }
+
+    fn receive(&mut self, count: usize) {
+        let mut opened = Vec::new();
+        for bytes in self.to_server.drain(..count.min(self.to_server.len())) {
+            self.session.receive(&bytes, &mut opened).unwrap();
+        }
+
+        for (id, _) in opened {
+            self.session.set_login(id, Login::Valid);
+            self.requests.get_mut(&id).unwrap().task = Some(Arc::new(Woken(true.into())));
+        }
+    }
+
+    fn run_tasks(&mut self) {
+        for (id, request) in &mut self.requests {
+            let is_woken = |task: &Arc<Woken>| task.0.swap(false, Ordering::Relaxed);
+            let Some(task) = request.task.clone().filter(is_woken) else { continue };
+            let waker = Waker::from(task);
+            let context = Context::from_waker(&waker);
+
+            let is_complete = loop {
+                match self.session.poll_data(*id, request.size_bytes, &context) {
+                    Poll::Ready(Some(content)) => _ = content.unwrap(),
+                    Poll::Ready(None) => break true,
+                    Poll::Pending => break false,
+                }
+            };
+            request.is_at_node = is_complete
+                && self.session.poll_reserve(*id, request.size_bytes, &context).is_ready();
+        }
+    }
+
+    fn fetch(&mut self, count: usize) {
+        self.session.grant_windows();
+
+        let mut output = self.session.output();
+        for frame in std::iter::from_fn(|| Frame::take(&mut output).unwrap()).take(count) {
+            assert_ne!(frame.kind, RST_STREAM, "a correct client was reset");
+
+            if frame.kind == WINDOW_UPDATE {
+                let more_bytes = isize::try_from(frame.number()).unwrap();
+                match self.requests.get_mut(&frame.stream) {
+                    Some(request) => request.window_bytes += more_bytes,
+                    None if frame.stream == 0 => self.window_bytes += more_bytes,
+                    None => {}
+                }
+            } else if let (SETTINGS, &[0, 4, a, b, c, d]) = (frame.kind, frame.payload) {
+                let bytes = isize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap();
+                let change = bytes - std::mem::replace(&mut self.initial_bytes, bytes);
+                self.requests.values_mut().for_each(|request| request.window_bytes += change);
+            }
+        }
+
+        let fetched_bytes = self.session.output().len() - output.len();
+        self.session.on_written(fetched_bytes);
+    }
+
+    fn respond(&mut self) {
+        for (id, _) in self.requests.extract_if(.., |_, request| request.is_at_node) {
+            self.session.send_fields(id, Some(StatusCode::OK), [], EndStream::Yes);
+        }
+    }
+
+    /// Lets everything happen that needs no response from the node.
+    fn settle(&mut self) {
+        let round = [
+            Step::Fetch(usize::MAX),
+            Step::Send(MAX_PAYLOAD_BYTES),
+            Step::Receive(usize::MAX),
+            Step::RunTasks,
+        ];
+        let sent_bytes = |model: &Self| model.requests.values().map(|it| it.sent_bytes).sum();
+
+        // A window needs a round to be granted, and another one to be used.
+        let mut quiet_rounds = 0;
+        while quiet_rounds < 3 {
+            let before: usize = sent_bytes(self);
+            round.iter().for_each(|step| self.take(step));
+            quiet_rounds = if sent_bytes(self) == before { quiet_rounds + 1 } else { 0 };
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn uploads_stay_within_the_budget_hold_up_no_small_request_and_all_finish(
+        steps in vec(step(), 0..60),
+    ) {
+        let budget = [(Setting::MaxRequestMemory, BUDGET_BYTES as u64)].into_iter().collect();
+        let memory = RequestMemory::new(SettingsInForce::new(&budget));
+        let mut model = Model::new(&memory);
+        steps.iter().for_each(|step| model.take(step));
+
+        model.open(SMALL_REQUEST_BYTES);
+        model.settle();
+        let mut small = model.requests.values().filter(|it| it.size_bytes <= SMALL_REQUEST_BYTES);
+        prop_assert!(small.all(|request| request.is_at_node));
+
+        while !model.requests.is_empty() {
+            prop_assert!(model.requests.values().any(|it| it.is_at_node), "the uploads are stuck");
+            model.respond();
+            model.settle();
+        }
+
+        prop_assert_eq!(model.initial_bytes, 65_535);
+        drop(model);
+        prop_assert_eq!([memory.used_bytes(), memory.waiting_requests()], [0, 0]);
+    }
+}
