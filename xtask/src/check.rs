@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use xtask::failure::{Context, Failure};
-use xtask::workspace::cargo;
+use xtask::workspace::{SHARED_FEATURES, cargo};
 
 use crate::ci;
 use crate::jobs::{Job, Report};
@@ -29,16 +29,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
 }
 
 fn check(package: &str) -> Result<(), Failure> {
+    let selection = ["-p", package, "-p", SHARED_FEATURES];
+    let selected =
+        |command, options: &[&str]| cargo(&[&[command], &selection[..], options].concat());
+
     let mut report = Report::new();
-    if !report.run(Job::new("build", cargo(&["test", "--no-run", "-p", package]))) {
+    if !report.run(Job::new("build", selected("test", &["--no-run"]))) {
         return report.finish();
     }
 
-    let clippy = cargo(&["clippy", "-p", package, "--all-targets", "--", "-D", "warnings"]);
     report.run(Job::new("format", cargo(&["fmt", "--check", "-p", package])));
     report.run(Job::new("tidy", cargo(&["xtask", "tidy"])));
-    report.run(Job::new("clippy", clippy));
-    report.run(Job::new("tests", cargo(&["test", "--no-fail-fast", "-p", package])));
+    report.run(Job::new("clippy", selected("clippy", &["--all-targets", "--", "-D", "warnings"])));
+    report.run(Job::new("tests", selected("test", &["--no-fail-fast"])));
     report.finish()
 }
 

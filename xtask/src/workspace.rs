@@ -9,6 +9,10 @@ use std::process::{Command, Stdio};
 
 use crate::failure::{Context, Failure};
 
+/// The package whose dev-dependencies enable all features that the workspace uses. A command that
+/// selects it beside other packages shares the build of `cargo test`.
+pub const SHARED_FEATURES: &str = "shared-features";
+
 /// A cargo profile, with the selection of packages that is built in it.
 ///
 /// Cargo unifies the features of dependencies across the selected packages, and compiles them again

@@ -1,8 +1,8 @@
 //! The steps of `cargo xtask ci`.
 //!
-//! Steps share their builds with `cargo test`. For that, they select `--workspace` and a test or an
-//! example. With `--package`, cargo selects other features for the dependencies and compiles them
-//! again.
+//! Steps share their builds with `cargo test`. For that, they select a test or an example, and
+//! either `--workspace` or the package `shared-features`. Otherwise, cargo selects other features
+//! for the dependencies and compiles them again.
 
 use self::Stage::{Analysis, Clusters, Compiler, Release, System, Tests};
 

@@ -7,7 +7,7 @@
 //! 4. Code that a simulation runs is pure (`pure`), and the modules of the larger crates have no
 //!    import cycles (`circles`).
 //! 5. Every test file is part of a test program (`test_files`).
-//! 6. `cargo test` selects every crate, with the same features as `--workspace` (`selection`).
+//! 6. CI tests every crate, and every selection of crates has the same features (`selection`).
 //!
 //! Every rule is a pure function from text to findings, with tests for bad samples. The files are
 //! read from the working tree and not from git, to find mistakes before a commit.

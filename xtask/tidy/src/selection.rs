@@ -1,14 +1,15 @@
-//! Compares what `cargo test` selects with what `--workspace` selects.
+//! Checks which packages `cargo test` selects, and that every selection has the same features.
 //!
-//! The rest of CI builds with `--workspace`. If a tool enabled one more feature of a shared
-//! dependency, that dependency and every crate above it would be compiled twice.
+//! `cargo test`, `cargo xtask check CRATE` and the steps of CI select different packages, but always
+//! `shared-features` among them. If another package enabled one more feature of a dependency, that
+//! dependency and every crate above it would be compiled twice.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
 
 use cargo_metadata::Metadata;
 use xtask::failure::{Context, Failure};
-use xtask::workspace;
+use xtask::workspace::{self, SHARED_FEATURES};
 
 use super::Finding;
 
@@ -20,15 +21,19 @@ enum Membership {
 }
 
 pub(crate) fn check(metadata: &Metadata) -> Result<Vec<Finding>, Failure> {
-    let mut problems = differing_features(&tree(&[])?, &tree(&["--workspace"])?);
+    let missing =
+        missing_features(&tree(&["--package", SHARED_FEATURES])?, &tree(&["--workspace"])?);
+    let manifest = format!("crates/{SHARED_FEATURES}/Cargo.toml");
+    let mut findings: Vec<_> =
+        missing.into_iter().map(|what| Finding::new(&manifest, 1, what)).collect();
 
     for package in metadata.workspace_packages() {
         let is_default = metadata.workspace_default_members.contains(&package.id);
         let membership = if is_default { Membership::Default } else { Membership::WorkspaceOnly };
-        problems.extend(misplaced(&package.name, membership));
+        let problem = misplaced(&package.name, membership);
+        findings.extend(problem.map(|what| Finding::new("Cargo.toml", 1, what)));
     }
-
-    Ok(problems.into_iter().map(|what| Finding::new("Cargo.toml", 1, what)).collect())
+    Ok(findings)
 }
 
 /// Returns the message if a tool is a default member, or if any other package is not.
@@ -71,21 +76,20 @@ fn parse(tree: &str) -> BTreeSet<(&str, &str)> {
     packages.collect()
 }
 
-fn differing_features(default_tree: &str, workspace_tree: &str) -> Vec<String> {
-    let default = parse(default_tree);
+/// Returns a message for each package that has more features in the workspace than in the tree of
+/// `shared-features`. A package without features is the same in every selection.
+fn missing_features(shared_tree: &str, workspace_tree: &str) -> Vec<String> {
+    let shared = parse(shared_tree);
     let workspace = parse(workspace_tree);
 
-    let mut problems = Vec::new();
-    for (package, features) in default.difference(&workspace) {
-        let others = workspace.iter().filter(|(name, _)| name == package);
-        let mut added: BTreeSet<_> = others.flat_map(|(_, all)| all.split(',')).collect();
-        added.retain(|feature| features.split(',').all(|known| known != *feature));
-        problems.push(format!(
-            "`{package}` is compiled twice, because only --workspace enables {added:?}: enable \
-             that in kv-testkit too"
-        ));
-    }
-    problems
+    let missing = workspace.difference(&shared).filter(|(_, features)| !features.is_empty());
+    let describe = |(package, features): &(&str, &str)| {
+        format!(
+            "`{package}` can be compiled twice, because the workspace enables `{features}` and \
+             this crate does not: add that, or the dependency that needs it, to the dev-dependencies"
+        )
+    };
+    missing.map(describe).collect()
 }
 
 #[cfg(test)]
@@ -101,12 +105,13 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_may_add_packages_but_no_features_to_shared_ones() {
-        let default = "a v1|std|\n\nb v1||\na v1|std| (*)\n";
-        assert_eq!(differing_features(default, "a v1|std|\nb v1||\nc v1|x|\n"), [""; 0]);
+    fn a_feature_or_a_package_with_features_that_is_not_shared_is_found() {
+        let shared = "a v1|std|\n\nb v1||\na v1|std| (*)\n";
+        assert_eq!(missing_features(shared, "a v1|std|\nb v1||\nc v1||\n"), [""; 0]);
 
-        let problems = differing_features(default, "a v1|rc,std|\nb v1||\n");
-        assert_eq!(problems.len(), 1);
-        assert!(problems[0].starts_with("`a v1`") && problems[0].contains(r#"{"rc"}"#));
+        let problems = missing_features(shared, "a v1|rc,std|\nb v1||\nc v1|x|\n");
+        assert_eq!(problems.len(), 2);
+        assert!(problems[0].starts_with("`a v1`") && problems[0].contains("`rc,std`"));
+        assert!(problems[1].starts_with("`c v1`"));
     }
 }
