@@ -5,12 +5,15 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering::Relaxed};
 
 /// A thread publishes its balance at this size, so that most allocations share no cache line.
 const BATCH_BYTES: usize = 16 << 10;
 
 static LIVE_BYTES: AtomicIsize = AtomicIsize::new(0);
+
+/// Whether any thread has published its balance. The count cannot tell, because it may be zero.
+static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     // Since Rust 1.93, `thread_local!` is guaranteed not to call the global allocator.
@@ -22,7 +25,10 @@ thread_local! {
 ///
 /// This includes unused capacity. It excludes the allocator's overhead and what C code allocates.
 pub fn live_bytes() -> Option<u64> {
-    u64::try_from(LIVE_BYTES.load(Relaxed)).ok().filter(|bytes| *bytes > 0)
+    // The count is negative if a thread has published the release of blocks whose allocation
+    // another thread has not published yet.
+    let bytes = u64::try_from(LIVE_BYTES.load(Relaxed)).unwrap_or(0);
+    IS_COUNTING.load(Relaxed).then_some(bytes)
 }
 
 /// What a thread has allocated, minus what it has freed, since it last published that.
@@ -42,6 +48,7 @@ impl Balance {
 
     fn publish(&self) {
         LIVE_BYTES.fetch_add(self.bytes.take(), Relaxed);
+        IS_COUNTING.store(true, Relaxed);
     }
 }
 
@@ -103,12 +110,16 @@ unsafe impl GlobalAlloc for Counting {
 #[cfg(test)]
 mod tests {
     use std::hint::black_box;
+    use std::sync::{Barrier, Mutex, mpsc};
     use std::thread;
 
     use super::*;
 
     #[global_allocator]
     static ALLOCATOR: Counting = Counting;
+
+    /// The count is that of the whole process.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
     /// Rounds away the memory of the test harness.
     fn live_mib() -> u64 {
@@ -117,6 +128,8 @@ mod tests {
 
     #[test]
     fn the_count_follows_every_call_and_outlives_threads() {
+        let _turn = ONE_AT_A_TIME.lock();
+
         let mut block = black_box(vec![0_u8; 2 << 20]);
         assert_eq!(live_mib(), 2);
         block.reserve_exact(3 << 20);
@@ -131,5 +144,33 @@ mod tests {
         assert_eq!(live_mib(), 1);
         drop(blocks);
         assert_eq!(live_mib(), 0);
+    }
+
+    /// Without a count, the thread that returns freed memory does nothing.
+    #[test]
+    fn a_count_below_zero_is_reported_as_an_empty_heap() {
+        const THREADS: usize = 64;
+        let _turn = ONE_AT_A_TIME.lock();
+
+        let (sender, blocks) = mpsc::channel();
+        let may_exit = Barrier::new(THREADS + 1);
+        let counted = thread::scope(|scope| {
+            // These threads publish nothing until they exit, but this one frees their blocks.
+            let allocate = || {
+                sender.send(vec![1_u8; BATCH_BYTES / 2]).unwrap();
+                may_exit.wait();
+            };
+            let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(allocate)).collect();
+            blocks.iter().take(THREADS).for_each(drop);
+            let counted = live_bytes();
+
+            // Unlike the end of the scope, a join waits until the thread has published its balance.
+            may_exit.wait();
+            for thread in threads {
+                thread.join().unwrap();
+            }
+            counted
+        });
+        assert_eq!(counted, Some(0));
     }
 }
