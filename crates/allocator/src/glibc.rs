@@ -6,7 +6,9 @@
 //! - At the end of the arena, which `malloc_trim` skips in all but the main arena. `free` returns
 //!   that beyond a threshold, but glibc raises the threshold up to 64 MiB unless it is set.
 //!
-//! No block is moved, so a page stays resident while any part of it is in use.
+//! No block is moved, so a page stays resident while any part of it is in use. And a trim can
+//! itself merge free blocks into the end of an arena. Except in the main arena, they then stay
+//! resident until the next large `free` there.
 
 use std::time::Duration;
 use std::{env, fs, thread};

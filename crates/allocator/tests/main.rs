@@ -1,11 +1,15 @@
 //! Measures the resident memory of this process, so this binary has only one test.
-
-#![cfg(all(target_os = "linux", target_env = "gnu"))]
+//!
+//! It has its own `main`, because the usual harness starts a thread before the test can call
+//! `share_one_arena`. That thread gets a second arena, which half of the later threads then use.
 
 use std::hint::black_box;
+use std::process::ExitCode;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
+
+use libtest_mimic::{Arguments, Trial};
 
 #[global_allocator]
 static ALLOCATOR: allocator::Counting = allocator::Counting;
@@ -15,6 +19,18 @@ const THREADS: usize = 8;
 /// Less than an arena may keep at its end.
 const BLOCK_BYTES: usize = 3 << 20;
 
+fn main() -> ExitCode {
+    allocator::share_one_arena();
+
+    let test = Trial::test("threads_that_share_an_arena_leave_no_memory_behind", || {
+        threads_that_share_an_arena_leave_no_memory_behind();
+        Ok(())
+    });
+    let has_glibc = cfg!(all(target_os = "linux", target_env = "gnu"));
+    libtest_mimic::run(&Arguments::from_args(), vec![test.with_ignored_flag(!has_glibc)])
+        .exit_code()
+}
+
 fn resident_bytes() -> usize {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let (_, rest) = status.split_once("RssAnon:").unwrap();
@@ -22,9 +38,7 @@ fn resident_bytes() -> usize {
     kib << 10
 }
 
-#[test]
 fn threads_that_share_an_arena_leave_no_memory_behind() {
-    allocator::share_one_arena();
     allocator::return_freed_memory();
     let before = resident_bytes();
 
