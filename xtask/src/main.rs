@@ -30,11 +30,12 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 24] = [
+const COMMANDS: [(&str, Handler, &str); 25] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
     ("ci", BuiltIn(ci::run), "Run everything that a change has to pass"),
+    ("stress", Tool("xtask-stress"), "Repeat tests, to find those that fail by chance"),
     ("tidy", Tool("xtask-tidy"), "Check crate dependencies, pure code, leftovers and links"),
     ("macos", BuiltIn(macos::run), "Type-check for macOS, with the minimum Rust version"),
     ("sim", Tool("xtask-sim"), "Run deterministic simulations, one per seed"),

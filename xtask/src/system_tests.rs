@@ -3,7 +3,7 @@
 //! Cargo alone cannot do that, because a test cannot depend on the binaries of other packages.
 
 use xtask::failure::Failure;
-use xtask::workspace::{self, Profile};
+use xtask::workspace;
 
 const HELP: &str = "\
 Test the binaries as processes, under faults
@@ -18,11 +18,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let programs = workspace::build(Profile::Test, &["kv-server", "kv-cli", "kv-backup"])?;
+    let programs = workspace::build_tested_programs()?;
 
     let mut test = workspace::cargo(&["test", "--workspace", "--test", "system", "--"]);
     // After a `--`, typed out of habit from `cargo test`, options would be taken for filters.
     test.args(arguments.iter().filter(|word| *word != "--"));
-    test.env("TEST_PROGRAMS", programs);
+    test.env(workspace::PROGRAMS_VARIABLE, programs);
     Err(workspace::exec(&mut test))
 }

@@ -13,6 +13,9 @@ use crate::failure::{Context, Failure};
 /// selects it beside other packages shares the build of `cargo test`.
 pub const SHARED_FEATURES: &str = "shared-features";
 
+/// The environment variable that gives the system tests the result of [`build_tested_programs`].
+pub const PROGRAMS_VARIABLE: &str = "TEST_PROGRAMS";
+
 /// A cargo profile, with the selection of packages that is built in it.
 ///
 /// Cargo unifies the features of dependencies across the selected packages, and compiles them again
@@ -90,6 +93,11 @@ pub fn build_programs(profile: Profile) -> Result<Programs, Failure> {
 
 pub fn build_backup(profile: Profile) -> Result<PathBuf, Failure> {
     Ok(build(profile, &["kv-backup"])?.join("kv-backup"))
+}
+
+/// Builds the binaries that the system tests run, and returns their directory.
+pub fn build_tested_programs() -> Result<PathBuf, Failure> {
+    build(Profile::Test, &["kv-server", "kv-cli", "kv-backup"])
 }
 
 pub fn root() -> &'static Path {

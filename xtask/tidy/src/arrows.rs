@@ -217,6 +217,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("xtask-cluster", &["xtask", "kv-testkit", "flags"]),
     ("xtask-release", &["xtask"]),
     ("xtask-sim", &["xtask", "mutations"]),
+    ("xtask-stress", &["xtask"]),
     ("xtask-tidy", &["xtask"]),
     ("hot-paths", &["raft-core", "raft-storage", "raft-net-tcp", "kv-proto", "kv-store"]),
 ];
