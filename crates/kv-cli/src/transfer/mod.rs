@@ -1,8 +1,8 @@
-//! Moves data into and out of the store: exports, backups, and the migration from etcd.
+//! Moves data into and out of the store: exports, backups, and imports from files or from etcd.
 
 pub(crate) mod apply;
 pub(crate) mod export;
 mod file_kind;
+mod from_etcd;
 pub(crate) mod import;
-mod migrate;
 pub(crate) mod snapshot;

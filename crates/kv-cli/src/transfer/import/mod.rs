@@ -38,7 +38,7 @@ use serde::Serialize;
 use self::source::Source;
 use self::writer::Writer;
 use super::export::Record;
-use super::migrate;
+use super::from_etcd;
 use crate::args::import::ImportArgs;
 use crate::args::invocation::Invocation;
 use crate::escape;
@@ -66,7 +66,7 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let Some(path) = &args.file else {
-        return migrate::run(&args.migration, client, format, input, out);
+        return from_etcd::run(&args.migration, client, format, input, out);
     };
 
     let source = Source::open(path, args, input, client)?;
