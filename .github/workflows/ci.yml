@@ -24,7 +24,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - steps: tests tools simulation
+          - steps: tests slow-crates tools simulation
           - steps: format clippy features docs tidy macos
           - steps: programs upgrade
           - steps: system-tests torture
@@ -51,7 +51,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - steps: deny advisories
+          - steps: deny advisories macos-tests
           - steps: mutations
           - steps: fresh-seeds instructions
           - steps: older-releases full-size

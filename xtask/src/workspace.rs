@@ -13,6 +13,9 @@ use crate::failure::{Context, Failure};
 /// selects it beside other packages shares the build of `cargo test`.
 pub const SHARED_FEATURES: &str = "shared-features";
 
+/// The crates whose tests `cargo test` leaves to CI, apart from the system tests and the tools.
+pub const SLOW_CRATES: [&str; 4] = ["kv-backup", "raft-model", "raft-node-sim", "raft-sim"];
+
 /// The environment variable that gives the system tests the result of [`build_tested_programs`].
 pub const PROGRAMS_VARIABLE: &str = "TEST_PROGRAMS";
 

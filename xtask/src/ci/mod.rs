@@ -169,6 +169,16 @@ mod tests {
     }
 
     #[test]
+    fn the_crates_that_cargo_test_omits_are_tested_with_its_build() {
+        let rows = selected("slow-crates").expect("it exists");
+        let words: Vec<_> = rows[0].2.split(' ').collect();
+        let packages = words.windows(2).filter(|pair| pair[0] == "-p").map(|pair| pair[1]);
+
+        let expected = [&workspace::SLOW_CRATES[..], &[workspace::SHARED_FEATURES]].concat();
+        assert_eq!(Vec::from_iter(packages), expected);
+    }
+
+    #[test]
     fn a_named_step_runs_alone_whatever_its_stage() {
         let rows = selected("deny clippy").expect("both exist");
         assert_eq!(list(&rows), "clippy, deny");

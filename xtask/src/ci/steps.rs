@@ -9,7 +9,7 @@ use self::Stage::{Analysis, Clusters, Compiler, Release, System, Tests};
 /// When a job runs, and what runs concurrently with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// First, and alone.
+    /// First, and one at a time.
     Tests,
     /// One at a time, because cargo locks the build directory.
     Compiler,
@@ -32,6 +32,12 @@ pub(super) type Row = (Stage, &'static str, &'static str);
 /// All jobs. Those of one stage start in this order.
 pub(super) const JOBS: &[Row] = &[
     (Tests, "tests", "cargo test --locked --no-fail-fast"),
+    (
+        Tests,
+        "slow-crates",
+        "cargo test --locked --no-fail-fast -p kv-backup -p raft-model -p raft-node-sim \
+         -p raft-sim -p shared-features",
+    ),
     (
         Compiler,
         "clippy",
@@ -74,6 +80,7 @@ pub(super) const JOBS: &[Row] = &[
     (Release, "deny", "xtask-release deny bans licenses sources"),
     // Apart from the others, because it downloads a database and can fail without any change here.
     (Release, "advisories", "xtask-release deny advisories"),
+    (Release, "macos-tests", "cargo xtask macos --all-targets"),
     (Release, "packages", "xtask-release packages"),
     (Release, "systemd", "xtask-release systemd"),
     (Release, "vm", "xtask-release vm"),

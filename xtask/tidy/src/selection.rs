@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use cargo_metadata::Metadata;
 use xtask::failure::{Context, Failure};
-use xtask::workspace::{self, SHARED_FEATURES};
+use xtask::workspace::{self, SHARED_FEATURES, SLOW_CRATES};
 
 use super::Finding;
 
@@ -36,18 +36,19 @@ pub(crate) fn check(metadata: &Metadata) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
-/// Returns the message if a tool is a default member, or if any other package is not.
+/// Returns the message if CI would test a package twice, or not at all.
 fn misplaced(package: &str, membership: Membership) -> Option<String> {
     // The step `tools` of CI selects the same names.
     let is_tool =
         package.starts_with("xtask-") || ["xtask", "hot-paths", "system-tests"].contains(&package);
+    let has_own_step = is_tool || SLOW_CRATES.contains(&package);
 
     match membership {
-        Membership::WorkspaceOnly if !is_tool => {
+        Membership::WorkspaceOnly if !has_own_step => {
             Some(format!("`cargo test` omits `{package}`: add it to default-members"))
         }
-        Membership::Default if is_tool => {
-            Some(format!("`{package}` is a tool: remove it from default-members"))
+        Membership::Default if has_own_step => {
+            Some(format!("another step of CI tests `{package}`: remove it from default-members"))
         }
         _ => None,
     }
@@ -100,6 +101,8 @@ mod tests {
     fn a_forgotten_crate_and_a_tool_among_the_default_members_are_found() {
         assert!(misplaced("kv-new", Membership::WorkspaceOnly).is_some());
         assert!(misplaced("xtask-bench", Membership::Default).is_some());
+        assert!(misplaced("raft-sim", Membership::Default).is_some());
+        assert_eq!(misplaced("raft-sim", Membership::WorkspaceOnly), None);
         assert_eq!(misplaced("kv-new", Membership::Default), None);
         assert_eq!(misplaced("system-tests", Membership::WorkspaceOnly), None);
     }
