@@ -100,3 +100,27 @@ impl TestBinary {
         Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn an_ignored_test_does_not_match() {
+        // The shell takes the filter for the name of a script, which then plays the harness.
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let script =
+            "echo 'b: test'; [ \"$2\" = --ignored ] || echo 'a: test'; echo '0 benchmarks'";
+        fs::write(directory.path().join("filter"), script).expect("a file");
+
+        let binary = TestBinary {
+            name: "shell".into(),
+            path: "sh".into(),
+            directory: directory.path().into(),
+            programs: None,
+        };
+        assert_eq!(binary.matching_tests("filter"), Ok(vec!["a".into()]));
+    }
+}

@@ -118,10 +118,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "the example of a test that does not run"]
-    fn never_executed() {}
-
-    #[test]
     fn every_failed_run_is_counted_and_none_is_retried() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         for ticket in 0..3 {
@@ -134,13 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_runs_no_test_fails() {
-        for filter in ["no_such_name", "never_executed"] {
-            let failure = stress_self(Path::new("."), filter).expect_err("nothing has run");
-            assert_eq!(
-                failure.to_string(),
-                format!("no test that runs has {filter:?} in its name")
-            );
-        }
+    fn a_filter_that_matches_no_test_fails() {
+        let failure = Failure::new(r#"no test that runs has "no_such_name" in its name"#);
+        assert_eq!(stress_self(Path::new("."), "no_such_name"), Err(failure));
     }
 }

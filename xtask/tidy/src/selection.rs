@@ -1,8 +1,8 @@
 //! Checks which packages `cargo test` selects, and that every selection has the same features.
 //!
-//! `cargo test`, `cargo xtask check CRATE` and the steps of CI select different packages, but always
-//! `shared-features` among them. If another package enabled one more feature of a dependency, that
-//! dependency and every crate above it would be compiled twice.
+//! `cargo test`, `cargo xtask check CRATE` and the steps of CI select different packages, with
+//! `shared-features` always among them. If another package enabled one more feature of a
+//! dependency, that dependency and every crate above it would be compiled twice.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
@@ -87,7 +87,7 @@ fn missing_features(shared_tree: &str, workspace_tree: &str) -> Vec<String> {
     let describe = |(package, features): &(&str, &str)| {
         format!(
             "`{package}` can be compiled twice, because the workspace enables `{features}` and \
-             this crate does not: add that, or the dependency that needs it, to the dev-dependencies"
+             this crate does not: add it, or what needs it, to the dev-dependencies"
         )
     };
     missing.map(describe).collect()
