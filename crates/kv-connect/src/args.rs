@@ -15,6 +15,7 @@ use flags::{Configuration, Origin, whole};
 use kv_client::Config;
 
 use crate::context::{self, Context, SavedContexts};
+use crate::option::ConnectOption;
 use crate::password::LoginArgs;
 use crate::tls::{ENDPOINTS_FILE, TlsArgs};
 use crate::{COMMON, endpoints, etcdctl, logins};
@@ -70,11 +71,11 @@ pub struct ConnectArgs {
 
     /// The options that were handed down, but do not apply. A child process must not get them.
     #[arg(skip)]
-    pub(crate) replaced: Vec<&'static str>,
+    pub(crate) replaced: Vec<ConnectOption>,
 
     /// The options that the user's own variables set beside `--credentials`.
     #[arg(skip)]
-    pub(crate) beside_credentials: Vec<&'static str>,
+    pub(crate) beside_credentials: Vec<ConnectOption>,
 }
 
 /// The sources that may complete options which name no cluster.
@@ -159,7 +160,8 @@ impl ConnectArgs {
 
     /// Returns a possible cause for a failure to connect or to log in.
     pub fn ignored_variables(&self) -> Option<String> {
-        let has_lost_identity = ["user", "cert"].iter().any(|name| self.replaced.contains(name));
+        let identity = [ConnectOption::User, ConnectOption::Cert];
+        let has_lost_identity = identity.iter().any(|option| self.replaced.contains(option));
         let has_own =
             self.login.user.is_some() || self.tls.cert.is_some() || self.context.is_some();
         if has_lost_identity && !has_own {

@@ -27,40 +27,22 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::args::ConnectArgs;
+use crate::option::ConnectOption::{
+    self, Cluster, Context, Credentials, Endpoints, Password, PasswordFile, User,
+};
 
 /// The variable with the [`Record`].
 pub(crate) const RECORD: &str = "KV_INHERITED";
 
-/// The options that name a cluster.
-pub(crate) const ADDRESSES: [&str; 3] = ["endpoints", "cluster", "context"];
-
-/// The options that say whom to trust, and who the user is.
-pub(crate) const CREDENTIALS: [&str; 7] = [
-    "credentials",
-    "cacert",
-    "insecure-skip-tls-verify",
-    "cert",
-    "cert-key",
-    "user",
-    "password-file",
-];
-
-/// Returns the names of all options that are handed down. Only a variable can set `password`.
-pub(crate) fn options() -> impl Iterator<Item = &'static str> {
-    ADDRESSES.into_iter().chain(CREDENTIALS).chain(["password"])
-}
-
-/// Returns the name of an option's variable.
-pub(crate) fn variable(option: &str) -> String {
-    format!("KV_{}", option.to_ascii_uppercase().replace('-', "_"))
-}
+/// The variable that belongs to the addresses in `KV_CLUSTER`.
+const CLIENT_PORT_OFFSET: &str = "KV_CLIENT_PORT_OFFSET";
 
 /// What a parent process has handed down.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
     /// The [`fingerprint`] of each variable, by the name of its option.
-    pub(crate) values: BTreeMap<String, String>,
+    values: BTreeMap<String, String>,
     /// The client addresses of the cluster, as a value for `--endpoints`.
     pub(crate) urls: String,
     /// The timeline that the parent has reached.
@@ -72,7 +54,7 @@ pub(crate) struct Record {
     /// The parent's `--credentials`, as a [`real_path`].
     pub(crate) credentials: Option<String>,
     /// The options that the user's own variables have set beside those credentials.
-    pub(crate) beside_credentials: Vec<String>,
+    beside_credentials: Vec<String>,
     /// The parent's `KV_CLI_CONFIG`.
     pub(crate) config_file: Option<String>,
     /// The [`real_path`] of that file.
@@ -80,6 +62,15 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Returns the [`fingerprint`] of the option's variable, if the parent has set that.
+    pub(crate) fn value(&self, option: ConnectOption) -> Option<&String> {
+        self.values.get(option.name())
+    }
+
+    pub(crate) fn was_beside_credentials(&self, option: ConnectOption) -> bool {
+        self.beside_credentials.iter().any(|name| name == option.name())
+    }
+
     /// Returns a text that needs no quotes, because scripts forward variables through shells.
     fn encode(&self) -> String {
         // Text, numbers and maps with text keys always serialize.
@@ -95,11 +86,11 @@ impl Record {
 
 /// Returns a text that changes with the value. A script may unset a password to hide it from a
 /// program, so a password leaves only a checksum that is too short to identify it.
-pub(crate) fn fingerprint(option: &str, value: &OsStr) -> String {
+pub(crate) fn fingerprint(option: ConnectOption, value: &OsStr) -> String {
     let value = value.to_string_lossy();
     let (public, secret) = match (option, value.split_once(':')) {
-        ("password", _) => ("", &*value),
-        ("user", Some(parts)) => parts,
+        (Password, _) => ("", &*value),
+        (User, Some(parts)) => parts,
         _ => return value.into_owned(),
     };
 
@@ -115,8 +106,10 @@ pub(crate) fn real_path(path: &Path) -> Option<String> {
 /// What a child process needs in its environment to reach the cluster.
 #[derive(Debug)]
 pub struct Environment {
-    /// The values, by the name of their option. The variables of other [`options`] are removed.
-    values: BTreeMap<&'static str, OsString>,
+    /// The variables of all other options are removed.
+    values: BTreeMap<ConnectOption, OsString>,
+    /// Set only if the values name the cluster with `KV_CLUSTER`.
+    client_port_offset: Option<String>,
     record: Record,
 }
 
@@ -129,22 +122,25 @@ impl Environment {
         // Without a user, a password file is not part of the identity. A nested `--user` needs it.
         let user = args.login.user.as_ref();
         let recorded =
-            values.iter().filter(|(name, _)| **name != "password-file" || user.is_some());
+            values.iter().filter(|(option, _)| **option != PasswordFile || user.is_some());
         let config_file = env::var("KV_CLI_CONFIG").ok();
         let record = Record {
             values: recorded
-                .map(|(name, value)| ((*name).into(), fingerprint(name, value)))
+                .map(|(&option, value)| (option.name().into(), fingerprint(option, value)))
                 .collect(),
             urls: args.urls()?,
             uses_password: user.is_some_and(|user| !user.contains(':'))
                 && args.login.password_file.is_none(),
             credentials: args.tls.credentials.as_deref().and_then(real_path),
-            beside_credentials: args.beside_credentials.iter().map(|&name| name.into()).collect(),
+            beside_credentials: args.beside_credentials.iter().map(|it| it.name().into()).collect(),
             real_config_file: config_file.as_ref().and_then(|file| real_path(file.as_ref())),
             config_file,
             ..Record::default()
         };
-        Ok(Self { values, record })
+
+        let client_port_offset =
+            values.contains_key(&Cluster).then(|| args.client_port_offset.to_string());
+        Ok(Self { values, client_port_offset, record })
     }
 
     /// Sets the variables of `child`, including what `kv` has learned about its cluster.
@@ -155,43 +151,45 @@ impl Environment {
             ..self.record.clone()
         });
 
-        for name in options() {
-            child.env_remove(variable(name));
+        for option in ConnectOption::all() {
+            child.env_remove(option.variable());
         }
-        child.envs(self.values.iter().map(|(name, value)| (variable(name), value)));
+        child.envs(self.values.iter().map(|(option, value)| (option.variable(), value)));
+        if let Some(offset) = &self.client_port_offset {
+            child.env(CLIENT_PORT_OFFSET, offset);
+        }
         child.env(RECORD, record.encode());
     }
 }
 
 /// Returns the variables of this process that still apply, overridden by the options in force.
-fn values(args: &ConnectArgs) -> Result<BTreeMap<&'static str, OsString>, String> {
-    let names = options().filter(|name| !args.replaced.contains(name));
+fn values(args: &ConnectArgs) -> Result<BTreeMap<ConnectOption, OsString>, String> {
+    let options = ConnectOption::all().filter(|option| !args.replaced.contains(option));
     let mut values: BTreeMap<_, _> =
-        names.filter_map(|name| Some((name, env::var_os(variable(name))?))).collect();
+        options.filter_map(|option| Some((option, env::var_os(option.variable())?))).collect();
 
     // The ways to name a cluster conflict, so only one may be left. Scripts may read an inherited
     // KV_CLUSTER themselves, so that stays.
     let cluster = args.cluster.as_ref().map(OsString::from);
-    if cluster.is_some() && cluster.as_ref() == values.get("cluster") {
-        values.insert("client-port-offset", args.client_port_offset.to_string().into());
-        values.remove("endpoints");
+    if cluster.is_some() && cluster.as_ref() == values.get(&Cluster) {
+        values.remove(&Endpoints);
     } else {
-        values.insert("endpoints", args.urls()?.into());
-        values.remove("cluster");
+        values.insert(Endpoints, args.urls()?.into());
+        values.remove(&Cluster);
     }
-    values.remove("context");
+    values.remove(&Context);
 
     // Credentials that a context or a flag has overridden may belong to another cluster.
     if args.context.is_some() && args.tls.credentials.is_none() {
-        values.retain(|name, _| !CREDENTIALS.contains(name));
+        values.retain(|option, _| !ConnectOption::CREDENTIALS.contains(option));
     }
-    let in_variable = values.get("credentials").and_then(|dir| real_path(dir.as_ref()));
+    let in_variable = values.get(&Credentials).and_then(|dir| real_path(dir.as_ref()));
     if in_variable != args.tls.credentials.as_deref().and_then(real_path) {
-        values.remove("credentials");
+        values.remove(&Credentials);
     }
 
     // In another working directory, a script may use the same relative path for another cluster.
-    if let Some(dir) = values.get_mut("credentials")
+    if let Some(dir) = values.get_mut(&Credentials)
         && let Ok(absolute) = path::absolute(&dir)
     {
         *dir = absolute.into();

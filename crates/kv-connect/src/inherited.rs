@@ -8,6 +8,27 @@
 //! 3. Addresses keep the identity only if they belong to the inherited cluster.
 //! 4. The inherited password goes to no other cluster, regardless of the user.
 //!
+//! In detail, the table says when each inherited option is kept. Its columns are for a command with
+//! its own `--context`, with its own `--credentials`, and with neither. *Same* means that the
+//! command goes to the inherited cluster.
+//!
+//! | inherited option | `--context` | `--credentials` | neither |
+//! | --- | --- | --- | --- |
+//! | `endpoints`, `cluster` | never | no own addresses (a) | no own addresses |
+//! | `context` | never | (b) | same |
+//! | `cacert` | never | (b) | same, or the command uses TLS, or (c) |
+//! | `insecure-skip-tls-verify` | never | (b) | same, or (c) without own TLS |
+//! | `credentials`, `cert`, `cert-key` | never | (b) | same, and no other certificate |
+//! | `user` | never | (b), or (d) | same, and no other certificate; or (d) |
+//! | `password-file` | never | (b) | same, no own `KV_PASSWORD`, and no other identity |
+//! | `password` | (e) | (e) | (e) |
+//!
+//! * (a) Those in the directory count, unless the user had set addresses beside the parent's.
+//! * (b) Same, and the directory is the parent's, beside which the user had set the option.
+//! * (c) No address has `http://`, and the CA does not come from the parent's directory.
+//! * (d) The variable has only a name, and the command has a password of its own.
+//! * (e) Same, or the parent has not logged in with that password.
+//!
 //! This prevents mistakes. It does not confine the command, which can read all the variables.
 
 use std::cell::LazyCell;
@@ -19,7 +40,11 @@ use flags::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
 use kv_client::Client;
 
 use crate::args::{ConnectArgs, Fallbacks};
-use crate::environment::{self, ADDRESSES, RECORD, Record, fingerprint, real_path, variable};
+use crate::environment::{RECORD, Record, fingerprint, real_path};
+use crate::option::ConnectOption::{
+    self, CaCert, Cert, CertKey, Cluster, Context, Credentials, Endpoints, InsecureSkipTlsVerify,
+    Password, PasswordFile, User,
+};
 use crate::tls::{ENDPOINTS_FILE, TlsArgs};
 
 type Variables = Vec<(OsString, OsString)>;
@@ -37,20 +62,21 @@ pub fn load(
 
     let own: ConnectArgs = found.options()?;
     let (kept, replaced) = inherited.split(&own);
-    let is_users_own = |name: &&str| match found.origin(name) {
+    let is_users_own = |option: &ConnectOption| match found.origin(option.name()) {
         Some(origin) => matches!(origin, Origin::Variable(_)) && own.tls.credentials.is_some(),
-        None => kept.contains(name) && inherited.was_beside_credentials(name),
+        None => kept.contains(option) && inherited.record.was_beside_credentials(*option),
     };
-    let beside_credentials = environment::options().filter(is_users_own).collect();
+    let beside_credentials = ConnectOption::all().filter(is_users_own).collect();
 
     if !kept.is_empty() {
-        let with_value = |name: &&str| (variable(name).into(), inherited.values[name].clone());
+        let with_value =
+            |option: &ConnectOption| (option.variable().into(), inherited.values[option].clone());
         found.add_fallbacks(kept.iter().map(with_value).collect())?;
     }
 
     let mut args: ConnectArgs = found.options()?;
     args.apply_origins(&found);
-    args.login.has_foreign_password = replaced.contains(&"password");
+    args.login.has_foreign_password = replaced.contains(&Password);
     args.replaced = replaced;
     args.beside_credentials = beside_credentials;
     Ok((found, args))
@@ -60,10 +86,10 @@ pub fn load(
 #[derive(Default)]
 struct Inherited {
     record: Record,
-    /// The variables that the script has not changed, by the name of their option.
-    values: BTreeMap<&'static str, OsString>,
+    /// The variables that the script has not changed, by their option.
+    values: BTreeMap<ConnectOption, OsString>,
     /// The options whose variables the script has set.
-    changed: Vec<&'static str>,
+    changed: Vec<ConnectOption>,
 }
 
 impl Inherited {
@@ -78,17 +104,17 @@ impl Inherited {
         })?;
 
         let mut inherited = Self { record, ..Self::default() };
-        for name in environment::options() {
-            let key = OsString::from(variable(name));
+        for option in ConnectOption::all() {
+            let key = OsString::from(option.variable());
             let Some(value) = variables.get(&key).filter(|value| !value.is_empty()) else {
                 continue;
             };
 
-            if inherited.record.values.get(name) == Some(&fingerprint(name, value)) {
-                inherited.values.insert(name, value.clone());
+            if inherited.record.value(option) == Some(&fingerprint(option, value)) {
+                inherited.values.insert(option, value.clone());
                 variables.remove(&key);
             } else {
-                inherited.changed.push(name);
+                inherited.changed.push(option);
             }
         }
         Ok(inherited)
@@ -104,53 +130,65 @@ impl Inherited {
         }
 
         // A script chooses the file by naming it, or by unsetting the addresses.
-        let is_set = |name| self.values.contains_key(name) || self.changed.contains(name);
-        if found.options::<ConfigurationFlags>()?.config.is_some() || !ADDRESSES.iter().any(is_set)
-        {
+        let is_set = |option| self.values.contains_key(option) || self.changed.contains(option);
+        let has_addresses = ConnectOption::ADDRESSES.iter().any(is_set);
+        if found.options::<ConfigurationFlags>()?.config.is_some() || !has_addresses {
             return Ok(());
         }
 
-        let has_user = self.record.values.contains_key("user");
-        let names = environment::options().filter(|name| *name != "password-file" || has_user);
-        found.discard(file.as_ref(), &names.collect::<Vec<_>>())
+        let has_user = self.record.value(User).is_some();
+        let options = ConnectOption::all().filter(|option| *option != PasswordFile || has_user);
+        found.discard(file.as_ref(), &options.map(ConnectOption::name).collect::<Vec<_>>())
     }
 
     /// Returns the inherited options that apply beside `own`, and those that do not.
-    fn split(&self, own: &ConnectArgs) -> (Vec<&'static str>, Vec<&'static str>) {
+    fn split(&self, own: &ConnectArgs) -> (Vec<ConnectOption>, Vec<ConnectOption>) {
         // The check may ask the nodes, so it runs only if an option depends on it.
         let is_same = LazyCell::new(|| self.is_same_cluster(own));
         let has_certificate = self.has_other_certificate(own);
         let has_user = own.login.user.is_some();
         let uses_tls = own.tls.is_used(own.address_list()) == Ok(true);
 
-        self.values.keys().copied().partition(|&name| match name {
-            "endpoints" | "cluster" => self.keeps_addresses(own),
-            "password" => !self.record.uses_password || *is_same,
-            _ if own.context.is_some() => false,
-            "user" if self.is_user_repeated(own) => true,
-            _ if own.tls.credentials.is_some() => {
-                let dir = own.tls.credentials.as_deref().and_then(real_path);
-                self.was_beside_credentials(name) && dir == self.record.credentials && *is_same
+        // Returns the decision of the command's own context or directory, if it has either.
+        let overruled = |option| {
+            if own.context.is_some() {
+                return Some(false);
             }
+            let dir = real_path(own.tls.credentials.as_deref()?);
+            let is_users_own = self.record.was_beside_credentials(option);
+            Some(is_users_own && dir == self.record.credentials && *is_same)
+        };
+
+        // No arm is a wildcard, so that a new option cannot be handed down without a decision.
+        self.values.keys().copied().partition(|&option| match option {
+            Endpoints | Cluster => self.keeps_addresses(own),
+            Context => overruled(option).unwrap_or_else(|| *is_same),
             // A CA is no identity, and clusters may share one.
-            "cacert" => uses_tls || self.keeps_tls(own) || *is_same,
-            "insecure-skip-tls-verify" => (!uses_tls && self.keeps_tls(own)) || *is_same,
+            CaCert => {
+                overruled(option).unwrap_or_else(|| uses_tls || self.keeps_tls(own) || *is_same)
+            }
+            InsecureSkipTlsVerify => {
+                overruled(option).unwrap_or_else(|| (!uses_tls && self.keeps_tls(own)) || *is_same)
+            }
+            User if own.context.is_none() && self.is_user_repeated(own) => true,
             // A new user keeps the certificate, which the port may require. The login overrides it.
-            "credentials" | "cert" | "cert-key" | "user" => !has_certificate && *is_same,
-            "password-file" => {
-                let has_password = self.changed.contains(&"password");
-                let is_other_user = own.login.user.as_ref() != self.record.values.get("user");
+            Credentials | Cert | CertKey | User => {
+                overruled(option).unwrap_or_else(|| !has_certificate && *is_same)
+            }
+            PasswordFile => overruled(option).unwrap_or_else(|| {
+                let has_password = self.changed.contains(&Password);
+                let is_other_user = own.login.user.as_ref() != self.record.value(User);
                 let is_replaced = if has_user { is_other_user } else { has_certificate };
                 !has_password && !is_replaced && *is_same
-            }
-            _ => *is_same,
+            }),
+            Password => !self.record.uses_password || *is_same,
         })
     }
 
     /// Returns true if the command names another certificate than its parent. A script may pass the
     /// same flags to every command, and leave the login to variables.
     fn has_other_certificate(&self, own: &ConnectArgs) -> bool {
-        let inherited = self.record.values.get("cert").and_then(|file| real_path(file.as_ref()));
+        let inherited = self.record.value(Cert).and_then(|file| real_path(file.as_ref()));
         own.tls
             .cert
             .as_deref()
@@ -161,19 +199,15 @@ impl Inherited {
     /// the CA in a directory of credentials is known to be for one cluster.
     fn keeps_tls(&self, own: &ConnectArgs) -> bool {
         let is_of_directory =
-            self.record.credentials.is_some() && !self.was_beside_credentials("cacert");
+            self.record.credentials.is_some() && !self.record.was_beside_credentials(CaCert);
         !is_of_directory && !own.address_list().contains("http://")
     }
 
     /// Returns true if the command has a password of its own. Its script may then have set
     /// `KV_USER` to the inherited name, which cannot be told from leaving it alone.
     fn is_user_repeated(&self, own: &ConnectArgs) -> bool {
-        let is_only_name = self.record.values.get("user").is_some_and(|user| !user.contains(':'));
-        is_only_name && (own.login.password_file.is_some() || self.changed.contains(&"password"))
-    }
-
-    fn was_beside_credentials(&self, name: &str) -> bool {
-        self.record.beside_credentials.iter().any(|other| other == name)
+        let is_only_name = self.record.value(User).is_some_and(|user| !user.contains(':'));
+        is_only_name && (own.login.password_file.is_some() || self.changed.contains(&Password))
     }
 
     /// Returns true if the command goes to the inherited addresses.
@@ -183,14 +217,15 @@ impl Inherited {
         }
 
         let Some(dir) = &own.tls.credentials else { return true };
-        let is_users_own = ADDRESSES.iter().any(|name| self.was_beside_credentials(name));
+        let is_users_own =
+            ConnectOption::ADDRESSES.iter().any(|it| self.record.was_beside_credentials(*it));
         is_users_own || !dir.join(ENDPOINTS_FILE).exists()
     }
 
     /// Returns true if the command goes to the inherited cluster.
     fn is_same_cluster(&self, own: &ConnectArgs) -> bool {
-        let naming = ["endpoints", "cluster", "credentials"];
-        if self.keeps_addresses(own) && naming.iter().any(|name| self.values.contains_key(name)) {
+        let naming = [Endpoints, Cluster, Credentials];
+        if self.keeps_addresses(own) && naming.iter().any(|it| self.values.contains_key(it)) {
             return true;
         }
 
@@ -229,17 +264,17 @@ impl Inherited {
 
     /// Returns `own` with the addresses of the parent, and with the TLS options that it lacks.
     fn parent_options(&self, own: &ConnectArgs) -> ConnectArgs {
-        let file = |name| self.record.values.get(name).map(PathBuf::from);
-        let skips_verification = self.record.values.get("insecure-skip-tls-verify");
+        let file = |option| self.record.value(option).map(PathBuf::from);
+        let skips_verification = self.record.value(InsecureSkipTlsVerify);
 
         let mut parent = own.clone();
         parent.cluster = None;
         parent.endpoints = Some(self.record.urls.clone());
         parent.tls = TlsArgs {
             credentials: None,
-            cacert: own.tls.cacert.clone().or(file("cacert")),
-            cert: file("cert"),
-            cert_key: file("cert-key"),
+            cacert: own.tls.cacert.clone().or(file(CaCert)),
+            cert: file(Cert),
+            cert_key: file(CertKey),
             insecure_skip_tls_verify: skips_verification.is_some_and(|value| value == "true"),
         };
         if own.tls.cert.is_some() {

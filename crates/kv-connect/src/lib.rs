@@ -18,6 +18,7 @@ mod environment;
 mod etcdctl;
 mod inherited;
 pub mod logins;
+mod option;
 pub mod password;
 mod state_file;
 pub mod time;

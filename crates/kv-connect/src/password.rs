@@ -11,6 +11,7 @@ use clap::Args;
 use kv_client::Credentials;
 
 use crate::COMMON;
+use crate::option::ConnectOption;
 
 /// More than any password, so that a wrong file is not read to its end.
 const MAX_LINE_BYTES: u64 = 1024;
@@ -62,16 +63,16 @@ impl LoginArgs {
     }
 
     /// Returns these options by name, for a child process, which may change its directory.
-    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
+    pub(crate) fn variables(&self) -> Vec<(ConnectOption, OsString)> {
         let Some(user) = &self.user else { return Vec::new() };
-        let mut variables = vec![("user", user.into())];
+        let mut variables = vec![(ConnectOption::User, user.into())];
 
         // Only a regular file can be read again by the child: a pipe is already drained.
         if let Some(file) = &self.password_file
             && file.is_file()
             && let Ok(file) = path::absolute(file)
         {
-            variables.push(("password-file", file.into()));
+            variables.push((ConnectOption::PasswordFile, file.into()));
         }
         variables
     }

@@ -7,6 +7,7 @@ use std::path::{self, Path, PathBuf};
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 
 use crate::COMMON;
+use crate::option::ConnectOption;
 
 /// The files in a directory of credentials.
 pub const CA_FILE: &str = "ca.crt";
@@ -95,19 +96,23 @@ impl TlsArgs {
     }
 
     /// Returns these options by name, for a child process, which may change its directory.
-    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
-        let files = [("cacert", &self.cacert), ("cert", &self.cert), ("cert-key", &self.cert_key)];
+    pub(crate) fn variables(&self) -> Vec<(ConnectOption, OsString)> {
+        let files = [
+            (ConnectOption::CaCert, &self.cacert),
+            (ConnectOption::Cert, &self.cert),
+            (ConnectOption::CertKey, &self.cert_key),
+        ];
 
         let mut variables = Vec::new();
-        for (name, file) in files {
+        for (option, file) in files {
             if let Some(file) = file
                 && let Ok(file) = path::absolute(file)
             {
-                variables.push((name, file.into()));
+                variables.push((option, file.into()));
             }
         }
         if self.insecure_skip_tls_verify {
-            variables.push(("insecure-skip-tls-verify", "true".into()));
+            variables.push((ConnectOption::InsecureSkipTlsVerify, "true".into()));
         }
         variables
     }
