@@ -32,10 +32,16 @@ const TARGET: &str = "aarch64-apple-darwin";
 /// The `rust-version` of the workspace.
 const MINIMUM_RUST: &str = env!("CARGO_PKG_RUST_VERSION");
 
-const HELP: &str = "\
-Type-check what `cargo test` and `cargo xtask demo` build, for macOS on Apple silicon
+/// The packages that need not compile for macOS.
+const LINUX_TOOLS: [&str; 3] = ["system-tests", "hot-paths", "xtask-*"];
 
-Usage: cargo xtask macos
+const HELP: &str = "\
+Type-check the libraries, the binaries and the launcher for macOS on Apple silicon
+
+Usage: cargo xtask macos [--all-targets]
+
+Options:
+      --all-targets  Also check their tests and examples
 
 Needs the minimum Rust version, with the target aarch64-apple-darwin, from rustup or in
 $XTASK_TOOLCHAIN. Nothing is linked or run.";
@@ -45,14 +51,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         println!("{HELP}");
         return Ok(());
     }
-    if let Some(argument) = arguments.first() {
+    if let Some(argument) = arguments.iter().find(|argument| *argument != "--all-targets") {
         return Err(Failure::new(format!("unexpected argument {argument:?}\n\n{HELP}")));
     }
     require_compiler()?;
 
-    // The launcher is not a default member, so the second check omits it.
-    check(&["--package", "xtask"])?;
-    check(&["--all-targets"])
+    check(arguments)
 }
 
 /// Fails unless the compiler has the minimum version, and the standard library for macOS.
@@ -86,10 +90,13 @@ fn select_minimum_rust(command: &mut Command) {
     command.env("RUSTC", "rustc");
 }
 
-fn check(selection: &[&str]) -> Result<(), Failure> {
+fn check(targets: &[String]) -> Result<(), Failure> {
     let mut cargo = toolchain::cargo(&["check", "--locked", "--keep-going", "--target", TARGET]);
     select_minimum_rust(&mut cargo);
-    cargo.args(selection);
+    cargo.arg("--workspace").args(LINUX_TOOLS.iter().flat_map(|tool| ["--exclude", tool]));
+    // Without the tests, nothing would enable these.
+    cargo.args(["--features", "kv-client/async,raft-core/serde"]).args(targets);
+
     // A directory of its own has a lock of its own, so other builds can run concurrently.
     cargo.arg("--target-dir").arg(workspace::target_directory()?.join("macos"));
 
