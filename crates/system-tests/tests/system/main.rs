@@ -21,3 +21,16 @@ mod operation;
 #[path = "../../../wire-tls/tests/pki.rs"]
 mod pki;
 mod storage;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Waits until no other test that bounds the memory of a process is running.
+///
+/// These tests have the heaviest loads. Together they starve each other's nodes, whose queues then
+/// hold memory that the test does not expect.
+fn memory_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+
+    // A failed test must not fail those that wait for it.
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -271,6 +271,8 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
 #[test]
 fn ten_thousand_watches_on_one_connection_take_little_memory() {
     const WATCHES: u64 = 10_000;
+    let _turn = crate::memory_turn();
+
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
     let before = resident_kib(&cluster);
@@ -297,6 +299,8 @@ fn ten_thousand_watches_on_one_connection_take_little_memory() {
 #[test]
 fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory() {
     const WATCHES: u64 = 10_000;
+    let _turn = crate::memory_turn();
+
     require(Need::OpenFiles(WATCHES + 5000));
 
     let maximum = getrlimit(Resource::Nofile).maximum;

@@ -222,6 +222,8 @@ fn a_follower_without_descriptors_waits_with_its_snapshot() {
 /// Another client's puts are served after the ranges, which shows that the responses are waiting.
 #[test]
 fn responses_that_are_not_read_use_little_memory() {
+    let _turn = crate::memory_turn();
+
     let directory = TempDir::new().unwrap();
     let (mut server, port) = single_node(directory.path());
     let mut child = Process::start_server(&mut server);

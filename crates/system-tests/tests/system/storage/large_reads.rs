@@ -64,6 +64,8 @@ fn a_snapshot_for_etcd_reads_the_values_once() {
 #[test]
 fn a_long_list_is_not_held_in_memory_even_if_that_is_plentiful() {
     const STATE_BYTES: u64 = 80 << 20;
+    let _turn = crate::memory_turn();
+
     let mut served = restarted_with(STATE_BYTES);
     let before = peak_memory_bytes(served.cluster.pid(1));
 

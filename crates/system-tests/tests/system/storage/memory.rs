@@ -193,6 +193,8 @@ fn is_full_size() -> bool {
 
 #[test]
 fn nodes_at_their_limit_restart_and_grow_and_are_emptied_and_filled_again() {
+    let _turn = crate::memory_turn();
+
     let plain = |_| Command::new("env");
     if !is_full_size() {
         let small = |id| {
@@ -218,6 +220,8 @@ fn nodes_at_their_limit_restart_and_grow_and_are_emptied_and_filled_again() {
 
 #[test]
 fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running_node() {
+    let _turn = crate::memory_turn();
+
     let large = [(1_000_000, 16), (1_000_000, 150), (10_000_000, 60)];
     for &(keys, key_bytes) in if is_full_size() { &large[..] } else { &[(40_000, 4000)] } {
         let mut cluster = Cluster::start(1);
@@ -252,6 +256,8 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
 
 #[test]
 fn a_transaction_reads_no_more_values_than_it_returns() {
+    let _turn = crate::memory_turn();
+
     let mut cluster = Cluster::start(1);
     let mut client = cluster.client();
     for first in (0..16_000).step_by(128) {

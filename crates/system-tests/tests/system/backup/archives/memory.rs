@@ -7,6 +7,8 @@ use super::{Archive, wait_long};
 
 #[test]
 fn the_buffers_of_a_full_backup_return_to_the_system() {
+    let _turn = crate::memory_turn();
+
     let archive = Archive::new();
     let cluster = Cluster::start(1);
     let mut client = cluster.client();

@@ -19,6 +19,8 @@ use crate::clients::resident_kib;
 fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_other() {
     const HALF: usize = 5000;
     const BATCH: usize = 50;
+    let _turn = crate::memory_turn();
+
     let Served { cluster, mut client } = Served::start(1);
     let before = resident_kib(&cluster);
 
@@ -70,6 +72,8 @@ fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_othe
 
 #[test]
 fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
+    let _turn = crate::memory_turn();
+
     let mut served = Served::start(1);
     let whole = write_huge_revision(&mut served);
     for key in ["other/1", "other/2"] {
@@ -110,6 +114,8 @@ fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
 #[test]
 fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
     const CLIENTS: usize = 8;
+    let _turn = crate::memory_turn();
+
     let mut served = filled(Cluster::start(1));
     served.put("small", "value");
 
@@ -147,6 +153,8 @@ fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
 fn the_memory_of_lists_and_of_an_emptied_cache_returns_to_the_system() {
     const PODS: usize = 4000;
     const POD_BYTES: usize = 10_000;
+    let _turn = crate::memory_turn();
+
     let mut served = Served::start(1);
     served.cluster.set(Setting::CacheSize, 1 << 30);
 
