@@ -16,13 +16,16 @@ Usage: cargo xtask check [CRATE]
 Arguments:
   [CRATE]  Check only this crate";
 
+/// The steps of CI that run if no crate is named.
+const STEPS: [&str; 5] = ["tests", "tools", "format", "tidy", "clippy"];
+
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     match arguments {
         _ if crate::wants_help(arguments) => {
             println!("{HELP}");
             Ok(())
         }
-        [] => ci::run(&["tests", "tools", "format", "tidy", "clippy"].map(String::from)),
+        [] => ci::run_steps(&STEPS.map(String::from), &[]),
         [name] => check(&find_package(name)?),
         _ => Err(Failure::new("check takes at most one crate")),
     }

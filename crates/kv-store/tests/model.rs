@@ -494,7 +494,7 @@ pub(crate) fn compacted_by(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(test_budget::cases(64)))]
     #[test]
     fn a_store_on_a_disk_does_what_the_model_does_through_restarts_and_snapshots(
         steps in vec(step(), 1..120),

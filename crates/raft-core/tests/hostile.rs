@@ -197,7 +197,7 @@ fn a_leader(size: u64) -> (Raft, u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(test_budget::cases(2000)))]
 
     #[test]
     fn no_input_breaks_a_node(

@@ -589,7 +589,7 @@ fn happening() -> impl Strategy<Value = Happening> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(test_budget::cases(300)))]
 
     #[test]
     fn no_schedule_breaks_a_cluster(

@@ -119,6 +119,8 @@ impl<'a> OrdinaryTests<'a> {
 fn test(program: &str) -> Result<Command, Failure> {
     let mut test = cargo(&["test", "--workspace", "--test", program])?;
     test.args(["--features", "raft-sim/product-mutations"]);
+    // Some mutations are found only with the full number of cases.
+    test.env("CI", "true");
     // To optimise these would take longer than the few runs that use them.
     for package in ["kv-data-dir", "kv-native", "kv-server", "raft-net-tcp", "raft-node"] {
         test.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=0"));

@@ -35,11 +35,21 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
 
+    // With this variable, the randomised tests run all of their cases.
+    run_steps(arguments, &[("CI", "true")])
+}
+
+/// Runs the steps that these arguments ask for, with additional environment variables.
+pub(crate) fn run_steps(arguments: &[String], variables: &[(&str, &str)]) -> Result<(), Failure> {
     let rows = select(arguments)?;
     let directory = Profile::Test.directory()?;
+    let job = |(_, name, line): &Row| {
+        let mut command = command(line, &directory);
+        command.envs(variables.iter().copied());
+        Job::new(name, command)
+    };
     let jobs = |wanted: Stage| -> Vec<Job> {
-        let rows = rows.iter().filter(|(stage, ..)| *stage == wanted);
-        rows.map(|(_, name, line)| Job::new(name, command(line, &directory))).collect()
+        rows.iter().filter(|(stage, ..)| *stage == wanted).map(job).collect()
     };
 
     let mut report = Report::new();

@@ -178,6 +178,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "platform",
         ],
     ),
+    ("test-budget", &[]),
     // No part of the product may depend on it: see its documentation.
     ("mutations", &[]),
     (

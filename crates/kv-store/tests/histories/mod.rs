@@ -27,7 +27,8 @@ use crate::support::workload::{assert_same, lease_command, tick};
 use crate::support::{Fed, enclose, encode, entry};
 
 fn histories() -> u32 {
-    std::env::var("HISTORIES").map_or(50, |count| count.parse().expect("a number"))
+    let usual = test_budget::cases(50);
+    std::env::var("HISTORIES").map_or(usual, |count| count.parse().expect("a number"))
 }
 
 proptest! {

@@ -104,7 +104,7 @@ fn ends_well(life: &[u8]) -> Result<(), String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(test_budget::cases(2000)))]
 
     #[test]
     fn no_life_breaks_a_node(life in vec(any::<u8>(), 0..MAX_LENGTH)) {

@@ -31,7 +31,7 @@ fn seeds(default: Range<u64>) -> Range<u64> {
 
 #[test]
 fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
-    let seeds = seeds(0..3000);
+    let seeds = seeds(0..test_budget::cases(3000).into());
     let mut reached = BTreeMap::<_, (u64, u64)>::new();
     let count = seeds.end - seeds.start;
 
@@ -84,7 +84,7 @@ fn a_moved_or_rolled_back_volume_may_return_to_its_own_cluster() {
 
 #[test]
 fn a_fresh_installation_bootstraps_one_cluster_in_every_start_order() {
-    for seed in 0..2000 {
+    for seed in 0..test_budget::cases(2000).into() {
         if let Err(violation) = Operator::new(seed, false).install_carefully() {
             panic!("seed {seed}: {violation}");
         }

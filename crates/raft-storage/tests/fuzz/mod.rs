@@ -35,7 +35,7 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn hunted() -> Option<Found> {
-    hunt(&corpus(&folder()), 6_000, check)
+    hunt(&corpus(&folder()), test_budget::cases(6_000), check)
 }
 
 #[test]

@@ -201,6 +201,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(test_budget::cases(256)))]
+
         #[test]
         fn a_spot_leads_to_its_key_or_to_nothing_whatever_happened_since(
             there in vec(number(), 1..2_000),

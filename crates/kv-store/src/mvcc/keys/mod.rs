@@ -450,6 +450,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(test_budget::cases(256)))]
+
         #[test]
         fn it_is_a_map(
             steps in proptest::collection::vec((key(), proptest::bool::weighted(0.7)), 1..2_000),
