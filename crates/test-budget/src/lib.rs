@@ -7,13 +7,13 @@
 
 use std::env;
 
-/// Returns `in_ci` if the environment variable `CI` is set, and otherwise a quarter of it.
-pub fn cases(in_ci: u32) -> u32 {
-    share(in_ci, env::var_os("CI").is_some())
+/// Returns `all` if the environment variable `CI` is set, and otherwise a quarter of it.
+pub fn cases(all: u32) -> u32 {
+    share(all, env::var_os("CI").is_some())
 }
 
-fn share(in_ci: u32, is_ci: bool) -> u32 {
-    if is_ci { in_ci } else { in_ci.div_ceil(4) }
+fn share(all: u32, is_ci: bool) -> u32 {
+    if is_ci { all } else { all.div_ceil(4) }
 }
 
 #[cfg(test)]

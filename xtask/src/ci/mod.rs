@@ -185,7 +185,7 @@ mod tests {
         let packages = words.windows(2).filter(|pair| pair[0] == "-p").map(|pair| pair[1]);
 
         let expected = [&workspace::SLOW_CRATES[..], &[workspace::SHARED_FEATURES]].concat();
-        assert_eq!(Vec::from_iter(packages), expected);
+        assert_eq!(packages.collect::<Vec<_>>(), expected);
     }
 
     #[test]

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
+use std::panic;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
+use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
-use std::{panic, thread};
 
 use tempfile::NamedTempFile;
 use xtask::failure::{Context, Failure};
@@ -44,7 +45,7 @@ impl Plan {
         let result = thread::scope(|scope| {
             let workers: Vec<_> =
                 (0..self.jobs.min(self.runs)).map(|_| scope.spawn(work)).collect();
-            let mut results = workers.into_iter().map(|worker| worker.join());
+            let mut results = workers.into_iter().map(ScopedJoinHandle::join);
             results.try_for_each(|result| result.unwrap_or_else(|it| panic::resume_unwind(it)))
         });
         result.context(|| format!("cannot run {}", command().get_program().display()))?;
