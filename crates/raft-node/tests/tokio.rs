@@ -6,6 +6,7 @@ mod example;
 
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_node::{Node, Settings};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -24,7 +25,10 @@ async fn ask(client: &mut BufReader<TcpStream>, line: &str) -> std::io::Result<S
 #[tokio::test]
 async fn many_clients_write_and_read_on_one_thread() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
-    let settings = Settings::new("map", 1, [(1, "127.0.0.1:0".to_owned())], dir.path());
+    let mut settings = Settings::new("map", 1, [(1, "127.0.0.1:0".to_owned())], dir.path());
+    // On a busy machine, a sync can take longer than the default timeout.
+    settings.timeout = Duration::from_mins(1);
+    settings.log_file_bytes = Some(1 << 20);
     let node = Arc::new(Node::start(settings, example::map::Map::default())?);
     // This waits until the node leads.
     node.read(|_| ())?;

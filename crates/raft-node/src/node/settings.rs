@@ -8,6 +8,7 @@ use std::time::Duration;
 use raft_core::{ClusterConfig, Config, NodeId};
 use raft_lifecycle::{Bootstrap, Intent};
 use raft_net_tcp::Security;
+use raft_storage::Options;
 
 use super::member::Member;
 use crate::lifecycle::inquirer::network_timing;
@@ -82,6 +83,10 @@ pub struct Settings {
     pub problems: ProblemHandler,
     /// How connections between nodes are protected. Default: plaintext.
     pub security: Security,
+    /// The size of each log segment and of the log's reserve, instead of their defaults. Small
+    /// files make a test's nodes start faster. Not a stable API.
+    #[doc(hidden)]
+    pub log_file_bytes: Option<u64>,
 }
 
 impl Settings {
@@ -115,6 +120,7 @@ impl Settings {
             max_queued_bytes: 64 << 20,
             problems: ProblemHandler::default(),
             security: Security::default(),
+            log_file_bytes: None,
         }
     }
 
@@ -123,6 +129,15 @@ impl Settings {
         let low = wire::checksum(self.cluster.as_bytes());
         let high = wire::checksum_append(low, b"cluster");
         u64::from(high) << 32 | u64::from(low)
+    }
+
+    pub(crate) fn log_options(&self) -> Options {
+        let mut options = Options::new(self.id, self.cluster_id(), &*self.cluster);
+        if let Some(bytes) = self.log_file_bytes {
+            options.segment_bytes = bytes;
+            options.reserve_bytes = bytes;
+        }
+        options
     }
 
     pub(crate) fn core_config(&self) -> Config {

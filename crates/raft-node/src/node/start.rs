@@ -55,7 +55,7 @@ impl<S: StateStore> Node<S> {
         let listen = listener.local_addr()?;
 
         // Find out which cluster the node belongs to. This may wait for the other nodes.
-        let log_options = Options::new(id, settings.cluster_id(), &*settings.cluster);
+        let log_options = settings.log_options();
         let has_database = Replicated::stored_checkpoint(&empty).map_err(unreadable)?.is_some();
         let feature_level = level_of(S::VERSION);
         let Start { listener, inquirer, marks, enters } =

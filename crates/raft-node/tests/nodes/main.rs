@@ -39,6 +39,16 @@ use tempfile::TempDir;
 /// How long a cluster may take on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
+/// With the default of 150 ms, a busy machine causes leader changes that no test has planned.
+const ELECTION_TIMEOUT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(2));
+
+/// Leaves a request time for several elections, and a test time for several requests.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// By default, each new node writes and syncs two files of 16 MiB, which delays the syncs of all
+/// concurrent tests.
+const LOG_FILE_BYTES: u64 = 256 << 10;
+
 /// All commands, one after the other.
 #[derive(Default)]
 struct Text(Vec<u8>);
@@ -172,9 +182,17 @@ impl Cluster {
     }
 }
 
+/// Adapts default settings to a machine that runs many tests concurrently.
+fn calm(mut settings: Settings) -> Settings {
+    settings.election_timeout = ELECTION_TIMEOUT;
+    settings.timeout = REQUEST_TIMEOUT;
+    settings.log_file_bytes = Some(LOG_FILE_BYTES);
+    settings
+}
+
 /// The settings of a node that saves its state after a few commands, and keeps hardly any log.
 fn settings(id: u64, members: BTreeMap<u64, String>, dir: &Path) -> Settings {
-    let mut settings = Settings::new("test", id, members, dir.join(id.to_string()));
+    let mut settings = calm(Settings::new("test", id, members, dir.join(id.to_string())));
     settings.save_after_bytes = 1000;
     settings.log_retention.entries = 1;
     settings.log_retention.bytes = 1;
@@ -528,7 +546,7 @@ fn a_new_node_gets_the_state_with_which_the_cluster_began() {
     let listener = TcpListener::bind(ports::free_address()).unwrap();
     cluster.members.insert(1, listener.local_addr().unwrap().to_string());
     // With the default retention, the log alone would do for the new node.
-    let mut first = Settings::new("test", 1, cluster.members.clone(), cluster.dir.path().join("1"));
+    let mut first = calm(Settings::new("test", 1, cluster.members.clone(), cluster.dir(1)));
     first.listener = Some(listener);
     cluster.nodes.insert(1, Node::start(first, Text(b"seed ".to_vec())).unwrap());
     cluster.write("more");
@@ -548,7 +566,6 @@ fn emptied_nodes_rejoin_with_their_usual_settings() {
             settings.joins = id > 1;
             // This node listens longer for the others, which call as often as before.
             settings.heartbeat_interval = Duration::from_millis(250);
-            settings.election_timeout = (Duration::from_secs(1), Duration::from_secs(2));
         });
 
         cluster.write_everywhere();

@@ -7,10 +7,10 @@ use raft_node::{Node, RequestError, Settings, Typed, TypedState};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::{TIMEOUT, wait_until};
+use crate::{TIMEOUT, calm, wait_until};
 
 fn start<T: TypedState + Default>(dir: &TempDir) -> Node<Typed<T>> {
-    let mut settings = Settings::new("once", 1, [(1, "127.0.0.1:0")], dir.path());
+    let mut settings = calm(Settings::new("once", 1, [(1, "127.0.0.1:0")], dir.path()));
     settings.timeout = TIMEOUT;
     Node::start_typed(settings, T::default()).unwrap()
 }

@@ -8,7 +8,7 @@ use raft_node::{
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
+use crate::{Cluster, TIMEOUT, Text, calm, settings, wait_until};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Old(i64);
@@ -245,7 +245,7 @@ fn a_backup_keeps_the_version_that_it_needs() {
     let backup = site.0.dir(9);
     nodes[0].backup(&backup).unwrap();
 
-    let settings = || Settings::new("restored", 1, [(1, "127.0.0.1:0")], site.0.dir(8));
+    let settings = || calm(Settings::new("restored", 1, [(1, "127.0.0.1:0")], site.0.dir(8)));
     raft_node::restore(&backup, &settings()).unwrap();
     let error = Node::start_typed(settings(), Old::default()).unwrap_err();
     assert!(error.to_string().contains("needs version 1"), "{error}");
