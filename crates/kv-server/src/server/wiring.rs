@@ -425,6 +425,8 @@ fn loop_queues(settings: &Settings) -> (EventSenders<KvApplication>, Inbox<KvApp
     let is_paced = settings.timing.is_paced;
     let timing = LoopTiming { idle_wait: settings.timing.event_loop_delay, is_paced };
     let (senders, mut inbox) = raft_node::queues(timing);
+    // Nothing in the server's loop depends on its thread, and this saves wake-ups on every write.
+    inbox.run_on_senders();
 
     let steps = Steps::default();
     let partition = settings.demo.clone().map(|(_, partition)| partition);

@@ -6,9 +6,9 @@
 //! can wait for the other. Events from clients and peers have bounded queues: when the loop falls
 //! behind, their threads wait, and TCP makes the senders wait.
 //!
-//! In an engine, the loop is a [`Task`]: while its own thread sleeps, the thread that has read a
-//! message or synced the log runs the iteration for it. That saves about ten wake-ups for each
-//! write in a cluster of three. Iterations never overlap.
+//! By default, every iteration runs on the loop's own thread, because a program's code may depend
+//! on its thread. After [`Inbox::run_on_senders`], the loop is a [`Task`]: while its own thread
+//! sleeps, the thread that has read a message or synced the log runs the iteration for it.
 //!
 //! A paced loop makes the cluster slow enough to watch: messages of peers wait for the next
 //! iteration.
@@ -92,6 +92,8 @@ pub struct Inbox<A: Application> {
     /// In a paced loop: when messages of peers are handled next.
     next_peers: Instant,
     observer: Option<Box<dyn Observer<A>>>,
+    /// See [`Inbox::run_on_senders`].
+    runs_on_senders: bool,
 }
 
 /// Creates the queues of the loop.
@@ -126,6 +128,7 @@ fn queues_with<A: Application>(
         pace: timing.is_paced.then_some(timing.idle_wait),
         next_peers: Instant::now(),
         observer: None,
+        runs_on_senders: false,
     };
     (EventSenders { inside: inside_in, clients: clients_in, peers: peers_in }, inbox)
 }
@@ -134,6 +137,18 @@ impl<A: Application> Inbox<A> {
     /// Shows `observer` every iteration of the loop that will take events from this inbox.
     pub fn observe(&mut self, observer: impl Observer<A> + 'static) {
         self.observer = Some(Box::new(observer));
+    }
+
+    /// Lets the thread that delivers an event run the iteration of an [`Engine`](crate::Engine)'s
+    /// idle loop, instead of waking the loop's thread. That saves about ten wake-ups for each write
+    /// in a cluster of three. [`EventLoop::run`] ignores this option.
+    ///
+    /// The [`Application`], the [`Observer`], [`Parts::fail`](crate::Parts::fail) and the problem
+    /// handler are then also called on the log thread, the network's threads, and any thread that
+    /// calls [`Sender::send_and_run`]. They must not depend on thread-local state, such as an
+    /// entered async runtime. Iterations still never overlap.
+    pub fn run_on_senders(&mut self) {
+        self.runs_on_senders = true;
     }
 
     pub(crate) fn hints(&self) -> Sender<PeerHint> {
@@ -236,11 +251,17 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         (self.inbox, self.runtime)
     }
 
-    /// Like [`run`](Self::run), but lets [`Sender::send_and_run`] run iterations too.
-    pub(crate) fn run_as_task(mut self) -> (Inbox<A>, R)
+    /// Like [`run`](Self::run), but follows [`Inbox::run_on_senders`]. That needs a bound which
+    /// `run` does not have.
+    pub(crate) fn run_in_engine(mut self) -> (Inbox<A>, R)
     where
         R: 'static,
     {
+        if !self.inbox.runs_on_senders {
+            // Without a task, `Sender::send_and_run` only wakes this thread.
+            return self.run();
+        }
+
         let parker = std::mem::take(&mut self.inbox.parker);
         let Self { inbox, runtime, .. } = parker.run(self);
         (Inbox { parker, ..inbox }, runtime)

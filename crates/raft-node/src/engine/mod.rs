@@ -314,7 +314,7 @@ impl<B: Backend> Engine<B> {
         let event_loop = EventLoop::new(replica, inbox, clock, threads, problems.clone());
         let the_loop = std::thread::Builder::new()
             .name("loop".into())
-            .spawn(move || event_loop.run_as_task())
+            .spawn(move || event_loop.run_in_engine())
             .map_err(thread_error)?;
 
         Ok(Self { the_loop, inside, raft_address, meters, requests, problems })

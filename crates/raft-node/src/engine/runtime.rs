@@ -9,8 +9,8 @@ use raft_net_tcp::SnapshotSender;
 
 use crate::replica::{Application, ApplyWork, ClusterVersion};
 
-/// Executes the replica's effects. It is called in the event loop, so no method may block on a disk
-/// or a socket.
+/// Executes the replica's effects. It is called on the event loop's thread, so no method may block
+/// on a disk or a socket.
 pub trait Runtime<A: Application>: Debug + Send {
     /// Sends a message to another node.
     fn send(&self, message: Message);

@@ -92,6 +92,8 @@ impl<S: StateStore> Node<S> {
             path: settings.dir.clone(),
             rejoins: false,
         });
+        // The loop stays on its own thread, because it calls the program's wakers and its problem
+        // handler.
         let (senders, inbox) = unbounded_queues();
         let to_loop = senders.clients.clone();
         let dispatcher =

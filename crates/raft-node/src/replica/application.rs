@@ -11,6 +11,10 @@ use super::{Call, LogRetention, NodeStatus, Stage};
 /// and which commands to propose on its own. Every method does nothing by default.
 ///
 /// Implementations must be deterministic and must not block, so that a simulator can run them.
+///
+/// Once the loop runs, it calls every method on its own thread, and drops the application there.
+/// The methods may therefore use thread-local state, unless the program has chosen
+/// [`Inbox::run_on_senders`](crate::Inbox::run_on_senders).
 pub trait Application: Debug + Send + 'static {
     /// Identifies the client waiting for a response, such as an id or a channel.
     type Waiter: Debug + Send + 'static;

@@ -8,6 +8,7 @@ mod disk_map;
 mod distant_peers;
 mod first_states;
 mod founding;
+mod loop_thread;
 mod once;
 #[path = "../../../wire-tls/tests/pki.rs"]
 mod pki;
