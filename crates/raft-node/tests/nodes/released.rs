@@ -110,3 +110,13 @@ fn a_typed_state_of_version_0_3_0_opens_with_its_snapshot_and_its_log() {
 fn a_typed_backup_of_version_0_3_0_becomes_a_new_cluster() {
     assert_backup_restores("0.3.0");
 }
+
+#[test]
+fn a_typed_state_of_version_0_4_0_opens_with_its_snapshot_and_its_log() {
+    assert_directory_opens("0.4.0");
+}
+
+#[test]
+fn a_typed_backup_of_version_0_4_0_becomes_a_new_cluster() {
+    assert_backup_restores("0.4.0");
+}
