@@ -13,7 +13,6 @@ use std::sync::Mutex;
 
 use socket2::{Domain, Socket, Type};
 
-/// The examples of `raft-node` use the ports from 31000 on.
 const PORTS: Range<u16> = 10_300..31_000;
 
 const BLOCK_SIZE: u16 = 100;

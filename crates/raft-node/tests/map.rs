@@ -10,9 +10,12 @@ mod ledger;
 mod ledger_v2;
 #[path = "../examples/map.rs"]
 mod map;
+#[allow(unreachable_pub, reason = "its own crate exports these items")]
+#[allow(dead_code, unused_imports, reason = "its tests need the standard harness")]
+#[path = "../../kv-testkit/src/ports.rs"]
+mod ports;
 
 use std::io::{BufRead, BufReader, Lines, Write};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
@@ -58,12 +61,14 @@ impl Drop for Process {
     }
 }
 
-/// A port that is followed by three free ones.
+/// Returns a port that is followed by three free ones, because an example adds the node's id to it.
 fn free_ports() -> u16 {
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    // Lower ports belong to the clusters of `kv-testkit`.
-    let first = 31_000 + u16::try_from(std::process::id() % 1_500).expect("it is small");
-    (first..).step_by(4).find(|port| (1..=3).all(|id| is_free(port + id))).expect("there are some")
+    loop {
+        let ports = ports::free_ports(3);
+        if ports[1] == ports[0] + 1 && ports[2] == ports[0] + 2 {
+            return ports[0] - 1;
+        }
+    }
 }
 
 /// Asks the nodes in turn until one succeeds. Every request here follows a start or a kill.
@@ -102,7 +107,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             a_ledger_is_upgraded_and_rolled_back_under_load,
         ),
     ];
-    // One at a time, because all of them get the same ports.
+    // One at a time, because the examples have the default timing, which a busy machine disturbs.
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     libtest_mimic::run(&arguments, tests).exit()
 }
