@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use kv_client::{Client, Config, Credentials};
 use kv_proto::audit::AuditFilter;
 use kv_proto::auth::{Permission, ROOT, Right};
+use kv_proto::standby::Phase;
 use kv_proto::{
     KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Role, RpcError, Setting,
 };
@@ -47,23 +48,30 @@ const FORMAT_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/form
 /// request limit and a value of 3 MiB. All nodes were killed.
 const FORMAT_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-5.tar.xz");
 
+/// Written by commit aff31de1: the steps of [`FORMAT_5`], and a `standby` of that cluster at feature
+/// level 8, which was killed while it mirrored.
+const FORMAT_6: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-6.tar.xz");
+
 /// The directories of three members that version 0.1.2 has taken over from etcd, as described in
 /// the same README.
 const TAKEN_OVER: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-3-from-etcd.tar.gz");
 
-/// The members of formats 2 to 5.
+/// The members of formats 2 to 6.
 const MEMBERS: [usize; 3] = [1, 3, 4];
 
-/// The Raft ports of the clusters of formats 1 to 5. Their logs name them, so they are among the
+/// The Raft ports of the clusters of formats 1 to 6. Their logs name them, so they are among the
 /// [`kv_testkit::RESERVED_PORTS`].
 const PORTS: [u16; 4] = [24_100, 24_101, 24_102, 24_103];
 
-/// Reserves [`PORTS`] for one test at a time.
+/// The Raft port of the standby of format 6.
+const STANDBY_PORT: u16 = 24_110;
+
+/// Reserves [`PORTS`] and [`STANDBY_PORT`] for one test at a time.
 fn reserve_ports() -> MutexGuard<'static, ()> {
     static IN_USE: Mutex<()> = Mutex::new(());
     let reserved = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
-    wait_until("the ports to be free", || PORTS.into_iter().all(is_free));
+    wait_until("the ports to be free", || PORTS.into_iter().chain([STANDBY_PORT]).all(is_free));
     reserved
 }
 
@@ -146,7 +154,7 @@ fn read_expected(directory: &Path) -> Value {
 fn pairs_at(client: &mut Client, prefix: &str, revision: u64) -> Vec<KeyValue> {
     let mut then = Range::prefix(prefix.as_bytes());
     then.options.revision = Some(Revision::new(revision));
-    client.range(&then).unwrap().reply.kvs
+    client.pages(then).flat_map(|page| page.unwrap().reply.kvs).collect()
 }
 
 /// Compares the pairs and leases of a cluster with `expected.json`, which has `count` pairs.
@@ -178,7 +186,7 @@ fn assert_content_of_format_2(client: &mut Client, expected: &Value) {
     assert_eq!(settings.limit(Setting::MaxTxnOps), etcd_number(&expected["max-txn-ops"]));
 }
 
-/// Unpacks a sample of formats 2 to 5, and gives its nodes the flags that created them.
+/// Unpacks a sample of formats 2 to 6, and gives its nodes the flags that created them.
 fn unpack_cluster(sample: &str) -> Cluster {
     let mut cluster = Cluster::unstarted(4);
     unpack(sample, cluster.directory());
@@ -327,16 +335,88 @@ fn assert_sample_with_users_opens(sample: &str, pair_count: usize) {
 }
 
 #[test]
-fn directories_and_a_backup_with_users_open_completely_below_feature_level_7() {
-    let newest_first = [(FORMAT_4, 244), (FORMAT_3, 214)];
-    for (sample, pair_count) in sized(&newest_first[..1], &newest_first) {
-        assert_sample_with_users_opens(sample, *pair_count);
-    }
+fn directories_and_a_backup_of_feature_level_5_open_completely() {
+    assert_sample_with_users_opens(FORMAT_3, 214);
+}
+
+#[test]
+fn directories_and_a_backup_of_feature_level_6_open_completely() {
+    assert_sample_with_users_opens(FORMAT_4, 244);
 }
 
 #[test]
 fn directories_and_a_backup_of_feature_level_7_open_completely() {
     assert_sample_with_users_opens(FORMAT_5, 246);
+}
+
+#[test]
+fn directories_and_a_backup_of_version_0_4_0_open_completely() {
+    assert_sample_with_users_opens(FORMAT_6, 246);
+}
+
+/// Starts the standby that lies beside the unpacked `source`.
+fn start_standby(source: &Cluster) -> Cluster {
+    let mut standby = Cluster::unstarted(1);
+    fs::rename(source.directory().join("standby"), standby.data_dir(1)).unwrap();
+    let (code, out, err) = run(server().args(["log", "verify"]).arg(standby.data_dir(1)));
+    assert_eq!(code, Some(0), "{out}{err}");
+
+    standby.set_raft_port(1, STANDBY_PORT);
+    standby.start_all();
+    standby
+}
+
+/// Checks the revision of the standby that the release's mirror has received from a watch.
+fn assert_mirrored_history(standby: &mut Client, sample: &Path) {
+    let expected = fs::read(sample.join("expected-standby.json")).unwrap();
+    let expected: Value = serde_json::from_slice(&expected).unwrap();
+
+    let pairs = pairs_at(standby, "", etcd_number(&expected["old revision"]));
+    let keys: Value = pairs.iter().map(|pair| BASE64_STANDARD.encode(&pair.key)).collect();
+    assert_eq!(pairs.len(), 266);
+    assert_eq!(keys, expected["old keys"]);
+}
+
+#[test]
+fn a_standby_of_version_0_4_0_opens_completely_and_its_mirror_resumes() {
+    let _ports = reserve_ports();
+    let mut source = unpack_cluster(FORMAT_6);
+    let standby = start_standby(&source);
+
+    // Without its source, the standby has only what the release has stored.
+    let mut at_standby = log_in(&standby.endpoints(), ROOT, "sample root");
+    assert_pairs_and_leases(&mut at_standby, &read_expected(source.directory()), 246);
+    assert_mirrored_history(&mut at_standby, source.directory());
+    let stored = at_standby.standby().unwrap().reply.standby.unwrap();
+    assert_eq!((stored.phase, stored.is_copying), (Phase::Mirroring, false));
+
+    verify_and_start(&mut source);
+    let addresses = MEMBERS.map(|id| source.client_address(id));
+    let mut at_source = log_in(&addresses, ROOT, "sample root");
+    wait_for_equal_states(&at_source, &addresses);
+    let missed = at_source.put(b"resumed", b"without a mirror").unwrap().header.revision;
+
+    // The standby has stored a client port of the source, which is not reserved for these tests.
+    let mut command = programs::cli(&standby.endpoints());
+    command.args(["migrate", "mirror", "--from-etcd", &addresses[0], "--etcd-user", ROOT]);
+    let mirror = Process::spawn(command.env("ETCDCTL_PASSWORD", "sample root"));
+    mirror.wait_for_log("both stores are equal");
+    let followed = at_source.put(b"resumed", b"with a mirror").unwrap().header.revision;
+
+    wait_until("the last write", || {
+        at_standby.get(b"resumed").unwrap().header.revision == followed
+    });
+    for revision in [missed.get(), followed.get()] {
+        let is_equal =
+            pairs_at(&mut at_standby, "", revision) == pairs_at(&mut at_source, "", revision);
+        assert!(is_equal, "the pairs differ at revision {revision}");
+    }
+
+    // A new copy would also make the stores equal, but would discard the history.
+    let resumed = at_standby.standby().unwrap().reply.standby.unwrap();
+    assert_eq!(resumed.history_from, stored.history_from);
+    assert!(!mirror.log().contains("copying"), "{}", mirror.log());
+    assert_mirrored_history(&mut at_standby, source.directory());
 }
 
 /// Unpacks the archive of a sample without the data directories, which are large.
@@ -409,10 +489,20 @@ fn an_encrypted_archive_of_feature_level_6_restores_earlier_moments() {
 
 #[test]
 fn an_encrypted_archive_of_feature_level_7_opens_completely() {
-    let sample = unpack_archive(FORMAT_5);
+    assert_archive_with_large_value_opens(FORMAT_5, 60);
+}
+
+#[test]
+fn an_encrypted_archive_of_version_0_4_0_opens_completely() {
+    assert_archive_with_large_value_opens(FORMAT_6, 50);
+}
+
+fn assert_archive_with_large_value_opens(file: &str, digest_count: usize) {
+    let sample = unpack_archive(file);
 
     let verified = kv_backup(sample.path(), "verify", &["--identity=sample-identity.txt"]);
-    assert!(verified.contains("all 60 digests of the cluster match"), "{verified}");
+    let expected = format!("all {digest_count} digests of the cluster match");
+    assert!(verified.contains(&expected), "{verified}");
 
     let newest = start_from_archive(sample.path(), &[]);
     assert_content_with_users(&newest.endpoints(), &read_expected(sample.path()), 246);
@@ -420,7 +510,7 @@ fn an_encrypted_archive_of_feature_level_7_opens_completely() {
 
 #[test]
 fn an_encrypted_archive_of_a_release_is_continued() {
-    let newest_first = [FORMAT_5, FORMAT_4];
+    let newest_first = [FORMAT_6, FORMAT_5, FORMAT_4];
     for sample in sized(&newest_first[..1], &newest_first) {
         assert_archive_is_continued(sample);
     }
