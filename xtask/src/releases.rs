@@ -8,7 +8,7 @@ use crate::failure::{Context, Failure};
 use crate::workspace::{self, Profile, succeed};
 
 /// The commit of the latest release. `crates/system-tests/src/released.rs` describes all of them.
-pub const LATEST: &str = "231a0418";
+pub const LATEST: &str = "aff31de1";
 
 /// Returns the directory for the copy of a release that has this `name`.
 pub fn directory(commit: &str, name: &str) -> Result<PathBuf, Failure> {
@@ -51,10 +51,11 @@ pub fn build(copy: &Path, binaries: &[&str]) -> Result<(), Failure> {
 /// Builds the optimised `kv-server` of the latest release, unless an earlier run has done that.
 pub fn optimised_server() -> Result<PathBuf, Failure> {
     let target = directory(LATEST, "optimised")?.join("target");
-    let server = target.join("release/kv-server");
+    let server = target.join("release-lto/kv-server");
     if !server.exists() {
         let sources = unpack(LATEST, "optimised")?;
-        let mut build = Profile::Release.build_command(&["kv-server"]);
+        // The profile of the packages, as for the current server that it is compared with.
+        let mut build = Profile::ReleaseLto.build_command(&["kv-server"]);
         build.arg("--locked").current_dir(sources).env("CARGO_TARGET_DIR", target);
         succeed(&mut build)?;
     }

@@ -71,7 +71,7 @@ enum Task {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Releases {
-    /// The last two. An upgrade from the latest alone may not raise the feature level.
+    /// The last two. Each costs a build of its binaries, so the others wait for a release.
     Recent,
     Older,
 }
@@ -132,7 +132,8 @@ fn upgrade(release: &Release) -> Result<(), Failure> {
     if release.has_typed_node() {
         succeed(Profile::Test.build_command(&[]).args(["--example", TYPED_NODE]))?;
         let current = Profile::Test.directory()?.join("examples").join(TYPED_NODE);
-        typed_cluster::run(&released.server.with_file_name(TYPED_NODE), &current);
+        let released = released.server.with_file_name(TYPED_NODE);
+        typed_cluster::run(&released, release.when_full(), &current);
     }
     Ok(())
 }
@@ -147,6 +148,14 @@ mod tests {
     fn a_cluster_too_small_to_lose_its_leader_is_rejected() {
         assert!(Task::try_parse_from(["xtask", "torture", "--nodes", "3"]).is_ok());
         assert!(Task::try_parse_from(["xtask", "torture", "--nodes", "2"]).is_err());
+    }
+
+    #[test]
+    fn every_run_upgrades_a_cluster_of_raft_node() {
+        let has_typed_node = |release: &Release| {
+            if release.has_typed_node() { Ok(()) } else { Err(Failure::new("no typed node")) }
+        };
+        assert_eq!(Releases::Recent.check(has_typed_node), Ok(()));
     }
 
     #[test]

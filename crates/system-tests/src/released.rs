@@ -9,6 +9,8 @@ use xtask::failure::{Context, Failure};
 use xtask::releases::{self, read_manifest, write_manifest};
 use xtask::workspace::{self, Programs, source_path, succeed};
 
+use crate::typed_cluster::WhenFull;
+
 /// A released version. Its nodes must work in one cluster with current ones, and programs that were
 /// written for its libraries must still compile.
 #[derive(Clone, Copy, Debug)]
@@ -29,9 +31,14 @@ impl Release {
         self.feature_level.min(DEFAULT_LEVEL)
     }
 
-    /// Returns true for version 0.2.0, whose behaviour `typed_cluster` expects.
+    /// Returns true from version 0.2.0 on, whose `raft-node` can run [`TYPED_NODE`].
     pub(crate) fn has_typed_node(&self) -> bool {
-        self.commit == FOURTH.commit
+        self.feature_level >= FOURTH.feature_level
+    }
+
+    /// Returns how the release's `raft-node` treats a new idempotency key that does not fit.
+    pub(crate) fn when_full(&self) -> WhenFull {
+        if self.commit == FOURTH.commit { WhenFull::RejectsKeys } else { WhenFull::DropsResults }
     }
 }
 
@@ -135,10 +142,13 @@ const FOURTH: Release = Release {
 };
 
 /// Version 0.3.0, with larger requests.
-pub(crate) const LATEST: Release = Release { commit: releases::LATEST, feature_level: 7, ..FOURTH };
+const FIFTH: Release = Release { commit: "231a0418", feature_level: 7, ..FOURTH };
+
+/// Version 0.4.0, with standbys.
+pub(crate) const LATEST: Release = Release { commit: releases::LATEST, feature_level: 8, ..FIFTH };
 
 /// All releases, oldest first.
-pub(crate) const RELEASES: [Release; 5] = [FIRST, SECOND, THIRD, FOURTH, LATEST];
+pub(crate) const RELEASES: [Release; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, LATEST];
 
 /// Builds the binaries of a release, unless an earlier run has done that.
 pub(crate) fn programs(release: &Release) -> Result<Programs, Failure> {

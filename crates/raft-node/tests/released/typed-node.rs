@@ -1,7 +1,7 @@
 //! A typed node that reads one request from each line of its input, and prints one response.
 //!
-//! `cargo xtask upgrade` builds it with the latest release and with the current crate, and runs
-//! both in one cluster. Usage: `typed-node PROGRAM ID DIRECTORY ADDRESS...`
+//! `cargo xtask upgrade` builds it with a release and with the current crate, and runs both in one
+//! cluster. Usage: `typed-node PROGRAM ID DIRECTORY ADDRESS...`
 
 use std::collections::BTreeSet;
 use std::error::Error;

@@ -84,8 +84,6 @@ enum Package {
 struct Cluster<'a> {
     /// The machines at 10.0.0.1 to 10.0.0.3. The first one also runs the archiver.
     nodes: Vec<Container<'a>>,
-    /// The package that the machines were set up with.
-    package: Package,
     /// The values that the application has written, in the order of their keys.
     written: Vec<String>,
 }
@@ -94,7 +92,7 @@ impl<'a> Cluster<'a> {
     fn set_up(site: &'a Site, package: Package) -> Result<Self, Failure> {
         let nodes = (1..=3).map(|number| prepare_machine(site, number, package));
         let nodes = nodes.collect::<Result<_, _>>()?;
-        let cluster = Self { nodes, package, written: Vec::new() };
+        let cluster = Self { nodes, written: Vec::new() };
 
         let first = &cluster.nodes[0];
         cluster.configure(1, "")?;
@@ -137,15 +135,10 @@ impl<'a> Cluster<'a> {
     }
 
     fn configure(&self, number: usize, more_options: &str) -> Result<(), Failure> {
-        let newer_options = match self.package {
-            Package::Current => "wait-for-leader = \"forever\"",
-            // Version 0.3.0 does not have this option.
-            Package::Previous => "",
-        };
         let options = format!(
             r#"secure = true
             auto-rejoin = false
-            {newer_options}
+            wait-for-leader = "forever"
             bind = "10.0.0.{number}:8080"
             metrics-bind = "10.0.0.{number}:9081"
             heartbeat-interval = "100ms"
