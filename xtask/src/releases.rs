@@ -10,6 +10,12 @@ use crate::workspace::{self, Profile, succeed};
 /// The commit of the latest release. `crates/system-tests/src/released.rs` describes all of them.
 pub const LATEST: &str = "aff31de1";
 
+/// The compiler flags for a release's own crates. Optimising them would take longer than the tests
+/// gain from it. The released binaries have neither unwinding nor debug assertions, and their lints
+/// cannot be fixed any more.
+const QUICK_BUILD_FLAGS: &str =
+    "-Copt-level=0 -Cdebuginfo=0 -Cpanic=abort -Cdebug-assertions=off --cap-lints=allow";
+
 /// Returns the directory for the copy of a release that has this `name`.
 pub fn directory(commit: &str, name: &str) -> Result<PathBuf, Failure> {
     Ok(workspace::target_directory()?.join("released").join(commit).join(name))
@@ -42,9 +48,8 @@ pub fn build(copy: &Path, binaries: &[&str]) -> Result<(), Failure> {
     let mut build = Profile::Test.build_command(binaries);
     build.args(["--locked", "--features", "raft-core/serde"]).env("CARGO_INCREMENTAL", "0");
 
-    // Optimising the release's own crates would take longer than the tests gain from it.
     let target = workspace::target_directory()?;
-    workspace::share_dependencies(&mut build, &target, copy, "-Copt-level=0 -Cdebuginfo=0")?;
+    workspace::share_dependencies(&mut build, &target, copy, QUICK_BUILD_FLAGS)?;
     succeed(&mut build)
 }
 
