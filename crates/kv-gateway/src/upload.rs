@@ -82,7 +82,7 @@ impl Held {
         let all_bytes = self.bytes + bytes;
         match &mut self.holder {
             Holder::Request(reservation) => {
-                reserve(reservation, all_bytes, &mut self.wait_limit).await?;
+                reserve(reservation, all_bytes, all_bytes, &mut self.wait_limit).await?;
             }
             Holder::Stream(stream) => {
                 stream.reserve(all_bytes, &mut self.wait_limit).await?;
@@ -184,27 +184,29 @@ async fn read_http1(
         let arrived_bytes = content.len() + data.len();
         let expected_bytes = size.expected_bytes(arrived_bytes)?;
         if arrived_bytes >= UNRESERVED_UPLOAD_BYTES {
-            reserve(&mut reservation, expected_bytes, &mut wait_limit).await?;
+            reserve(&mut reservation, arrived_bytes, expected_bytes, &mut wait_limit).await?;
         }
         content.extend_from_slice(&data);
     }
 
     // An estimate may have been too high, and a short body has reserved nothing yet.
     reservation.shrink(content.len());
-    reserve(&mut reservation, content.len(), &mut wait_limit).await?;
+    reserve(&mut reservation, content.len(), content.len(), &mut wait_limit).await?;
 
     let held = Held { bytes: content.len(), holder: Holder::Request(reservation), wait_limit };
     Ok((content, held))
 }
 
-/// Waits until the only request of a connection has this much memory.
+/// Waits until the only request of a connection has memory for what has arrived of it.
 async fn reserve(
     reservation: &mut Reservation,
-    bytes: usize,
+    arrived_bytes: usize,
+    whole_bytes: usize,
     limit: &mut WaitLimit,
 ) -> Result<(), Exhausted> {
     let attempt = poll_fn(|context| {
-        let polled = reservation.poll_grow(bytes, bytes, context.waker());
+        let polled =
+            reservation.poll_upload(arrived_bytes, whole_bytes, whole_bytes, context.waker());
         let is_late = limit.is_exceeded(polled.is_pending(), context);
         if is_late { Poll::Ready(Err(Exhausted)) } else { polled }
     });
@@ -227,7 +229,7 @@ impl BodySize {
         Ok(Self { announced_bytes, max_bytes })
     }
 
-    /// Returns the memory to reserve for a body of which this much has arrived.
+    /// Returns the size to expect of a body of which this much has arrived.
     fn expected_bytes(self, arrived_bytes: usize) -> Result<usize, UploadError> {
         if arrived_bytes > self.max_bytes {
             return Err(UploadError::TooLarge(self.max_bytes));

@@ -229,13 +229,16 @@ impl Connection {
             }
             self.uploads.trim(&mut self.reader);
 
+            // A wait for memory must also end on a paused connection.
             self.is_paused = self.is_saturated();
+            let is_waiting = self.uploads.waits_until().is_some();
+            if (is_waiting || !self.is_paused)
+                && let Some(stopped) = self.await_memory(auth)
+            {
+                return stopped;
+            }
             if self.is_paused {
                 return Reading::Done;
-            }
-
-            if let Some(stopped) = self.await_memory(auth) {
-                return stopped;
             }
 
             match self.uploads.read(&mut self.reader, &mut &*self.stream) {

@@ -1,7 +1,7 @@
 //! [`Uploads`]: one native connection's part of the [`RequestMemory`].
 //!
-//! The first [`FREE_HELD_BYTES`] of a frame are free. The connection is read further only when the
-//! whole frame has its memory, so TCP holds the client back while a request waits.
+//! The first [`FREE_HELD_BYTES`] of a frame are free. The connection is read further only as far
+//! as the frame has memory, so TCP holds the client back while a request waits.
 
 use std::io::{self, Read};
 use std::task::{Poll, Waker};
@@ -34,8 +34,8 @@ pub(crate) struct Upload {
     reservation: Reservation,
     began: Instant,
     timeout: Duration,
-    /// How long the request has waited for its memory, once it has that.
-    waited: Option<Duration>,
+    /// How much of the timeout had passed when the last wait for memory ended.
+    waited: Duration,
 }
 
 /// Whether a connection may be read.
@@ -66,22 +66,30 @@ impl Uploads {
         reader: &mut FrameReader,
         login: impl FnOnce() -> Login,
     ) -> Result<Permission, RpcError> {
-        let is_large = reader.unread().len() >= FREE_HELD_BYTES;
-        let Some((body_bytes, arrived)) = reader.partial_body().filter(|_| is_large) else {
+        let reserved_bytes = self.arriving.as_ref().map_or(0, |it| it.reservation.bytes());
+        let is_full = reader.unread().len() >= FREE_HELD_BYTES.max(HEADER_BYTES + reserved_bytes);
+        let Some((body_bytes, arrived)) = reader.partial_body().filter(|_| is_full) else {
             return Ok(Permission::Granted);
         };
 
         let upload = match &mut self.arriving {
-            Some(upload) if upload.waited.is_some() => return Ok(Permission::Granted),
             Some(upload) => upload,
             none => none.insert(Upload::begin(arrived, self.memory.reserve(login()))?),
         };
+        if upload.reservation.is_waiting() {
+            upload.waited = upload.began.elapsed();
+        }
 
         let in_flight_bytes: usize = self.in_flight.iter().map(|(_, it)| it.bytes()).sum();
-        match upload.reservation.poll_grow(body_bytes, in_flight_bytes + body_bytes, &self.waker) {
+        let connection_bytes = in_flight_bytes + body_bytes;
+        match upload.reservation.poll_upload(
+            arrived.len(),
+            body_bytes,
+            connection_bytes,
+            &self.waker,
+        ) {
             Poll::Ready(Ok(())) => {
-                upload.waited = Some(upload.began.elapsed());
-                reader.resize_buffer(HEADER_BYTES + body_bytes);
+                reader.resize_buffer(HEADER_BYTES + upload.reservation.bytes());
                 Ok(Permission::Granted)
             }
             Poll::Pending if Instant::now() < upload.waits_until() => Ok(Permission::Pending),
@@ -151,7 +159,7 @@ impl Uploads {
 
     /// Returns when the request that waits for memory must be rejected.
     pub(crate) fn waits_until(&self) -> Option<Instant> {
-        self.arriving.as_ref().filter(|upload| upload.waited.is_none()).map(Upload::waits_until)
+        self.arriving.as_ref().filter(|it| it.reservation.is_waiting()).map(Upload::waits_until)
     }
 
     pub(crate) fn is_stalled(&mut self) -> bool {
@@ -166,12 +174,12 @@ impl Upload {
         let ((id, timeout_millis), _): ((u64, u32), _) = codec::decode(arrived)?;
 
         let timeout = Duration::from_millis(timeout_millis.into());
-        Ok(Self { id, reservation, began: Instant::now(), timeout, waited: None })
+        Ok(Self { id, reservation, began: Instant::now(), timeout, waited: Duration::ZERO })
     }
 
     /// Returns what the wait for memory has left of the request's timeout.
     pub(crate) fn remaining_millis(&self) -> u32 {
-        let remaining = self.timeout.saturating_sub(self.waited.unwrap_or_default());
+        let remaining = self.timeout.saturating_sub(self.waited);
         u32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
     }
 

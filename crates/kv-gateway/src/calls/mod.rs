@@ -11,8 +11,8 @@
 //! program may write on one connection and read on another, so all threads share the [`Revisions`].
 //!
 //! Unlike `kv-client`, the gateway cannot move to another node. So it returns "busy" and "disk
-//! full" to its client, unless the write is in doubt. A read or a large write that merely lacks
-//! memory queues again.
+//! full" to its client, unless the write is in doubt. A read or a write that merely lacks memory
+//! queues again.
 //!
 //! A thread learns the leader from a redirect by its own node, and relies on that for
 //! `LEADER_CACHE_TTL`. Under load, a single write fetches the next redirect early. The leader's
@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_node::admission::Action;
-use kv_node::request_memory::{Login, RequestMemory, SMALL_REQUEST_BYTES};
+use kv_node::request_memory::{Login, RequestMemory};
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
@@ -71,7 +71,7 @@ const MAX_IDLE_USERS: usize = 4096;
 /// How long a read may wait for memory for its response. Clients of etcd do not retry "busy".
 const MAX_READ_WAIT: Duration = Duration::from_mins(10);
 
-/// The longest pause before a large write queues again. Each attempt may send all of it.
+/// The longest pause before a write queues again. Each attempt may send all of it.
 const MAX_REQUEUE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Executes operations on behalf of one caller.
@@ -635,10 +635,10 @@ impl<N: Node> Calls<N> {
 }
 
 /// Returns whether an attempt with this `timeout` has failed only because the leader's write queue
-/// lacks memory. A large write has its memory on this node, so it can wait here.
+/// lacks memory. The write has its memory on this node, so it can wait here.
 fn must_requeue(call: &Rpc<'_>, result: &RpcResult, timeout: Duration, deadline: Instant) -> bool {
-    let (Rpc::Write(bytes) | Rpc::WriteOnce(_, bytes)) = call else { return false };
-    if !matches!(result, Err(RpcError::Busy)) || bytes.len() <= SMALL_REQUEST_BYTES {
+    let is_write = matches!(call, Rpc::Write(_) | Rpc::WriteOnce(..));
+    if !is_write || !matches!(result, Err(RpcError::Busy)) {
         return false;
     }
 

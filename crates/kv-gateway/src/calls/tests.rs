@@ -48,7 +48,8 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
     for (errors, timeout, right) in [
         (vec![timed_out(Outcome::Unknown)], short, timed_out(Outcome::Unknown)),
         (vec![LeadershipLost, timed_out(Outcome::NotApplied)], short, LeadershipLost),
-        (vec![Busy], long, Busy),
+        (vec![Busy], short, Busy),
+        (vec![Busy, Busy, KeyNotFound], long, KeyNotFound),
         (vec![LeadershipLost, Busy], short, LeadershipLost),
         (vec![LeadershipLost, NoLeader], short, LeadershipLost),
         (vec![LeadershipLost, ShuttingDown], long, LeadershipLost),
@@ -57,21 +58,6 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
         let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
         calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
         let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
-        assert_eq!(calls.write(&put).await.unwrap_err(), right);
-    }
-}
-
-#[tokio::test]
-async fn a_large_write_queues_again_until_its_deadline() {
-    use RpcError::{Busy, KeyNotFound};
-
-    for (errors, timeout, right) in [
-        (vec![Busy, Busy, KeyNotFound], Duration::from_mins(1), KeyNotFound),
-        (vec![Busy], 4 * POLL_INTERVAL, Busy),
-    ] {
-        let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
-        calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
-        let put = Write::Command(Command::Put(Put::new(b"k", &[0; SMALL_REQUEST_BYTES])));
         assert_eq!(calls.write(&put).await.unwrap_err(), right);
     }
 }

@@ -30,6 +30,9 @@ pub(super) const DEFAULT_WINDOW_BYTES: usize = 65_535;
 
 const MAX_CONNECTION_WINDOW_BYTES: usize = 16 << 20;
 
+/// A client that its window holds back gets this many times as much in the next round trip.
+const WINDOW_GROWTH: usize = 4;
+
 /// Beyond this much uncovered content, the initial window is narrow.
 const MAX_UNCOVERED_BYTES: usize = 64 << 10;
 
@@ -124,11 +127,17 @@ impl Inflow {
         Some(self.initial_window_bytes())
     }
 
-    /// Returns by how much to extend the connection's window now. The window follows the requests
-    /// in flight, so that a distant client can fill its link, and an idle one rarely keeps much.
-    pub(super) fn extend_connection(&mut self, login: Login, has_output: bool) -> Option<usize> {
+    /// Returns by how much to extend the connection's window now. The window follows what the
+    /// client sends in a round trip. So a distant client fills its link, and a near one keeps
+    /// little.
+    pub(super) fn extend_connection(
+        &mut self,
+        login: Login,
+        bytes_per_round: usize,
+        has_output: bool,
+    ) -> Option<usize> {
         let wanted_bytes = match login {
-            Login::Valid => self.usage.expected_bytes + 2 * self.usage.modest_bytes,
+            Login::Valid => self.usage.expected_bytes.max(WINDOW_GROWTH * bytes_per_round),
             Login::Missing => 0,
         };
         let wanted_bytes = wanted_bytes.clamp(DEFAULT_WINDOW_BYTES, MAX_CONNECTION_WINDOW_BYTES);
@@ -192,7 +201,7 @@ impl Inflow {
         Some(more_bytes)
     }
 
-    /// Notes the size of a message that is still arriving, and reserves it if that is due.
+    /// Notes the size of a message that is still arriving, and reserves for it if that is due.
     pub(super) fn poll_expect(
         &mut self,
         upload: &mut Upload,
@@ -205,16 +214,20 @@ impl Inflow {
             || upload.reserved_bytes() > 0
             || upload.is_waiting();
         if is_due {
-            return self.poll_reserve(upload, bytes, waker);
+            // A large connection window shows that this client sends quickly, and saves it steps.
+            let arrived_bytes = upload.content_bytes.max(self.window_bytes / 2);
+            return self.poll_reserve(upload, arrived_bytes, bytes, waker);
         }
 
         self.change(upload, |upload| upload.wanted_bytes = bytes);
         Poll::Ready(Ok(()))
     }
 
+    /// Reserves a message of `bytes`, or a part that is in proportion to `arrived_bytes`.
     pub(super) fn poll_reserve(
         &mut self,
         upload: &mut Upload,
+        arrived_bytes: usize,
         bytes: usize,
         waker: &Waker,
     ) -> Poll<Result<(), Exhausted>> {
@@ -232,7 +245,7 @@ impl Inflow {
         upload.wanted_bytes = bytes;
         let reservation =
             upload.reservation.get_or_insert_with(|| self.budget.reserve(upload.login));
-        let polled = reservation.poll_grow(bytes, similar_bytes + bytes, waker);
+        let polled = reservation.poll_upload(arrived_bytes, bytes, similar_bytes + bytes, waker);
 
         self.usage.add(upload.usage());
         polled

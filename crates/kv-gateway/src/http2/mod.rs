@@ -30,6 +30,7 @@ mod properties;
 mod session;
 #[cfg(test)]
 mod tests;
+mod throughput;
 #[cfg(test)]
 mod upload_properties;
 
@@ -39,7 +40,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes};
@@ -52,6 +53,7 @@ use self::frame::{Code, StreamId, Violation};
 use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
 use self::pings::Pings;
 use self::session::{EndStream, STOPPING, Session};
+use self::throughput::Throughput;
 use crate::body::Body;
 use crate::drain::GRACE_PERIOD;
 use crate::socket::Socket;
@@ -111,6 +113,7 @@ pub(crate) async fn serve(
         head_timeout,
         head_timer: None,
         upload_timer: None,
+        throughput: Throughput::new(Instant::now()),
     };
 
     let served = async {
@@ -201,12 +204,13 @@ struct Connection<S> {
     head_timer: Option<(StreamId, Pin<Box<Sleep>>)>,
     /// Runs while requests may hold a part of the budget.
     upload_timer: Option<Pin<Box<Sleep>>>,
+    throughput: Throughput,
 }
 
 impl<S: Service> Connection<S> {
     /// Moves bytes in both directions. Is ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.session.lock().grant_windows();
+        self.session.lock().grant_windows(self.throughput.bytes_per_round());
         let _ = self.session.poll_flush(context)?;
         self.poll_upload_timer(context);
 
@@ -281,6 +285,9 @@ impl<S: Service> Connection<S> {
         let received = self.session.lock().receive(input, &mut requests);
         let taken = received.map_err(|violation| self.fail(violation))?;
         self.input = input[taken..].to_vec();
+
+        let has_acknowledged = self.session.lock().has_acknowledged_settings();
+        self.throughput.on_input(Instant::now(), taken, has_acknowledged);
 
         for (id, head) in requests {
             let session = Arc::clone(&self.session);

@@ -91,6 +91,7 @@ pub(crate) enum Exceeded {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Session {
     expected: Expected,
     streams: BTreeMap<StreamId, Stream>,
@@ -109,6 +110,7 @@ pub(super) struct Session {
 
     decoder: Decoder,
     inflow: Inflow,
+    has_acknowledged_settings: bool,
 
     encoder: Encoder,
     block: Vec<u8>,
@@ -201,6 +203,7 @@ impl Session {
             is_going_away: false,
             early_resets: 0,
             inflow: Inflow::new(memory.requests().clone()),
+            has_acknowledged_settings: false,
             memory,
             limits,
             decoder: Decoder::new(),
@@ -263,6 +266,10 @@ impl Session {
             Expected::Continuation(block) => Some(block.stream),
             Expected::AnyFrame => None,
         }
+    }
+
+    pub(super) fn has_acknowledged_settings(&self) -> bool {
+        self.has_acknowledged_settings
     }
 
     pub(super) fn ping(&mut self) {
@@ -404,6 +411,7 @@ impl Session {
             frame::RST_STREAM => self.cancel(stream),
             frame::WINDOW_UPDATE => self.on_window_update(stream, frame.number().into())?,
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
+            frame::SETTINGS => self.has_acknowledged_settings = true,
             frame::PING if !frame.has(frame::ACK) => self.on_ping(frame.payload),
             // The client has seen the first GOAWAY, so the last stream is now known (section 6.8).
             frame::PING if self.is_stop_announced && frame.payload == STOP_PING => {
@@ -641,7 +649,7 @@ impl Session {
 impl Session {
     /// Lets the client send more, as far as the requests have memory. The tasks should have had
     /// their turn since the last input, or their content counts as uncovered.
-    pub(super) fn grant_windows(&mut self) {
+    pub(super) fn grant_windows(&mut self, bytes_per_round: usize) {
         if let Some(bytes) = self.inflow.adapt_initial_window() {
             let settings = settings_payload([(frame::INITIAL_WINDOW_SIZE, number(bytes))]);
             self.put(frame::SETTINGS, 0, 0, &settings);
@@ -651,7 +659,8 @@ impl Session {
         }
 
         let has_output = !self.output.is_empty();
-        if let Some(bytes) = self.inflow.extend_connection(self.memory.login(), has_output) {
+        let login = self.memory.login();
+        if let Some(bytes) = self.inflow.extend_connection(login, bytes_per_round, has_output) {
             self.put(frame::WINDOW_UPDATE, 0, 0, &number(bytes).to_be_bytes());
         }
     }
@@ -681,7 +690,9 @@ impl Session {
         context: &Context<'_>,
     ) -> Poll<Result<(), Exhausted>> {
         match self.streams.get_mut(&id).filter(|stream| !stream.has_lost_content) {
-            Some(stream) => self.inflow.poll_reserve(&mut stream.upload, bytes, context.waker()),
+            Some(stream) => {
+                self.inflow.poll_reserve(&mut stream.upload, bytes, bytes, context.waker())
+            }
             None => Poll::Ready(Err(Exhausted)),
         }
     }
@@ -781,7 +792,7 @@ impl Session {
 
         // A request that must wait keeps its place in the queue for the task that it then gets.
         let bytes = stream.upload.content_bytes();
-        let reserved = self.inflow.poll_reserve(&mut stream.upload, bytes, Waker::noop());
+        let reserved = self.inflow.poll_reserve(&mut stream.upload, bytes, bytes, Waker::noop());
         (reserved == Poll::Ready(Ok(()))).then_some(&mut stream.unread)
     }
 

@@ -465,7 +465,7 @@ fn only_a_small_complete_request_after_a_login_is_free() {
 }
 
 #[test]
-fn an_announced_length_is_reserved_only_after_enough_has_arrived() {
+fn an_upload_reserves_in_proportion_to_what_has_arrived() {
     let memory = Memory::default();
     let mut session = Session::new(memory.for_connection(), LIMITS);
     session.receive(&frames([(HEADERS, END_HEADERS, 1, POST)]), &mut Vec::new()).unwrap();
@@ -480,7 +480,24 @@ fn an_announced_length_is_reserved_only_after_enough_has_arrived() {
         while session.poll_data(1, 1 << 20, &context).is_ready() {}
         memory.requests().used_bytes()
     });
-    assert_eq!(used_bytes, [0, 0, 1 << 20]);
+    assert_eq!(used_bytes, [0, 0, 128 << 10]);
+}
+
+#[test]
+fn the_window_of_a_connection_follows_its_throughput_and_counts_towards_the_budget() {
+    for (login, used_bytes) in [(Login::Valid, (4 << 20) - 65_535), (Login::Missing, 0)] {
+        let mut memory = Memory::default();
+        memory.set_login(login);
+        let requests = memory.requests().clone();
+        let mut session = Session::new(memory, LIMITS);
+        session.grant_windows(1 << 20);
+
+        let mut output = session.output();
+        let sent = std::iter::from_fn(|| Frame::take(&mut output).unwrap());
+        let granted_bytes: u32 =
+            sent.filter(|it| it.kind == WINDOW_UPDATE).map(|it| it.number()).sum();
+        assert_eq!([requests.used_bytes(), granted_bytes.into()], [used_bytes; 2]);
+    }
 }
 
 #[test]
@@ -494,7 +511,7 @@ fn a_client_that_ignores_the_narrow_window_is_reset() {
         frame::put(&mut input, HEADERS, END_HEADERS, id, POST);
         frame::put(&mut input, DATA, 0, id, &[0; 16 << 10]);
         session.receive(&input, &mut Vec::new()).unwrap();
-        session.grant_windows();
+        session.grant_windows(0);
     }
 
     let mut output = session.output();

@@ -80,6 +80,8 @@ struct Model {
     window_bytes: isize,
     initial_bytes: isize,
     to_server: VecDeque<Vec<u8>>,
+    /// What the server has read since it last granted windows.
+    received_bytes: usize,
 }
 
 impl Model {
@@ -93,6 +95,13 @@ impl Model {
             window_bytes: 65_535,
             initial_bytes: 65_535,
             to_server: VecDeque::new(),
+            received_bytes: 0,
+        }
+    }
+
+    fn take_all(&mut self, steps: &[Step]) {
+        for step in steps {
+            self.take(step);
         }
     }
 
@@ -146,7 +155,7 @@ impl Model {
     fn receive(&mut self, count: usize) {
         let mut opened = Vec::new();
         for bytes in self.to_server.drain(..count.min(self.to_server.len())) {
-            self.session.receive(&bytes, &mut opened).unwrap();
+            self.received_bytes += self.session.receive(&bytes, &mut opened).unwrap();
         }
 
         for (id, _) in opened {
@@ -164,7 +173,7 @@ impl Model {
 
             let is_complete = loop {
                 match self.session.poll_data(*id, request.size_bytes, &context) {
-                    Poll::Ready(Some(content)) => _ = content.unwrap(),
+                    Poll::Ready(Some(data)) => _ = data.unwrap(),
                     Poll::Ready(None) => break true,
                     Poll::Pending => break false,
                 }
@@ -175,7 +184,7 @@ impl Model {
     }
 
     fn fetch(&mut self, count: usize) {
-        self.session.grant_windows();
+        self.session.grant_windows(std::mem::take(&mut self.received_bytes));
 
         let mut output = self.session.output();
         for frame in std::iter::from_fn(|| Frame::take(&mut output).unwrap()).take(count) {
@@ -219,7 +228,7 @@ impl Model {
         let mut quiet_rounds = 0;
         while quiet_rounds < 3 {
             let before: usize = sent_bytes(self);
-            round.iter().for_each(|step| self.take(step));
+            self.take_all(&round);
             quiet_rounds = if sent_bytes(self) == before { quiet_rounds + 1 } else { 0 };
         }
     }
@@ -235,7 +244,7 @@ proptest! {
         let budget = [(Setting::MaxRequestMemory, BUDGET_BYTES as u64)].into_iter().collect();
         let memory = RequestMemory::new(SettingsInForce::new(&budget));
         let mut model = Model::new(&memory);
-        steps.iter().for_each(|step| model.take(step));
+        model.take_all(&steps);
 
         model.open(SMALL_REQUEST_BYTES);
         model.settle();

@@ -6,7 +6,8 @@ mod nodes;
 use std::io::{ErrorKind, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::task::Waker;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use handoff::Parker;
@@ -14,7 +15,7 @@ use kv_native::{Bounds, Clients, FREE_HELD_BYTES, Services};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Event, Request};
 use kv_node::reply::Reply;
-use kv_node::request_memory::RequestMemory;
+use kv_node::request_memory::{Login, RequestMemory};
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::Watches;
 use kv_proto::{
@@ -28,6 +29,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the thread that serves clients. Returns the queue that leads from it to the event loop.
 fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
+    let request_memory = RequestMemory::new(bounds.settings.clone());
+    start_with(bounds, request_memory)
+}
+
+fn start_with(bounds: Bounds, request_memory: RequestMemory) -> (Clients, Receiver<Event>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let welcome = Welcome {
         version: kv_proto::PROTOCOL_VERSION,
@@ -43,7 +49,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         http,
         watches: Watches::none(),
         auth: SharedAuth::default(),
-        request_memory: RequestMemory::new(bounds.settings.clone()),
+        request_memory,
         timeline: KnownTimeline::default(),
         tls: None,
         read_certificate: |_| None,
@@ -226,21 +232,20 @@ fn answers_that_are_not_fetched_have_a_limit_over_all_clients() {
 }
 
 /// Returns the frame of a put with a value of 1 MiB.
-fn large_put(id: u64) -> Vec<u8> {
+fn large_put(id: u64, timeout_millis: u32) -> Vec<u8> {
     let mut command = Vec::new();
     Command::Put(Put::new(b"key", &vec![0; 1 << 20])).encode(&mut command).unwrap();
 
     let mut frame = Vec::new();
-    RpcRequest::new(id, 600_000, Rpc::Write(&command)).write(&mut frame).unwrap();
+    RpcRequest::new(id, timeout_millis, Rpc::Write(&command)).write(&mut frame).unwrap();
     frame
 }
 
 #[test]
 fn stalled_requests_lose_their_memory_to_waiting_ones_and_small_ones_are_still_served() {
-    // One request fits, and another may exceed the budget.
     let (clients, events) = start(limited(Setting::MaxRequestMemory, 2 << 20));
-    let frame = large_put(1);
-    let mut hoarders: Vec<_> = (0..3).map(|_| Client::greeted(&clients)).collect();
+    let frame = large_put(1, 600_000);
+    let mut hoarders: Vec<_> = (0..12).map(|_| Client::greeted(&clients)).collect();
     for hoarder in &mut hoarders {
         hoarder.say(&frame[..FREE_HELD_BYTES]);
     }
@@ -265,7 +270,7 @@ fn a_large_request_waits_for_the_response_that_frees_its_memory() {
     let (clients, events) = start(limited(Setting::MaxRequestMemory, 2 << 20));
     let mut client = Client::greeted(&clients);
     let writer = std::thread::spawn(move || {
-        client.say(&(1..=3).flat_map(large_put).collect::<Vec<_>>());
+        client.say(&(1..=3).flat_map(|id| large_put(id, 600_000)).collect::<Vec<_>>());
         client
     });
 
@@ -279,6 +284,35 @@ fn a_large_request_waits_for_the_response_that_frees_its_memory() {
     assert_eq!(next_requests(&events)[0].waiter.request, 3);
 
     drop(writer.join().unwrap());
+    clients.stop().unwrap();
+}
+
+#[test]
+fn a_wait_for_memory_ends_although_the_client_reads_no_responses() {
+    let bounds = limited(Setting::MaxRequestMemory, 2 << 20);
+    let memory = RequestMemory::new(bounds.settings.clone());
+    let (clients, events) = start_with(bounds, memory.clone());
+
+    // The first reservation fills the budget, and the second takes the overdraft.
+    let mut overdraft = memory.reserve(Login::Valid);
+    let _full = memory.charge(2 << 20);
+    assert!(overdraft.poll_grow(1 << 20, 1 << 20, Waker::noop()).is_ready());
+
+    let mut client = Client::greeted(&clients);
+    client.ask(16);
+    client.say(&large_put(99, 2000)[..FREE_HELD_BYTES]);
+    let await_waiting = |count| {
+        let deadline = Instant::now() + TIMEOUT;
+        while memory.waiting_requests() != count {
+            assert!(Instant::now() < deadline, "{count} requests must wait");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    };
+    await_waiting(1);
+
+    // These unread responses pause the connection.
+    answer(&clients, &events, 16, 1 << 20);
+    await_waiting(0);
     clients.stop().unwrap();
 }
 

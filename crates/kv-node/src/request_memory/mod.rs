@@ -7,13 +7,16 @@
 //!
 //! 1. A request of up to [`SMALL_REQUEST_BYTES`] is free. So renewals, logins and probes never
 //!    wait. The limits on connections and streams bound their number.
-//! 2. An upload reserves its whole length in one step, so a waiting upload holds nothing. It does
-//!    so only after its connection has sent real bytes: an announced length alone costs nothing.
+//! 2. While less than half of the budget is used, an upload reserves a small multiple of what has
+//!    arrived. So a slow or stalled upload holds little, whatever length it has announced. Beyond
+//!    that half, an upload asks for its whole length. So the uploads that wait hold at most half of
+//!    the budget, and the rest lets them finish.
 //! 3. Requests wait in order of arrival, in three queues. The more a connection holds, the less of
 //!    the budget its requests may use.
 //! 4. One request at a time may exceed the budget, and that *overdraft* goes to the request that
-//!    has waited longest. Its holder never waits. So no queue starves, a request above a low budget
-//!    succeeds, and requests that grow in steps cannot wait for each other in a circle.
+//!    has waited longest. Its holder never waits. So a heavy connection gets its turn, a request
+//!    above a low budget succeeds, and requests of unknown size cannot wait for each other in a
+//!    circle.
 //! 5. An upload that has stalled loses its memory while another request needs it.
 //! 6. A request is rejected if its [wait](max_wait) ends. It has not reached the node then, so a
 //!    retry is safe.
@@ -26,7 +29,7 @@
 //! - A connection that holds up to 256 KiB may use the whole budget. One that holds up to 4 MiB
 //!   waits from 7/8 of the budget on, and any other from 3/4 on.
 //! - The pool of callers without a login has 1/8 of the budget.
-//! - The [windows](Window) of HTTP/2 connections take up to 1/8 of the budget.
+//! - The [windows](Window) of HTTP/2 connections take up to 1/4 of the budget.
 //! - Decoded transactions of etcd's API with more than 32 steps take up to 1/8 of the budget.
 //!   Further ones wait.
 //!
@@ -61,7 +64,7 @@ use crate::settings::SettingsInForce;
 /// A request of up to this size needs no budget, and is decoded even without a login.
 pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
-/// An upload reserves its announced length only after its connection has sent at least this much.
+/// An incomplete request reserves nothing until its connection has sent at least this much.
 pub const UNRESERVED_UPLOAD_BYTES: usize = 32 << 10;
 
 /// How often a protocol passes its incomplete requests to [`Reservation::is_stalled`].

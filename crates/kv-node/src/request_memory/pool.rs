@@ -86,6 +86,17 @@ impl Pool {
         self.queues.iter().map(BTreeMap::len).sum()
     }
 
+    /// Returns the grown holding of an upload that may reserve a part of its length.
+    pub(super) fn try_step(
+        &mut self,
+        holding: Holding,
+        bytes: usize,
+        limit_bytes: usize,
+    ) -> Option<Holding> {
+        let is_plentiful = self.used_bytes + bytes <= limit_bytes / 2 + holding.bytes;
+        (is_plentiful && self.waiting_requests() == 0).then(|| self.resize(holding, bytes))
+    }
+
     /// Returns the grown holding of a request that need not wait.
     pub(super) fn try_grow(
         &mut self,

@@ -5,6 +5,9 @@ use std::task::{Poll, Waker};
 use super::pool::{Holding, Pool, Rank, Ticket};
 use super::{Exhausted, Login, RequestMemory, SMALL_REQUEST_BYTES};
 
+/// An upload reserves at least this much, because on HTTP/2 each step takes a round trip.
+const MIN_STEP_BYTES: usize = 128 << 10;
+
 /// The minimum progress of an upload between two checks.
 const PROGRESS_BYTES: u64 = 16 << 10;
 
@@ -44,6 +47,35 @@ impl Reservation {
     /// Returns whether the last attempt to grow is still pending.
     pub fn is_waiting(&self) -> bool {
         self.claim.ticket.is_some()
+    }
+
+    /// Reserves memory for the next part of an upload of `whole_bytes`. The result covers more than
+    /// `arrived_bytes`, or all of the upload. In all other respects, this is like
+    /// [`poll_grow`](Self::poll_grow).
+    pub fn poll_upload(
+        &mut self,
+        arrived_bytes: usize,
+        whole_bytes: usize,
+        connection_bytes: usize,
+        waker: &Waker,
+    ) -> Poll<Result<(), Exhausted>> {
+        let step_bytes = (2 * arrived_bytes.next_power_of_two()).max(MIN_STEP_BYTES);
+        if step_bytes < whole_bytes && !self.is_waiting() && self.try_step(step_bytes) {
+            return Poll::Ready(Ok(()));
+        }
+        self.poll_grow(whole_bytes, connection_bytes, waker)
+    }
+
+    fn try_step(&mut self, bytes: usize) -> bool {
+        if bytes <= self.bytes() {
+            return true;
+        }
+
+        let holding = self.claim.holding;
+        let grown =
+            self.memory.update(self.login, |pool, limit| pool.try_step(holding, bytes, limit));
+        self.claim.holding = grown.unwrap_or(holding);
+        grown.is_some()
     }
 
     /// Reserves at least `bytes`, on a connection that then holds `connection_bytes`. A request

@@ -168,6 +168,22 @@ fn uploads_that_grow_in_steps_all_finish_even_above_the_budget() {
 }
 
 #[test]
+fn uploads_reserve_in_steps_until_half_of_the_budget_is_used() {
+    let memory = memory_of_8_mib();
+    let begin = |_| {
+        let mut upload = memory.reserve(Login::Valid);
+        assert_eq!(upload.poll_upload(40_000, MIB, MIB, Waker::noop()), Poll::Ready(Ok(())));
+        upload
+    };
+    let mut uploads: Vec<_> = (0..33).map(begin).collect();
+    assert_eq!([uploads[31].bytes(), uploads[32].bytes()], [MIB / 8, MIB]);
+
+    // The other half lets those that have begun finish.
+    assert!(uploads[0].poll_upload(MIB / 8, MIB, MIB, Waker::noop()).is_ready());
+    assert_eq!(uploads[0].bytes(), MIB);
+}
+
+#[test]
 fn a_raised_budget_serves_the_waiting_requests() {
     let memory = memory_of_8_mib();
     let _holders = fill(&memory, Login::Valid, MIB, MEDIUM);
@@ -209,15 +225,15 @@ fn an_upload_without_a_login_has_stalled_after_a_rejection_in_its_pool() {
 }
 
 #[test]
-fn windows_count_towards_the_budget_and_take_at_most_an_eighth() {
+fn windows_count_towards_the_budget_and_take_at_most_a_quarter() {
     let memory = memory_of_8_mib();
     let mut windows: Vec<_> = (0..100).map(|_| memory.window()).collect();
     for window in &mut windows {
         window.resize(16 * MIB);
     }
 
-    assert_eq!([windows[0].bytes(), windows[1].bytes()], [MIB / 2, MIB / 4]);
-    assert!((1000 << 10..=1 << 20).contains(&memory.used_bytes()));
+    assert_eq!([windows[0].bytes(), windows[1].bytes()], [MIB, MIB / 2]);
+    assert!((2000 << 10..=2 << 20).contains(&memory.used_bytes()));
 
     drop(windows);
     assert_eq!(memory.used_bytes(), 0);

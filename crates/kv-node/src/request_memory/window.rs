@@ -32,7 +32,7 @@ impl Window {
         self.bytes = self.memory.update(Login::Valid, |pool, limit_bytes| {
             // Half of what is left of the share stays for the next connection.
             let others_bytes = pool.window_bytes - self.bytes;
-            let share_bytes = (limit_bytes / 8).saturating_sub(others_bytes) / 2;
+            let share_bytes = (limit_bytes / 4).saturating_sub(others_bytes) / 2;
             let fitting_bytes = self.bytes + limit_bytes.saturating_sub(pool.used_bytes);
 
             // What the client has been granted stays covered, even if the budget was lowered.

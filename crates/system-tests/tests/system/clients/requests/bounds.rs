@@ -82,6 +82,7 @@ fn each_default_limit_admits_its_bound_and_is_named_beyond_it() {
     // The limit of a request includes its encoding.
     const REQUEST: usize = 3 * MIB / 2;
     const FITTING: usize = REQUEST - 200;
+    let _turn = crate::memory_turn();
 
     let cluster = capped_node(256);
     let limits: [Limit<'_>; _] = [
@@ -113,6 +114,8 @@ fn each_default_limit_admits_its_bound_and_is_named_beyond_it() {
 
 #[test]
 fn each_raised_limit_admits_its_bound_and_is_named_beyond_it() {
+    let _turn = crate::memory_turn();
+
     let cluster = capped_node(512);
     cluster.set(Setting::MaxRequestBytes, 10 << 20);
     cluster.set(Setting::MaxTxnOps, 16_384);
@@ -131,6 +134,8 @@ fn each_raised_limit_admits_its_bound_and_is_named_beyond_it() {
 #[test]
 fn a_million_elements_are_rejected_before_they_are_decoded() {
     const COUNT: usize = 1_000_000;
+    let _turn = crate::memory_turn();
+
     let cluster = capped_node(256);
     let address = cluster.client_address(1);
     users::enable_auth(&cluster);

@@ -58,6 +58,8 @@ fn stall_many(cluster: &Cluster, protocols: &[Protocol], count: usize) {
 
 #[test]
 fn uploads_without_a_login_take_little_memory_and_fail_no_request_of_a_user() {
+    let _turn = crate::memory_turn();
+
     let cluster = capped_node(256);
     let address = cluster.client_address(1);
     let mut root = users::enable_auth(&cluster);
@@ -137,6 +139,27 @@ fn an_announced_length_takes_nothing_from_the_budget() {
     for protocol in Protocol::ALL {
         assert_eq!(protocol.send(&address, &put), Ok(()));
     }
+    assert!(!cluster.log(1).contains(USED_UP));
+}
+
+#[test]
+fn uploads_that_stall_early_hold_too_little_to_delay_another_one() {
+    let cluster = capped_node(256);
+    let address = cluster.client_address(1);
+
+    for protocol in Protocol::ALL.into_iter().cycle().take(45) {
+        stall(protocol, &address, 66_000);
+    }
+    wait_until("the uploads to have their memory", || {
+        http::metrics(&address).value("kv_request_memory_bytes") >= f64::from(45 << 17)
+    });
+
+    let value = vec![7; MIB];
+    let put = Transaction::new([], [Put::new(b"key", &value).into()]);
+    for protocol in Protocol::ALL {
+        assert_eq!(protocol.send(&address, &put), Ok(()));
+    }
+    assert_eq!(waiting_requests(&cluster), 0);
     assert!(!cluster.log(1).contains(USED_UP));
 }
 

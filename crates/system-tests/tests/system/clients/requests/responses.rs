@@ -7,6 +7,8 @@ use super::{MIB, capped_node_with, peak_mib};
 
 #[test]
 fn a_transaction_returns_what_fits_the_node_and_never_denies_an_applied_write() {
+    let _turn = crate::memory_turn();
+
     // One block in use at the end of an arena keeps the freed memory before it resident. That is
     // rare, but this threshold has the same effect in every run.
     let cluster = capped_node_with(256, &[("MALLOC_TRIM_THRESHOLD_", "1000000000")]);

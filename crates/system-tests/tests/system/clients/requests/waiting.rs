@@ -29,11 +29,13 @@ fn version(cluster: &Cluster, key: &[u8]) -> u64 {
 fn without_memory<T>(cluster: &Cluster, work: impl FnOnce() -> T) -> T {
     cluster.set(Setting::MaxRequestMemory, 4 << 20);
 
-    // A health watch keeps its request, and reads the key as the name of a service.
+    // A health watch keeps its request, and reads the key as the name of a service. Two of these
+    // fit, and the third takes the overdraft.
+    let request = PutRequest { value: vec![7; 1_450_000].into(), ..put("large", "") };
     let mut client = connect(cluster, 1);
-    let mut holders = client.open_many("/grpc.health.v1.Health/Watch", 4).unwrap();
+    let mut holders = client.open_many("/grpc.health.v1.Health/Watch", 3).unwrap();
     for holder in &mut holders {
-        holder.send(&large_put());
+        holder.send(&request);
         holder.receive::<()>().unwrap();
     }
     work()
@@ -54,6 +56,8 @@ fn send_during_shortage<T: Send>(cluster: &Cluster, send: impl FnOnce() -> T + S
 #[test]
 fn a_burst_of_large_writes_outlasts_a_disk_pause_in_every_protocol() {
     const CLIENTS: usize = 45;
+    let _turn = crate::memory_turn();
+
     let cluster = capped_node(256);
     let address = cluster.client_address(1);
     let value = vec![7; 1_000_000];
@@ -112,6 +116,8 @@ fn a_body_without_a_length_waits_too() {
 #[test]
 fn waiting_uploads_hold_up_no_small_request_of_their_connection_and_take_little_memory() {
     const UPLOADS: usize = 1000;
+    let _turn = crate::memory_turn();
+
     let cluster = capped_node(256);
     let request = grpc::encode(&large_put());
     let before_mib = peak_mib(&cluster);
