@@ -6,8 +6,8 @@ use raft_core::{Message, Raft, Time};
 
 use crate::replica::{Application, Effect};
 
-/// Sees each iteration of the event loop: see [`Inbox::observe`](crate::Inbox::observe). It must not
-/// block.
+/// Sees each iteration of the event loop: see [`Inbox::observe`](crate::Inbox::observe). It must
+/// not block.
 ///
 /// Both methods are called on the loop's thread, so they may use thread-local state, unless the
 /// program has chosen [`Inbox::run_on_senders`](crate::Inbox::run_on_senders). The observer is

@@ -48,8 +48,8 @@ const FORMAT_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/form
 /// request limit and a value of 3 MiB. All nodes were killed.
 const FORMAT_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-5.tar.xz");
 
-/// Written by commit aff31de1: the steps of [`FORMAT_5`], and a `standby` of that cluster at feature
-/// level 8, which was killed while it mirrored.
+/// Written by commit aff31de1: the steps of [`FORMAT_5`], and a `standby` of that cluster at
+/// feature level 8, which was killed while it mirrored.
 const FORMAT_6: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-6.tar.xz");
 
 /// The directories of three members that version 0.1.2 has taken over from etcd, as described in
