@@ -22,15 +22,21 @@ mod operation;
 mod pki;
 mod storage;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::fs::File;
+use std::path::Path;
 
 /// Waits until no other test that bounds the memory of a process is running.
 ///
 /// These tests have the heaviest loads. Together they starve each other's nodes, whose queues then
 /// hold memory that the test does not expect.
-fn memory_turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
+fn memory_turn() -> File {
+    take_turn("tests/system/main.rs")
+}
 
-    // A failed test must not fail those that wait for it.
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks a file of this crate until the result is dropped. Unlike a mutex, the lock also excludes
+/// the other processes of `cargo xtask stress`.
+fn take_turn(path: &str) -> File {
+    let file = File::open(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    file.lock().unwrap();
+    file
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -68,9 +67,8 @@ const PORTS: [u16; 4] = [24_100, 24_101, 24_102, 24_103];
 const STANDBY_PORT: u16 = 24_110;
 
 /// Reserves [`PORTS`] and [`STANDBY_PORT`] for one test at a time.
-fn reserve_ports() -> MutexGuard<'static, ()> {
-    static IN_USE: Mutex<()> = Mutex::new(());
-    let reserved = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+fn reserve_ports() -> File {
+    let reserved = crate::take_turn("tests/released/README.md");
     wait_until("the ports to be free", || PORTS.into_iter().chain([STANDBY_PORT]).all(is_free));
     reserved
 }
