@@ -11,10 +11,9 @@ use crate::workspace::{self, Profile, succeed};
 pub const LATEST: &str = "aff31de1";
 
 /// The compiler flags for a release's own crates. Optimising them would take longer than the tests
-/// gain from it. The released binaries have neither unwinding nor debug assertions, and their lints
-/// cannot be fixed any more.
-const QUICK_BUILD_FLAGS: &str =
-    "-Copt-level=0 -Cdebuginfo=0 -Cpanic=abort -Cdebug-assertions=off --cap-lints=allow";
+/// gain from it. The released binaries do not unwind, and their lints cannot be fixed any more.
+/// Debug assertions stay on: they check what a current node sends to a released one.
+const QUICK_BUILD_FLAGS: &str = "-Copt-level=0 -Cdebuginfo=0 -Cpanic=abort --cap-lints=allow";
 
 /// Returns the directory for the copy of a release that has this `name`.
 pub fn directory(commit: &str, name: &str) -> Result<PathBuf, Failure> {
