@@ -23,6 +23,9 @@ use std::ops::Range;
 
 use operator::Operator;
 
+/// From this many seeds on, every path of the oracle must be reached.
+const SEEDS_FOR_ALL_PATHS: u64 = 1000;
+
 fn seeds(default: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("SEEDS") else { return default };
     let (from, to) = text.split_once("..").expect("SEEDS=FROM..TO");
@@ -31,7 +34,7 @@ fn seeds(default: Range<u64>) -> Range<u64> {
 
 #[test]
 fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
-    let seeds = seeds(0..test_budget::cases(3000).into());
+    let seeds = seeds(0..u64::from(test_budget::cases(3000)).max(SEEDS_FOR_ALL_PATHS));
     let mut reached = BTreeMap::<_, (u64, u64)>::new();
     let count = seeds.end - seeds.start;
 
@@ -50,7 +53,7 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
     }
 
     let missed: Vec<_> = oracle::PATHS.iter().filter(|it| !reached.contains_key(*it)).collect();
-    assert!(count < 1000 || missed.is_empty(), "never reached: {missed:?}");
+    assert!(count < SEEDS_FOR_ALL_PATHS || missed.is_empty(), "never reached: {missed:?}");
 }
 
 /// Each of these occurs about once in 100 000 seeds.
