@@ -19,6 +19,7 @@ const STRUCTURE_BYTES: usize = 192;
 
 pub(crate) struct FirstAttempt {
     pub(crate) began: Instant,
+    pub(crate) timeout: Duration,
     pub(crate) write_id: Option<WriteId>,
     /// The node to which the attempt was forwarded, if any.
     pub(crate) leader: Option<Target>,
@@ -57,7 +58,8 @@ impl<F: Continuation> Callback for Forwarded<F> {
             result => result,
         };
 
-        let first = FirstAttempt { began, write_id: Some(write_id), leader: Some(leader), result };
+        let first =
+            FirstAttempt { began, timeout, write_id: Some(write_id), leader: Some(leader), result };
         continuation.finish(first);
     }
 }
@@ -121,7 +123,7 @@ impl<N: Node> Calls<N> {
         self.dispatcher().try_send(self.caller, call, timeout, || {
             let callback = callback();
             Box::new(move |result| {
-                callback.finish(FirstAttempt { began, write_id, leader: None, result });
+                callback.finish(FirstAttempt { began, timeout, write_id, leader: None, result });
             })
         })
     }
@@ -172,6 +174,16 @@ impl<N: Node> Calls<N> {
     pub(crate) fn first_attempt(&self) -> Option<(Instant, Option<WriteId>)> {
         let first = self.first.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         first.as_ref().map(|first| (first.began, first.write_id))
+    }
+
+    /// Returns when half of the next attempt's timeout has passed. That attempt begins now with
+    /// `timeout`, unless it has been made already.
+    pub(super) fn half_time(&self, now: Instant, timeout: Duration) -> Instant {
+        let made = self.first.as_ref().and_then(|first| {
+            let first = first.lock().unwrap_or_else(PoisonError::into_inner);
+            first.as_ref().map(|first| first.began + first.timeout / 2)
+        });
+        made.unwrap_or(now + timeout / 2)
     }
 
     pub(super) fn take_first_attempt(&self) -> Option<Box<FirstAttempt>> {

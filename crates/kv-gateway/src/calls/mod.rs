@@ -379,7 +379,10 @@ impl<N: Node> Calls<N> {
     async fn execute(&self, call: &Rpc<'_>, deadline: Instant) -> Option<RpcResult> {
         let mut retry = Retry::new(call, CAN_FAIL_OVER);
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let now = Instant::now();
+            let left = deadline.saturating_duration_since(now);
+            let half_time = self.half_time(now, left);
+
             let pause = {
                 let result = match call {
                     Rpc::WriteOnce(id, _) if retry.is_resolving() => {
@@ -394,7 +397,7 @@ impl<N: Node> Calls<N> {
 
                 let attempt = Attempt::Response(result.as_ref().map(|(_, reply)| reply));
                 let pause = match retry.after(attempt) {
-                    Decision::Return if must_requeue(call, &result, left, deadline) => {
+                    Decision::Return if must_requeue(call, &result, half_time) => {
                         let waited = self.shared.timeout.saturating_sub(left);
                         waited.clamp(POLL_INTERVAL, MAX_REQUEUE_PAUSE)
                     }
@@ -634,16 +637,14 @@ impl<N: Node> Calls<N> {
     }
 }
 
-/// Returns whether an attempt with this `timeout` has failed only because the leader's write queue
-/// lacks memory. The write has its memory on this node, so it can wait here.
-fn must_requeue(call: &Rpc<'_>, result: &RpcResult, timeout: Duration, deadline: Instant) -> bool {
+/// Returns whether a write waits on this node, where it has its memory, and is then sent again.
+///
+/// An early "busy" means that the leader's write queue, or its table of outcomes, lacks memory. In
+/// the second half of a timeout, the queue sheds a write that would miss its deadline. Under a
+/// lasting overload, retrying those would fill the log with writes whose clients have left.
+fn must_requeue(call: &Rpc<'_>, result: &RpcResult, half_time: Instant) -> bool {
     let is_write = matches!(call, Rpc::Write(_) | Rpc::WriteOnce(..));
-    if !is_write || !matches!(result, Err(RpcError::Busy)) {
-        return false;
-    }
-
-    // In the second half of a timeout, the queue rejects a write that would miss its deadline.
-    deadline.saturating_duration_since(Instant::now()) > timeout / 2
+    is_write && matches!(result, Err(RpcError::Busy)) && Instant::now() < half_time
 }
 
 /// Returns whether a call can be sent to the next leader without a response from the last one.

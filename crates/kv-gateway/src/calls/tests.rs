@@ -62,6 +62,24 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
     }
 }
 
+#[tokio::test]
+async fn a_write_that_the_leader_has_shed_is_not_queued_again() {
+    use RpcError::{Busy, KeyNotFound};
+
+    // The node's own timeout is far longer than that of the client.
+    for (timeout, right) in [(Duration::ZERO, Busy), (Duration::from_mins(10), KeyNotFound)] {
+        let calls =
+            Calls::new(Arc::new(Failing(Mutex::new(vec![KeyNotFound]))), Duration::from_hours(1));
+        calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
+
+        let began = Instant::now();
+        let first =
+            FirstAttempt { began, timeout, write_id: None, leader: None, result: Err(Busy) };
+        let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
+        assert_eq!(calls.after(first).write(&put).await.unwrap_err(), right);
+    }
+}
+
 const HEADER: Header = Header { cluster_id: 7, node_id: 1, revision: Revision::FRESH, term: 1 };
 
 /// The id and the address of a leader. After the id has become 0, the follower knows none.
