@@ -11,6 +11,8 @@
 //!   initial windows. So if there is too much, the initial window becomes *narrow*: it then admits
 //!   only small requests, which need no reservation. The client learns that before the connection's
 //!   window is renewed again.
+//! * A window cannot be taken back, but a large one is harmless while the initial window is narrow.
+//!   So a connection that *rests* becomes narrow too, and returns its part of the budget.
 //!
 //! Outside the budget, a connection therefore holds at most [`MAX_UNCOVERED_BYTES`], one free
 //! window, and a small request for each stream.
@@ -24,6 +26,8 @@ use kv_node::request_memory::{
     Exhausted, Login, RequestMemory, Reservation, SMALL_REQUEST_BYTES, UNRESERVED_UPLOAD_BYTES,
     Window,
 };
+
+use super::frame::MAX_PAYLOAD_BYTES;
 
 /// Every window has this size until its receiver says otherwise.
 pub(super) const DEFAULT_WINDOW_BYTES: usize = 65_535;
@@ -49,11 +53,16 @@ pub(super) struct Inflow {
     /// Covers what that window has beyond the default.
     extra_window: Window,
     is_narrow: bool,
+    /// What the client sends in one round trip.
+    bytes_per_round: usize,
+    /// The client has sent less than a default window between two checks, and since.
+    is_resting: bool,
+    bytes_since_check: usize,
     /// What the client may have sent before it learned of the narrow window (section 6.9.3).
     tolerated_bytes: usize,
     /// The sum over all streams.
     usage: Usage,
-    /// The bytes that have arrived for reservations. Streams take turns, so only their sum shows
+    /// The bytes that have arrived of large requests. Streams take turns, so only their sum shows
     /// whether the client has stalled.
     uploaded_bytes: u64,
 }
@@ -94,30 +103,46 @@ impl Inflow {
             budget,
             window_bytes: DEFAULT_WINDOW_BYTES,
             is_narrow: false,
+            bytes_per_round: 0,
+            is_resting: false,
+            bytes_since_check: 0,
             tolerated_bytes: 0,
             usage: Usage::default(),
             uploaded_bytes: 0,
         }
     }
 
-    /// Returns whether any stream may have a reservation.
-    pub(super) fn has_large_requests(&self) -> bool {
-        self.usage.modest_bytes + self.usage.large_bytes > SMALL_REQUEST_BYTES
+    /// Returns whether the connection may hold a part of the budget.
+    pub(super) fn may_hold_memory(&self) -> bool {
+        let Usage { modest_bytes, large_bytes, .. } = self.usage;
+        modest_bytes + large_bytes > SMALL_REQUEST_BYTES || self.extra_window.bytes() > 0
     }
 
     /// Counts a frame against the connection's window.
     pub(super) fn on_frame(&mut self, payload_bytes: usize) {
         self.window_bytes = self.window_bytes.saturating_sub(payload_bytes);
+        self.bytes_since_check = self.bytes_since_check.saturating_add(payload_bytes);
+        self.is_resting &= self.bytes_since_check < DEFAULT_WINDOW_BYTES;
+    }
+
+    /// Must be called at intervals, while the connection [may hold memory](Self::may_hold_memory).
+    pub(super) fn check_rest(&mut self) {
+        self.is_resting = std::mem::take(&mut self.bytes_since_check) < DEFAULT_WINDOW_BYTES;
     }
 
     /// Returns the new initial window, if it has to change.
     pub(super) fn adapt_initial_window(&mut self) -> Option<usize> {
         let Usage { uncovered_bytes, waiting_streams, .. } = self.usage;
-        let must_be_narrow = if self.is_narrow {
+        let has_backlog = if self.is_narrow {
             waiting_streams > 0 || uncovered_bytes >= UNRESERVED_UPLOAD_BYTES
         } else {
             uncovered_bytes > MAX_UNCOVERED_BYTES
         };
+
+        let extra_bytes = if self.is_resting { 0 } else { self.extra_window.bytes() };
+        let is_window_covered = self.window_bytes <= DEFAULT_WINDOW_BYTES + extra_bytes;
+
+        let must_be_narrow = has_backlog || !is_window_covered;
         if must_be_narrow == self.is_narrow {
             return None;
         }
@@ -127,25 +152,36 @@ impl Inflow {
         Some(self.initial_window_bytes())
     }
 
+    /// Returns the budget of the connection's window, if the client rests. The client must have
+    /// acknowledged all settings, so that nothing is in flight under a wider initial window.
+    pub(super) fn release_resting_window(&mut self) {
+        if self.is_resting && self.usage.uncovered_bytes <= MAX_UNCOVERED_BYTES {
+            self.tolerated_bytes = self.tolerated_bytes.min(DEFAULT_WINDOW_BYTES);
+            self.extra_window.resize(0);
+        }
+    }
+
     /// Returns by how much to extend the connection's window now. The window follows what the
-    /// client sends in a round trip. So a distant client fills its link, and a near one keeps
-    /// little.
+    /// client sends in a round trip, so that a distant client can fill its link.
     pub(super) fn extend_connection(
         &mut self,
         login: Login,
         bytes_per_round: usize,
         has_output: bool,
     ) -> Option<usize> {
-        let wanted_bytes = match login {
-            Login::Valid => self.usage.expected_bytes.max(WINDOW_GROWTH * bytes_per_round),
-            Login::Missing => 0,
-        };
-        let wanted_bytes = wanted_bytes.clamp(DEFAULT_WINDOW_BYTES, MAX_CONNECTION_WINDOW_BYTES);
+        self.bytes_per_round = bytes_per_round;
 
-        // While the initial window is narrow, uncovered content stands in for the used window.
-        let kept_bytes = if self.is_narrow { self.extra_window.bytes() } else { 0 };
-        let extra_bytes = wanted_bytes.max(self.window_bytes) - DEFAULT_WINDOW_BYTES;
-        self.extra_window.resize(extra_bytes.max(kept_bytes));
+        let may_grow = login == Login::Valid && !self.is_resting;
+        let mut wanted_bytes = DEFAULT_WINDOW_BYTES;
+        if may_grow {
+            let needed_bytes = self.usage.expected_bytes.max(WINDOW_GROWTH * bytes_per_round);
+            wanted_bytes = needed_bytes.clamp(DEFAULT_WINDOW_BYTES, MAX_CONNECTION_WINDOW_BYTES);
+
+            // While the initial window is narrow, uncovered content stands in for the used window.
+            let kept_bytes = if self.is_narrow { self.extra_window.bytes() } else { 0 };
+            let extra_bytes = wanted_bytes.max(self.window_bytes) - DEFAULT_WINDOW_BYTES;
+            self.extra_window.resize(extra_bytes.max(kept_bytes));
+        }
 
         let size_bytes = wanted_bytes.min(DEFAULT_WINDOW_BYTES + self.extra_window.bytes());
         let more_bytes = size_bytes.saturating_sub(self.window_bytes);
@@ -177,7 +213,8 @@ impl Inflow {
             self.tolerated_bytes.checked_sub(excess_bytes).ok_or(WindowExceeded)?;
         upload.window_offset -= payload_bytes.cast_signed();
 
-        if upload.reserved_bytes() > 0 {
+        // The size of a request is unknown at its first frame, but a large request fills that.
+        if upload.wanted_bytes > SMALL_REQUEST_BYTES || payload_bytes == MAX_PAYLOAD_BYTES {
             self.uploaded_bytes += payload_bytes as u64;
         }
         Ok(())
@@ -214,8 +251,8 @@ impl Inflow {
             || upload.reserved_bytes() > 0
             || upload.is_waiting();
         if is_due {
-            // A large connection window shows that this client sends quickly, and saves it steps.
-            let arrived_bytes = upload.content_bytes.max(self.window_bytes / 2);
+            // A client that sends quickly needs fewer steps, each of which takes a round trip.
+            let arrived_bytes = upload.content_bytes.max(2 * self.bytes_per_round);
             return self.poll_reserve(upload, arrived_bytes, bytes, waker);
         }
 

@@ -202,7 +202,7 @@ struct Connection<S> {
     head_timeout: Duration,
     /// Runs while the handshake, or the head of this stream, is incomplete.
     head_timer: Option<(StreamId, Pin<Box<Sleep>>)>,
-    /// Runs while requests may hold a part of the budget.
+    /// Runs while the connection may hold a part of the budget.
     upload_timer: Option<Pin<Box<Sleep>>>,
     throughput: Throughput,
 }
@@ -252,7 +252,7 @@ impl<S: Service> Connection<S> {
 
     fn poll_upload_timer(&mut self, context: &mut Context<'_>) {
         let mut session = self.session.lock();
-        while session.has_large_requests() {
+        while session.may_hold_memory() {
             let timer =
                 self.upload_timer.get_or_insert_with(|| Box::pin(sleep(STALL_CHECK_INTERVAL)));
             if timer.as_mut().poll(context).is_pending() {
@@ -261,6 +261,9 @@ impl<S: Service> Connection<S> {
 
             self.upload_timer = None;
             session.drop_stalled_uploads();
+            session.check_rest();
+            // The windows are adapted in the next turn.
+            context.waker().wake_by_ref();
         }
     }
 

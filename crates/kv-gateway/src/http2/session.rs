@@ -91,7 +91,6 @@ pub(crate) enum Exceeded {
 }
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Session {
     expected: Expected,
     streams: BTreeMap<StreamId, Stream>,
@@ -110,7 +109,8 @@ pub(super) struct Session {
 
     decoder: Decoder,
     inflow: Inflow,
-    has_acknowledged_settings: bool,
+    sent_settings: u64,
+    acknowledged_settings: u64,
 
     encoder: Encoder,
     block: Vec<u8>,
@@ -203,7 +203,8 @@ impl Session {
             is_going_away: false,
             early_resets: 0,
             inflow: Inflow::new(memory.requests().clone()),
-            has_acknowledged_settings: false,
+            sent_settings: 1,
+            acknowledged_settings: 0,
             memory,
             limits,
             decoder: Decoder::new(),
@@ -269,7 +270,7 @@ impl Session {
     }
 
     pub(super) fn has_acknowledged_settings(&self) -> bool {
-        self.has_acknowledged_settings
+        self.acknowledged_settings > 0
     }
 
     pub(super) fn ping(&mut self) {
@@ -411,7 +412,7 @@ impl Session {
             frame::RST_STREAM => self.cancel(stream),
             frame::WINDOW_UPDATE => self.on_window_update(stream, frame.number().into())?,
             frame::SETTINGS if !frame.has(frame::ACK) => self.on_settings(frame.payload)?,
-            frame::SETTINGS => self.has_acknowledged_settings = true,
+            frame::SETTINGS => self.acknowledged_settings += 1,
             frame::PING if !frame.has(frame::ACK) => self.on_ping(frame.payload),
             // The client has seen the first GOAWAY, so the last stream is now known (section 6.8).
             frame::PING if self.is_stop_announced && frame.payload == STOP_PING => {
@@ -653,9 +654,14 @@ impl Session {
         if let Some(bytes) = self.inflow.adapt_initial_window() {
             let settings = settings_payload([(frame::INITIAL_WINDOW_SIZE, number(bytes))]);
             self.put(frame::SETTINGS, 0, 0, &settings);
+            self.sent_settings += 1;
 
             // The change applies to open streams too (section 6.9.2), and may close their windows.
             self.streams.values_mut().for_each(|stream| wake(&mut stream.reader));
+        }
+
+        if self.acknowledged_settings >= self.sent_settings {
+            self.inflow.release_resting_window();
         }
 
         let has_output = !self.output.is_empty();
@@ -713,8 +719,13 @@ impl Session {
         self.inflow.release(&mut stream.upload, bytes, expects_more);
     }
 
-    pub(super) fn has_large_requests(&self) -> bool {
-        self.inflow.has_large_requests()
+    pub(super) fn may_hold_memory(&self) -> bool {
+        self.inflow.may_hold_memory()
+    }
+
+    /// Notes whether the client has sent so little that its window can return to the budget.
+    pub(super) fn check_rest(&mut self) {
+        self.inflow.check_rest();
     }
 
     /// Fails the requests whose client has stopped sending, if others need their memory.

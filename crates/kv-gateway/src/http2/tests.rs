@@ -501,6 +501,26 @@ fn the_window_of_a_connection_follows_its_throughput_and_counts_towards_the_budg
 }
 
 #[test]
+fn a_resting_connection_returns_its_window_once_the_client_knows_the_narrow_one() {
+    let memory = Memory::default();
+    let mut session = Session::new(memory.for_connection(), LIMITS);
+    let acknowledgement = (SETTINGS, frame::ACK, 0, [].as_slice());
+    session.receive(&frames([acknowledgement]), &mut Vec::new()).unwrap();
+    session.grant_windows(1 << 20);
+
+    session.check_rest();
+    session.grant_windows(1 << 20);
+    assert!(session.output().ends_with(&[0, 4, 0, 0, 16, 0]), "an initial window of 4 KiB");
+    assert_ne!(memory.requests().used_bytes(), 0);
+
+    let mut input = Vec::new();
+    frame::put(&mut input, SETTINGS, frame::ACK, 0, &[]);
+    session.receive(&input, &mut Vec::new()).unwrap();
+    session.grant_windows(1 << 20);
+    assert_eq!(memory.requests().used_bytes(), 0);
+}
+
+#[test]
 fn a_client_that_ignores_the_narrow_window_is_reset() {
     let mut session = Session::new(Memory::default(), LIMITS);
     session.receive(&frames([]), &mut Vec::new()).unwrap();

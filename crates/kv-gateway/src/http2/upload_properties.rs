@@ -40,6 +40,8 @@ enum Step {
     Fetch(usize),
     /// The node responds to the requests that it has.
     Respond,
+    /// The interval between two checks of the client's progress has passed.
+    Check,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -51,6 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => Just(Step::RunTasks),
         6 => (0..40_usize).prop_map(Step::Fetch),
         1 => Just(Step::Respond),
+        2 => Just(Step::Check),
     ]
 }
 
@@ -113,6 +116,7 @@ impl Model {
             Step::RunTasks => self.run_tasks(),
             Step::Fetch(count) => self.fetch(count),
             Step::Respond => self.respond(),
+            Step::Check => self.session.check_rest(),
         }
 
         // Whatever the client has sent will arrive, however long the requests wait.
@@ -190,6 +194,12 @@ impl Model {
         for frame in std::iter::from_fn(|| Frame::take(&mut output).unwrap()).take(count) {
             assert_ne!(frame.kind, RST_STREAM, "a correct client was reset");
 
+            if frame.kind == SETTINGS && !frame.has(frame::ACK) {
+                let mut bytes = Vec::new();
+                frame::put(&mut bytes, SETTINGS, frame::ACK, 0, &[]);
+                self.to_server.push_back(bytes);
+            }
+
             if frame.kind == WINDOW_UPDATE {
                 let more_bytes = isize::try_from(frame.number()).unwrap();
                 match self.requests.get_mut(&frame.stream) {
@@ -257,8 +267,9 @@ proptest! {
             model.settle();
         }
 
-        prop_assert_eq!(model.initial_bytes, 65_535);
-        drop(model);
+        // An open connection that rests holds nothing.
+        model.take_all(&[Step::Check, Step::Check]);
+        model.settle();
         prop_assert_eq!([memory.used_bytes(), memory.waiting_requests()], [0, 0]);
     }
 }

@@ -1,8 +1,7 @@
 //! [`Window`]: the part of the budget that covers what a client may send without asking.
 //!
-//! HTTP/2 cannot take a window back, so an idle connection may keep one for ever. That is why
-//! windows have a share of their own, and why nobody waits for one: a smaller window only makes a
-//! connection slower.
+//! A busy connection keeps its window for as long as it is busy. That is why windows have a share
+//! of their own, and why nobody waits for one: a smaller window only makes a connection slower.
 
 use super::{Login, RequestMemory};
 

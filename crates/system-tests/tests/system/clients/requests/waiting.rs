@@ -164,6 +164,22 @@ fn many_uploads_of_one_connection_all_succeed_with_the_smallest_budget() {
 }
 
 #[test]
+fn a_quiet_connection_returns_its_window_and_can_upload_again() {
+    let cluster = capped_node(256);
+    let address = cluster.client_address(1);
+    let mut client = connect(&cluster, 1);
+
+    for _ in 0..2 {
+        client.call::<PutResponse>(PUT, &large_put()).unwrap();
+        wait_until("the budget to be unused", || {
+            // The client acknowledges settings only while it waits for a response.
+            client.call::<PutResponse>(PUT, &put("small", "")).unwrap();
+            http::metrics(&address).value("kv_request_memory_bytes") < 1.0
+        });
+    }
+}
+
+#[test]
 fn a_request_is_rejected_at_its_deadline_and_its_connection_goes_on() {
     let cluster = capped_node(256);
     let address = cluster.client_address(1);
