@@ -1,7 +1,7 @@
 //! Requests that lack memory: they wait, and are rejected only at their deadline.
 
 use std::io::Read;
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 
 use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::{Command, Put, Rpc, RpcError, RpcRequest, RpcResponse, Setting, Transaction};
@@ -70,7 +70,7 @@ fn a_burst_of_large_writes_outlasts_a_disk_pause_in_every_protocol() {
         let clients: Vec<_> = protocols.map(|it| scope.spawn(move || send(it))).collect();
 
         wait_until("the budget to be used up", || {
-            waiting_requests(&cluster) > 0 || clients.iter().all(|it| it.is_finished())
+            waiting_requests(&cluster) > 0 || clients.iter().all(ScopedJoinHandle::is_finished)
         });
         drop(pause);
         clients.into_iter().map(|client| client.join().unwrap()).collect()
