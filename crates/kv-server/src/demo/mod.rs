@@ -3,12 +3,13 @@
 //!
 //! Each node is a child process (`nodes`), so that it can crash. `control` executes the commands
 //! for that, and `front` keeps the console at one address meanwhile. `ports` chooses the addresses,
-//! and `traffic` gives the console something to show.
+//! and `sample` and `traffic` give the console something to show.
 
 mod control;
 mod front;
 mod nodes;
 mod ports;
+mod sample;
 mod traffic;
 
 use std::error::Error;
@@ -27,7 +28,6 @@ use kv_client::{Client, Config};
 use kv_console::{DEMO_VARIABLE, DemoControl, Partition};
 use kv_data_dir::names::CREDENTIALS;
 use kv_proto::auth::{AuthCommand, ROOT};
-use kv_proto::{Put, Transaction};
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -49,15 +49,6 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Other local users could read a token on the command line.
 const TOKEN_VARIABLE: &str = "KV_JOIN_TOKEN";
-
-/// The keys that are there at the beginning.
-const SAMPLE: [(&str, &str); 5] = [
-    ("greeting", "hello"),
-    ("services/mail", "10.0.0.7:25"),
-    ("services/web/1", "10.0.0.8:443"),
-    ("services/web/2", "10.0.0.9:443"),
-    ("settings/colour", "blue"),
-];
 
 /// These would hold the credentials of another cluster, which the prompt must not use.
 const CREDENTIAL_VARIABLES: [&str; 7] = [
@@ -121,8 +112,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     stdio::print(&greeting(options, &endpoints, console, credentials.as_deref()));
 
     let mut client = Client::with_config(endpoints.split(','), config(credentials.as_deref())?)?;
-    let puts = SAMPLE.map(|(key, value)| Put::new(key.as_bytes(), value.as_bytes()).into());
-    client.transaction(&Transaction::new([], puts))?;
+    sample::write(&mut client)?;
     if let Some(dir) = &credentials {
         add_console_user(&mut client, dir)?;
     }
