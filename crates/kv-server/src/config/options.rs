@@ -27,6 +27,11 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
+    /// Use the defaults that are safe for production. Other options override them, and
+    /// --print-config shows them
+    #[arg(long, switch(false))]
+    pub production: bool,
+
     /// Cluster ID, as shown by 'kv-cli -o json status'. Needed only with an empty data directory,
     /// if the other nodes run version 0.1.1 or earlier [default: a hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]

@@ -53,6 +53,8 @@ pub struct Settings {
     pub(crate) client_port_offset: u16,
 
     // The process.
+    /// The node has `--production`.
+    pub is_production: bool,
     /// Stops the node after a fatal problem.
     pub(crate) halt: Halt,
     /// The controls of the demo that the node is a part of.
@@ -323,6 +325,7 @@ impl Settings {
             has_open_joins: options.open_join,
             initial_peers: options.initial_peers,
             client_port_offset: options.client_port_offset,
+            is_production: options.production,
             halt: Halt::default(),
             demo: None,
             data_dir,

@@ -27,7 +27,7 @@ const FLAGS: &[(Fate, &str)] = &[
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
          initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config? \
          grpc-keepalive-interval watch-progress-notify-interval snapshot-catchup-entries \
-         wait-for-leader open-join?",
+         wait-for-leader open-join? production?",
     ),
     (
         Tls("listen-client-urls"),

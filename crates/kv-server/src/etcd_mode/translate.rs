@@ -540,8 +540,14 @@ impl<'a> Translator<'a> {
             }
         }
 
-        let same_as_native =
-            ["tls-min-version", "tls-max-version", "cipher-suites", "auto-rejoin", "open-join"];
+        let same_as_native = [
+            "tls-min-version",
+            "tls-max-version",
+            "cipher-suites",
+            "production",
+            "auto-rejoin",
+            "open-join",
+        ];
         for name in same_as_native {
             if let Some(value) = self.given.get(name) {
                 self.flag(name, joined(items(value)));
