@@ -27,9 +27,9 @@ use crate::options::Options;
 use crate::preallocation::{make_with, remove_reserve};
 use crate::record::RecordBuilder;
 use crate::recovery::{Collector, Recovered};
-use crate::scan::{Mode, Resumption, ScanResult, examine, examine_in, segment_numbers};
+use crate::scan::{Mode, Resumption, ScanResult, examine, examine_in};
 use crate::sector::{SECTOR_BYTES, SectorAddress};
-use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name};
+use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader};
 
 /// The size of the entries in one copied record.
 const RECORD_BYTES: usize = 1 << 20;
@@ -55,7 +55,7 @@ pub fn discard_damage<D: Disk>(
 
     let failed = |error| OpenError::io("repair the log in", &disk.directory(), error);
     for stray in &scanned.strays {
-        erase(disk, *stray).map_err(failed)?;
+        erase(disk, &log.meta, *stray).map_err(failed)?;
     }
     if is_whole {
         return Ok(true);
@@ -72,7 +72,8 @@ pub fn discard_damage<D: Disk>(
 
     // Step 2. The disk may be full, so the reserve goes first. The next start creates it again.
     remove_reserve(disk).map_err(failed)?;
-    make_with(disk, number, sectors, |file| file.write_at(&bytes, 0)).map_err(failed)?;
+    make_with(disk, &log.meta.names, number, sectors, |file| file.write_at(&bytes, 0))
+        .map_err(failed)?;
 
     // Step 3: the new segment becomes the whole log.
     Meta { first_segment: number, ..log.meta.clone() }.replace(disk)?;
@@ -139,15 +140,15 @@ fn find_intact_suffix<D: Disk>(
         return Ok(None);
     }
 
-    let recovered = collector.recovered(disk, &scanned, Some(copy));
+    let recovered = collector.recovered(disk, &meta, &scanned, Some(copy));
     let writer = Err(WriteError::Damaged(damage));
     let index = collector.index;
     let log = Log { writer, disk: disk.clone(), meta, index, reader: None, _lock: lock };
     Ok(Some(IntactSuffix { log, recovered, scanned, copy, is_whole }))
 }
 
-fn erase<D: Disk>(disk: &D, address: SectorAddress) -> io::Result<()> {
-    let file = disk.open(&file_name(address.segment), Access::Write)?;
+fn erase<D: Disk>(disk: &D, meta: &Meta, address: SectorAddress) -> io::Result<()> {
+    let file = disk.open(&meta.names.of(address.segment), Access::Write)?;
     file.write_at(&[0; SECTOR_BYTES], address.offset_bytes())?;
     file.sync()
 }
@@ -159,7 +160,7 @@ fn next_record<D: Disk>(
     address: SectorAddress,
 ) -> io::Result<Option<Resumption>> {
     let mut payload = Vec::new();
-    for number in segment_numbers(&disk.list()?, address.segment) {
+    for number in meta.names.numbers(&disk.list()?, address.segment) {
         let mut reader = SegmentReader::open(disk, meta, number, Access::Read)?;
         let first = if number == address.segment { address.sector + 1 } else { 1 };
         for sector in first..reader.sectors {

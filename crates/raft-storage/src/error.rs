@@ -51,9 +51,8 @@ pub enum OpenError {
     },
     /// The directory was written with another format version.
     #[error(
-        "{file} has format version {version}, but this program supports version {}: use the \
-         release that wrote it",
-        crate::segment::VERSION
+        "{file} has format version {version}, but this program supports versions 1 and 2: use the \
+         release that wrote it"
     )]
     OtherVersion {
         /// The file that names the version.

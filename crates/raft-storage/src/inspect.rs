@@ -8,11 +8,12 @@ use crate::damage::Damage;
 use crate::disk::{Access, Disk};
 use crate::error::{IoError, OpenError};
 use crate::meta::{FILE, Meta};
+use crate::names::SegmentNames;
 use crate::record::{EntryMeta, Header};
 use crate::recovery::{Collector, Recovered};
-use crate::scan::{ScanResult, Visitor, examine, segment_numbers};
+use crate::scan::{ScanResult, Visitor, examine};
 use crate::sector::SectorAddress;
-use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name};
+use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader};
 
 /// Prints the log in `disk` to `out`: one line for each record, any corruption with the readable
 /// records after it, and a summary. Returns the result that opening the log would return.
@@ -28,14 +29,16 @@ pub fn inspect<D: Disk>(disk: &D, out: &mut dyn Write) -> Result<Recovered, Insp
         meta.identity.node, meta.identity.cluster, meta.description
     )?;
 
-    let mut printer = Printer { collector: Collector::default(), out, records: 0, failed: None };
+    let names = meta.names.clone();
+    let mut printer =
+        Printer { collector: Collector::default(), names, out, records: 0, failed: None };
     let (scanned, copy) = examine(disk, &meta, &mut printer)?;
     let Printer { collector, records, failed, .. } = printer;
     if let Some(error) = failed {
         return Err(error.into());
     }
 
-    let recovered = collector.recovered(disk, &scanned, copy);
+    let recovered = collector.recovered(disk, &meta, &scanned, copy);
     if let Some(torn) = &recovered.torn {
         writeln!(
             out,
@@ -90,6 +93,7 @@ impl From<io::Error> for InspectError {
 /// Prints each segment and record of a scan, and passes it on to a [`Collector`].
 struct Printer<'o> {
     collector: Collector,
+    names: SegmentNames,
     out: &'o mut dyn Write,
     records: u64,
     failed: Option<io::Error>,
@@ -106,7 +110,7 @@ impl Printer<'_> {
 
 impl Visitor for Printer<'_> {
     fn segment(&mut self, header: &SegmentHeader) {
-        let printed = print_segment(header, self.out);
+        let printed = print_segment(header, &self.names, self.out);
         self.note(printed);
         self.collector.segment(header);
     }
@@ -125,12 +129,16 @@ impl Visitor for Printer<'_> {
     }
 }
 
-fn print_segment(header: &SegmentHeader, out: &mut dyn Write) -> io::Result<()> {
+fn print_segment(
+    header: &SegmentHeader,
+    names: &SegmentNames,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let size_bytes = SectorAddress::new(0, header.sectors).offset_bytes();
     writeln!(
         out,
         "\n{}: {size_bytes} bytes, starts after record {} and entry {}",
-        file_name(header.number),
+        names.of(header.number),
         header.tail.sequence,
         header.tail.last
     )?;
@@ -189,8 +197,8 @@ fn print_after_damage<D: Disk>(
     let names = disk.list().map_err(|error| OpenError::io("read", &disk.directory(), error))?;
     let mut payload = Vec::new();
 
-    for number in segment_numbers(&names, meta.first_segment.max(scanned.end.segment)) {
-        let failed = |error| OpenError::io("read", &disk.path(&file_name(number)), error);
+    for number in meta.names.numbers(&names, meta.first_segment.max(scanned.end.segment)) {
+        let failed = |error| OpenError::io("read", &disk.path(&meta.names.of(number)), error);
         let mut reader = SegmentReader::open(disk, meta, number, Access::Read).map_err(failed)?;
         let is_last = number == scanned.end.segment;
         let mut at = if is_last { scanned.end.sector.max(1) } else { 1 };
@@ -198,7 +206,7 @@ fn print_after_damage<D: Disk>(
             let found = reader.record(at, &mut payload).map_err(failed)?;
             at += match found {
                 ReadOutcome::Record { header, sectors, .. } => {
-                    let remark = format!("  intact, after the damage, {}", file_name(number));
+                    let remark = format!("  intact, after the damage, {}", meta.names.of(number));
                     print_record(SectorAddress::new(number, at), &header, &remark, out)?;
                     sectors
                 }

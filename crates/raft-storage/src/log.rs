@@ -9,6 +9,7 @@ use crate::hard_state_copy;
 use crate::index::{LogIndex, Slot};
 use crate::lock::LockGuard;
 use crate::meta::{self, Meta};
+use crate::names::SegmentExtension;
 use crate::open;
 use crate::options::Options;
 use crate::record::{Header, decode_metas, entries_from};
@@ -16,7 +17,7 @@ use crate::recovery::Recovered;
 use crate::room::Room;
 use crate::scan::Mode;
 use crate::sector::{SectorAddress, offset_bytes};
-use crate::segment::{ReadOutcome, SegmentReader, file_name};
+use crate::segment::{ReadOutcome, SegmentReader};
 use crate::writer::Writer;
 
 /// A Raft log on a disk.
@@ -96,6 +97,12 @@ impl<D: Disk> Log<D> {
     /// lost its log therefore has a different id afterwards.
     pub fn id(&self) -> u64 {
         self.meta.identity.log
+    }
+
+    /// Returns true if all present and future segments have this extension. Otherwise, close the
+    /// log and call [`rename_segments`](crate::rename_segments).
+    pub fn has_extension(&self, extension: SegmentExtension) -> bool {
+        self.meta.names.all_have(extension)
     }
 
     /// Makes all of `writes` durable, in order, with one sync, and one more for each segment that
@@ -263,7 +270,8 @@ impl<D: Disk> Log<D> {
     ) -> Result<(Header, u32), ReadError> {
         let SectorAddress { segment, sector } = address;
         let found = self.reader_of(segment).and_then(|reader| reader.record(sector, payload));
-        let failed = |error| IoError::new("read", &self.disk.path(&file_name(segment)), error);
+        let failed =
+            |error| IoError::new("read", &self.disk.path(&self.meta.names.of(segment)), error);
 
         match found.map_err(failed)? {
             ReadOutcome::Record { header, sectors, .. } => Ok((header, sectors)),
@@ -278,7 +286,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn damaged(&self, address: SectorAddress, fault: Fault) -> ReadError {
-        let file = self.disk.path(&file_name(address.segment));
+        let file = self.disk.path(&self.meta.names.of(address.segment));
         ReadError::Damaged(Damage { file, offset_bytes: address.offset_bytes(), fault })
     }
 
@@ -361,10 +369,11 @@ impl<D: Disk> Log<D> {
         let writer = self.writer.as_ref().map_err(Clone::clone)?;
 
         // The current segment is compared with its open file. The other files only have to exist.
-        let current = (file_name(writer.segment.number), Some(&writer.segment.file));
+        let current = (self.meta.names.of(writer.segment.number), Some(&writer.segment.file));
         let earlier = self.meta.first_segment..writer.segment.number;
         let others = [meta::FILE, hard_state_copy::FILE].map(str::to_owned).into_iter();
-        let others = others.chain(earlier.map(file_name)).map(|name| (name, None));
+        let others =
+            others.chain(earlier.map(|number| self.meta.names.of(number))).map(|name| (name, None));
 
         // A failed check does not prove that a file is missing. The next write reports a bad disk.
         let missing = std::iter::once(current)

@@ -3,7 +3,7 @@
 //! ```text
 //! offset  size  what
 //!      0     8  "RAFTLOG" and a zero
-//!      8     4  version of the format: 1
+//!      8     4  version of the format: 1, or 2 if segments may end in `.raft` (see `names`)
 //!     12     4  CRC-32C of the 12 bytes before
 //!     16     8  id of the log: random, another one each time a log is made
 //!     24     8  id of the cluster
@@ -22,7 +22,7 @@ use raft_core::NodeId;
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{IoError, OpenError};
 use crate::fields::{put_u32, put_u64, u32_at, u64_at};
-use crate::segment::VERSION;
+use crate::names::{SegmentExtension, SegmentNames};
 
 /// The name of the file. A directory without it holds no log.
 pub const FILE: &str = "meta";
@@ -34,6 +34,8 @@ pub(crate) const NEW_FILE: &str = "meta.tmp";
 pub const MAX_DESCRIPTION_BYTES: usize = 64 << 10;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTLOG\0");
+const VERSION_WITH_LOG: u32 = 1;
+const VERSION_WITH_RAFT: u32 = 2;
 const FIXED_BYTES: usize = 48;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -51,13 +53,19 @@ pub(crate) struct Meta {
     pub(crate) identity: Identity,
     pub(crate) first_segment: u32,
     pub(crate) description: String,
+    pub(crate) names: SegmentNames,
 }
 
 impl Meta {
     fn encode(&self) -> Vec<u8> {
+        let version = match self.names.extension {
+            SegmentExtension::Log => VERSION_WITH_LOG,
+            SegmentExtension::Raft => VERSION_WITH_RAFT,
+        };
+
         let mut out = vec![0; FIXED_BYTES];
         put_u64(&mut out, 0, MAGIC);
-        put_u32(&mut out, 8, VERSION);
+        put_u32(&mut out, 8, version);
         let checksum = wire::checksum(&out[..12]);
         put_u32(&mut out, 12, checksum);
 
@@ -74,7 +82,8 @@ impl Meta {
         out
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, MetaFault> {
+    /// Decodes the `meta` file of a directory with these `files`.
+    fn decode(bytes: &[u8], files: &[String]) -> Result<Self, MetaFault> {
         let damaged = |rule| Err(MetaFault::Damaged(rule));
         if bytes.len() < FIXED_BYTES + CHECKSUM_BYTES {
             return damaged("it is too short");
@@ -84,10 +93,11 @@ impl Meta {
         if u64_at(bytes, 0) != MAGIC || wire::checksum(&bytes[..12]) != u32_at(bytes, 12) {
             return damaged("its header does not match its checksum");
         }
-        match u32_at(bytes, 8) {
-            VERSION => {}
+        let extension = match u32_at(bytes, 8) {
+            VERSION_WITH_LOG => SegmentExtension::Log,
+            VERSION_WITH_RAFT => SegmentExtension::Raft,
             other => return Err(MetaFault::OtherVersion(other)),
-        }
+        };
 
         let (body, checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
         if wire::checksum(body) != u32_at(checksum, 0) {
@@ -104,6 +114,7 @@ impl Meta {
                 },
                 first_segment: u32_at(bytes, 40),
                 description: description.to_owned(),
+                names: SegmentNames::new(extension, files),
             }),
             _ => damaged("its description is invalid"),
         }
@@ -113,7 +124,8 @@ impl Meta {
     pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
         let path = disk.path(FILE);
         let failed = |error| OpenError::io("read", &path, error);
-        if !disk.list().map_err(failed)?.iter().any(|name| name == FILE) {
+        let files = disk.list().map_err(failed)?;
+        if !files.iter().any(|name| name == FILE) {
             return Ok(None);
         }
 
@@ -127,7 +139,7 @@ impl Meta {
 
         let mut bytes = vec![0; size_bytes];
         file.read_at(&mut bytes, 0).map_err(failed)?;
-        match Self::decode(&bytes) {
+        match Self::decode(&bytes, &files) {
             Ok(meta) => Ok(Some(meta)),
             Err(MetaFault::Damaged(rule)) => Err(OpenError::DamagedMeta { file: path, rule }),
             Err(MetaFault::OtherVersion(version)) => {
@@ -165,12 +177,13 @@ mod tests {
             identity: Identity { log: 1, cluster: 2, node: NodeId::new(3) },
             first_segment: 4,
             description: "1=here:1,3=there:3".into(),
+            names: SegmentNames::default(),
         }
     }
 
     #[test]
     fn a_meta_file_comes_back_as_it_was_written() {
-        assert_eq!(Meta::decode(&meta().encode()), Ok(meta()));
+        assert_eq!(Meta::decode(&meta().encode(), &[]), Ok(meta()));
     }
 
     #[test]
@@ -180,21 +193,21 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bytes = good.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(Meta::decode(&bytes), Err(MetaFault::Damaged(_))), "bit {bit}");
+            assert!(matches!(Meta::decode(&bytes, &[]), Err(MetaFault::Damaged(_))), "bit {bit}");
         }
 
         for len in 0..good.len() {
-            assert!(matches!(Meta::decode(&good[..len]), Err(MetaFault::Damaged(_))), "{len}");
+            assert!(matches!(Meta::decode(&good[..len], &[]), Err(MetaFault::Damaged(_))), "{len}");
         }
     }
 
     #[test]
     fn another_version_is_told_from_damage() {
         let mut bytes = meta().encode();
-        put_u32(&mut bytes, 8, 2);
+        put_u32(&mut bytes, 8, 3);
         let checksum = wire::checksum(&bytes[..12]);
         put_u32(&mut bytes, 12, checksum);
 
-        assert_eq!(Meta::decode(&bytes), Err(MetaFault::OtherVersion(2)));
+        assert_eq!(Meta::decode(&bytes, &[]), Err(MetaFault::OtherVersion(3)));
     }
 }

@@ -16,6 +16,7 @@ use crate::hard_state_copy::{self, HardStateCopy, HardStateCopyWriter};
 use crate::lock::LockGuard;
 use crate::log::Log;
 use crate::meta::{self, Identity, Meta};
+use crate::names::{SegmentNames, is_segment_file};
 use crate::options::Options;
 use crate::preallocated_segments::{ExistingFiles, PreallocatedSegments};
 use crate::preallocation::{
@@ -25,7 +26,7 @@ use crate::recovery::{Collector, Recovered};
 use crate::room::{is_full, remove_left_over};
 use crate::scan::{Mode, ScanResult, examine_in};
 use crate::sector::offset_bytes;
-use crate::segment::{file_name, is_unfinished, number_of};
+use crate::segment::is_unfinished;
 use crate::writer::Writer;
 
 /// The name of the file that is locked while the log is open.
@@ -34,7 +35,7 @@ pub const LOCK_FILE: &str = "lock";
 /// Returns true for the names of the files that hold a log's entries, term and vote. The log is
 /// gone when these and the [meta file](crate::META_FILE) are removed.
 pub fn is_file_of_log(name: &str) -> bool {
-    number_of(name).is_some() || is_unfinished(name) || name == hard_state_copy::FILE
+    is_segment_file(name) || is_unfinished(name) || name == hard_state_copy::FILE
 }
 
 /// The number of the first segment of every log.
@@ -57,7 +58,7 @@ pub(crate) fn open<D: Disk>(
 
     let mut collector = Collector::default();
     let (scanned, copy) = examine_in(&disk, &meta, mode, &mut collector)?;
-    let recovered = collector.recovered(&disk, &scanned, copy);
+    let recovered = collector.recovered(&disk, &meta, &scanned, copy);
 
     let writer = match &scanned.damage {
         Some(damage) => Err(WriteError::Damaged(damage.clone())),
@@ -75,8 +76,8 @@ fn open_writer<D: Disk>(
     copy: Option<HardStateCopy>,
     options: &Options,
 ) -> Result<Writer<D>, OpenError> {
-    let name = file_name(scanned.end.segment);
-    let segment = open_segment(disk, scanned.end.segment)
+    let name = meta.names.of(scanned.end.segment);
+    let segment = open_segment(disk, meta, scanned.end.segment)
         .map_err(|error| OpenError::io("open", &disk.path(&name), error))?;
 
     let mut rewritten = rewrite_tail(&segment.file, scanned);
@@ -95,7 +96,7 @@ fn open_writer<D: Disk>(
     let reserve = find_reserve(disk, options.reserve_sectors())
         .map_err(|error| OpenError::io("open", &disk.path(RESERVE_FILE), error))?;
     let found = ExistingFiles { ready, reserve };
-    let preallocated = PreallocatedSegments::new(disk.clone(), options, found)
+    let preallocated = PreallocatedSegments::new(disk.clone(), meta.names.clone(), options, found)
         .map_err(|error| OpenError::io("preallocate files in", &disk.directory(), error))?;
 
     Ok(Writer {
@@ -103,6 +104,7 @@ fn open_writer<D: Disk>(
         batches: scanned.end.sector.into(),
         disk: disk.clone(),
         identity: meta.identity,
+        names: meta.names.clone(),
         tail: scanned.tail,
         durable: scanned.tail,
         hard_state_copy,
@@ -152,8 +154,12 @@ fn open_hard_state_copy<D: Disk>(
     HardStateCopyWriter::create(disk, log_id, copy)
 }
 
-fn open_segment<D: Disk>(disk: &D, number: u32) -> std::io::Result<SegmentFile<D::File>> {
-    let file = disk.open(&file_name(number), Access::Write)?;
+fn open_segment<D: Disk>(
+    disk: &D,
+    meta: &Meta,
+    number: u32,
+) -> std::io::Result<SegmentFile<D::File>> {
+    let file = disk.open(&meta.names.of(number), Access::Write)?;
     // The directory may have been copied with shared blocks. If there is no space to unshare them,
     // later writes may have to wait for space.
     let _ = file.unshare();
@@ -199,20 +205,21 @@ pub(crate) fn check_identity<D: Disk>(
 /// not be overwritten.
 fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
     let failed = |error| OpenError::io("create a log in", &disk.directory(), error);
-    let first = file_name(FIRST_SEGMENT);
+    let names = SegmentNames::default();
+    let first = names.of(FIRST_SEGMENT);
 
     if hard_state_copy::shows_earlier_use(disk).map_err(failed)? {
         return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
     }
     for name in disk.list().map_err(failed)? {
-        let is_log = number_of(&name).is_some();
+        let is_log = is_segment_file(&name);
         let is_begun = || is_written(&disk.open(&name, Access::Read)?);
         if is_log && (name != first || is_begun().map_err(failed)?) {
             return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
         }
     }
 
-    preallocation::make_with(disk, FIRST_SEGMENT, options.segment_sectors(), |_| Ok(()))
+    preallocation::make_with(disk, &names, FIRST_SEGMENT, options.segment_sectors(), |_| Ok(()))
         .map_err(failed)?;
     let log = disk.unique_number();
     HardStateCopyWriter::create(
@@ -225,6 +232,7 @@ fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
         identity: Identity { log, cluster: options.cluster_id, node: options.node_id },
         first_segment: FIRST_SEGMENT,
         description: options.description.clone(),
+        names,
     };
     meta.replace(disk)?;
     Ok(meta)
@@ -288,28 +296,33 @@ fn remove_leftovers<D: Disk>(
     let next = scanned.end.segment.checked_add(1);
     // From the last one down, with a sync after each: a crash in between must not leave a gap.
     for number in scanned.unused.iter().rev().filter(|number| Some(**number) != next) {
-        remove(&file_name(*number))?;
+        remove(&meta.names.of(*number))?;
         disk.sync_directory().map_err(failed)?;
     }
 
     for name in disk.list().map_err(failed)? {
         let is_left_over =
             name == meta::NEW_FILE || name == NEW_RESERVE_FILE || is_unfinished(&name);
-        let is_compacted = number_of(&name).is_some_and(|number| number < meta.first_segment);
+        let is_compacted =
+            meta.names.number_of(&name).is_some_and(|number| number < meta.first_segment);
         if is_left_over || is_compacted {
             remove(&name)?;
         }
     }
 
     let Some(&number) = scanned.unused.first() else { return Ok(None) };
-    open_unused_segment(disk, number).map(Some)
+    open_unused_segment(disk, meta, number).map(Some)
 }
 
 /// Opens a segment that reads as unused, and ensures that it is also unused on the disk.
-fn open_unused_segment<D: Disk>(disk: &D, number: u32) -> Result<SegmentFile<D::File>, OpenError> {
-    let path = disk.path(&file_name(number));
+fn open_unused_segment<D: Disk>(
+    disk: &D,
+    meta: &Meta,
+    number: u32,
+) -> Result<SegmentFile<D::File>, OpenError> {
+    let path = disk.path(&meta.names.of(number));
     let segment =
-        open_segment(disk, number).map_err(|error| OpenError::io("open", &path, error))?;
+        open_segment(disk, meta, number).map_err(|error| OpenError::io("open", &path, error))?;
 
     // An earlier start may have zeroed a torn first batch here, and been killed before its sync.
     segment.file.sync().map_err(|error| OpenError::io("sync", &path, error))?;
@@ -337,7 +350,7 @@ pub(crate) fn remove_before<D: Disk>(
     *meta = new;
 
     for number in first..segment {
-        let name = file_name(number);
+        let name = meta.names.of(number);
         let failed = |error| IoError::new("remove", &disk.path(&name), error);
         if !preallocated.recycle(number).map_err(failed)? {
             remove_left_over(disk, &name).map_err(failed)?;

@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::disk::{Access, Disk, DiskFile};
+use crate::names::SegmentNames;
 use crate::options::Options;
 use crate::preallocation::{
     NEW_RESERVE_FILE, RESERVE_FILE, SegmentFile, Urgency, make, make_from_recycled, make_reserve,
@@ -14,7 +15,6 @@ use crate::preallocation::{
 };
 use crate::room::{is_full, remove_left_over};
 use crate::sector::offset_bytes;
-use crate::segment::file_name;
 
 /// The next segment and the reserve. They are created ahead of use by a thread, or, without that
 /// thread, when they are needed.
@@ -29,6 +29,7 @@ use crate::segment::file_name;
 #[derive(Debug)]
 pub(crate) struct PreallocatedSegments<D: Disk> {
     disk: D,
+    names: SegmentNames,
     /// How many sectors a segment has unless it needs more.
     segment_sectors: u32,
     /// How many sectors the reserve has; 0 for no reserve.
@@ -108,13 +109,14 @@ impl<D: Disk> PreallocatedSegments<D> {
     /// Adopts the files that were `found`, and begins to create the missing ones.
     pub(crate) fn new(
         disk: D,
+        names: SegmentNames,
         options: &Options,
         found: ExistingFiles<D::File>,
     ) -> io::Result<Self> {
         let segment_sectors = options.segment_sectors();
         let reserve_sectors = options.reserve_sectors();
         let worker = if options.background {
-            Some(start_worker(&disk, segment_sectors, reserve_sectors)?)
+            Some(start_worker(&disk, &names, segment_sectors, reserve_sectors)?)
         } else {
             None
         };
@@ -122,6 +124,7 @@ impl<D: Disk> PreallocatedSegments<D> {
         let ExistingFiles { ready, reserve } = found;
         let mut preallocated = Self {
             disk,
+            names,
             segment_sectors,
             reserve_sectors,
             ready,
@@ -236,7 +239,7 @@ impl<D: Disk> PreallocatedSegments<D> {
         // waits, and every segment would stay without zeros; then filling it is worth the time.
         let urgency = if self.worker.is_some() { Urgency::urgent() } else { Urgency::default() };
 
-        match make_segment(&self.disk, number, sectors, recycled, &urgency) {
+        match make_segment(&self.disk, &self.names, number, sectors, recycled, &urgency) {
             Ok(ready) => {
                 self.is_disk_full &= self.missing().is_some();
                 Ok(ready)
@@ -271,7 +274,7 @@ impl<D: Disk> PreallocatedSegments<D> {
 
         // The reserve is already full of zeros and durable. So only its name has to change, which
         // needs no space for data.
-        self.disk.rename(RESERVE_FILE, &file_name(number))?;
+        self.disk.rename(RESERVE_FILE, &self.names.of(number))?;
         self.disk.sync_directory()?;
         Ok(Some(SegmentFile { number, sectors, file }))
     }
@@ -284,7 +287,7 @@ impl<D: Disk> PreallocatedSegments<D> {
             return Ok(false);
         }
 
-        let file = self.disk.open(&file_name(number), Access::Write)?;
+        let file = self.disk.open(&self.names.of(number), Access::Write)?;
         let is_reusable = file.size_bytes()? == offset_bytes(self.segment_sectors)
             && file.unshare().unwrap_or(false);
         if is_reusable {
@@ -296,7 +299,7 @@ impl<D: Disk> PreallocatedSegments<D> {
     /// Removes the segments that wait for a new number, to free their space.
     pub(crate) fn remove_recycled(&mut self) -> io::Result<()> {
         while let Some(number) = self.recycled.pop_front() {
-            remove_left_over(&self.disk, &file_name(number))?;
+            remove_left_over(&self.disk, &self.names.of(number))?;
         }
         Ok(())
     }
@@ -341,8 +344,14 @@ impl<D: Disk> PreallocatedSegments<D> {
         while let Some(job) = self.missing() {
             self.consume_input(job);
             let urgency = Urgency::default();
-            let made =
-                run_job(&self.disk, job, self.segment_sectors, self.reserve_sectors, &urgency);
+            let made = run_job(
+                &self.disk,
+                &self.names,
+                job,
+                self.segment_sectors,
+                self.reserve_sectors,
+                &urgency,
+            );
             match self.accept(made) {
                 // A full disk is no error here: the log can still use the rest of its segment.
                 Err(error) if is_full(&error) => return Ok(()),
@@ -401,6 +410,7 @@ impl<D: Disk> PreallocatedSegments<D> {
 
 fn run_job<D: Disk>(
     disk: &D,
+    names: &SegmentNames,
     job: Job,
     segment_sectors: u32,
     reserve_sectors: u32,
@@ -409,7 +419,8 @@ fn run_job<D: Disk>(
     match job {
         Job::Segment { number, recycled, workload } => {
             let urgency = if workload == Workload::Bulk { &Urgency::urgent() } else { urgency };
-            make_segment(disk, number, segment_sectors, recycled, urgency).map(CreatedFile::Segment)
+            make_segment(disk, names, number, segment_sectors, recycled, urgency)
+                .map(CreatedFile::Segment)
         }
         Job::Reserve => make_reserve(disk, reserve_sectors, urgency).map(CreatedFile::Reserve),
     }
@@ -417,19 +428,21 @@ fn run_job<D: Disk>(
 
 fn make_segment<D: Disk>(
     disk: &D,
+    names: &SegmentNames,
     number: u32,
     sectors: u32,
     recycled: Option<u32>,
     urgency: &Urgency,
 ) -> io::Result<SegmentFile<D::File>> {
     match recycled {
-        Some(old) => make_from_recycled(disk, number, sectors, old),
-        None => make(disk, number, sectors, urgency),
+        Some(old) => make_from_recycled(disk, names, number, sectors, old),
+        None => make(disk, names, number, sectors, urgency),
     }
 }
 
 fn start_worker<D: Disk>(
     disk: &D,
+    names: &SegmentNames,
     segment_sectors: u32,
     reserve_sectors: u32,
 ) -> io::Result<Worker<D::File>> {
@@ -438,12 +451,14 @@ fn start_worker<D: Disk>(
     let urgency = Urgency::default();
     let worker_urgency = urgency.clone();
     let disk = disk.clone();
+    let names = names.clone();
 
     let work = move || {
         for job in requests {
-            let made = run_job(&disk, job, segment_sectors, reserve_sectors, &worker_urgency);
+            let made =
+                run_job(&disk, &names, job, segment_sectors, reserve_sectors, &worker_urgency);
             if let Err(error) = &made {
-                warn_unless_full(&disk, job, error);
+                warn_unless_full(&disk, &names, job, error);
             }
             if done.send(made).is_err() {
                 break;
@@ -455,9 +470,9 @@ fn start_worker<D: Disk>(
     Ok(Worker { jobs: Some(jobs), urgency, made, thread: Some(thread) })
 }
 
-fn warn_unless_full<D: Disk>(disk: &D, job: Job, error: &io::Error) {
+fn warn_unless_full<D: Disk>(disk: &D, names: &SegmentNames, job: Job, error: &io::Error) {
     let path = match job {
-        Job::Segment { number, .. } => disk.path(&file_name(number)),
+        Job::Segment { number, .. } => disk.path(&names.of(number)),
         Job::Reserve => disk.path(RESERVE_FILE),
     };
 

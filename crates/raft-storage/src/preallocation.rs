@@ -28,9 +28,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::disk::{Access, Disk, DiskFile};
+use crate::names::SegmentNames;
 use crate::room::{is_full, remove_left_over};
 use crate::sector::offset_bytes;
-use crate::segment::{file_name, new_file_name};
+use crate::segment::new_file_name;
 
 /// The name of the reserve.
 pub const RESERVE_FILE: &str = "reserve";
@@ -79,13 +80,14 @@ impl Urgency {
 /// must never have been used. If it is urgent, a part of the space is only reserved.
 pub(crate) fn make<D: Disk>(
     disk: &D,
+    names: &SegmentNames,
     number: u32,
     sectors: u32,
     urgency: &Urgency,
 ) -> io::Result<SegmentFile<D::File>> {
     let begin = |_: &D::File| Ok(());
     let file =
-        make_file(disk, &new_file_name(number), &file_name(number), sectors, Some(urgency), begin)?;
+        make_file(disk, &new_file_name(number), &names.of(number), sectors, Some(urgency), begin)?;
     Ok(SegmentFile { number, sectors, file })
 }
 
@@ -93,12 +95,13 @@ pub(crate) fn make<D: Disk>(
 /// the file gets its name. So an existing segment is replaced atomically.
 pub(crate) fn make_with<D: Disk>(
     disk: &D,
+    names: &SegmentNames,
     number: u32,
     sectors: u32,
     begin: impl FnOnce(&D::File) -> io::Result<()>,
 ) -> io::Result<SegmentFile<D::File>> {
     let new_name = new_file_name(number);
-    let name = file_name(number);
+    let name = names.of(number);
     let file = make_file(disk, &new_name, &name, sectors, None, begin)?;
     Ok(SegmentFile { number, sectors, file })
 }
@@ -107,13 +110,14 @@ pub(crate) fn make_with<D: Disk>(
 /// durable on return.
 pub(crate) fn make_from_recycled<D: Disk>(
     disk: &D,
+    names: &SegmentNames,
     number: u32,
     sectors: u32,
     old: u32,
 ) -> io::Result<SegmentFile<D::File>> {
-    disk.rename(&file_name(old), &file_name(number))?;
+    disk.rename(&names.of(old), &names.of(number))?;
     disk.sync_directory()?;
-    let file = disk.open(&file_name(number), Access::Write)?;
+    let file = disk.open(&names.of(number), Access::Write)?;
     Ok(SegmentFile { number, sectors, file })
 }
 

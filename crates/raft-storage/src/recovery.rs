@@ -8,10 +8,11 @@ use crate::damage::Damage;
 use crate::disk::Disk;
 use crate::hard_state_copy::{self, HardStateCopy};
 use crate::index::LogIndex;
+use crate::meta::Meta;
 use crate::record::{EntryMeta, Header, KindMeta};
 use crate::scan::{ScanResult, Visitor};
 use crate::sector::{SectorAddress, offset_bytes};
-use crate::segment::{SegmentHeader, file_name};
+use crate::segment::SegmentHeader;
 
 /// The contents of a log when it was opened. All of it is durable, unless the log is corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,6 +124,7 @@ impl Collector {
     pub(crate) fn recovered<D: Disk>(
         &self,
         disk: &D,
+        meta: &Meta,
         scanned: &ScanResult,
         copy: Option<HardStateCopy>,
     ) -> Recovered {
@@ -143,16 +145,16 @@ impl Collector {
             // Only committed entries are compacted, so `start` is committed even if the hint in the
             // records lags behind.
             commit: scanned.tail.commit.max(start.index),
-            torn: torn(disk, scanned),
+            torn: torn(disk, meta, scanned),
             damage: scanned.damage.clone(),
         }
     }
 }
 
-fn torn<D: Disk>(disk: &D, scanned: &ScanResult) -> Option<Torn> {
+fn torn<D: Disk>(disk: &D, meta: &Meta, scanned: &ScanResult) -> Option<Torn> {
     let until = scanned.torn_until.filter(|_| scanned.damage.is_none())?;
     let begin = scanned.end.offset_bytes();
-    let file = disk.path(&file_name(scanned.end.segment));
+    let file = disk.path(&meta.names.of(scanned.end.segment));
     Some(Torn { file, offset_bytes: begin, length_bytes: offset_bytes(until) - begin })
 }
 

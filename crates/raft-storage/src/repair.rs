@@ -28,9 +28,9 @@ use crate::open::{check_identity, lock};
 use crate::options::Options;
 use crate::preallocation;
 use crate::recovery::Collector;
-use crate::scan::{ScanResult, examine, segment_numbers};
+use crate::scan::{ScanResult, examine};
 use crate::sector::{SECTOR_BYTES, SectorAddress, offset_bytes};
-use crate::segment::{SegmentHeader, file_name};
+use crate::segment::SegmentHeader;
 
 /// The size of the buffer for copying a segment.
 const COPY_BYTES: usize = 1 << 20;
@@ -122,16 +122,16 @@ fn copy_after_repair(scanned: &ScanResult, copy: HardStateCopy) -> HardStateCopy
 fn set_aside<D: Disk>(disk: &D, meta: &Meta, last: u32) -> io::Result<Vec<String>> {
     let names = disk.list()?;
     let mut set_aside = Vec::new();
-    let numbers = segment_numbers(&names, meta.first_segment);
+    let numbers = meta.names.numbers(&names, meta.first_segment);
 
     for number in numbers.into_iter().rev().filter(|number| *number >= last) {
-        let aside = free_name(&names, number);
+        let aside = free_name(&names, &meta.names.of(number));
         // The damaged segment keeps its name until it is replaced. If it were renamed here, a
         // repair after a crash would not find its intact beginning any more.
         if number > last {
-            disk.rename(&file_name(number), &aside)?;
+            disk.rename(&meta.names.of(number), &aside)?;
         } else {
-            copy_file(disk, &file_name(number), &aside)?;
+            copy_file(disk, &meta.names.of(number), &aside)?;
         }
         disk.sync_directory()?;
         set_aside.push(disk.path(&aside));
@@ -140,8 +140,8 @@ fn set_aside<D: Disk>(disk: &D, meta: &Meta, last: u32) -> io::Result<Vec<String
 }
 
 /// Returns a name for a damaged file that no earlier repair has used.
-fn free_name(names: &[String], number: u32) -> String {
-    let name = |nth: usize| format!("{}.damaged-{nth}", file_name(number));
+fn free_name(names: &[String], segment: &str) -> String {
+    let name = |nth: usize| format!("{segment}.damaged-{nth}");
     let mut free = (1..=names.len()).map(name).filter(|name| !names.contains(name));
     free.next().unwrap_or_else(|| name(names.len() + 1))
 }
@@ -178,9 +178,9 @@ fn keep_beginning<D: Disk>(
     let SectorAddress { segment: number, sector: end } = scanned.end;
     let sectors = if end > 0 { scanned.end_sectors } else { options.segment_sectors() };
 
-    preallocation::make_with(disk, number, sectors, |file| {
+    preallocation::make_with(disk, &meta.names, number, sectors, |file| {
         if end > 0 {
-            let damaged = disk.open(&file_name(number), Access::Read)?;
+            let damaged = disk.open(&meta.names.of(number), Access::Read)?;
             return copy_range(&damaged, file, offset_bytes(end));
         }
 

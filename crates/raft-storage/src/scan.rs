@@ -36,7 +36,7 @@ use crate::log_tail::LogTail;
 use crate::meta::Meta;
 use crate::record::{EntryMeta, Header, decode_metas};
 use crate::sector::{Good, Sector, SectorAddress};
-use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name, number_of};
+use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader};
 
 /// Receives the contents of the log, in order.
 pub(crate) trait Visitor {
@@ -125,7 +125,7 @@ pub(crate) fn examine_in<D: Disk>(
         && let Some(copy) = copy
         && let Some((address, fault)) = compare_with_witness(&scanned, copy)
     {
-        let file = disk.path(&file_name(address.segment));
+        let file = disk.path(&meta.names.of(address.segment));
         scanned.damage = Some(Damage { file, offset_bytes: address.offset_bytes(), fault });
     }
     Ok((scanned, copy))
@@ -166,7 +166,7 @@ fn scan<D: Disk>(
     };
     let failed = |error| IoError::new("read the log in", &disk.directory(), error);
     let first = from.map_or(meta.first_segment, |it| it.address.segment);
-    let numbers = segment_numbers(&disk.list().map_err(failed)?, first);
+    let numbers = meta.names.numbers(&disk.list().map_err(failed)?, first);
     let old = &numbers[..numbers.len().saturating_sub(recent)];
 
     let scanned = ScanResult {
@@ -198,7 +198,7 @@ fn scan<D: Disk>(
             match stop {
                 Stop::Damage(address, fault) => scan.report(address, fault),
                 Stop::Io(error) => {
-                    return Err(IoError::new("read", &disk.path(&file_name(number)), error));
+                    return Err(IoError::new("read", &disk.path(&meta.names.of(number)), error));
                 }
             }
         }
@@ -211,14 +211,6 @@ fn scan<D: Disk>(
         scan.report(SectorAddress::new(meta.first_segment, 0), Fault::MissingFile);
     }
     Ok(scan.scanned)
-}
-
-/// Returns the numbers of the segments that are part of the log, in order.
-pub(crate) fn segment_numbers(names: &[String], first: u32) -> Vec<u32> {
-    let mut numbers: Vec<u32> =
-        names.iter().filter_map(|name| number_of(name)).filter(|number| *number >= first).collect();
-    numbers.sort_unstable();
-    numbers
 }
 
 /// A scan in progress.
@@ -250,7 +242,7 @@ impl From<std::io::Error> for Stop {
 
 impl<D: Disk> Scan<'_, D> {
     fn report(&mut self, address: SectorAddress, fault: Fault) {
-        let file = self.disk.path(&file_name(address.segment));
+        let file = self.disk.path(&self.meta.names.of(address.segment));
         self.scanned.damage = Some(Damage { file, offset_bytes: address.offset_bytes(), fault });
     }
 
@@ -364,7 +356,7 @@ impl<D: Disk> Scan<'_, D> {
 
     /// Returns true if this segment has a header.
     fn is_begun(&self, number: u32) -> std::io::Result<bool> {
-        if !self.disk.list()?.contains(&file_name(number)) {
+        if !self.disk.list()?.contains(&self.meta.names.of(number)) {
             return Ok(false);
         }
 

@@ -1,4 +1,4 @@
-//! Segments: the files of the log, `00000001.log` and so on, without a gap.
+//! Segments: the files of the log, numbered without a gap. `names` has their names.
 //!
 //! A segment is durable before its first use. It was filled with zeros, or recycled from one that
 //! was cut off (`preallocation`). It never changes its size. Its sector 0 is written together with
@@ -50,7 +50,7 @@ use crate::sector::{
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSEG\0");
 
 /// The version of the format.
-pub(crate) const VERSION: u32 = 1;
+const VERSION: u32 = 1;
 
 /// The size of the smallest segment: one sector for the header, and one for a record.
 pub(crate) const MIN_SECTORS: u32 = 2;
@@ -61,17 +61,6 @@ const MAX_SECTORS: u64 = Options::MAX_SEGMENT_BYTES / SECTOR_BYTES as u64;
 
 /// How many sectors one read fetches: 128 KiB.
 const WINDOW_SECTORS: u32 = 256;
-
-/// Returns the name of a segment's file.
-pub(crate) fn file_name(number: u32) -> String {
-    format!("{number:08}.log")
-}
-
-/// Returns the number of the segment with this file name.
-pub(crate) fn number_of(name: &str) -> Option<u32> {
-    let number = name.strip_suffix(".log")?.parse().ok()?;
-    (file_name(number) == name && number > 0).then_some(number)
-}
 
 /// Returns the name of a segment's file while it is being created.
 pub(crate) fn new_file_name(number: u32) -> String {
@@ -175,7 +164,7 @@ impl<F: DiskFile> SegmentReader<F> {
         number: u32,
         access: Access,
     ) -> io::Result<Self> {
-        let file = disk.open(&file_name(number), access)?;
+        let file = disk.open(&meta.names.of(number), access)?;
         let size_bytes = file.size_bytes()?;
         let sectors = u32::try_from(size_bytes / SECTOR_BYTES as u64).unwrap_or(u32::MAX);
         let is_whole = sectors >= MIN_SECTORS && offset_bytes(sectors) == size_bytes;
@@ -354,13 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_names_we_make_are_segments() {
-        assert_eq!(number_of("00000012.log"), Some(12));
-        assert_eq!(number_of(&file_name(u32::MAX)), Some(u32::MAX));
-        for name in ["12.log", "00000000.log", "+0000012.log", "00000012.log.tmp", "meta"] {
-            assert_eq!(number_of(name), None, "{name}");
-        }
-
+    fn only_the_names_we_make_are_unfinished_segments() {
         assert!(is_unfinished("00000012.tmp"));
         assert!(!is_unfinished("meta.tmp") && !is_unfinished("00000012.log"));
     }

@@ -66,7 +66,7 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Verified, InspectError> {
     let (scanned, copy) = examine(disk, &meta, &mut counter)?;
 
     let Counter { collector, segments, records } = counter;
-    let recovered = collector.recovered(disk, &scanned, copy);
+    let recovered = collector.recovered(disk, &meta, &scanned, copy);
     Ok(Verified { identity: meta.into(), segments, records, recovered })
 }
 

@@ -14,12 +14,13 @@ use crate::hard_state_copy::{HardStateCopy, HardStateCopyWriter};
 use crate::index::LogIndex;
 use crate::log_tail::LogTail;
 use crate::meta::Identity;
+use crate::names::SegmentNames;
 use crate::preallocated_segments::{PreallocatedSegments, Workload};
 use crate::preallocation::SegmentFile;
 use crate::record::RecordBuilder;
 use crate::room::{self, Room, WriteFailure, is_full, write_durably};
 use crate::sector::{SECTOR_BYTES, SectorAddress, offset_bytes};
-use crate::segment::{SegmentHeader, file_name};
+use crate::segment::SegmentHeader;
 
 /// A buffer larger than this is freed after use: 4 MiB.
 const KEPT_BUFFER_BYTES: usize = 4 << 20;
@@ -40,6 +41,7 @@ const BULK_BATCH_BYTES: u64 = 64 << 10;
 pub(crate) struct Writer<D: Disk> {
     pub(crate) disk: D,
     pub(crate) identity: Identity,
+    pub(crate) names: SegmentNames,
     /// The tail of the log, including the staged batch.
     pub(crate) tail: LogTail,
     /// The tail of the synced part of the log.
@@ -198,7 +200,7 @@ impl<D: Disk> Writer<D> {
     fn write(&mut self) -> Result<(), WriteFailure> {
         let file = &self.segment.file;
         let offset_bytes = offset_bytes(self.next);
-        let path = || self.disk.path(&file_name(self.segment.number));
+        let path = || self.disk.path(&self.names.of(self.segment.number));
 
         // After a crash, sectors of two different batches could lie side by side. So the rejected
         // one is overwritten with zeros first, durably.
@@ -230,7 +232,7 @@ impl<D: Disk> Writer<D> {
     /// not matter, because nothing is acknowledged before both are durable.
     #[cold]
     fn sync_segment_and_copy(&mut self) -> Result<(), WriteFailure> {
-        let path = || self.disk.path(&file_name(self.segment.number));
+        let path = || self.disk.path(&self.names.of(self.segment.number));
         let copy = &mut self.hard_state_copy;
 
         let is_copy_synced = thread::scope(|scope| {
@@ -278,7 +280,7 @@ impl<D: Disk> Writer<D> {
         }
 
         let taken = self.preallocated.take(number, record_sectors.saturating_add(1));
-        let path = || self.disk.path(&file_name(number));
+        let path = || self.disk.path(&self.names.of(number));
         self.segment = taken.map_err(|error| {
             let is_full = is_full(&error);
             let error = IoError::new("make", &path(), error);

@@ -17,6 +17,7 @@ mod golden;
 mod inspect;
 mod log;
 mod model;
+mod names;
 mod portable;
 mod recent;
 mod repair;
