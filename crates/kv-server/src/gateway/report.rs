@@ -19,7 +19,7 @@ use raft_core::{NodeId, RoleKind};
 use raft_net_tcp::PeerStats;
 use raft_node::replica::{DiskState, NodeStatus};
 use raft_node::{Histogram, Meters};
-use raft_storage::{Disk, FileDisk};
+use raft_storage::{Disk, FileDisk, is_segment_file};
 
 use super::Recent;
 use crate::cluster::join_guard::JoinGuard;
@@ -124,7 +124,7 @@ impl Reporter {
 
     fn log_size_bytes(&self) -> u64 {
         let files = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
-        let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));
+        let logs = files.filter(|file| file.file_name().to_str().is_some_and(is_segment_file));
         logs.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
     }
 

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 
 use kv_store::released;
-use raft_storage::{META_FILE, Tree};
+use raft_storage::{META_FILE, SegmentExtension, Tree};
 
 use super::OfflineError;
 
@@ -18,8 +18,14 @@ pub fn run(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let meta = dir.join(META_FILE);
     meta.metadata().map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
 
-    let _lock = Tree::new(dir).lock_log()?;
+    let tree = Tree::new(dir);
+    let lock = tree.lock_log()?;
     let done = if released::downgrade(dir)? { "now has" } else { "already has" };
+
+    // Renaming takes the lock itself.
+    drop(lock);
+    raft_storage::rename_segments(&tree, SegmentExtension::Log)?;
+
     Ok(writeln!(
         out,
         "{} {done} the format of version 0.1.1 and earlier: start that release. This one would \

@@ -10,8 +10,13 @@
 //! no earlier. From then on, the release must refuse to start with the data, with a clear message.
 //! If the levels are equal, a rollback stays possible: a node returns to the release after the
 //! upgrade. Only `raised_limits` then raises the level, which rules out a rollback to 0.2.0.
+//!
+//! Before its rollback, a node runs with `--production`. The release must then reject the directory
+//! without changing it, and open it after one start without that switch.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -82,6 +87,7 @@ impl Torture<'_> {
         let last = self.cluster.leader();
         let first = last % 3 + 1;
         self.upgrade_node(first, new)?;
+        self.try_production(first, old, new)?;
         self.roll_back(first, old_level, old, new)?;
 
         for id in (1..=3).filter(|id| *id != last) {
@@ -120,6 +126,22 @@ impl Torture<'_> {
         if old_level == DEFAULT_LEVEL {
             self.roll_back(first, old_level, old, new)?;
         }
+        Ok(())
+    }
+
+    /// Lets an upgraded node adopt `--production`, and drop it again.
+    fn try_production(&mut self, id: usize, old: &Path, new: &Path) -> Result<(), Failure> {
+        let tried = self.while_writing(|torture| {
+            torture.cluster.stop(id);
+            torture.cluster.restart_with(id, &["--production"]);
+            torture.cluster.kill(id);
+
+            check_rejected_unchanged(torture.cluster, id, old)?;
+            nodes::replace(torture.cluster, id, new);
+            Ok(())
+        });
+        tried.context(|| format!("--production on n{id}"))?;
+        println!("the release rejects the directory of --production, and leaves it unchanged");
         Ok(())
     }
 
@@ -191,6 +213,40 @@ fn grow(cluster: &mut Cluster, server: &Path) -> Result<(), Failure> {
     nodes::compare_states(cluster)?;
     println!("a fourth node has joined, and has the same state");
     Ok(())
+}
+
+/// Checks that the released server rejects the log of a stopped node, and changes no file.
+fn check_rejected_unchanged(cluster: &mut Cluster, id: usize, old: &Path) -> Result<(), Failure> {
+    let dir = cluster.data_dir(id);
+    let read = || contents(&dir).context(|| format!("cannot read {}", dir.display()));
+    let before = read()?;
+
+    cluster.set_program(id, old);
+    cluster.spawn(id);
+    let status = cluster.wait_for_exit(id);
+
+    if status.success() || !cluster.latest_log(id).contains("format version 2") {
+        return Err(Failure::new(format!("the release does not reject the log: {status}")));
+    }
+    if read()? != before {
+        return Err(Failure::new("the release has changed the directory that it rejects"));
+    }
+    Ok(())
+}
+
+/// Returns the files in `dir` and its subdirectories.
+fn contents(dir: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            files.extend(contents(&path)?);
+        } else {
+            let bytes = fs::read(&path)?;
+            files.insert(path, bytes);
+        }
+    }
+    Ok(files)
 }
 
 /// Checks that the released server does not start on upgraded data, and reports that it is too old.

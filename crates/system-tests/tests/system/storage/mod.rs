@@ -9,6 +9,7 @@ mod history;
 mod interrupted;
 mod lagging_state;
 mod large_reads;
+mod log_cleaners;
 mod long_log;
 mod memory;
 mod names;
