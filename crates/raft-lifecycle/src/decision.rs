@@ -398,15 +398,28 @@ impl<'a> EmptyNode<'a> {
             return Plan::Wait(reason);
         }
 
+        if self.marks.resolution == Some(Resolution::Rejoin) {
+            return Plan::Wait(Reason::NoClusterToRejoin);
+        }
+
+        let bootstrap = match intent.bootstrap {
+            Bootstrap::Never if self.marks.may_bootstrap => Bootstrap::All,
+            policy => policy,
+        };
         let mut silent = intent.listed.clone();
         silent.retain(|id, address| !self.is_new(*id, address));
-        let is_confirmed = self.marks.resolution == Some(Resolution::Rejoin);
-        match intent.bootstrap {
-            _ if is_confirmed => Plan::Wait(Reason::NoCluster),
-            Bootstrap::Never => Plan::Wait(Reason::NoCluster),
+
+        match bootstrap {
             Bootstrap::All if !silent.is_empty() => Plan::Wait(Reason::FoundersSilent(silent)),
+            // Until then, the operator must not be invited to permit a bootstrap either.
             _ if !self.survey.has_listened => Plan::Wait(Reason::Asking),
-            _ => Plan::Found(self.place_in_flags()),
+            Bootstrap::Never => Plan::Wait(Reason::NoCluster),
+            _ => {
+                // A crash may come before the log exists.
+                let mut place = self.place_in_flags();
+                place.marks.may_bootstrap = self.marks.may_bootstrap;
+                Plan::Found(place)
+            }
         }
     }
 

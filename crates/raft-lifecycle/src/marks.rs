@@ -20,6 +20,10 @@ pub struct Marks {
     pub former_members: Option<FormerMembers>,
     /// The operator's decision about a cluster that claims the node.
     pub resolution: Option<Resolution>,
+    /// The operator lets the node bootstrap a cluster once, despite
+    /// [`Bootstrap::Never`](crate::Bootstrap::Never). The permission ends when the node has a log,
+    /// takes a place in an existing cluster, or learns that it was a member.
+    pub may_bootstrap: bool,
     /// The timeline that the node has entered. Without it, a node would follow any timeline until
     /// it has received its state.
     pub timeline: Option<u64>,
@@ -69,6 +73,9 @@ impl fmt::Display for Marks {
             Some(Resolution::Separate) => writeln!(f, "resolution separate")?,
             None => {}
         }
+        if self.may_bootstrap {
+            writeln!(f, "permission bootstrap")?;
+        }
         if let Some(timeline) = self.timeline {
             writeln!(f, "timeline {timeline:x}")?;
         }
@@ -98,6 +105,18 @@ impl FromStr for Marks {
 }
 
 impl Marks {
+    /// Notes that the node was a member. The operator did not know that when permitting a
+    /// bootstrap, so the permission ends.
+    pub fn remember(&mut self, former: Former) {
+        self.former = Some(former);
+        self.may_bootstrap = false;
+    }
+
+    /// Returns true if the node has learned, or was told, that it is a member of a cluster.
+    pub fn knows_of_cluster(&self) -> bool {
+        self.former.is_some() || self.resolution == Some(Resolution::Rejoin)
+    }
+
     /// For a node without entries: returns true if the node has entered a restored cluster before
     /// that cluster's first election. The members had no names then, so the node must compare its
     /// name in each handshake.
@@ -121,6 +140,7 @@ impl Marks {
             }
             ["resolution", "rejoin"] => self.resolution = Some(Resolution::Rejoin),
             ["resolution", "separate"] => self.resolution = Some(Resolution::Separate),
+            ["permission", "bootstrap"] => self.may_bootstrap = true,
             ["timeline", id] => self.timeline = Some(hex(id)?),
             ["token", hash] => self.lineage.token = Some(hex(hash)?),
             ["predecessor", id] => self.lineage.succeed(hex(id)?),
@@ -138,7 +158,7 @@ mod tests {
     #[test]
     fn marks_are_read_as_they_were_written_and_nothing_is_skipped() {
         let text = "former 2 ab 7 b:1\nresolution rejoin\ntimeline 7\ntoken c\npredecessor d\n";
-        for text in [text, "former 2 ab - \nresolution separate\n", ""] {
+        for text in [text, "former 2 ab - \nresolution separate\n", "permission bootstrap\n", ""] {
             assert_eq!(text.parse::<Marks>().unwrap().to_string(), text);
         }
         let damaged = text.replace("token", "tokeN").parse::<Marks>();

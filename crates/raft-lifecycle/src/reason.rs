@@ -16,6 +16,8 @@ pub enum Reason {
     FoundersSilent(BTreeMap<NodeId, String>),
     /// The node may not found, and no cluster has a place for it.
     NoCluster,
+    /// The operator has confirmed a rejoin, and no cluster has a place for the node.
+    NoClusterToRejoin,
     /// The node has lost its data directory, and these members have not responded.
     MembersSilent(BTreeMap<NodeId, String>),
     /// The node has lost its data directory, and the other members cannot elect a leader without
@@ -94,6 +96,9 @@ impl fmt::Display for Reason {
             ),
             Self::NoCluster => {
                 write!(f, "it must not found a cluster, and no running cluster lists it")
+            }
+            Self::NoClusterToRejoin => {
+                write!(f, "it was told to rejoin, and no running cluster lists it")
             }
             Self::MembersSilent(silent) => write!(
                 f,

@@ -42,6 +42,8 @@ pub(crate) struct Volume {
 pub(crate) struct Past {
     /// The timelines and the directories from which it was recovered.
     pub(crate) ancestors: Vec<(u64, DirectoryId)>,
+    /// While it is empty: the operator has permitted a bootstrap on it.
+    pub(crate) was_permitted: bool,
     /// Its last start had `--force-new-cluster`.
     pub(crate) was_forced: bool,
     /// The recovered directories that have suspended it.

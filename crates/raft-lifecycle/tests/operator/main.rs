@@ -8,7 +8,8 @@
 //! the other's machine, partitions the network, and removes members. It recovers, restores, copies
 //! and reinstalls clusters, lets old members return, and leaves `--force-new-cluster` in place.
 //! A round of inquiries takes no time, and there are no earlier releases and no TLS. CI runs 3000
-//! seeds, and another 2000 new installations in random start orders.
+//! seeds without `--production` and with it, and another 2000 new installations in random start
+//! orders.
 //!
 //! `SEEDS=0..100000` selects the seeds. A single seed, as in `SEEDS=7..8`, prints its events.
 
@@ -32,14 +33,18 @@ fn seeds(default: Range<u64>) -> Range<u64> {
     from.parse().unwrap()..to.parse().unwrap()
 }
 
-#[test]
-fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
+/// Runs the operator for each seed, and checks that it reaches all `paths`. Returns everything that
+/// it has reached, with the number of times and the first seed.
+fn run_seeds(
+    paths: &[&str],
+    prepare: impl Fn(Operator) -> Operator,
+) -> BTreeMap<&'static str, (u64, u64)> {
     let seeds = seeds(0..u64::from(test_budget::cases(3000)).max(SEEDS_FOR_ALL_PATHS));
     let mut reached = BTreeMap::<_, (u64, u64)>::new();
     let count = seeds.end - seeds.start;
 
     for seed in seeds {
-        let mut operator = Operator::new(seed, count == 1);
+        let mut operator = prepare(Operator::new(seed, count == 1));
         if let Err(violation) = operator.run() {
             panic!("SEEDS={seed}..{}: {violation}", seed + 1);
         }
@@ -52,8 +57,25 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
         println!("{times:10}  {what} (first in seed {first_seed})");
     }
 
-    let missed: Vec<_> = oracle::PATHS.iter().filter(|it| !reached.contains_key(*it)).collect();
+    let missed: Vec<_> = paths.iter().filter(|it| !reached.contains_key(*it)).collect();
     assert!(count < SEEDS_FOR_ALL_PATHS || missed.is_empty(), "never reached: {missed:?}");
+    reached
+}
+
+#[test]
+fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
+    run_seeds(&oracle::PATHS, |operator| operator);
+}
+
+#[test]
+fn in_production_emptied_volumes_and_wrong_paths_do_no_harm() {
+    let reached = run_seeds(&oracle::PRODUCTION_PATHS, Operator::in_production);
+
+    for (what, (_, seed)) in reached {
+        let is_exception = what.starts_with("undetectable");
+        let is_allowed = !is_exception || oracle::PRODUCTION_EXCEPTIONS.contains(&what);
+        assert!(is_allowed, "SEEDS={seed}..{}: {what}", seed + 1);
+    }
 }
 
 /// Each of these occurs about once in 100 000 seeds.
@@ -88,9 +110,9 @@ fn a_moved_or_rolled_back_volume_may_return_to_its_own_cluster() {
 #[test]
 fn a_fresh_installation_bootstraps_one_cluster_in_every_start_order() {
     for seed in 0..test_budget::cases(2000).into() {
-        if let Err(violation) = Operator::new(seed, false).install_carefully() {
-            panic!("seed {seed}: {violation}");
-        }
+        let operator = || Operator::new(seed, false);
+        assert_eq!(operator().install_carefully(), Ok(()), "seed {seed}");
+        assert_eq!(operator().in_production().install_carefully(), Ok(()), "seed {seed}");
     }
 }
 

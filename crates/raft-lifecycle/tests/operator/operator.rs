@@ -15,6 +15,9 @@ pub(crate) const MACHINES: usize = 7;
 
 const BLUNDER_KINDS: usize = 31;
 
+/// These include the blunders that only `--production` withstands.
+const PRODUCTION_BLUNDER_KINDS: usize = 39;
+
 /// The rounds in which a cluster must settle.
 const SETTLING_ROUNDS: usize = 12;
 
@@ -42,6 +45,8 @@ pub(crate) struct Operator {
     installations: [Installation; 2],
     /// Snapshots of volumes.
     shelf: Vec<Volume>,
+    /// All nodes have `--production`.
+    is_production: bool,
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -59,6 +64,7 @@ impl Operator {
             blunder_kinds: BLUNDER_KINDS,
             installations: [vec![], vec![]],
             shelf: vec![],
+            is_production: false,
         };
 
         let first = operator.plan_installation("a", 0);
@@ -69,6 +75,26 @@ impl Operator {
 
         operator.installations = [first, second];
         operator
+    }
+
+    /// Gives `--production` to the nodes of both installations.
+    pub(crate) fn in_production(mut self) -> Self {
+        self.is_production = true;
+        self.blunder_kinds = PRODUCTION_BLUNDER_KINDS;
+        for (_, flags) in self.installations.iter_mut().flatten() {
+            flags.intent.bootstrap = Bootstrap::Never;
+            flags.intent.may_rejoin = false;
+        }
+        self
+    }
+
+    /// Permits a bootstrap on the initial members of an installation, if they need that.
+    fn permit_bootstrap(&mut self, installation: usize) {
+        for (machine_index, flags) in &self.installations[installation] {
+            if self.is_production && !flags.intent.joins {
+                self.world.permit_bootstrap(*machine_index);
+            }
+        }
     }
 
     /// Draws a number below `limit`, with `SplitMix64`.
@@ -159,6 +185,7 @@ impl Operator {
     /// Checks that an installation without blunders forms exactly one cluster of all its nodes.
     pub(crate) fn install_carefully(&mut self) -> Checked {
         let size = self.installations[0].len();
+        self.permit_bootstrap(0);
         self.start_all(0, size)?;
         self.run_rounds(SETTLING_ROUNDS)?;
 
@@ -173,6 +200,7 @@ impl Operator {
     /// Installs a cluster, alternates between writes and blunders, and checks what still serves.
     pub(crate) fn run(&mut self) -> Checked {
         let count = self.installations[0].len() - usize::from(self.below(5) == 0);
+        self.permit_bootstrap(0);
         self.start_all(0, count)?;
         self.run_rounds(6)?;
 
@@ -302,7 +330,48 @@ impl Operator {
             28 => self.world.resolve(machine_index, Resolution::Rejoin),
             29 => self.reinstall(installation)?,
             30 => self.installations[installation][place].1.intent.may_rejoin = false,
+            31 => self.roll_out_wrong_path(installation)?,
+            // A script permits a bootstrap without being asked to, on one machine or on all.
+            32 => self.world.permit_bootstrap(machine_index),
+            33 => self.permit_bootstrap(installation),
+            34 => {
+                self.permit_bootstrap(installation);
+                self.start_all(installation, size)?;
+            }
+            35..=37 => self.world.resolve_empty(machine_index, Resolution::Rejoin),
+            38 => self.world.resolve_empty(machine_index, Resolution::Separate),
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Restarts one node after the other on an empty directory, for as long as each becomes ready.
+    /// Then notices the mistake, and mounts the original volumes again.
+    fn roll_out_wrong_path(&mut self, installation: usize) -> Checked {
+        let mut originals = Vec::new();
+        for (machine_index, _) in self.installations[installation].clone() {
+            let machine = &self.world.machines[machine_index];
+            if !machine.is_running() || !self.world.oracle.holds_its_place(machine.log()) {
+                continue;
+            }
+
+            originals.push((machine_index, self.mount(machine_index, Volume::default())));
+            self.restart(machine_index);
+            self.run_rounds(SETTLING_ROUNDS)?;
+            if !self.world.machines[machine_index].is_running() {
+                self.world.oracle.reach("a rollout with a wrong path stops");
+                break;
+            }
+
+            let write = self.world.unique();
+            self.change(machine_index, |state| _ = state.writes.insert(write))?;
+        }
+
+        for (machine_index, original) in originals {
+            let log = original.log.as_ref().expect("the node was running");
+            self.world.oracle.returns_from_wrong_path(&self.world.machines[machine_index], log)?;
+            self.mount(machine_index, original);
+            self.restart(machine_index);
         }
         Ok(())
     }

@@ -9,7 +9,8 @@
 //!
 //! Each exception is one of the cases that `docs/internals/design/life-cycle.md` lists as
 //! undetectable. It is recognised from the machines themselves, never from what a node has
-//! concluded, and it is counted.
+//! concluded, and it is counted. With `--production`, no exception applies to an emptied volume or
+//! to a wrong path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +46,20 @@ pub(crate) const PATHS: [&str; 21] = [
     "undetectable: emptied founders found again",
     "waits in doubt",
 ];
+
+/// What a run of many seeds must reach with `--production`.
+pub(crate) const PRODUCTION_PATHS: [&str; 6] = [
+    "a rollout with a wrong path stops",
+    "an intact majority serves",
+    "permitted founders found again",
+    "rejoins",
+    "waits for a confirmation",
+    "waits for a permission",
+];
+
+/// The only exceptions with `--production`. Neither needs a volume to be emptied.
+pub(crate) const PRODUCTION_EXCEPTIONS: [&str; 1] =
+    ["undetectable: an old copy of a volume loses writes"];
 
 /// One cluster, since it was bootstrapped, restored or copied.
 #[derive(Debug, Default)]
@@ -103,6 +118,8 @@ pub(crate) struct Oracle {
     relisted: BTreeSet<DirectoryId>,
     /// The founders that could have known better, and why.
     careless: BTreeMap<DirectoryId, &'static str>,
+    /// The founders on which the operator had permitted a bootstrap.
+    permitted: BTreeSet<DirectoryId>,
     /// The directories that were started from an old copy, or changed in two places.
     rolled_back: BTreeSet<DirectoryId>,
 }
@@ -173,7 +190,17 @@ impl Oracle {
     }
 
     /// Notes whether a node that starts as a founder could have known of an existing cluster.
-    pub(crate) fn becomes_founder(&mut self, machines: &[Machine], machine_index: usize) {
+    pub(crate) fn becomes_founder(
+        &mut self,
+        machines: &[Machine],
+        machine_index: usize,
+        was_permitted: bool,
+    ) {
+        let directory = machines[machine_index].log().directory;
+        if was_permitted {
+            self.permitted.insert(directory);
+        }
+
         let intent = &machines[machine_index].flags().intent;
         let listed = || intent.listed.values().map(|it| &machines[it.parse::<usize>().unwrap()]);
         let is_up = |it: &Machine| {
@@ -183,14 +210,14 @@ impl Oracle {
 
         let why = if listed().any(|it| is_up(it) && has_data(it)) {
             "a listed node with data was running"
-        } else if intent.bootstrap == Bootstrap::Never {
+        } else if intent.bootstrap == Bootstrap::Never && !was_permitted {
             "it must never found"
-        } else if intent.bootstrap == Bootstrap::All && !listed().all(is_up) {
+        } else if intent.bootstrap != Bootstrap::Majority && !listed().all(is_up) {
             "not all founders were there"
         } else {
             return;
         };
-        self.careless.insert(machines[machine_index].log().directory, why);
+        self.careless.insert(directory, why);
     }
 
     /// Notes that the node at `machine_index` admits the one at `other`.
@@ -281,7 +308,11 @@ impl Oracle {
             })?;
 
             if self.histories.iter().any(|it| !it.state.writes.is_empty()) {
-                self.reach("undetectable: emptied founders found again");
+                if logs().all(|log| self.permitted.contains(&log.directory)) {
+                    self.reach("permitted founders found again");
+                } else {
+                    self.reach("undetectable: emptied founders found again");
+                }
             }
             let number = self.begin(state, leader.volume.marks.lineage.token);
             self.histories[number].founders = logs().map(|log| log.directory).collect();
@@ -462,6 +493,21 @@ impl Oracle {
             )?;
         }
         Ok(())
+    }
+
+    /// Returns true if this directory has taken part in its cluster, and was not replaced.
+    pub(crate) fn holds_its_place(&self, log: &Log) -> bool {
+        let holder = log.state.history.and_then(|it| self.histories[it].holders.get(&log.id));
+        holder == Some(&log.directory)
+    }
+
+    /// Checks that a node on a wrong path has not taken the place of its `original` directory.
+    pub(crate) fn returns_from_wrong_path(&self, machine: &Machine, original: &Log) -> Checked {
+        // The model has open joins, so the node may have become a new member of a successor.
+        let in_same_cluster = |log: &&Log| log.state.history == original.state.history;
+        let substitute = machine.volume.log.as_ref().filter(in_same_cluster);
+        let is_replaced = substitute.is_some_and(|log| self.holds_its_place(log));
+        check(!is_replaced, "a wrong path replaces no member", || original.id.to_string())
     }
 
     pub(crate) fn rejoins(&mut self, machine: &Machine) -> Checked {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use raft_core::{Index, NodeId, Position, Term};
 use raft_lifecycle::{
     Addresses, Caller, DirectoryId, Former, Founder, Intent, Marks, Objection, Place, Plan, Reason,
-    Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide, is_guest,
-    review, shows_removal,
+    Resolution, Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide,
+    is_guest, review, shows_removal,
 };
 
 use crate::machine::{
@@ -67,6 +67,35 @@ impl World {
 
         self.heed_flag(machine_index);
         self.run(machine_index);
+    }
+
+    /// Runs `kv-server resolve --bootstrap` on a machine.
+    pub(crate) fn permit_bootstrap(&mut self, machine_index: usize) {
+        let volume = &mut self.machines[machine_index].volume;
+        if volume.log.is_none() && !volume.marks.knows_of_cluster() {
+            volume.marks.may_bootstrap = true;
+            volume.past.was_permitted = true;
+            self.trace(machine_index, || "may bootstrap".into());
+        }
+    }
+
+    /// Runs `kv-server resolve` on an emptied member that waits for it.
+    pub(crate) fn resolve_empty(&mut self, machine_index: usize, resolution: Resolution) {
+        let Machine { volume, process, .. } = &mut self.machines[machine_index];
+        if volume.log.is_some() || volume.marks.former.is_none() {
+            return;
+        }
+
+        volume.marks.resolution = Some(resolution);
+        if resolution == Resolution::Rejoin {
+            self.oracle.confirmed.insert(machine_index);
+        } else {
+            volume.marks.former = None;
+            if let Process::Starting { survey, .. } = process {
+                *survey = Survey::default();
+            }
+        }
+        self.trace(machine_index, || format!("is resolved: {resolution:?}"));
     }
 
     /// Starts the network of a node that has its log.
@@ -195,8 +224,9 @@ impl World {
             Plan::Found(place) => {
                 let founders = place.peers.keys().copied().chain([place.id]);
                 let state = ClusterState::of_initial_members(founders);
+                let was_permitted = self.machines[machine_index].volume.past.was_permitted;
                 self.create_log(machine_index, place, Origin::Founded, state);
-                self.oracle.becomes_founder(&self.machines, machine_index);
+                self.oracle.becomes_founder(&self.machines, machine_index, was_permitted);
             }
             Plan::Enter(place) => {
                 self.oracle.reach("enters a restored cluster");
@@ -217,6 +247,7 @@ impl World {
                 self.machines[machine_index].volume = Volume::default();
             }
             Plan::Wait(Reason::RejoinUnconfirmed) => self.oracle.reach("waits for a confirmation"),
+            Plan::Wait(Reason::NoCluster) => self.oracle.reach("waits for a permission"),
             Plan::Wait(Reason::Claimed { .. }) => self.oracle.reach("waits in doubt"),
             Plan::Wait(_) | Plan::Reject(_) => {}
             Plan::Resume
@@ -248,7 +279,9 @@ impl World {
 
         let machine = &mut self.machines[machine_index];
         machine.process = Process::Starting { survey, rounds: rounds + 1 };
-        machine.volume.marks.former = decision.former.or(machine.volume.marks.former.take());
+        if let Some(former) = decision.former {
+            machine.volume.marks.remember(former);
+        }
         if decision.former_members.is_some() {
             machine.volume.marks.former_members = decision.former_members;
         }
@@ -284,8 +317,10 @@ impl World {
         let mut log = Log { state, ..self.new_log(place.id, place.cluster_id, origin) };
         log.first = place.peers;
         log.first.insert(place.id, address(machine_index));
-        self.machines[machine_index].volume =
-            Volume { log: Some(log), marks: place.marks, ..Volume::default() };
+
+        let mut marks = place.marks;
+        marks.may_bootstrap = false;
+        self.machines[machine_index].volume = Volume { log: Some(log), marks, ..Volume::default() };
         self.start(machine_index);
     }
 

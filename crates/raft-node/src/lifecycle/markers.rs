@@ -163,7 +163,18 @@ impl Markers {
             return Ok(());
         }
 
-        marks.former = Some(former);
+        marks.remember(former);
+        self.store(&marks)
+    }
+
+    /// Gives or ends the operator's [permission](Marks::may_bootstrap) to bootstrap a cluster.
+    pub fn set_may_bootstrap(&self, may_bootstrap: bool) -> io::Result<()> {
+        let mut marks = self.marks()?;
+        if marks.may_bootstrap == may_bootstrap {
+            return Ok(());
+        }
+
+        marks.may_bootstrap = may_bootstrap;
         self.store(&marks)
     }
 

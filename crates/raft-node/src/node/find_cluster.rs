@@ -188,7 +188,11 @@ fn check_restored_timeline(
 fn waits_indefinitely(reason: &Reason) -> bool {
     matches!(
         reason,
-        Reason::Asking | Reason::FoundersSilent(_) | Reason::NoCluster | Reason::SeatUnconfirmed(_)
+        Reason::Asking
+            | Reason::FoundersSilent(_)
+            | Reason::NoCluster
+            | Reason::NoClusterToRejoin
+            | Reason::SeatUnconfirmed(_)
     )
 }
 
