@@ -74,6 +74,8 @@ pub enum Origin {
         /// The line, counted from 1.
         line: usize,
     },
+    /// The switch with this name, which [implies](Configuration::imply) the value.
+    Switch(&'static str),
 }
 
 impl fmt::Display for Origin {
@@ -82,6 +84,7 @@ impl fmt::Display for Origin {
             Self::Flag => f.write_str("the command line"),
             Self::Variable(name) => f.write_str(name),
             Self::File { path, line } => write!(f, "{}, line {line}", path.display()),
+            Self::Switch(name) => write!(f, "--{name}"),
         }
     }
 }
@@ -178,6 +181,22 @@ impl Configuration {
         self.parse()
     }
 
+    /// Adds the defaults that `switch` stands for, by the names of their flags. Every other source
+    /// overrides them.
+    pub fn imply(
+        &mut self,
+        switch: &'static str,
+        defaults: &[(&str, &str)],
+    ) -> Result<(), ConfigurationError> {
+        let values = defaults.iter().map(|(name, value)| ExternalValue {
+            name: (*name).to_owned(),
+            value: value.into(),
+            origin: Origin::Switch(switch),
+        });
+        self.add_layer(values.collect())?;
+        self.parse()
+    }
+
     /// Discards the values that the file at `path` has for these options.
     pub fn discard(&mut self, path: &Path, names: &[&str]) -> Result<(), ConfigurationError> {
         self.origins.retain(|name, origin| {
@@ -250,11 +269,18 @@ impl Configuration {
         explain(error, &self.origins)
     }
 
-    /// Returns the names of the options that have other values in `later`.
+    /// Returns the names of the options that have other values in `later`. A switch stands for the
+    /// defaults that it implies.
     pub fn changes(&self, later: &Self) -> Vec<String> {
         let options = settable(&self.program, None);
         let differs = |option: &&Arg| self.values(option) != later.values(option);
-        options.iter().filter(differs).map(|option| flag_name(option).to_owned()).collect()
+        let names = options.iter().filter(differs).map(|option| flag_name(option).to_owned());
+        names.filter(|name| self.is_explicit(name) || later.is_explicit(name)).collect()
+    }
+
+    /// Returns true if a flag, a variable or the file sets this option.
+    fn is_explicit(&self, name: &str) -> bool {
+        self.origin(name).is_some_and(|origin| !matches!(origin, Origin::Switch(_)))
     }
 
     /// Returns a warning if `option` is a duration or size that was given without a unit.
@@ -288,7 +314,7 @@ impl fmt::Display for Configuration {
                 continue;
             }
 
-            let comment = if origin.is_none() { "# " } else { "" };
+            let comment = if self.is_explicit(name) { "" } else { "# " };
             let line = if values.is_empty() {
                 format!("{comment}{name} =")
             } else if is_secret(&option, &values) {
