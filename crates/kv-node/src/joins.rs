@@ -70,8 +70,8 @@ impl fmt::Display for JoinRejection<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotInvited => f.write_str(
-                "the cluster runs with --open-join=false, and expects no member at the node's \
-                 address: run 'etcdctl member add' with its peer URL first",
+                "the cluster runs with --production or --open-join=false, and expects no member at \
+                 the node's address: run 'kv-cli member add ADDRESS' or 'etcdctl member add' first",
             ),
             Self::OtherToken => f.write_str(
                 "its --initial-cluster-token is not that of the cluster: correct the token or \

@@ -765,8 +765,13 @@ pub(crate) enum MemberAction {
     /// List the members with their IDs, Raft addresses, client addresses and roles
     #[command(alias = "ls")]
     List,
-    /// Print the kv-server command that adds a new node (this changes nothing by itself)
+    /// Print the kv-server command that adds a new node
+    ///
+    /// Without ADDRESS, this changes nothing by itself.
     Add {
+        /// Admit a node with this Raft address. A cluster with --production or --open-join=false
+        /// needs that, unless it has --secure
+        address: Option<addresses::Address>,
         /// Add a learner, which replicates data but does not vote
         #[arg(long)]
         learner: bool,
@@ -776,6 +781,8 @@ pub(crate) enum MemberAction {
         /// ID of the node to replace
         #[arg(value_name = "OLD", value_parser = node_id)]
         old: u64,
+        /// Admit a node with this Raft address, as 'member add' does
+        address: Option<addresses::Address>,
     },
     /// Promote a learner to a voter once it has caught up
     Promote {

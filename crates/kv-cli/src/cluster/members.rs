@@ -4,7 +4,7 @@ use std::io::Write;
 
 use addresses::Address;
 use kv_client::Client;
-use kv_client::kv_proto::{Member, MemberCommand, Role};
+use kv_client::kv_proto::{Member, MemberCommand, NewMember, Role};
 use serde::Serialize;
 use serde_json::json;
 
@@ -34,18 +34,13 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (id, command, done) = match *action {
         MemberAction::List => return list(client, format, out),
-        MemberAction::Add { learner } => {
-            let role = if learner { " --learner" } else { "" };
-            return print_join_command(client, None, role, format, out);
+        MemberAction::Add { ref address, learner } => {
+            let role = if learner { NewMember::Learner } else { NewMember::Voter };
+            return print_join_command(client, role, address.as_ref(), format, out);
         }
-        MemberAction::Replace { old } => {
-            return print_join_command(
-                client,
-                Some(old),
-                &format!(" --replace {old}"),
-                format,
-                out,
-            );
+        MemberAction::Replace { old, ref address } => {
+            let role = NewMember::ReplacementOf(old);
+            return print_join_command(client, role, address.as_ref(), format, out);
         }
         MemberAction::Promote { id } => {
             (id, MemberCommand::Promote { id }, "will become a voter once it has caught up")
@@ -97,14 +92,20 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
     written(output::rows(out, format, ["node", "raft", "clients", "role"], cells))
 }
 
-/// Prints the command for a new machine, which may replace node `old`.
+/// Prints the command for a new machine. With an `address`, the cluster then expects the machine.
 fn print_join_command(
     client: &mut Client,
-    old: Option<u64>,
-    flags: &str,
+    role: NewMember,
+    address: Option<&Address>,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let (old, flags) = match role {
+        NewMember::ReplacementOf(old) => (Some(old), format!(" --replace {old}")),
+        NewMember::Learner => (None, " --learner".to_owned()),
+        _ => (None, String::new()),
+    };
+
     let nodes = client.cluster_status()?.nodes;
     if let Some(old) = old.filter(|old| nodes.iter().all(|row| row.member.id != *old)) {
         return Err(Failure::Usage(format!("node {old} is not a member")));
@@ -126,9 +127,46 @@ fn print_join_command(
         String::new()
     };
 
-    let command =
-        format!("kv-server --join {contact}{token}{flags} --data-dir DIR --bind HOST:PORT");
+    let mut bind = "HOST:PORT".to_owned();
+    if let Some(address) = address {
+        let members: Vec<_> = nodes.iter().map(|row| &row.member).collect();
+        announce(client, address, role, &members)?;
+        bind = escape::for_shell(address.to_string().as_bytes()).to_string();
+    }
+
+    let command = format!("kv-server --join {contact}{token}{flags} --data-dir DIR --bind {bind}");
     output::result(out, format, &command, &json!({ "command": command }))
+}
+
+/// Records a member that has yet to start, as `etcdctl member add` does.
+fn announce(
+    client: &mut Client,
+    address: &Address,
+    role: NewMember,
+    members: &[&Member],
+) -> Result<(), Failure> {
+    if address.to_socket_addr().is_some_and(|it| it.ip().is_unspecified()) {
+        let why = format!("other nodes cannot reach {address}: name the new machine's address");
+        return Err(Failure::Usage(why));
+    }
+
+    // The records lack the addresses of the initial members, so the cluster cannot check those.
+    let raft_address = address.to_string();
+    if let Some(member) = members.iter().find(|member| member.raft_address == raft_address) {
+        let id = member.id;
+        return Err(Failure::Usage(format!(
+            "node {id} has the address {address} already: start that node, or remove it first"
+        )));
+    }
+
+    // The ids of removed members are not used again.
+    let records = client.membership()?.reply.records;
+    let used = members.iter().map(|member| member.id).chain(records.0.into_keys());
+    let id = used.max().unwrap_or_default().saturating_add(1);
+
+    let add = MemberCommand::Add { id, raft_address, client_address: String::new(), role };
+    client.change_members(add).map_err(Failure::Write)?;
+    Ok(())
 }
 
 fn join_port(member: &Member, client: &Client) -> JoinPort {

@@ -297,12 +297,12 @@ fn check_role(role: NewMember, view: &ClusterView, id: u64) -> Result<(), String
 
     match role {
         NewMember::ReplacementOf(old) if has_other_role => Err(format!(
-            "'etcdctl member add' has announced it as an additional member: start it without \
+            "'member add' has announced it as an additional member: start it without \
              --replace, and then run 'kv-cli member remove {old}'"
         )),
         NewMember::Learner if has_other_role => Err(format!(
-            "'etcdctl member add' has announced it as a voter: start it without --learner, or run \
-             'kv-cli member remove {id}' and 'etcdctl member add --learner' first"
+            "'member add' has announced it as a voter: start it without --learner, or run \
+             'kv-cli member remove {id}' and 'member add --learner' first"
         )),
         _ => Ok(()),
     }

@@ -116,7 +116,7 @@ impl Site {
 fn assert_rejected(cluster: &mut Cluster, node: usize, reason: &str) {
     wait_until("the decision", || cluster.ready_as(node).is_some() || !cluster.is_running(node));
     let log = cluster.latest_log(node);
-    assert!(log.contains(reason) && log.contains("etcdctl member add"), "{log}");
+    assert!(log.contains(reason) && log.contains("member add"), "{log}");
     assert_eq!(cluster.wait_for_exit(node).code(), Some(1));
 }
 
