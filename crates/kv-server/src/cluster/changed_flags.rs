@@ -10,7 +10,8 @@
 //! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
 //!
 //! For the same reason, a missing `--log-keep-entries` is recorded as the number that was its
-//! default up to version 0.3.0.
+//! default up to version 0.3.0. Likewise, the `keep-time` that `--production` implies is recorded
+//! as the default without that switch.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,6 +22,8 @@ use durable_fs::AtomicWrite;
 use kv_data_dir::{names, optional};
 use kv_proto::{ClusterSettings, Setting, SettingsChange};
 use log::warn;
+
+use crate::config::SettingFlags;
 
 /// Stands for a flag without a value.
 const UNSET: &str = "-";
@@ -47,17 +50,21 @@ pub(crate) struct ChangedFlags {
 impl ChangedFlags {
     /// Compares the flags with those of the last start. Without one, they are only recorded: a new
     /// node must not change its cluster.
-    pub(crate) fn find(data_dir: &Path, flags: &ClusterSettings) -> Option<Self> {
+    pub(crate) fn find(data_dir: &Path, flags: &SettingFlags) -> Option<Self> {
+        let SettingFlags { values: flags, is_keep_time_implied } = flags;
+
         // `--cache-size` describes one machine, which must not resize the caches of the others.
         let is_for_cluster =
             |it: &&Setting| it.default_value().is_none() && **it != Setting::CacheSize;
         let with_flags = Setting::ALL.iter().filter(is_for_cluster);
         let missing = [(Setting::LogKeepEntries, EARLIER_LOG_KEEP_ENTRIES)];
-        let recorded = flags.or(&missing.into_iter().collect());
+        let implied = is_keep_time_implied.then_some((Setting::KeepTime, KEEP_TIME_MILLIS));
+        let implied: ClusterSettings = implied.into_iter().collect();
+        let recorded = implied.or(flags).or(&missing.into_iter().collect());
         let values: Vec<_> = with_flags.map(|it| (*it, recorded.get(*it))).collect();
 
         let file = data_dir.join(names::FLAGS);
-        let last = read(&optional::read_text(&file).unwrap_or_default(), flags);
+        let last = read(&optional::read_text(&file).unwrap_or_default(), &recorded);
         let text = to_text(&values);
 
         let mut changed = Vec::new();
@@ -128,9 +135,13 @@ fn read(text: &str, flags: &ClusterSettings) -> BTreeMap<Setting, Option<u64>> {
 mod tests {
     use super::*;
 
+    fn explicit(values: ClusterSettings) -> SettingFlags {
+        SettingFlags { values, is_keep_time_implied: false }
+    }
+
     fn find(dir: &Path, keep_time: u64) -> Option<ChangedFlags> {
         let flags = [(Setting::KeepTime, keep_time), (Setting::SnapshotRate, 7)];
-        ChangedFlags::find(dir, &flags.into_iter().collect())
+        ChangedFlags::find(dir, &explicit(flags.into_iter().collect()))
     }
 
     #[test]
@@ -163,11 +174,26 @@ mod tests {
     }
 
     #[test]
+    fn adopting_or_dropping_the_production_switch_leaves_a_stored_keep_time_alone() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let values = [(Setting::KeepTime, 0), (Setting::SnapshotRate, 7)].into_iter().collect();
+        let production = SettingFlags { values, is_keep_time_implied: true };
+
+        assert!(find(dir.path(), KEEP_TIME_MILLIS).is_none(), "the first start");
+        assert!(ChangedFlags::find(dir.path(), &production).is_none(), "adopted");
+        assert!(find(dir.path(), KEEP_TIME_MILLIS).is_none(), "dropped");
+
+        find(dir.path(), 1).expect("the flag was added").record();
+        let changed = ChangedFlags::find(dir.path(), &production).expect("the flag was removed");
+        assert_eq!(changed.change, [(Setting::KeepTime, Some(0))].into_iter().collect());
+    }
+
+    #[test]
     fn the_cache_size_of_one_node_is_not_proposed() {
         let dir = tempfile::tempdir().expect("a directory");
         for bytes in [1 << 20, 2 << 20] {
             let flags = [(Setting::CacheSize, bytes)].into_iter().collect();
-            assert!(ChangedFlags::find(dir.path(), &flags).is_none());
+            assert!(ChangedFlags::find(dir.path(), &explicit(flags)).is_none());
         }
     }
 
@@ -184,10 +210,11 @@ mod tests {
         assert!(find(dir.path(), 2).is_none());
         // It had no value before.
         let flags = [(Setting::KeepRevisions, 5)].into_iter().collect();
-        let changed = ChangedFlags::find(dir.path(), &flags).expect("it has one now");
+        let changed = ChangedFlags::find(dir.path(), &explicit(flags)).expect("it has one now");
         assert_eq!(changed.names, "keep-revisions");
         let flags = [(Setting::KeepRevisions, 0), (Setting::KeepTime, 3)].into_iter().collect();
-        let changed = ChangedFlags::find(dir.path(), &flags).expect("one of them is valid");
+        let changed =
+            ChangedFlags::find(dir.path(), &explicit(flags)).expect("one of them is valid");
         assert_eq!(changed.names, "keep-time");
     }
 }

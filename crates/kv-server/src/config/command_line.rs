@@ -12,9 +12,10 @@ use kv_proto::FEATURE_LEVEL;
 
 use super::options::NodeOptions;
 use super::restore::{RestoreArguments, RestoreOptions};
+use super::root_password::RootPasswordVariable;
 use super::service::{STATE_DIR, Service};
-use super::short_help;
 use super::timing::TimingMode;
+use super::{production, short_help};
 
 /// Replaces the default of `--data-dir`. Unlike `KV_DATA_DIR`, it yields to a configuration file,
 /// as a systemd unit should.
@@ -90,13 +91,19 @@ impl Options {
         variables: &[(OsString, OsString)],
     ) -> Result<(Self, Configuration), ConfigurationError> {
         let load = |parser| -> Result<(Self, Configuration), ConfigurationError> {
-            let found = Configuration::load(
+            let mut found = Configuration::load(
                 parser,
                 CONFIG_VARIABLE,
                 arguments.to_vec(),
                 variables.to_vec(),
             )?;
-            Ok((found.options()?, found))
+
+            let mut options: Self = found.options()?;
+            if options.node.production {
+                options = production::apply(&mut found)?;
+            }
+            options.node.root_password_variable = RootPasswordVariable::find(variables);
+            Ok((options, found))
         };
         let (mut options, found) = load(parser.clone())?;
 
@@ -177,7 +184,7 @@ pub enum Command {
     /// ('kv-server snapshot verify') with the one shown here. Afterwards, start the node with its
     /// usual flags.
     Recover(RecoverOptions),
-    /// Tell a waiting or suspended node whether it belongs to the cluster that claims it
+    /// Tell a node whether it bootstraps a new cluster, or belongs to the one that claims it
     ///
     /// A node that cannot find this out waits, and names this command. Run it on the node's
     /// machine, as a user who may write its data directory. The node need not be restarted.
@@ -253,13 +260,18 @@ pub struct ResolveOptions {
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
 
+    /// The node may bootstrap a new cluster, once. With --production, every initial member needs
+    /// this permission. The directory is created if necessary
+    #[arg(long, group = "resolution")]
+    pub bootstrap: bool,
+
     /// The node is that cluster's member, and gets its data from there. Data that it has now is
     /// kept in a subdirectory
     #[arg(long, group = "resolution")]
     pub rejoin: bool,
 
-    /// That cluster is unrelated, or gone for good. An empty node may found a new one, and a
-    /// suspended node serves its data again
+    /// That cluster is unrelated, or gone for good. An empty node counts as new, and a suspended
+    /// node serves its data again
     #[arg(long, group = "resolution")]
     pub separate: bool,
 }

@@ -5,7 +5,8 @@
 //! `--allow-origin`, and `client_bind` its flag. `timing` has the presets, `memory` the defaults
 //! that follow the machine, and `tls` the certificates. `restore` loads the flags of a member that
 //! is being restored. `service` recognises the packaged service's file, and `loopback_name` a host
-//! name that hides the node from other machines.
+//! name that hides the node from other machines. `production` has the defaults of that switch, and
+//! `root_password` detects a variable that only seems to protect the cluster.
 
 mod announcement;
 mod client_bind;
@@ -16,7 +17,9 @@ mod node_id;
 mod options;
 mod origins;
 mod place;
+mod production;
 mod restore;
+mod root_password;
 mod service;
 mod settings;
 mod short_help;
@@ -29,11 +32,12 @@ pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use loopback_name::{LoopbackName, is_loopback_name};
 pub(crate) use memory::{MemorySources, node_memory, read_ahead_bytes};
-pub(crate) use options::EtcdOptions;
 pub use options::NodeOptions;
+pub(crate) use options::{EtcdOptions, SettingFlags};
 pub use origins::Origins;
 pub(crate) use place::is_anywhere;
 pub(crate) use restore::{MemberStart, RestoreArguments, RestoreOptions, flag_name};
+pub(crate) use root_password::RootPasswordVariable;
 pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub(crate) use timing::{Timing, TimingMode};

@@ -15,7 +15,8 @@ use super::announcement::AnnouncementOptions;
 use super::client_bind::ClientBind;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
-use super::timing::{Span, TimingMode};
+use super::root_password::RootPasswordVariable;
+use super::timing::{Span, Timing, TimingMode};
 use super::tls::{Switch, TlsOptions};
 use crate::output::logging::LogFormat;
 
@@ -27,8 +28,9 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
-    /// Use the defaults that are safe for production. Other options override them, and
-    /// --print-config shows them
+    /// Use the defaults that are safe for production: etcd's timing, --bootstrap never,
+    /// --auto-rejoin=false, --open-join=false, --wait-for-leader forever and --keep-time 0s. Other
+    /// options override them, and --print-config shows the result
     #[arg(long, switch(false))]
     pub production: bool,
 
@@ -39,7 +41,7 @@ pub struct NodeOptions {
 
     /// When a node with an empty data directory may found the cluster, if no other node knows of
     /// one: with a 'majority' of the nodes in --cluster, only when 'all' of them are new, or
-    /// 'never'. Use 'all' wherever volumes can be lost
+    /// 'never' without the permission of 'kv-server resolve --bootstrap'
     #[arg(long, value_name = "WHEN", default_value_t)]
     pub bootstrap: Bootstrap,
 
@@ -109,8 +111,8 @@ pub struct NodeOptions {
     #[arg(long, switch(true))]
     pub auto_rejoin: bool,
 
-    /// With 'false', a new member needs 'etcdctl member add' or a join token. Set it on every
-    /// member, because the leader decides [default: true]
+    /// With 'false', a new member needs a join token, 'kv-cli member add ADDRESS' or 'etcdctl
+    /// member add'. Set it on every member, because the leader decides [default: true]
     #[arg(long, switch(true))]
     pub open_join: bool,
 
@@ -189,6 +191,18 @@ pub struct NodeOptions {
     /// Allow core dumps, as far as the system's limit does. A dump contains values and private keys
     #[arg(long, help_heading = "Logging")]
     pub core_dumps: bool,
+
+    /// Set if the environment has such a variable.
+    #[arg(skip)]
+    pub(crate) root_password_variable: Option<RootPasswordVariable>,
+}
+
+/// The values that the flags give to the cluster's settings.
+#[derive(Clone, Debug)]
+pub(crate) struct SettingFlags {
+    pub(crate) values: ClusterSettings,
+    /// See [`HistoryOptions::is_keep_time_implied`].
+    pub(crate) is_keep_time_implied: bool,
 }
 
 /// The flags for behaviour that etcd's tools and installers expect.
@@ -244,8 +258,7 @@ impl NodeOptions {
         self.join.iter().chain(listed).cloned().collect()
     }
 
-    /// Returns the values that the flags give to the cluster's settings.
-    pub(crate) fn cluster_settings(&self) -> ClusterSettings {
+    pub(crate) fn setting_flags(&self) -> SettingFlags {
         let Self { history, log, .. } = self;
         let keep_time = u64::try_from(history.keep_time.as_millis()).unwrap_or(u64::MAX);
         let values = [
@@ -264,7 +277,10 @@ impl NodeOptions {
         ];
 
         let given = optional.into_iter().filter_map(|(setting, value)| Some((setting, value?)));
-        values.into_iter().chain(given).collect()
+        SettingFlags {
+            values: values.into_iter().chain(given).collect(),
+            is_keep_time_implied: history.is_keep_time_implied,
+        }
     }
 }
 
@@ -309,6 +325,10 @@ pub struct HistoryOptions {
     /// How long to keep past revisions readable; 0 means no time limit
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = flags::duration)]
     pub keep_time: Duration,
+
+    /// `keep_time` is the default of `--production`, which must not replace a stored setting.
+    #[arg(skip)]
+    pub(crate) is_keep_time_implied: bool,
 
     /// Default of the setting keep-size
     #[arg(long, value_name = "SIZE", hide = true, value_parser = size_limit)]
@@ -417,6 +437,33 @@ pub struct TimingOptions {
     /// Add this delay to every response sent to clients
     #[arg(long, value_name = "TIME", default_value = "0")]
     pub client_delay: Span,
+}
+
+impl TimingOptions {
+    /// Returns the preset that a switch such as `--demo-mode` selects.
+    pub(super) fn mode_switch(&self) -> Option<TimingMode> {
+        let switches = [
+            (self.demo_mode, TimingMode::Demo),
+            (self.debug_mode, TimingMode::Debug),
+            (self.fast_mode, TimingMode::Fast),
+        ];
+        switches.into_iter().find_map(|(is_on, mode)| is_on.then_some(mode))
+    }
+
+    /// Returns the values of the preset, with those that the flags override.
+    pub(super) fn timing(&self) -> Timing {
+        let preset = self.mode_switch().unwrap_or(self.timing_mode).timing();
+        let or = |flag: Option<Span>, preset| flag.map_or(preset, |span| span.0);
+        Timing {
+            event_loop_delay: or(self.event_loop_delay, preset.event_loop_delay),
+            is_paced: preset.is_paced,
+            heartbeat_interval: or(self.heartbeat_interval, preset.heartbeat_interval),
+            election_timeout_min: or(self.election_timeout_min, preset.election_timeout_min),
+            election_timeout_max: or(self.election_timeout_max, preset.election_timeout_max),
+            network_delay: self.network_delay.0,
+            client_delay: self.client_delay.0,
+        }
+    }
 }
 
 fn duration_or_forever(text: &str) -> Result<Duration, String> {

@@ -21,8 +21,9 @@ use super::announcement::Announcement;
 use super::client_bind::ClientBind;
 use super::loopback_name::{LoopbackName, Port};
 use super::memory::MemorySources;
-use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
-use super::timing::{Span, Timing, TimingError, TimingMode};
+use super::options::{EtcdOptions, MemberOptions, NodeOptions, SettingFlags};
+use super::root_password::RootPasswordVariable;
+use super::timing::{Timing, TimingError};
 use super::tls::TlsSettings;
 use crate::output::halt::Halt;
 
@@ -55,6 +56,7 @@ pub struct Settings {
     // The process.
     /// The node has `--production`.
     pub is_production: bool,
+    pub(crate) root_password_variable: Option<RootPasswordVariable>,
     /// Stops the node after a fatal problem.
     pub(crate) halt: Halt,
     /// The controls of the demo that the node is a part of.
@@ -98,6 +100,7 @@ pub struct Settings {
     pub keep_revisions: Option<u64>,
     /// The values of all flags that stand for settings of the cluster.
     pub flags: ClusterSettings,
+    pub(crate) is_keep_time_implied: bool,
     /// Timeouts, intervals and delays.
     pub timing: Timing,
     /// This node was a member and has lost its data directory.
@@ -147,6 +150,10 @@ impl Settings {
             retired_for: Duration::from_secs(5),
             ..kv_store::Options::default()
         }
+    }
+
+    pub(crate) fn setting_flags(&self) -> SettingFlags {
+        SettingFlags { values: self.flags.clone(), is_keep_time_implied: self.is_keep_time_implied }
     }
 
     /// Returns true if the node stands in for an etcd.
@@ -226,10 +233,10 @@ impl Settings {
         options: NodeOptions,
         place: Option<(u64, Members)>,
     ) -> Result<Self, SettingsError> {
-        let timing = timing(&options.timing);
+        let timing = options.timing.timing();
         timing.validate()?;
 
-        let flags = options.cluster_settings();
+        let SettingFlags { values: flags, is_keep_time_implied } = options.setting_flags();
         let contacts = options.contacts();
         let listed = options.member.cluster.clone();
         let is_mapped = options.member.advertise.is_some();
@@ -326,11 +333,13 @@ impl Settings {
             initial_peers: options.initial_peers,
             client_port_offset: options.client_port_offset,
             is_production: options.production,
+            root_password_variable: options.root_password_variable,
             halt: Halt::default(),
             demo: None,
             data_dir,
             keep_revisions: options.history.keep_revisions,
             flags,
+            is_keep_time_implied,
             timing,
             rejoins: options.rejoin,
             may_rejoin: options.auto_rejoin || options.rejoin,
@@ -375,30 +384,6 @@ impl TryFrom<MemberOptions> for MemberSettings {
             None => check_own_address(listed, &bind, node_id)?,
         }
         Ok(Self { node_id, bind, members, data_dir })
-    }
-}
-
-fn timing(options: &TimingOptions) -> Timing {
-    let mode = if options.demo_mode {
-        TimingMode::Demo
-    } else if options.debug_mode {
-        TimingMode::Debug
-    } else if options.fast_mode {
-        TimingMode::Fast
-    } else {
-        options.timing_mode
-    };
-
-    let preset = mode.timing();
-    let or = |flag: Option<Span>, preset| flag.map_or(preset, |span| span.0);
-    Timing {
-        event_loop_delay: or(options.event_loop_delay, preset.event_loop_delay),
-        is_paced: preset.is_paced,
-        heartbeat_interval: or(options.heartbeat_interval, preset.heartbeat_interval),
-        election_timeout_min: or(options.election_timeout_min, preset.election_timeout_min),
-        election_timeout_max: or(options.election_timeout_max, preset.election_timeout_max),
-        network_delay: options.network_delay.0,
-        client_delay: options.client_delay.0,
     }
 }
 
@@ -551,7 +536,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::config::Options;
+    use crate::config::{Options, TimingMode};
 
     fn settings(flags: &str) -> Result<Settings, String> {
         let words = std::iter::once("kv-server").chain(flags.split_whitespace());

@@ -2,7 +2,8 @@
 
 use clap::Command;
 
-const FLAGS: [(&str, &str); 14] = [
+const FLAGS: [(&str, &str); 15] = [
+    ("production", "Use the defaults that are safe for production"),
     ("data-dir", "Directory for the data"),
     ("cluster", "Raft addresses of all members"),
     ("node-id", "This node's ID in --cluster"),
@@ -53,7 +54,8 @@ mod tests {
         let short = help("-h");
         assert!(short.lines().count() <= 48, "{short}");
         for (name, _) in FLAGS {
-            assert!(short.contains(&format!(" --{name} ")), "{name}");
+            let mut flags = short.split([' ', '[']).filter_map(|word| word.strip_prefix("--"));
+            assert!(flags.any(|flag| flag == name), "{name}");
         }
         assert!(short.contains("debug, demo [default: fast]"), "{short}");
 

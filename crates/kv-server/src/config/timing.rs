@@ -9,10 +9,10 @@ use raft_core::{Config, ConfigError, NodeId};
 /// How many round trips must fit into the shortest election timeout.
 const ROUND_TRIPS_PER_ELECTION: u32 = 3;
 
-/// A preset: one for production, two for watching the cluster work.
+/// A preset: one at full speed, two for watching the cluster work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum TimingMode {
-    /// For production: elects a new leader within about 300 ms
+    /// Elects a new leader within about 300 ms
     #[default]
     Fast,
     /// Ten times slower, for debugging

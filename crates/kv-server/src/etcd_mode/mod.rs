@@ -22,6 +22,9 @@ use crate::cluster::given_urls::GivenUrls;
 use crate::config::{Options, RestoreArguments, flag_name};
 use crate::startup::layout;
 
+/// The subcommands of etcd's binary. Both are proxies, which also work in front of this server.
+const PROXIES: [&str; 2] = ["grpc-proxy", "gateway"];
+
 /// What a command line asks for.
 #[derive(Debug)]
 pub enum Start {
@@ -62,6 +65,12 @@ pub fn prepare(
         [_, command, flags @ ..] if command == "etcd" => flags,
         _ => return Ok(Start::Node(Translation { arguments, ..Translation::default() })),
     };
+    if let Some(command) = PROXIES.iter().find(|it| flags.first().is_some_and(|word| word == *it)) {
+        return Err(format!(
+            "Quorate has no command '{command}': run 'etcd {command}' with etcd's own binary or \
+             image, and give it Quorate's client URLs as --endpoints"
+        ));
+    }
     let given = EtcdFlags::read(flags, variables)?;
 
     if given.is_on("help") {

@@ -22,7 +22,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
@@ -33,10 +34,11 @@ use kv_node::shared::SharedState;
 use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
-    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Consistency, Difference, DigestsReply,
-    Member, MemberProfiles, Range, Rpc, RpcReply, StatusReply,
+    AdminCall, AdminReply, ClusterCommand, Consistency, Difference, DigestsReply, Member,
+    MemberProfiles, Range, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
+use pacing::LogThrottle;
 use raft_core::NodeId;
 
 use self::announce::Announcer;
@@ -46,7 +48,7 @@ use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
-use crate::config::{Announcement, MemorySources, node_memory};
+use crate::config::{Announcement, MemorySources, RootPasswordVariable, SettingFlags, node_memory};
 use crate::log_messages;
 use crate::output::halt::Halt;
 use crate::secure::reset;
@@ -55,6 +57,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two rounds until the new addresses of a node are recorded.
 const MOVED_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The time between two warnings that the cluster is open despite a variable for root's password.
+const OPEN_CLUSTER_WARNING_PAUSE: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Maintenance {
@@ -65,6 +70,7 @@ pub(crate) struct Maintenance {
     pub(crate) events: handoff::Sender<Event>,
     pub(crate) shared: SharedState,
     pub(crate) joins: Arc<JoinGuard>,
+    pub(crate) root_password_variable: Option<RootPasswordVariable>,
     /// The artificial delay of responses to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
@@ -91,7 +97,7 @@ pub(crate) struct NodeNews {
 }
 
 /// Takes the values of the flags when the configuration was read again.
-pub(crate) type ReloadedFlags = Sender<ClusterSettings>;
+pub(crate) type ReloadedFlags = Sender<SettingFlags>;
 
 /// A handle to the thread, which ends when this is dropped.
 #[derive(Debug)]
@@ -132,17 +138,19 @@ impl Maintenance {
     fn run(
         mut self,
         stop: &Receiver<()>,
-        flags: &Receiver<ClusterSettings>,
+        flags: &Receiver<SettingFlags>,
         on_change: &impl Fn(Option<Difference>),
     ) {
         let mut known: Option<Difference> = None;
         let mut connections = Connections::new(self.calls.clone(), self.timeout());
+        let mut open_cluster_warnings = LogThrottle::new(OPEN_CLUSTER_WARNING_PAUSE);
 
         while stop.recv_timeout(self.interval()) == Err(RecvTimeoutError::Timeout) {
             self.follow_memory();
 
             // A node may learn only after its start that authentication is enabled.
             self.joins.warn_of_bypass(&self.shared.auth.get());
+            self.warn_of_open_cluster(&mut open_cluster_warnings);
 
             if let Some(flags) = flags.try_iter().last() {
                 self.news.changed_flags = ChangedFlags::find(&self.data_dir, &flags);
@@ -173,6 +181,17 @@ impl Maintenance {
                 known.clone_from(&current);
                 on_change(current);
             }
+        }
+    }
+
+    /// Warns while authentication is off, although the environment has a password for root.
+    fn warn_of_open_cluster(&self, warnings: &mut LogThrottle) {
+        let Some(variable) = self.root_password_variable else { return };
+
+        // A node that is still catching up may not know of the users yet.
+        let is_known = self.shared.has_complete_state.load(Ordering::Acquire);
+        if is_known && !self.shared.auth.get().is_enabled() && warnings.is_due((), Instant::now()) {
+            warn!("{}", variable.warning());
         }
     }
 

@@ -1,19 +1,25 @@
-//! `resolve`: tells a waiting or suspended node whether it belongs to the cluster that claims it.
+//! `resolve`: tells a node what it cannot find out: whether it may bootstrap a cluster, or whether
+//! it belongs to the cluster that claims it.
 
 use std::io::Write;
 use std::path::Path;
 
-use kv_data_dir::set_aside;
+use kv_data_dir::{Unfinished, set_aside};
+use raft_node::life_cycle::Markers;
 use raft_node::{Resolution, Superseded};
 use raft_storage::{META_FILE, Tree};
 
 use super::OfflineError;
-use crate::config::ResolveOptions;
+use crate::config::{ResolveOptions, state_file};
 use crate::secure;
 
 /// Stores the operator's decision. The node acts on it immediately, or at its next start.
 pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), OfflineError> {
     let dir = &options.dir;
+    if options.bootstrap {
+        return permit_bootstrap(dir, out);
+    }
+
     let (resolution, effect) = if options.rejoin {
         (Resolution::Rejoin, "will rejoin the cluster that claims it")
     } else {
@@ -39,6 +45,36 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
         OfflineError::Rejected(format!("cannot resolve {}: {error}", dir.display()))
     })?;
     Ok(writeln!(out, "the node in {} {effect}", dir.display())?)
+}
+
+/// Lets the node in `dir` bootstrap a cluster once. The node need not have started yet.
+fn permit_bootstrap(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
+    let shown = flags::shell_path(dir);
+    let reject = |why: &str| OfflineError::Rejected(format!("cannot resolve {shown}: {why}"));
+    let markers = Markers::new(dir);
+
+    flags::NewPath::Directory.check(dir).map_err(|why| reject(&why))?;
+    if has_data(dir) {
+        return Err(reject("it has data, and only an empty node bootstraps a cluster"));
+    }
+
+    // A script that permits a bootstrap at every run must not override what the node has learned.
+    let marks = markers.marks().map_err(|error| reject(&error.to_string()))?;
+    if marks.knows_of_cluster() || kv_data_dir::unfinished(dir) == Some(Unfinished::Rejoin) {
+        return Err(reject(&format!(
+            "the node was a member of an existing cluster. If that cluster is gone for good, first \
+             run 'kv-server resolve {shown} --separate'"
+        )));
+    }
+
+    markers.set_may_bootstrap(true).map_err(|error| reject(&error.to_string()))?;
+    Ok(writeln!(out, "the node in {} may bootstrap a new cluster, once", dir.display())?)
+}
+
+/// Returns true if the directory has a log, a state, or an unfinished copy of one.
+fn has_data(dir: &Path) -> bool {
+    let is_unfinished = kv_data_dir::unfinished(dir).is_some_and(|it| it != Unfinished::Rejoin);
+    dir.join(META_FILE).exists() || state_file(dir).exists() || is_unfinished
 }
 
 /// Returns true if the node is suspended, and knows of no other cluster that would be the reason.

@@ -152,15 +152,16 @@ impl SignalHandler {
         };
 
         logging::set_verbose(options.node.verbose);
-        let flags = options.node.cluster_settings();
+        let flags = options.node.setting_flags();
         let is_sent =
             self.node.get().is_some_and(|node| node.reloaded_flags.send(flags.clone()).is_ok());
 
+        let is_setting = |name: &str| name.parse().is_ok_and(|it| flags.values.get(it).is_some());
         let mut changes = ChangedOptions::default();
         for name in self.configuration.changes(&reloaded) {
             if CHANGEABLE.contains(&name.as_str()) {
                 changes.in_effect.push(name);
-            } else if is_sent && name.parse().is_ok_and(|setting| flags.get(setting).is_some()) {
+            } else if is_sent && is_setting(&name) {
                 changes.proposed.push(name);
             } else {
                 changes.after_restart.push(name);

@@ -212,7 +212,7 @@ impl<'a> Wiring<'a> {
         let CoreParts { node, state_file, raft_port, queues, .. } = parts;
         let LoadedNode { cluster_id, log, store, thread, replica, clock, own_address } = node;
 
-        let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
+        let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.setting_flags());
         let peers = Peers::new(settings.node_id, settings.members.clone(), self.events.clone());
         let news = NodeNews { own_address: Some(own_address), changed_flags, peers: peers.clone() };
 
@@ -384,6 +384,7 @@ impl<'a> Wiring<'a> {
             given: None,
             memory_sources: settings.memory_sources.clone(),
             joins: Arc::clone(&self.joins),
+            root_password_variable: settings.root_password_variable,
             news,
             halt: settings.halt.clone(),
         };

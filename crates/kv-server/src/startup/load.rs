@@ -81,6 +81,9 @@ pub(crate) fn load(settings: &Settings) -> Result<LoadedNode, StartError> {
     let disk = FileDisk::existing(&settings.data_dir)?;
     let config = raft_config(settings);
 
+    // From now on, an interrupted start resumes from the log.
+    Markers::new(&settings.data_dir).set_may_bootstrap(false)?;
+
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
         // Only a majority with the state can have committed an entry of a later term. A single

@@ -183,6 +183,7 @@ impl Sequence<'_> {
                     break;
                 }
                 Plan::Found(place) => {
+                    self.check_root_password(&place)?;
                     self.record_place(&place, None)?;
                     break;
                 }
@@ -322,6 +323,20 @@ impl Sequence<'_> {
         let decision = port.inquirer.decide(intent, contents, &marks);
         self.markers.store_evidence(&marks, &decision)?;
         Ok(decision)
+    }
+
+    /// Fails if a production cluster would be created without the authentication that its operator
+    /// expects.
+    fn check_root_password(&self, place: &Place) -> Result<(), StartError> {
+        let settings = &self.settings;
+        // A late initial member learns the timeline from the cluster, which exists already.
+        let creates_cluster = place.marks.timeline.is_none();
+        let is_checked = settings.is_production && creates_cluster && !settings.is_secure();
+
+        match settings.root_password_variable {
+            Some(variable) if is_checked => Err(variable.rejection().into()),
+            _ => Ok(()),
+        }
     }
 
     /// Stores the place of a node that has never voted in that cluster. `joined_as` is `None` for

@@ -116,9 +116,6 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
         Reason::FoundersSilent(_) if has_etcd_flags => {
             "Start all founders with the same --initial-cluster".into()
         }
-        Reason::NoCluster if has_etcd_flags => {
-            "Start the other members or, to found a new cluster, set KV_BOOTSTRAP=all".into()
-        }
         Reason::NoMember { .. } if has_etcd_flags => format!("To join, {JOIN_AS_ETCD}"),
         Reason::Alone if has_etcd_flags => {
             "Add the other members to --initial-cluster, or restore a backup".into()
@@ -135,7 +132,17 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
             0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
             .into(),
         Reason::NoCluster => {
-            "Start the other members or, to found a new cluster, use --bootstrap all".into()
+            let is_alone = settings.members.iter().count() == 1;
+            format!(
+                "If the cluster has run before, check that {dir} is the right directory and that \
+                 its volume is mounted, and start the other members. To create a new, empty \
+                 cluster, run {}{}",
+                resolve("bootstrap"),
+                if is_alone { "" } else { ", and the same for every other initial member" }
+            )
+        }
+        Reason::NoClusterToRejoin => {
+            format!("Start the other members. If the cluster is gone for good, run {separate}")
         }
         Reason::MembersSilent(_) | Reason::SeatUnconfirmed(_) => format!(
             "Start the others first. If one has lost its data too, or is gone for good, remove it \
@@ -156,7 +163,7 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
         Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),
         Reason::WasMember { .. } => format!(
             "Start that cluster, or stop this node and put its volume back. If the cluster is \
-             gone for good, {separate} lets this node found a new one"
+             gone for good, {separate} makes this node a new one"
         ),
         Reason::OtherCluster { address, .. } => format!(
             "To become a member of that cluster, start this node with --join {address}. Otherwise \
@@ -217,7 +224,6 @@ mod tests {
         let peer = NodeId::new(2);
         for (reason, flag) in [
             (Reason::FoundersSilent(BTreeMap::new()), "--rejoin"),
-            (Reason::NoCluster, "--bootstrap"),
             (Reason::NoMember { peer }, "--join"),
             (Reason::Alone, "--join"),
             (

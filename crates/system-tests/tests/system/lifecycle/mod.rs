@@ -10,6 +10,7 @@ mod identity;
 mod incomplete;
 mod members;
 mod operator;
+mod production;
 mod rejoin;
 mod removals;
 mod rollback;

@@ -221,7 +221,7 @@ fn after_a_recovery_an_emptied_first_member_that_never_bootstraps_waits_until_it
     fs::remove_dir_all(etcd.data_dir('a')).unwrap();
     spawn_first(&mut etcd, "a", &[]);
     etcd.wait_for_log('a', "no running cluster lists it");
-    etcd.wait_for_log('a', "set KV_BOOTSTRAP=all");
+    etcd.wait_for_log('a', "--bootstrap'");
     etcd.kill("a");
 
     let add = MemberAddRequest { peer_urls: vec![etcd.peer_url('a')], is_learner: false };
@@ -376,4 +376,42 @@ fn clients_reach_a_node_by_unix_socket_and_without_tls_where_a_url_allows_it() {
     assert!(["member/snap/db", "member/wal"].iter().all(|it| etcd.data_dir('a').join(it).exists()));
     etcd.stop('a');
     assert!(!socket("open.sock").exists());
+}
+
+#[test]
+fn etcds_proxies_are_rejected_with_the_remedy() {
+    for command in ["grpc-proxy", "gateway"] {
+        let (code, _, why) = run(server().args(["etcd", command, "start", "--endpoints=a:1"]));
+        assert_eq!(code, Some(2), "{why}");
+        assert!(why.contains(&format!("run 'etcd {command}' with etcd's own binary")), "{why}");
+    }
+}
+
+#[test]
+fn in_production_a_variable_for_roots_password_stops_only_a_bootstrap() {
+    const WARNING: &str = "ETCD_ROOT_PASSWORD sets no password, and the cluster is open";
+    let spawn = |etcd: &mut AsEtcd, name: char, has_variable: bool| {
+        let mut command = etcd.command(name, "abc");
+        command.env("KV_PRODUCTION", "true").env("KV_BOOTSTRAP", "majority");
+        command.envs(has_variable.then_some(("ETCD_ROOT_PASSWORD", "plum-jam")));
+        etcd.spawn_as(name, command);
+    };
+
+    let mut etcd = AsEtcd::new();
+    spawn(&mut etcd, 'a', true);
+    let why = etcd.wait_for_failure('a');
+    assert!(why.contains("remove the variable, and enable authentication"), "{why}");
+    assert!(!why.contains("plum-jam") && !etcd.data_dir('a').join("meta").exists(), "{why}");
+
+    spawn(&mut etcd, 'a', false);
+    spawn(&mut etcd, 'b', false);
+    etcd.wait_until_serving("ab");
+    etcd.kv('a').put("key", "").unwrap();
+
+    // Neither a late initial member nor a member with data creates a cluster.
+    spawn(&mut etcd, 'c', true);
+    etcd.wait_for_log('c', WARNING);
+    etcd.kill("a");
+    spawn(&mut etcd, 'a', true);
+    etcd.wait_for_log('a', WARNING);
 }

@@ -1,0 +1,244 @@
+//! With `--production`, an empty data directory does no harm, whatever has emptied it.
+
+use std::fs;
+
+use kv_proto::Setting;
+use kv_testkit::http::get;
+use kv_testkit::programs::{cli, server};
+use kv_testkit::{Cluster, run, wait_for};
+
+use crate::lifecycle::fixtures::{
+    PRECIOUS, assert_follows, assert_is_back, bootstrapped_by_three, has_key, unstarted,
+};
+
+const INVITATION: &str = "To create a new, empty cluster, run 'kv-server resolve";
+const UNCONFIRMED: &str = "automatic rejoins are turned off";
+
+/// Returns the error message, if the command fails.
+fn resolve(cluster: &Cluster, at: usize, how: &str) -> Result<(), String> {
+    let (code, _, err) = run(server().arg("resolve").arg(cluster.data_dir(at)).arg(how));
+    if code == Some(0) { Ok(()) } else { Err(err) }
+}
+
+fn has_log(cluster: &Cluster, at: usize) -> bool {
+    cluster.data_dir(at).join("meta").exists()
+}
+
+fn has_permission(cluster: &Cluster, at: usize) -> bool {
+    let marks = fs::read_to_string(cluster.data_dir(at).join("identity"));
+    marks.is_ok_and(|marks| marks.contains("permission bootstrap"))
+}
+
+/// Returns three initial members that hold the key [`PRECIOUS`].
+fn installed() -> Cluster {
+    let mut cluster = unstarted(3).with_flags(&["--production"]);
+    for at in 1..=3 {
+        resolve(&cluster, at, "--bootstrap").unwrap();
+        cluster.spawn(at);
+    }
+
+    cluster.client_of(1).put(PRECIOUS, b"").unwrap();
+    (1..=3).for_each(|at| assert_follows(&cluster, at));
+    cluster
+}
+
+#[test]
+fn a_waiting_node_prints_the_command_and_bootstraps_once_after_it() {
+    let mut cluster = unstarted(1).with_flags(&["--production"]);
+    cluster.spawn(1);
+    cluster
+        .wait_for_log(1, &format!("{INVITATION} {} --bootstrap'", cluster.data_dir(1).display()));
+    assert!(!has_log(&cluster, 1));
+
+    resolve(&cluster, 1, "--bootstrap").unwrap();
+    cluster.wait_until_ready(1);
+    cluster.client_of(1).put(PRECIOUS, b"").unwrap();
+
+    assert!(!has_permission(&cluster, 1));
+    let why = resolve(&cluster, 1, "--bootstrap").unwrap_err();
+    assert!(why.contains("it has data"), "{why}");
+}
+
+#[test]
+fn three_emptied_nodes_bootstrap_nothing() {
+    let mut cluster = installed();
+    cluster.kill_all();
+    (1..=3).for_each(|at| cluster.wipe(at));
+    (1..=3).for_each(|at| cluster.spawn(at));
+
+    for at in 1..=3 {
+        cluster.wait_for_log(at, INVITATION);
+        assert_eq!(get(&cluster.client_address(at), "/readyz").0, 503);
+        assert!(!has_log(&cluster, at));
+    }
+}
+
+#[test]
+fn a_rollout_with_a_wrong_path_stops_at_the_first_node() {
+    let mut cluster = installed();
+    let original = cluster.directory().join("original");
+    cluster.stop(1);
+    fs::rename(cluster.data_dir(1), &original).unwrap();
+
+    // Not even a script that permits a bootstrap before every start gets further.
+    resolve(&cluster, 1, "--bootstrap").unwrap();
+    cluster.spawn(1);
+    cluster.wait_for_log(1, UNCONFIRMED);
+    assert_eq!(get(&cluster.client_address(1), "/readyz").0, 503);
+    assert!(!cluster.latest_log(1).contains("--bootstrap") && !has_permission(&cluster, 1));
+    let why = resolve(&cluster, 1, "--bootstrap").unwrap_err();
+    assert!(why.contains("was a member of an existing cluster"), "{why}");
+
+    cluster.kill(1);
+    cluster.wipe(1);
+    fs::rename(&original, cluster.data_dir(1)).unwrap();
+    cluster.spawn(1);
+    assert_is_back(&mut cluster, 1, 1);
+}
+
+#[test]
+fn a_confirmed_rejoin_needs_no_permission() {
+    let mut cluster = installed();
+    cluster.kill(3);
+    cluster.wipe(3);
+    cluster.spawn(3);
+    cluster.wait_for_log(3, UNCONFIRMED);
+
+    resolve(&cluster, 3, "--rejoin").unwrap();
+    assert_is_back(&mut cluster, 3, 3);
+}
+
+#[test]
+fn a_node_is_added_and_replaced_with_the_commands_that_kv_cli_prints() {
+    let mut cluster = installed();
+    let endpoints = cluster.endpoints();
+    let member = |words: &[&str]| run(cli(&endpoints).arg("member").args(words));
+
+    for (action, id, voters) in
+        [(&["add"][..], 4, [1, 2, 3, 4]), (&["replace", "4"], 5, [1, 2, 3, 5])]
+    {
+        let at = cluster.add(&["--join", &cluster.contacts(&[1])]);
+        cluster.spawn(at);
+        assert!(!cluster.wait_for_exit(at).success());
+        assert!(cluster.latest_log(at).contains("kv-cli member add ADDRESS"));
+
+        let address = cluster.raft_address(at);
+        let (code, command, why) = member(&[action, &[&address]].concat());
+        assert_eq!(code, Some(0), "{why}");
+        let flags = command.trim().replace("kv-server ", "").replace(" --data-dir DIR", "");
+        cluster.set_member_flags(at, &flags.split(' ').collect::<Vec<_>>());
+        cluster.spawn(at);
+        assert_eq!(cluster.wait_until_ready(at), id);
+        cluster.wait_for_voters(&voters);
+    }
+
+    for (address, reason) in [(&*cluster.raft_address(2), "node 2 has"), ("0.0.0.0:1", "reach")] {
+        let (code, _, why) = member(&["add", address]);
+        assert!(code == Some(2) && why.contains(reason), "{why}");
+    }
+}
+
+#[test]
+fn a_host_with_the_charts_command_line_joins_once_it_is_admitted() {
+    let mut cluster = Cluster::unstarted(4).with_flags(&["--production", "--bootstrap=all"]);
+    let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
+    for at in 1..=4 {
+        cluster.set_member_flags(at, &["--node-id", &format!("kv-{}", at - 1), "--cluster", &list]);
+    }
+    (1..=3).for_each(|at| cluster.spawn(at));
+    cluster.wait_for_voters(&[1, 2, 3]);
+    let contact = [cluster.client_address(2)];
+    let member =
+        |words: &[&str]| assert_eq!(run(cli(&contact).arg("member").args(words)).0, Some(0));
+
+    member(&["add", &cluster.raft_address(4)]);
+    cluster.spawn(4);
+    cluster.wait_for_voters(&[1, 2, 3, 4]);
+
+    // An initial member that was removed returns under a new id, and keeps it after a restart.
+    member(&["remove", "1"]);
+    cluster.kill(1);
+    cluster.wipe(1);
+    cluster.wait_for_voters(&[2, 3, 4]);
+    member(&["add", &cluster.raft_address(1)]);
+    cluster.spawn(1);
+    cluster.wait_for_voters(&[2, 3, 4, 5]);
+    cluster.kill(1);
+    cluster.spawn(1);
+    assert_eq!(cluster.wait_until_ready(1), 5);
+}
+
+#[test]
+fn an_interrupted_first_start_is_resumed_without_another_command() {
+    let mut cluster = unstarted(1).with_flags(&["--production"]);
+    resolve(&cluster, 1, "--bootstrap").unwrap();
+
+    // The node has decided to bootstrap when it fails to create its log.
+    let obstacle = cluster.data_dir(1).join("lock");
+    fs::create_dir(&obstacle).unwrap();
+    cluster.spawn(1);
+    assert!(!cluster.wait_for_exit(1).success());
+    assert!(cluster.latest_log(1).contains("lock"), "{}", cluster.latest_log(1));
+
+    fs::remove_dir(&obstacle).unwrap();
+    cluster.spawn(1);
+    assert_eq!(cluster.wait_until_ready(1), 1);
+}
+
+#[test]
+fn a_join_and_a_restore_need_no_permission_and_end_one() {
+    let mut cluster = bootstrapped_by_three();
+    let contacts = cluster.contacts(&[1]);
+    let joiner = cluster.add(&["--production", "--join", &contacts]);
+    resolve(&cluster, joiner, "--bootstrap").unwrap();
+    cluster.spawn(joiner);
+    assert_is_back(&mut cluster, joiner, 4);
+    assert!(!has_permission(&cluster, joiner));
+
+    let backup = cluster.directory().join("backup");
+    let saved = run(cli(&cluster.endpoints()).args(["snapshot", "save"]).arg(&backup));
+    assert_eq!(saved.0, Some(0), "{saved:?}");
+
+    let mut copy = unstarted(1).with_flags(&["--production"]);
+    resolve(&copy, 1, "--bootstrap").unwrap();
+    let mut restore = server();
+    restore.arg("restore").arg("--snapshot").arg(&backup).args(copy.command(1).get_args());
+    let restored = run(&mut restore);
+    assert_eq!(restored.0, Some(0), "{restored:?}");
+    assert!(!has_permission(&copy, 1));
+
+    copy.spawn(1);
+    copy.wait_until_ready(1);
+    assert!(has_key(&copy, 1, PRECIOUS));
+}
+
+#[test]
+fn a_rolling_restart_adopts_and_drops_the_switch_and_keeps_a_stored_setting() {
+    let keep_time = |cluster: &Cluster| {
+        let (_, settings, _) = run(cli(&cluster.endpoints()).args(["config", "list"]));
+        settings.lines().find(|line| line.starts_with("keep-time")).map(str::to_owned)
+    };
+    let roll_out = |cluster: &mut Cluster, flags: &[&str]| {
+        for at in 1..=3 {
+            cluster.stop(at);
+            cluster.restart_with(at, flags);
+            assert_follows(cluster, at);
+            assert!(has_key(cluster, at, PRECIOUS));
+        }
+    };
+
+    let mut cluster = bootstrapped_by_three();
+    roll_out(&mut cluster, &["--production"]);
+    assert_eq!(wait_for("the settings", || keep_time(&cluster)), "keep-time\t0ms\tflag");
+
+    cluster.set(Setting::KeepTime, 60 * 60 * 1000);
+    roll_out(&mut cluster, &[]);
+    roll_out(&mut cluster, &["--production"]);
+
+    // A node records its flags only after it has proposed those that have changed.
+    for at in 1..=3 {
+        let recorded = fs::read_to_string(cluster.data_dir(at).join("flags")).unwrap();
+        assert!(recorded.contains("keep-time 86400000ms"), "{recorded}");
+    }
+    assert_eq!(wait_for("the settings", || keep_time(&cluster)), "keep-time\t1h\tcluster");
+}
