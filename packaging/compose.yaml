@@ -21,10 +21,10 @@ x-node: &node
 
 x-environment: &environment
   ETCD_INITIAL_CLUSTER: kv1=http://kv1:2380,kv2=http://kv2:2380,kv3=http://kv3:2380
-  # Two lost volumes must not found a second cluster.
+  KV_PRODUCTION: "true"
+  # Lets the first start bootstrap the cluster. Remove it afterwards, or three lost volumes would
+  # bootstrap an empty one.
   KV_BOOTSTRAP: all
-  # As in etcd, a new member needs 'etcdctl member add'.
-  KV_OPEN_JOIN: "false"
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_DATA_DIR: /var/lib/etcd

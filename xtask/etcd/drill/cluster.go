@@ -15,6 +15,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "etcdclients/harness"
 )
 
 const (
@@ -75,6 +77,9 @@ func (c *cluster) bootstrap(initial server) {
 	}
 
 	for _, m := range c.members {
+		if initial.needsPermission {
+			Must(exec.Command(*initial.path, "resolve", m.dataDir, "--bootstrap").Output())
+		}
 		c.start(m)
 	}
 	c.waitUntilReady()

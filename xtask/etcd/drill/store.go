@@ -21,7 +21,7 @@ var stores = map[string]store{
 	"quorate": {
 		name:     "Quorate",
 		current:  quorate(binaryFlag("quorate")),
-		previous: quorate(binaryFlag("previous-quorate")),
+		previous: previousQuorate(binaryFlag("previous-quorate")),
 		isJudged: true,
 	},
 	"etcd": {name: "etcd", current: etcd37, previous: etcd36},
@@ -35,13 +35,24 @@ type server struct {
 	environment []string
 	// This precedes the names of the flags that are stable only since etcd 3.6.
 	experimentalPrefix string
+	// Whether an empty member needs `kv-server resolve --bootstrap` to bootstrap a cluster.
+	needsPermission bool
 }
 
 func quorate(b binary) server {
 	return server{
-		binary:    b,
-		arguments: []string{"etcd"},
-		// As in the production guide.
+		binary:          b,
+		arguments:       []string{"etcd"},
+		environment:     []string{"KV_PRODUCTION=true"},
+		needsPermission: true,
+	}
+}
+
+// previousQuorate follows the guide of the latest release, which has no --production.
+func previousQuorate(b binary) server {
+	return server{
+		binary:      b,
+		arguments:   []string{"etcd"},
 		environment: []string{"KV_WAIT_FOR_LEADER=forever"},
 	}
 }

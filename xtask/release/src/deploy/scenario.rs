@@ -23,7 +23,7 @@ pub(super) fn as_etcd(site: &mut Site) -> Result<(), Failure> {
         ..Pod::default()
     };
 
-    let mut run = Run { site, keys: 0, address: 0 };
+    let mut run = Run::new(site);
     for command in [Vec::new(), words("etcd --data-dir=/var/lib/etcd/default.etcd")] {
         pod.command = command;
         run.start(&pod)?;
@@ -66,7 +66,7 @@ fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
 /// Disrupts the Compose file's pods. Their health check must then work without credentials, and
 /// still depend on a quorum.
 pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
-    let mut run = Run { site, keys: 0, address: 0 };
+    let mut run = Run { confirms_losses: true, ..Run::new(site) };
     disrupt_and_grow(&mut run, pods, pods.len())?;
 
     run.site.exec(&pods[0], "kv-cli user add root --no-password")?;
@@ -94,7 +94,7 @@ pub(super) fn chart(
 ) -> Result<(), Failure> {
     // The other pods take a new address at each start, but never reach this one.
     site.start(archiver, 200)?;
-    let mut run = Run { site, keys: 0, address: 0 };
+    let mut run = Run::new(site);
     disrupt_and_grow(&mut run, pods, 3)?;
 
     // Every write has created a revision.
@@ -147,7 +147,8 @@ fn disrupt_and_grow(run: &mut Run<'_>, all: &[Pod], initial_size: usize) -> Resu
                 }
                 // This needs the vote of the pod that returned last.
                 run.write(&pods[(at + 1) % initial_size])?;
-                run.start(pod)
+                run.start(pod)?;
+                if is_emptied { run.confirm_loss(pod) } else { Ok(()) }
             })?;
         }
     }
@@ -213,6 +214,7 @@ fn emptied_first(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
     rejects_writes(run.site, first)?;
 
     run.start(third)?;
+    run.confirm_loss(first)?;
     run.site.wait("detecting the empty volume", |site| {
         if waits(site) > waits_before { Ok(()) } else { Err(Failure::new("it does not wait")) }
     })?;
@@ -228,9 +230,25 @@ struct Run<'a> {
     keys: usize,
     /// The last byte of the IP address that was assigned most recently.
     address: u8,
+    /// The pods have `--production`, so an emptied one waits for the operator.
+    confirms_losses: bool,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(site: &'a mut Site) -> Self {
+        Self { site, keys: 0, address: 0, confirms_losses: false }
+    }
+
+    /// Lets an emptied pod rejoin. The command fails until the pod has learned that it is a member.
+    fn confirm_loss(&mut self, pod: &Pod) -> Result<(), Failure> {
+        if !self.confirms_losses {
+            return Ok(());
+        }
+
+        let command = format!("kv-server resolve {} --rejoin", pod.volume);
+        self.site.wait("the confirmation", |site| site.exec(pod, &command)).map(drop)
+    }
+
     /// Causes a disruption, and checks that `pods` recover from it.
     fn step(
         &mut self,

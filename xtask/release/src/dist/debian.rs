@@ -24,7 +24,6 @@ pub(super) fn build(
     let data = work.join("data");
     let usr = data.join("usr");
     copy(&prefix.join("."), &usr)?;
-    rename(&usr.join("share/quorate/kv-server.toml"), &data.join("etc/kv-server.toml"))?;
     // Debian's zsh looks there for the completions of packages.
     rename(&usr.join("share/zsh/site-functions"), &usr.join("share/zsh/vendor-completions"))?;
     write(&usr.join("share/doc/quorate/copyright"), COPYRIGHT)?;
@@ -56,9 +55,6 @@ pub(super) fn build(
     let control = work.join("control");
     copy(&source_path("packaging/debian/."), &control)?;
     write(&control.join("control"), fields)?;
-    // Any change to the packaged file makes dpkg stop an upgrade with a question, on every machine
-    // whose operator has edited the file.
-    write(&control.join("conffiles"), "/etc/kv-server.toml\n")?;
 
     write(&work.join("debian-binary"), "2.0\n")?;
     packer.compressed(&control, &["."], &work.join("control.tar.gz"))?;

@@ -139,7 +139,8 @@ fn init_control_plane(first: &Node) -> Result<(Child, Child), Failure> {
         init(phase)?;
     }
 
-    let member = first.start_pod("etcd")?;
+    // The guide removes this variable after `kubeadm init`, so no other start has it.
+    let member = first.start_pod_with("etcd", &["KV_BOOTSTRAP=all"])?;
     let api_server = first.start_pod("kube-apiserver")?;
     first.retry(&format!("{KUBECTL} get --raw /readyz"))?;
 

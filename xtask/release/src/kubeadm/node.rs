@@ -68,8 +68,8 @@ impl Node {
         let path = env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}/..:{path}", self.dir.display())).env("HOME", &self.dir);
         command.env("NO_PROXY", "*").env("no_proxy", "*").stdin(Stdio::null());
-        // The guide sets these in `extraEnvs`, and they change what kubeadm's checks see.
-        command.env("KV_WAIT_FOR_LEADER", "forever").env("KV_OPEN_JOIN", "false");
+        // The guide sets this in `extraEnvs`, and it changes what kubeadm's checks see.
+        command.env("KV_PRODUCTION", "true");
         command
     }
 
@@ -117,10 +117,16 @@ impl Node {
 
     /// Waits for the manifest of a static pod, and runs its command.
     pub(super) fn start_pod(&self, name: &str) -> Result<Child, Failure> {
+        self.start_pod_with(name, &[])
+    }
+
+    /// Like [`start_pod`](Self::start_pod), with further variables in the form `NAME=VALUE`.
+    pub(super) fn start_pod_with(&self, name: &str, variables: &[&str]) -> Result<Child, Failure> {
         // Unlike `cat`, `grep` fails while the file is still empty.
         let manifest = self.retry(&format!("grep '' /etc/kubernetes/manifests/{name}.yaml"))?;
         let command = manifest.lines().skip_while(|line| *line != "  - command:").skip(1);
-        self.start(name, command.map_while(|line| line.strip_prefix("    - ")))
+        let command = command.map_while(|line| line.strip_prefix("    - "));
+        self.start(name, ["env"].into_iter().chain(variables.iter().copied()).chain(command))
     }
 
     /// Creates a mirror pod, in whose annotations kubeadm finds the addresses of this node.

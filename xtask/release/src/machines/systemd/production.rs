@@ -84,6 +84,8 @@ enum Package {
 struct Cluster<'a> {
     /// The machines at 10.0.0.1 to 10.0.0.3. The first one also runs the archiver.
     nodes: Vec<Container<'a>>,
+    /// The package whose guide the configuration follows.
+    package: Package,
     /// The values that the application has written, in the order of their keys.
     written: Vec<String>,
 }
@@ -92,15 +94,21 @@ impl<'a> Cluster<'a> {
     fn set_up(site: &'a Site, package: Package) -> Result<Self, Failure> {
         let nodes = (1..=3).map(|number| prepare_machine(site, number, package));
         let nodes = nodes.collect::<Result<_, _>>()?;
-        let cluster = Self { nodes, written: Vec::new() };
+        let cluster = Self { nodes, package, written: Vec::new() };
 
         let first = &cluster.nodes[0];
-        cluster.configure(1, "")?;
-        first.run(
-            r#"systemctl enable --now kv-server
-            echo 'bootstrap = "never"' >>/etc/kv-server.toml
-            systemctl restart kv-server"#,
-        )?;
+        cluster.configure(1, "secure = true")?;
+        first.run(match package {
+            Package::Current => {
+                "kv-server resolve /var/lib/kv-server --bootstrap
+                systemctl enable --now kv-server"
+            }
+            Package::Previous => {
+                r#"systemctl enable --now kv-server
+                echo 'bootstrap = "never"' >>/etc/kv-server.toml
+                systemctl restart kv-server"#
+            }
+        })?;
         first.expect(&format!("{CLI} auth status"), "authentication is enabled; you are root")?;
         cluster.add_other_nodes()?;
 
@@ -135,15 +143,20 @@ impl<'a> Cluster<'a> {
     }
 
     fn configure(&self, number: usize, more_options: &str) -> Result<(), Failure> {
+        let safety_options = match self.package {
+            Package::Current => "production = true",
+            Package::Previous => {
+                r#"auto-rejoin = false
+                wait-for-leader = "forever"
+                heartbeat-interval = "100ms"
+                election-timeout-min = "1s"
+                election-timeout-max = "2s""#
+            }
+        };
         let options = format!(
-            r#"secure = true
-            auto-rejoin = false
-            wait-for-leader = "forever"
+            r#"{safety_options}
             bind = "10.0.0.{number}:8080"
             metrics-bind = "10.0.0.{number}:9081"
-            heartbeat-interval = "100ms"
-            election-timeout-min = "1s"
-            election-timeout-max = "2s"
             {more_options}"#
         );
         self.nodes[number - 1].write("/etc/kv-server.toml", &options)

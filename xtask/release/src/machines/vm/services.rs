@@ -51,10 +51,12 @@ pub(super) fn compose(hardware: &Hardware) -> Result<(), Failure> {
     vm.run(&format!(
         "{COMPOSE} rm --stop --force kv3
         docker volume rm quorate_kv3
-        {COMPOSE} up --wait"
+        {COMPOSE} up --detach"
     ))?;
+    vm.wait_until(&format!("{COMPOSE} exec kv3 kv-server resolve /var/lib/etcd --rejoin"))?;
+    vm.run(&format!("{COMPOSE} up --wait"))?;
     wait_for_colour(&vm, "green")?;
-    println!("a container with an empty volume recovers");
+    println!("a container with an empty volume recovers after the confirmation");
 
     // Docker's own files must be on disk, but the write after them is the nodes' responsibility.
     vm.run(&format!("sync; {COMPOSE} exec kv3 {CLI} put colour blue"))?;
