@@ -118,7 +118,7 @@ pub struct NodeOptions {
 
     /// After a start, etcd's clients are served once the node has caught up, or has had no leader
     /// for this long. With 'forever', as in etcd, a node that is cut off attracts no clients
-    /// [default: --election-timeout-max, and at least 1s]
+    /// [default: --election-timeout-max, and at least 1s; 1m while the node reaches a majority]
     #[arg(long, value_name = "TIME", value_parser = duration_or_forever)]
     pub wait_for_leader: Option<Duration>,
 

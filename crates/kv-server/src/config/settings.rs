@@ -92,7 +92,8 @@ pub struct Settings {
     pub(crate) memory_sources: MemorySources,
     pub(crate) token_max_age: Option<Duration>,
     /// After this time without a leader, a node that has not caught up serves etcd's clients.
-    pub(crate) wait_for_leader: Duration,
+    /// Without it, the time depends on whether the node reaches a majority.
+    pub(crate) wait_for_leader: Option<Duration>,
 
     // Storage and consensus.
     pub data_dir: PathBuf,
@@ -183,6 +184,11 @@ impl Settings {
     pub fn credentials(&self) -> Option<PathBuf> {
         let is_kept = self.is_secure() && self.tls.do_all_serve_clients();
         is_kept.then(|| self.data_dir.join(CREDENTIALS))
+    }
+
+    /// Returns how long a node that reaches no majority keeps etcd's clients away after its start.
+    pub(crate) fn leader_wait(&self) -> Duration {
+        self.wait_for_leader.unwrap_or(self.timing.time_to_find_leader())
     }
 
     /// Returns true if the node issues its own certificates.
@@ -314,7 +320,7 @@ impl Settings {
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
             token_max_age: options.auth_token_max_age,
-            wait_for_leader: options.wait_for_leader.unwrap_or(timing.time_to_find_leader()),
+            wait_for_leader: options.wait_for_leader,
             memory_bytes: options.memory.or_else(|| memory_sources.bytes()),
             memory_sources,
             members,

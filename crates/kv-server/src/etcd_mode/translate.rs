@@ -815,7 +815,7 @@ mod tests {
 
     #[test]
     fn the_wait_for_a_leader_follows_the_election_timeout_unless_it_is_given() {
-        let wait = |flags| settings(with_variables(flags, &[]).unwrap()).wait_for_leader;
+        let wait = |flags| settings(with_variables(flags, &[]).unwrap()).leader_wait();
 
         assert_eq!(wait("--election-timeout=5000"), Duration::from_secs(10));
         assert_eq!(wait("--wait-for-leader=1m"), Duration::from_mins(1));

@@ -3,6 +3,7 @@
 //! This file has the sequence. [`wiring`](super::wiring) has the arguments of each part.
 
 use std::path::Path;
+use std::time::Duration;
 use std::{io, thread};
 
 use kv_node::replica::{Query, Replica, RequestId};
@@ -16,6 +17,10 @@ use crate::config::{Settings, read_ahead_bytes};
 use crate::snapshots::StateFile;
 use crate::startup::{self, EarlyPorts, RaftPort, StartError, descriptors};
 use crate::{incomplete, log_messages};
+
+/// How long a node that reaches a majority waits for a leader by default. Its peers may have cached
+/// its former IP address, for 30 seconds in Kubernetes, and then pause before they reconnect.
+const CONNECTED_LEADER_WAIT: Duration = Duration::from_mins(1);
 
 impl Server {
     /// Starts a node on the ports that were opened before its data directory.
@@ -47,8 +52,7 @@ impl Server {
         // The watches and the core must know whether the state is complete or has to catch up.
         let completeness =
             incomplete::completeness(&settings.data_dir, &node.store, &mut node.replica);
-        let max_wait = settings.wait_for_leader;
-        node.replica.query_when_leaderless(max_wait, RequestId::default(), Query::Leaderless);
+        limit_leader_wait(settings, &mut node.replica);
         let watch_thread = wiring.start_watches(&node.store, completeness)?;
         let watches = watch_thread.watches();
         let clients = wiring.start_clients(listeners.clients, tls, &watches, &queues)?;
@@ -90,6 +94,14 @@ impl Server {
             etcd_dir: etcd_dir(settings),
             data: data_description,
         })
+    }
+}
+
+/// Tells the replica when to admit etcd's clients although it has found no leader.
+fn limit_leader_wait(settings: &Settings, replica: &mut Replica) {
+    replica.query_when_leaderless(settings.leader_wait(), RequestId::default(), Query::Leaderless);
+    if settings.wait_for_leader.is_none() {
+        replica.extend_leader_wait(CONNECTED_LEADER_WAIT);
     }
 }
 

@@ -51,7 +51,7 @@ impl FirstElection {
     /// Notes a new connection to `peer`.
     pub(crate) fn on_connected(&mut self, now: Time, peer: NodeId, cluster: &ClusterConfig) {
         self.connected.insert(peer);
-        if self.campaign_at.is_none() && self.reaches_majority(cluster) {
+        if self.campaign_at.is_none() && reaches_majority(self.own, &self.connected, cluster) {
             // The voter with the lowest id campaigns immediately, and the next one a heartbeat
             // later: by then it has heard from the first one, if that has won.
             let before = cluster.voters.iter().take_while(|id| **id < self.own).count();
@@ -63,7 +63,7 @@ impl FirstElection {
     /// Notes that the connection to `peer` is lost.
     pub(crate) fn on_unreachable(&mut self, peer: NodeId, cluster: &ClusterConfig) {
         self.connected.remove(&peer);
-        if !self.reaches_majority(cluster) {
+        if !reaches_majority(self.own, &self.connected, cluster) {
             self.campaign_at = None;
         }
     }
@@ -75,12 +75,6 @@ impl FirstElection {
         }
     }
 
-    fn reaches_majority(&self, cluster: &ClusterConfig) -> bool {
-        let voters = &cluster.voters;
-        let reached = voters.iter().filter(|id| **id == self.own || self.connected.contains(id));
-        2 * reached.count() > voters.len()
-    }
-
     /// Returns the time of the campaign, if it is known.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.campaign_at
@@ -90,6 +84,17 @@ impl FirstElection {
     pub(crate) fn take_due(&mut self, now: Time) -> bool {
         self.campaign_at.take_if(|at| *at <= now).is_some()
     }
+}
+
+/// Returns true if node `own` and the `connected` ones include a majority of the voters.
+pub(super) fn reaches_majority(
+    own: NodeId,
+    connected: &BTreeSet<NodeId>,
+    cluster: &ClusterConfig,
+) -> bool {
+    let voters = &cluster.voters;
+    let reached = voters.iter().filter(|id| **id == own || connected.contains(id));
+    2 * reached.count() > voters.len()
 }
 
 impl<A: Application> Replica<A> {

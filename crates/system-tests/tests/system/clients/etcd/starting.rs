@@ -7,7 +7,7 @@ use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
 use kv_proto::Setting;
 use kv_testkit::grpc::{Client, Failure};
 use kv_testkit::http::{get, post};
-use kv_testkit::{Cluster, TIMEOUT, programs, run, wait_for_ok, wait_until};
+use kv_testkit::{Cluster, TIMEOUT, free_address, programs, run, wait_for_ok, wait_until};
 
 use crate::storage::snapshots::{MANY, SHORT_LOG, put_many};
 
@@ -105,4 +105,20 @@ fn a_node_without_a_leader_serves_stale_reads_unless_it_waits_forever() {
     cluster.spawn(1);
     wait_for_ok("the settings", || begin_handshake().read_exact(&mut [0]));
     assert_eq!(stale_colour(&address).unwrap(), b"green");
+}
+
+#[test]
+fn a_node_that_its_peers_cannot_reach_waits_for_them_unless_the_wait_is_set() {
+    let mut cluster = with_outdated_node_3(&[]);
+    let bind = format!("--bind={}", free_address());
+    let advertise = format!("--advertise={}", cluster.raft_address(3));
+
+    // The first request outlasts the election timeout, within which the node must connect.
+    cluster.restart_with(3, &[&bind, &advertise, "--election-timeout-max=5s"]);
+    assert_only_etcds_clients_are_turned_away(&cluster);
+    cluster.stop(3);
+
+    restart_node_3(&mut cluster, "1s", &[&bind, &advertise]);
+    let colour = wait_for_ok("a stale read", || stale_colour(&cluster.client_address(3)));
+    assert_eq!(colour, b"red");
 }
