@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kv_limits::Limit;
 use kv_node::operation_counts::OperationCounts;
@@ -113,6 +114,8 @@ pub struct RaftReport {
     pub leader_changes: u64,
     /// The terms in which a leader was known.
     pub leaders_seen: u64,
+    /// How long ago the node lost its leader. `None` while it knows one, and before its first.
+    pub leaderless_for: Option<Duration>,
     pub elections: u64,
     pub elections_won: u64,
     /// How often this node gave up leadership because it heard from no majority.

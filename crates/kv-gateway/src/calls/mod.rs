@@ -578,6 +578,13 @@ impl<N: Node> Calls<N> {
         leader
     }
 
+    /// Waits until this node knows a leader. All callers on a thread share the requests for that.
+    pub(crate) async fn leader_known(&self) {
+        while self.known_leader().await.is_none() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns whether this node knew a leader a moment ago.
     pub(crate) fn had_leader(&self) -> bool {
         self.state().had_leader.fresh().is_some()

@@ -19,7 +19,7 @@ use super::grpc::{self, CallLimits, PREFIX_BYTES};
 use super::paths::{LOGIN, is_stream};
 use super::schema::{Method, SCHEMA};
 use super::server::Etcd;
-use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, Status};
+use super::status::{Code, DEADLINE_EXCEEDED, Result, Status};
 use super::stream::{Requests, Responder};
 use super::to_json::{http_status, object};
 use super::unary::Unary;
@@ -167,7 +167,8 @@ impl<N: Node> Etcd<N> {
         drop(json);
 
         if limits.needs_leader && !self.calls.has_leader().await {
-            return Err(NO_LEADER);
+            let limits = Box::pin(self.await_election(limits)).await?;
+            return Ok((limits, messages, held));
         }
         Ok((limits, messages, held))
     }

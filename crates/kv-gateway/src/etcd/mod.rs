@@ -54,6 +54,7 @@ mod read_ahead;
 mod reconfiguration;
 mod reflection;
 mod renewals;
+mod require_leader;
 mod router;
 mod schema;
 mod server;

@@ -5,12 +5,10 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Bytes;
 use kv_node::request_memory::SMALL_REQUEST_BYTES;
-use kv_proto::Caller;
 use prost::Message;
 
 use super::auth::{self, Freshness};
@@ -30,18 +28,6 @@ use super::unary::Unary;
 use super::{elements, nested};
 use crate::body::Body;
 use crate::node::Node;
-use crate::report::Report;
-
-/// A stream that needs a leader looks for one once in an election timeout, but no more often than
-/// with the default timing of etcd.
-const MIN_LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of consecutive failed checks that close such a stream. It must survive an election.
-const LEADER_CHECKS: usize = 3;
-
-/// etcd's Go client resumes a watch after this error, but gives it up after [`NO_LEADER`].
-const NOT_SERVING: Status =
-    Status::new(Code::Unavailable, "the node is starting or leaving, and has no leader");
 
 impl<N: Node> Etcd<N> {
     /// Serves a gRPC call.
@@ -60,14 +46,19 @@ impl<N: Node> Etcd<N> {
         metered: Metered,
     ) -> Response<Body> {
         let path = call.path.path();
-        let limits = match call.limits {
+        let mut limits = match call.limits {
             Ok(limits) => limits,
             Err(status) => return grpc::unary_response(metered.finish(Err(status))),
         };
         if limits.needs_leader && !self.calls.has_leader().await {
-            let status =
-                if is_stream(path) { Box::pin(self.leaderless_status()).await } else { NO_LEADER };
-            return grpc::unary_response(metered.finish(Err(status)));
+            match Box::pin(self.await_election(limits)).await {
+                Ok(left) => limits = left,
+                Err(status) if status == NO_LEADER && is_stream(path) => {
+                    let status = Box::pin(self.leaderless_status()).await;
+                    return grpc::unary_response(metered.finish(Err(status)));
+                }
+                Err(status) => return grpc::unary_response(metered.finish(Err(status))),
+            }
         }
 
         if is_stream(path) {
@@ -281,34 +272,12 @@ impl<N: Node> Etcd<N> {
                 None => std::future::pending().await,
             }
         };
-        let leader_lost = async {
-            let interval = self.shared.settings.election_timeout.max(MIN_LEADER_CHECK_INTERVAL);
-            let mut failed = 0;
-            while failed < LEADER_CHECKS {
-                tokio::time::sleep(interval).await;
-                failed = if self.calls.has_leader().await { 0 } else { failed + 1 };
-            }
-        };
 
         tokio::select! {
             () = timed_out => DEADLINE_EXCEEDED,
-            () = leader_lost, if limits.needs_leader => Box::pin(self.leaderless_status()).await,
+            status = self.leader_lost(), if limits.needs_leader => status,
         }
     }
-
-    /// Returns the error for a stream that needs a leader, and has found none.
-    async fn leaderless_status(&self) -> Status {
-        let report = self.node.for_caller(Caller::Local).report().await;
-        if report.is_ok_and(|report| !has_lost_leader(&report)) { NOT_SERVING } else { NO_LEADER }
-    }
-}
-
-/// Returns whether etcd would report a missing leader in this state. etcd serves no client before
-/// its first leader, or after its removal.
-fn has_lost_leader(report: &Report) -> bool {
-    // The leader may disconnect a follower before the follower learns of its removal.
-    let is_removed = report.members.is_removed(report.node_id) || report.is_membership_denied;
-    report.raft.leader.is_none() && report.raft.leaders_seen > 0 && !is_removed
 }
 
 fn freshness_of(method: &str) -> Freshness {
@@ -334,19 +303,4 @@ fn unknown(service: &str, method: &str) -> Status {
         format!("unknown service {service}")
     };
     Status::with_text(Code::Unimplemented, text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_follower_that_has_missed_its_removal_reports_no_lost_leader() {
-        let mut report = Report::default();
-        report.raft.leaders_seen = 1;
-        assert!(has_lost_leader(&report));
-
-        report.is_membership_denied = true;
-        assert!(!has_lost_leader(&report));
-    }
 }

@@ -34,7 +34,7 @@ const MAX_SNAPSHOTS: usize = 4;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval at which a node without a leader checks whether it reaches a quorum.
-const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// etcd's API for one caller on one thread. Each service adds its handlers in its own module.
 pub(crate) struct Etcd<N: Node> {
@@ -168,7 +168,7 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-fn has_lost_quorum(Report { raft, peers, .. }: &Report) -> bool {
+pub(super) fn has_lost_quorum(Report { raft, peers, .. }: &Report) -> bool {
     let own = usize::from(!raft.is_learner);
     let others = peers.iter().filter(|peer| !peer.is_learner);
     let voters = own + others.clone().count();

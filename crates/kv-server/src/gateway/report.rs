@@ -168,6 +168,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         failed_proposals: counters.overwritten + counters.unknown,
         leader_changes: counters.leader_changes,
         leaders_seen: *leaders_seen,
+        leaderless_for: replica.status.leaderless_for,
         elections: counters.campaigns,
         elections_won: counters.elections_won,
         quorums_lost: counters.quorums_lost,

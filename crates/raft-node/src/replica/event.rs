@@ -182,6 +182,8 @@ pub struct NodeStatus {
     pub counters: Counters,
     /// The number of terms in which the node has known a leader since startup.
     pub leaders_seen: u64,
+    /// How long ago the node lost its leader. `None` while it knows one, and before its first.
+    pub leaderless_for: Option<Duration>,
     /// The state of the disk.
     pub disk: DiskState,
     /// The members that must respond before this node counts towards a quorum again, because its

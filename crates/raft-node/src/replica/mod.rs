@@ -184,6 +184,8 @@ pub struct Replica<A: Application> {
     leaders_seen: u64,
     /// The last of those terms.
     last_led_term: u64,
+    /// Since when the node has known no leader, after it knew one.
+    leader_lost_at: Option<Time>,
 }
 
 impl<A: Application> Replica<A> {
@@ -235,6 +237,7 @@ impl<A: Application> Replica<A> {
             counters: Counters::default(),
             leaders_seen: 0,
             last_led_term: 0,
+            leader_lost_at: None,
         }
     }
 
@@ -833,6 +836,8 @@ impl<A: Application> Replica<A> {
             self.leaders_seen += 1;
             self.last_led_term = change.term.get();
         }
+        let has_lost_leader = change.leader.is_none() && self.leaders_seen > 0;
+        self.leader_lost_at = has_lost_leader.then(|| self.leader_lost_at.unwrap_or(now));
 
         effects.push(Effect::RoleChanged(change));
     }

@@ -37,7 +37,7 @@ impl<A: Application> Replica<A> {
             Err(self.application.explain(RequestError::Busy))
         } else {
             // The status borrows single fields, because the application is borrowed mutably.
-            let counters = (&self.counters, self.leaders_seen);
+            let counters = (&self.counters, self.leaders_seen, self.leader_lost_at);
             let peers = (self.removals, &self.full_peers);
             self.application
                 .check(&mut call, &|| status(&self.raft, counters, &self.disk, peers, now))
@@ -217,7 +217,7 @@ impl<A: Application> Replica<A> {
     }
 
     fn status(&self, now: Time) -> NodeStatus {
-        let counters = (&self.counters, self.leaders_seen);
+        let counters = (&self.counters, self.leaders_seen, self.leader_lost_at);
         status(&self.raft, counters, &self.disk, (self.removals, &self.full_peers), now)
     }
 
@@ -229,7 +229,7 @@ impl<A: Application> Replica<A> {
 
 fn status(
     raft: &Raft,
-    (counters, leaders_seen): (&Counters, u64),
+    (counters, leaders_seen, leader_lost_at): (&Counters, u64, Option<Time>),
     disk: &DiskHealth,
     (removals, full_peers): (RemovalCheck, &FullPeers),
     now: Time,
@@ -239,6 +239,7 @@ fn status(
         raft: raft.status(),
         counters: counters.clone(),
         leaders_seen,
+        leaderless_for: leader_lost_at.map(|at| now.since(at)),
         disk: disk.state(now),
         awaited_members: raft.awaited_members(),
         removals,
