@@ -32,13 +32,15 @@ pub struct Settings {
     pub gate: Gate,
 }
 
-/// The rules for changes of the members through etcd's API, besides those of the node.
+/// The rules for the members in etcd's API, besides those of the node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemberRules {
     /// The address of a removed member stays on record, so that it cannot add itself again.
     pub keeps_removed_urls: bool,
     /// A change must pass etcd's `--strict-reconfig-check`.
     pub checks_quorum: bool,
+    /// Every member announces a name, so none is invented for one that has yet to do so.
+    pub expects_names: bool,
 }
 
 #[cfg(test)]

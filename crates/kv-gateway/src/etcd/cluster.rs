@@ -198,7 +198,8 @@ impl<N: Node> Etcd<N> {
 
         let (_, members) = self.members().await?;
         let report = self.node.report().await?;
-        change.check(&members, |id| is_connected(&report, id))
+        let is_announced = |id| report.members.0.get(&id).is_some_and(MemberRecord::is_announced);
+        change.check(&members, is_announced, |id| is_connected(&report, id))
     }
 
     /// Records the address of an initial member that has no record, so that the cluster still knows
@@ -282,6 +283,7 @@ impl<N: Node> Etcd<N> {
         let (header, StatusReply { members, .. }) = self.calls.status().await?;
         let Report { members: records, mut profiles, .. } = self.node.report().await?;
 
+        let expects_names = self.shared.settings.member_rules.expects_names;
         let members = members.into_iter().map(|member| {
             let record = records.0.get(&member.id);
             let is_announced = record.is_some_and(MemberRecord::is_announced);
@@ -293,7 +295,8 @@ impl<N: Node> Etcd<N> {
                 id: member.id,
                 name: match profile.name {
                     // Clients take a member without a name for one that has not started.
-                    name if is_announced || !name.is_empty() => name,
+                    // Cluster API removes a member whose name belongs to no machine.
+                    name if is_announced || expects_names || !name.is_empty() => name,
                     _ => format!("node{}", member.id),
                 },
                 peer_urls: urls(&member.raft_address, self.peer_scheme(), profile.peer_urls),

@@ -18,13 +18,14 @@ impl Change {
     pub(super) fn check(
         self,
         members: &[Member],
+        is_announced: impl Fn(u64) -> bool,
         is_connected: impl Fn(u64) -> bool,
     ) -> Result<()> {
         let is_leaving = |member: &Member| matches!(self, Self::Remove(id) if id == member.id);
         let staying = || members.iter().filter(|it| !it.is_learner && !is_leaving(it));
         let voters = staying().count();
-        // A member without a name has never started.
-        let started = staying().filter(|member| !member.name.is_empty()).count();
+        // A member that has only just started has no name yet.
+        let started = staying().filter(|it| !it.name.is_empty() || !is_announced(it.id)).count();
         let connected = staying().filter(|member| is_connected(member.id)).count();
 
         match self {
@@ -67,13 +68,16 @@ mod tests {
     use super::*;
 
     /// Each letter is a member: `v` is up, `d` is down, `n` has never started, `l` is a learner.
+    /// `u` has started, but is still unnamed.
     fn check(change: Change, members: &str) -> Result<()> {
         let member = |(id, kind)| {
-            let name = if kind == 'n' { "" } else { "name" }.to_owned();
+            let name = if matches!(kind, 'n' | 'u') { "" } else { "name" }.to_owned();
             Member { id, name, is_learner: kind == 'l', ..Member::default() }
         };
         let is_connected = |id| (1..).zip(members.chars()).any(|it| it == (id, 'v'));
-        change.check(&(1..).zip(members.chars()).map(member).collect::<Vec<_>>(), is_connected)
+        let is_announced = |id| (1..).zip(members.chars()).any(|it| it == (id, 'n'));
+        let members: Vec<_> = (1..).zip(members.chars()).map(member).collect();
+        change.check(&members, is_announced, is_connected)
     }
 
     #[test]
@@ -86,6 +90,7 @@ mod tests {
             (voter, "vvd", Err(UNHEALTHY)),
             (learner, "vvd", Err(UNHEALTHY)),
             (Change::Promote, "vl", Ok(())),
+            (Change::Promote, "vuul", Ok(())),
             (Change::Promote, "vnnl", Err(TOO_FEW_STARTED)),
             (Change::Remove(2), "vv", Ok(())),
             (Change::Remove(3), "vvd", Ok(())),

@@ -531,6 +531,7 @@ fn gateway_settings(settings: &Settings, cluster_id: u64, gate: Gate) -> kv_gate
         member_rules: kv_gateway::MemberRules {
             keeps_removed_urls: settings.etcd.etcd_layout,
             checks_quorum: settings.etcd.strict_reconfig_check,
+            expects_names: settings.etcd.etcd_layout,
         },
         cluster_id,
         node_id: settings.node_id,

@@ -156,3 +156,17 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
     etcd.wait_until_serving("bc");
     assert_eq!(urls(&etcd), [changed]);
 }
+
+#[test]
+fn a_member_has_no_name_until_it_has_announced_its_own() {
+    let mut etcd = AsEtcd::new();
+    let names =
+        |etcd: &AsEtcd| -> Vec<_> { etcd.members('a').into_iter().map(|it| it.name).collect() };
+
+    etcd.start("ab", "abc", &[]);
+    wait_for("two names", || (names(&etcd)[..2] == ["a", "b"]).then_some(()));
+    assert_eq!(names(&etcd)[2], "");
+
+    etcd.start("c", "abc", &[]);
+    wait_for("the third name", || (names(&etcd) == ["a", "b", "c"]).then_some(()));
+}
