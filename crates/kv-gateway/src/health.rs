@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::gate::Gate;
 use crate::node::{Node, NodeQueries};
-use crate::report::Report;
+use crate::report::{Awaited, Report};
 
 const INCOMPLETE: &str = "the node has no complete state yet";
 
@@ -83,7 +83,18 @@ async fn problem<N: Node>(
     if let Err(closed) = gate.pass(node).await {
         return Some(closed.to_string());
     }
-    node.confirm_read().await.err().map(range_error)
+    if let Err(why) = node.confirm_read().await {
+        return Some(range_error(why));
+    }
+
+    // A new node may have learned only during those waits that it is to become a voter.
+    if !report.raft.is_learner && report.awaited.is_none() {
+        return None;
+    }
+    match node.report().await {
+        Ok(report) => report.awaited.map(|awaited| awaited.to_string()),
+        Err(why) => Some(range_error(why)),
+    }
 }
 
 /// One check of a probe: its name, and why it failed.
@@ -197,6 +208,11 @@ fn check(probe: Probe, name: &str, report: &Result<Report, String>) -> Result<()
             let members = report.raft.awaited_members.iter().map(|id| format!("node {id}"));
             let members = members.collect::<Vec<_>>().join(" and ");
             Err(format!("the node has lost acknowledged entries, and waits for {members}"))
+        }
+        "serializable_read"
+            if report.awaited == Some(Awaited::Credentials) && probe == Probe::Ready =>
+        {
+            Err(Awaited::Credentials.to_string())
         }
         "non_learner" if report.raft.is_learner => Err("not supported for learner".to_owned()),
         _ => Ok(()),

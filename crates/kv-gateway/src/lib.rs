@@ -71,7 +71,7 @@ pub use node::{
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{
-    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport,
+    Awaited, ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport,
     RecentReport, Report, RequestReport, StoreReport,
 };
 pub use settings::{MemberRules, Settings};

@@ -34,6 +34,8 @@ pub struct Report {
     pub rejoined_at: Option<u64>,
     /// The [gate](crate::Gate) is closed.
     pub is_catching_up: bool,
+    /// Only the reports for the gateway's probes have this.
+    pub awaited: Option<Awaited>,
     /// The names of etcd's flags whose values exceed what a node supports.
     pub capped_flags: Vec<&'static str>,
     pub log: LogReport,
@@ -67,6 +69,15 @@ impl Report {
         let corrupt = self.store.is_corrupt.then_some((Alarm::Corrupt, self.node_id));
         self.alarms.iter().chain(full).chain(corrupt).collect()
     }
+}
+
+/// What a new node that serves already still lacks to be ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Awaited {
+    #[error("the node has not written its credentials yet")]
+    Credentials,
+    #[error("the node is joining, and does not vote yet")]
+    Vote,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

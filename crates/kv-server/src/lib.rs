@@ -23,6 +23,7 @@
 //! * `maintenance` calls the other members periodically, to compare digests and record changes.
 //! * `snapshots` has the files of Raft snapshots, and the progress of their transfers.
 //! * [`offline`] has the subcommands for stopped nodes.
+//! * `readiness` knows what a new node waits for before it says that it is ready.
 //! * `secure` issues certificates, and admits nodes with a join token.
 //! * `cluster` calls other members, and knows what they must learn of this node.
 //! * `timeline` chooses the revision at which a restored or recovered cluster continues.
@@ -52,6 +53,7 @@ mod log_messages;
 mod maintenance;
 pub mod offline;
 mod output;
+mod readiness;
 mod secure;
 mod server;
 mod snapshots;

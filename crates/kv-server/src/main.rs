@@ -264,7 +264,7 @@ fn serve(options: NodeOptions, signals: SignalThread) -> Result<(), StartError> 
     if !settings.has_etcd_layout() {
         print_addresses(&server, settings);
     }
-    server.notify_when_ready(settings)?;
+    server.notify_when_ready()?;
 
     let outcome = server.wait();
     signals.finish();

@@ -131,7 +131,7 @@ fn is_earlier_member(welcome: &Welcome, cluster_id: u64, node_id: u64) -> bool {
 pub(crate) fn inspect_now<T: Send + 'static>(
     events: &Sender<Event>,
     consistency: Consistency,
-    inspector: fn(&Inspection<'_>) -> T,
+    inspector: impl Fn(&Inspection<'_>) -> T + Send + Sync + 'static,
 ) -> Option<T> {
     /// Long enough for the round of heartbeats of the slowest timing preset.
     const TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin,
-    Report, Responder, WatchCall,
+    Audited, Awaited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot,
+    Pin, Report, Responder, WatchCall,
 };
 use kv_native::submit;
 use kv_node::admission::{Action, inspect};
@@ -41,6 +41,7 @@ pub(crate) use self::sampler::Sampler;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;
+use crate::readiness::Readiness;
 use crate::system::unix_millis;
 
 /// The maximum size of a request besides its write: ID, timeout and write ID.
@@ -58,6 +59,7 @@ pub(crate) struct GatewayEntrance {
     pub(crate) calls: NodeCalls,
     pub(crate) shared: SharedState,
     pub(crate) reporter: Arc<Reporter>,
+    pub(crate) readiness: Arc<Readiness>,
     pub(crate) console: Arc<Console>,
     pub(crate) pins: Pins,
 }
@@ -166,8 +168,13 @@ impl Node for GatewayEntrance {
     fn report(&self, caller: Caller, responder: Responder<Report>) {
         // The apply thread must not wait for the file system, so that part is collected here.
         let partial = self.reporter.collect(&self.calls.round_trips);
+        let credentials = self.readiness.awaits_credentials().then_some(Awaited::Credentials);
+
+        let readiness = Arc::clone(&self.readiness);
         inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
-            responder.send(report::complete(partial.clone(), node));
+            let vote = readiness.awaits_vote(&node).then_some(Awaited::Vote);
+            let awaited = credentials.or(vote);
+            responder.send(Report { awaited, ..report::complete(partial.clone(), node) });
         });
     }
 

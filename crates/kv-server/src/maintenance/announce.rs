@@ -35,6 +35,7 @@ impl Announcer {
     pub(super) fn start(
         self,
         await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
+        awaits_vote: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<()> {
         if self.announcement.profile.is_none() && !self.has_settings() {
             return Ok(());
@@ -43,7 +44,8 @@ impl Announcer {
         let run = move || {
             while self.sleep(MIN_PAUSE) {
                 if let Some(recorded) = await_quorum() {
-                    return self.propose_all(self.commands(recorded), &await_quorum);
+                    let takes_part = || await_quorum().is_some() && !awaits_vote();
+                    return self.propose_all(self.commands(recorded), takes_part);
                 }
             }
         };
@@ -73,11 +75,7 @@ impl Announcer {
     }
 
     /// Retries the commands until all are accepted, and logs when the node is ready.
-    fn propose_all(
-        &self,
-        mut commands: Vec<ClusterCommand>,
-        await_quorum: impl Fn() -> Option<MemberProfiles>,
-    ) {
+    fn propose_all(&self, mut commands: Vec<ClusterCommand>, takes_part: impl Fn() -> bool) {
         let serves_since = Instant::now();
         let mut pause = MIN_PAUSE;
         let mut is_ready = false;
@@ -93,7 +91,7 @@ impl Announcer {
 
             // After the linearizable read, the node has applied what it has proposed.
             let is_due = commands.is_empty() || serves_since.elapsed() > ANNOUNCE_TIMEOUT;
-            if !is_ready && is_due && await_quorum().is_some() {
+            if !is_ready && is_due && takes_part() {
                 // etcd logs this at the same point, and start scripts wait for it.
                 info!("ready to serve client requests");
                 is_ready = true;

@@ -114,6 +114,7 @@ impl Maintenance {
         self,
         on_change: impl Fn(Option<Difference>) + Send + 'static,
         await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
+        awaits_vote: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<MaintenanceThread> {
         let (until_dropped, stop) = bounded(0);
         let (reloaded_flags, flags) = unbounded();
@@ -126,7 +127,7 @@ impl Maintenance {
             calls: self.calls.clone(),
             stop: stop.clone(),
         };
-        announcer.start(await_quorum)?;
+        announcer.start(await_quorum, awaits_vote)?;
 
         // The thread is not joined, because a stop must not wait for another node's response.
         std::thread::Builder::new()

@@ -18,6 +18,7 @@ mod wiring;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use handoff::Sender;
 use kv_gateway::Gateway;
@@ -32,6 +33,7 @@ use self::repair::RepairOutcome;
 pub use self::signals::SignalThread;
 use crate::config::Settings;
 use crate::maintenance::{MaintenanceThread, ReloadedFlags};
+use crate::readiness::Readiness;
 use crate::secure::AgentThread;
 use crate::startup::{EarlyPorts, PreparedStart, RaftPort, StartError, layout};
 use crate::threads::KvBackend;
@@ -47,6 +49,7 @@ pub struct Server {
     /// Serves HTTP and etcd's API.
     gateway: Gateway,
     watches: Watches,
+    readiness: Arc<Readiness>,
 
     // The periodic tasks, which run until they are dropped.
     maintenance: MaintenanceThread,
@@ -121,8 +124,8 @@ impl Server {
     }
 
     /// Tells a service manager when the node has caught up.
-    pub fn notify_when_ready(&self, settings: &Settings) -> io::Result<()> {
-        notify::when_ready(self.engine.events().clone(), settings)
+    pub fn notify_when_ready(&self) -> io::Result<()> {
+        notify::when_ready(self.engine.events().clone(), Arc::clone(&self.readiness))
     }
 
     /// Returns the address at which the node listens for its peers.

@@ -89,6 +89,7 @@ impl Server {
             clients,
             gateway,
             watches,
+            readiness: wiring.readiness,
             maintenance,
             advertised_address: endpoint(settings),
             etcd_dir: etcd_dir(settings),

@@ -44,6 +44,7 @@ use crate::console::{Console, Members};
 use crate::gateway::{GatewayEntrance, Recent, ReportThread, Reporter, Sampler, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
+use crate::readiness::Readiness;
 use crate::secure::presented;
 use crate::snapshots::StateFile;
 use crate::startup::{
@@ -69,6 +70,7 @@ pub(super) struct Wiring<'a> {
     pub(super) http: kv_gateway::Connections,
     /// The apply thread opens it to etcd's clients.
     gate: Gate,
+    pub(super) readiness: Arc<Readiness>,
     /// The event loop's queue for the node's own threads.
     events: Sender<Event>,
 }
@@ -120,6 +122,7 @@ impl<'a> Wiring<'a> {
         let (report_sender, report_receiver) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
         let (http, inboxes) = kv_gateway::connections(settings.client_threads);
         let gate = Gate::closed(settings.timing.time_to_find_leader());
+        let readiness = Arc::new(Readiness::new(settings, gate.clone()));
 
         let log_entries = [(Setting::LogKeepEntries, settings.log_retention.entries)];
         let flags = settings.flags.or(&log_entries.into_iter().collect());
@@ -145,7 +148,7 @@ impl<'a> Wiring<'a> {
             Header { cluster_id: node.cluster_id, node_id: settings.node_id, ..Header::default() };
         let events = senders.inside.clone();
         (
-            Self { settings, identity, shared, joins, bounds, http, gate, events },
+            Self { settings, identity, shared, joins, bounds, http, gate, readiness, events },
             CoreQueues { reports: report_sender, inbox, senders },
             GatewayQueues { inboxes, reports: report_receiver, steps },
         )
@@ -340,6 +343,7 @@ impl<'a> Wiring<'a> {
             calls: core.calls.clone(),
             shared: self.shared.clone(),
             reporter,
+            readiness: Arc::clone(&self.readiness),
             console: Arc::new(self.console(core)),
             pins: core.pins.clone(),
         };
@@ -393,6 +397,14 @@ impl<'a> Wiring<'a> {
 
         let etcd_dir = etcd_dir(settings);
         let etcd_wal_dir = settings.etcd_wal_dir.clone();
+        let readiness = Arc::clone(&self.readiness);
+        let to_loop = events.clone();
+        let awaits_vote = move || {
+            let readiness = Arc::clone(&readiness);
+            inspect_now(&to_loop, Consistency::Stale, move |node| readiness.awaits_vote(node))
+                .unwrap_or(true)
+        };
+
         let events = events.clone();
         let await_quorum = move || {
             let profiles = inspect_now(&events, Consistency::Linearizable, |node| {
@@ -405,7 +417,7 @@ impl<'a> Wiring<'a> {
             Some(profiles)
         };
 
-        maintenance.start(on_difference, await_quorum)
+        maintenance.start(on_difference, await_quorum, awaits_vote)
     }
 
     /// Starts the thread that records the cluster's revision and its time in the data directory.

@@ -3,10 +3,12 @@
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
-use kv_testkit::http::metrics;
+use kv_testkit::faults::with_slow_syncs;
+use kv_testkit::http::{get, metrics};
 use kv_testkit::programs::server;
-use kv_testkit::{Cluster, Process, TIMEOUT, free_ports};
+use kv_testkit::{Cluster, Process, TIMEOUT, free_address, free_ports, wait_until};
 use tempfile::TempDir;
 
 use crate::access::secure;
@@ -60,6 +62,60 @@ fn a_node_that_joins_a_secure_cluster_is_ready_only_with_credentials() {
         while !next_message(&manager).starts_with("READY=1\n") {}
         assert!(secure::credentials(&cluster, id).join("client.pem").exists(), "node {id}");
     }
+}
+
+/// Lets a node join node 1, and returns its number as soon as it gives this sign of readiness.
+fn join_until(cluster: &mut Cluster, sign: &str, flags: &[&str]) -> usize {
+    let contact = cluster.contacts(&[1]);
+    let node = cluster.add(&[&["--join", &contact, "--name=new"], flags].concat());
+    let path = cluster.directory().join(format!("notify{node}"));
+    let manager = UnixDatagram::bind(&path).unwrap();
+
+    let mut command = cluster.command(node);
+    command.env("NOTIFY_SOCKET", &path);
+    cluster.restart_as(node, command);
+
+    match sign {
+        "systemd" => while !next_message(&manager).starts_with("READY=1\n") {},
+        "log" => cluster.wait_for_log(node, "ready to serve client requests"),
+        path => wait_until(path, || get(&cluster.client_address(node), path).0 == 200),
+    }
+    node
+}
+
+#[test]
+fn a_joining_voter_is_ready_only_with_its_vote_and_a_learner_without() {
+    // A member change waits for the commit of the one before it, and so for the leader's disk.
+    let mut cluster = Cluster::start(1);
+    cluster.kv().put("key", "value").unwrap();
+    cluster.stop(1);
+    let trace = cluster.directory().join("syncs");
+    cluster.restart_as(1, with_slow_syncs(&cluster.command(1), Duration::from_millis(200), &trace));
+
+    for (sign, flags) in [("/health", &[][..]), ("systemd", &[]), ("log", &["--replace=2"])] {
+        let node = join_until(&mut cluster, sign, flags);
+        let (status, text) = get(&cluster.client_address(node), "/readyz/non_learner");
+        assert_eq!(status, 200, "after {sign}: {text}");
+    }
+
+    let learner = join_until(&mut cluster, "systemd", &["--learner"]);
+    cluster.wait_for_log(learner, "ready to serve client requests");
+    let (_, text) = get(&cluster.client_address(learner), "/health");
+    assert!(!text.contains("does not vote"), "{text}");
+}
+
+#[test]
+fn a_secure_node_passes_its_probe_only_with_credentials() {
+    let mut cluster = secure::bootstrap(2);
+    let token = secure::root(&cluster, 1).join_token().unwrap();
+    let probes = free_address();
+    let mut command = secure::joiner(&cluster, 2, 1, token.expose());
+    command.args(["--metrics-bind", &probes]);
+
+    let trace = cluster.directory().join("syncs");
+    cluster.restart_as(2, with_slow_syncs(&command, Duration::from_millis(100), &trace));
+    wait_until("readiness", || get(&probes, "/readyz?exclude=non_learner").0 == 200);
+    assert!(secure::credentials(&cluster, 2).join("client.pem").exists());
 }
 
 #[test]
