@@ -1,6 +1,7 @@
 //! [`SlowRequests`]: the latest requests that took long, for the web console.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -81,7 +82,7 @@ impl SlowRequests {
                 "millis": millis(it.took),
                 "operation": it.operation,
                 "user": auth.name_of(it.principal),
-                "address": it.source.address(),
+                "address": it.source.address().map(describe),
                 "bytes": it.response_bytes,
                 "detail": it.detail,
             })
@@ -91,4 +92,9 @@ impl SlowRequests {
         let rows: Value = requests.iter().map(row).collect();
         json!({ "thresholdMillis": millis(self.threshold), "requests": rows }).to_string()
     }
+}
+
+/// A read of the console has no port.
+fn describe(address: SocketAddr) -> String {
+    if address.port() == 0 { address.ip().to_string() } else { address.to_string() }
 }

@@ -145,9 +145,10 @@ impl Activity {
         });
     }
 
-    /// Returns `None` for the request of a node, which has no client address.
+    /// Returns `None` for the request of a node, which has no client address, and for the polling
+    /// of the console, which has no port.
     fn row(&self, (principal, source): Sender, keys: Option<Keys>, counts: Counts) -> Option<Row> {
-        let address = Some(source.address()?);
+        let address = Some(source.address().filter(|it| it.port() != 0)?);
         let user = self.auth.get().name_of(principal).map(str::to_owned);
         Some(Row { client: Some(Client { user, address }), keys, counts })
     }

@@ -5,7 +5,6 @@
 
 mod members;
 
-use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -85,16 +84,18 @@ impl Call {
     }
 
     /// Returns the sender of a request. A page polls the keys that it shows, which must not make
-    /// them the busiest keys. `top` counts only requests with an address, so a read has the user's
-    /// rights but no address. A read that will be denied keeps its address for the audit log.
+    /// them the busiest keys. `top` counts only requests with a source port, so a read has the
+    /// user's rights and host, but no port. A read that will be denied keeps it for the audit log.
     fn sender(&self, call: &Rpc<'_>) -> Caller {
         let Rpc::Range(range) = call else { return self.caller };
 
         let principal = self.caller.principal();
         let need = Need::Read(&range.key, &range.range_end);
-        match self.console.auth.get().authorize(principal, need) {
-            Ok(()) => Caller::Client((Ipv6Addr::UNSPECIFIED, 0).into(), principal),
-            Err(_) => self.caller,
+        match (self.console.auth.get().authorize(principal, need), self.caller) {
+            (Ok(()), Caller::Client(address, _)) => {
+                Caller::Client((address.ip(), 0).into(), principal)
+            }
+            _ => self.caller,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use kv_testkit::faults::Tracer;
 use kv_testkit::http::console_call;
 use kv_testkit::{Cluster, Signal, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -44,6 +45,30 @@ fn slow_requests_are_listed_by_the_node_that_served_them() {
         all.any(|it| it["operation"] == "put" && it["millis"].as_f64() >= Some(threshold))
             .then_some(())
     });
+}
+
+#[test]
+fn a_slow_read_of_the_console_has_the_host_of_its_client() {
+    let timing = [
+        "--heartbeat-interval=20ms",
+        "--election-timeout-min=200ms",
+        "--election-timeout-max=300ms",
+    ];
+    let cluster = Cluster::start_with(1, &timing);
+    cluster.kv().put("key", "value").unwrap();
+    let address = cluster.client_address(1);
+
+    let request = wait_for("a slow read", || {
+        // Waking the thread that reads takes longer than the threshold.
+        let tracer = Tracer::attach(cluster.pid(1), "futex:delay_enter=150000");
+        console_call(&address, None, "get", &json!({ "key": "a2V5" }));
+        drop(tracer);
+
+        let (_, response) = console_call(&address, None, "slow", &json!({}));
+        let requests = response["1"]["requests"].as_array()?;
+        requests.iter().find(|it| it["detail"] == "1 of 1 keys, from key").cloned()
+    });
+    assert_eq!(request["address"], "127.0.0.1");
 }
 
 #[test]
