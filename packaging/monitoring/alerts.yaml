@@ -189,6 +189,14 @@ groups:
           description: >-
             Check its volume before you restart any node. If the rejoin was intended, delete the file `rejoined` in its
             data directory.
+      # The delay leaves time for a rolling restart. Releases up to 0.4.0 export no options.
+      - alert: QuorateSafetyOptionsDiffer
+        expr: kv_safety_option == 0 and on (job, option) kv_safety_option == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lacks the option {{ $labels.option }}, which other members have."
+          description: Give every member the same options, and restart this node. The cluster is only as safe as its weakest member.
       - alert: QuorateStateCorrupt
         expr: kv_state_corrupt == 1
         labels: { severity: critical }

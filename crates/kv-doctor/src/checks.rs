@@ -8,12 +8,12 @@ use kv_client::ClusterStatus;
 use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 
-use crate::backup;
 use crate::finding::Finding;
 use crate::limits::{LimitRow, limit_rows};
 use crate::metrics::Metrics;
 use crate::observation::{Details, Observation};
 use crate::verdict::Verdict;
+use crate::{backup, safety};
 
 /// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
@@ -191,7 +191,8 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let joins = details.iter().filter_map(unprotected_joins);
 
     let of_nodes = starts.chain(hidden_ports).chain(rejoins);
-    of_nodes.chain(backup).chain(unprotected_ports(details)).chain(joins).collect()
+    let openings = unprotected_ports(details).into_iter().chain(joins);
+    of_nodes.chain(backup).chain(openings).chain(safety::differences(details)).collect()
 }
 
 fn catching_up(node: &Details) -> Option<Finding> {

@@ -88,6 +88,7 @@ impl Collector for Numbers {
         page.foreign_nodes(&self.report.foreign_nodes)?;
         page.last_rejoin(&self.report)?;
         page.capped_flags(&self.report)?;
+        page.safety_options(&self.report)?;
         let help = "Whether the node turns etcd's clients away until it has caught up";
         page.gauge(&["kv_catching_up"], help, self.report.is_catching_up.into())?;
 
@@ -472,6 +473,13 @@ impl Page<'_> {
         let help = "A flag of etcd whose value the node has lowered to the supported maximum";
         let values = report.capped_flags.iter().map(|flag| ([("flag", *flag)], 1));
         self.labelled(Gauge, "kv_flag_capped", help, values)
+    }
+
+    fn safety_options(&mut self, report: &Report) -> fmt::Result {
+        let help = "Whether the node has an option that is safe only if every member has it";
+        let options = report.safety_options.iter();
+        let values = options.map(|(name, is_set)| ([("option", *name)], u64::from(*is_set)));
+        self.labelled(Gauge, "kv_safety_option", help, values)
     }
 
     fn last_rejoin(&mut self, report: &Report) -> fmt::Result {

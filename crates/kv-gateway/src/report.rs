@@ -53,6 +53,8 @@ pub struct Report {
     pub recent: RecentReport,
     /// Authentication is enabled, but a server can join without root's consent.
     pub has_unprotected_joins: bool,
+    /// The options that every member should share, and whether the node has each.
+    pub safety_options: Vec<(&'static str, bool)>,
     /// If the cluster issues certificates: when its CA expires, in seconds since 1970.
     pub authority_expires_at: Option<u64>,
     /// When the next unrenewed user certificate expires, in Unix seconds.

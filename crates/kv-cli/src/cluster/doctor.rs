@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use kv_client::Client;
-use kv_doctor::{Availability, Finding, StandbyReport, Verdict, diagnose, warnings};
+use kv_doctor::{Availability, Finding, StandbyReport, Verdict, diagnose, notes, warnings};
 use serde::Serialize;
 
 use crate::cluster::health;
@@ -24,7 +24,15 @@ pub(crate) fn run(
     let findings = &diagnose(&observation);
     let nodes = observation.cluster.nodes.len();
     let warnings = &warnings(&observation.details);
-    print(&Report { nodes, health, standby, findings, warnings }, format, out)?;
+    let notes = &notes(&observation.details);
+    print(&Report { nodes, health, standby, findings, warnings, notes }, format, out)?;
+
+    // Standard error keeps the notes out of the report, which scripts may compare.
+    if format != Format::Json {
+        for Finding { problem, remedy, .. } in notes {
+            output::note(&format!("note: {problem}: {remedy}"));
+        }
+    }
 
     match findings.len() {
         0 => Ok(()),
@@ -71,4 +79,7 @@ struct Report<'a> {
     /// Risks, which do not affect the exit code.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     warnings: &'a [Finding],
+    /// Suggestions, which do not affect the exit code either.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    notes: &'a [Finding],
 }

@@ -6,7 +6,8 @@
 //! that follow the machine, and `tls` the certificates. `restore` loads the flags of a member that
 //! is being restored. `service` recognises the packaged service's file, and `loopback_name` a host
 //! name that hides the node from other machines. `production` has the defaults of that switch, and
-//! `root_password` detects a variable that only seems to protect the cluster.
+//! `root_password` detects a variable that only seems to protect the cluster. `safety` lists the
+//! options that all members should share.
 
 mod announcement;
 mod client_bind;
@@ -20,6 +21,7 @@ mod place;
 mod production;
 mod restore;
 mod root_password;
+mod safety;
 mod service;
 mod settings;
 mod short_help;

@@ -23,6 +23,7 @@ use super::loopback_name::{LoopbackName, Port};
 use super::memory::MemorySources;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, SettingFlags};
 use super::root_password::RootPasswordVariable;
+use super::safety::safety_options;
 use super::timing::{Timing, TimingError};
 use super::tls::TlsSettings;
 use crate::output::halt::Halt;
@@ -57,6 +58,8 @@ pub struct Settings {
     /// The node has `--production`.
     pub is_production: bool,
     pub(crate) root_password_variable: Option<RootPasswordVariable>,
+    /// The options that every member should share, and whether this node has each.
+    pub(crate) safety_options: Vec<(&'static str, bool)>,
     /// Stops the node after a fatal problem.
     pub(crate) halt: Halt,
     /// The controls of the demo that the node is a part of.
@@ -243,6 +246,7 @@ impl Settings {
         timing.validate()?;
 
         let SettingFlags { values: flags, is_keep_time_implied } = options.setting_flags();
+        let safety_options = safety_options(&options);
         let contacts = options.contacts();
         let listed = options.member.cluster.clone();
         let is_mapped = options.member.advertise.is_some();
@@ -340,6 +344,7 @@ impl Settings {
             client_port_offset: options.client_port_offset,
             is_production: options.production,
             root_password_variable: options.root_password_variable,
+            safety_options,
             halt: Halt::default(),
             demo: None,
             data_dir,

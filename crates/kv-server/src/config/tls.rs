@@ -233,8 +233,6 @@ impl TlsOptions {
             );
         }
 
-        let admits_any_peer_name =
-            self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty();
         let peer_identities = [
             key_files(self.peer_cert_file.as_ref(), self.peer_key_file.as_ref()),
             key_files(self.peer_client_cert_file.as_ref(), self.peer_client_key_file.as_ref()),
@@ -243,7 +241,7 @@ impl TlsOptions {
             clients,
             names_users: self.client_cert_auth,
             peers,
-            admits_any_peer_name,
+            admits_any_peer_name: self.admits_any_peer_name(),
             peer_identities: peer_identities.into_iter().flatten().collect(),
             step: self.tls.unwrap_or_default(),
         })
@@ -275,6 +273,32 @@ impl TlsOptions {
             .into_iter()
             .filter_map(|(who, why)| Some(format!("{who} may reject this node: {}", why?)))
             .collect()
+    }
+
+    /// Returns the restrictions that a caller could avoid at a member without them, and whether
+    /// this node has each.
+    pub(super) fn safety_options(&self) -> Vec<(&'static str, bool)> {
+        let has_tls = self.is_secure() || self.names_certificates();
+        let requires_tls = has_tls && self.tls.unwrap_or_default() == Step::Require;
+        let mut all = vec![("tls=require", requires_tls)];
+
+        // With --secure, the cluster decides the rest for all members.
+        if !self.is_secure() {
+            all.extend([
+                ("cert-file", self.cert_file.is_some() || self.auto_tls),
+                ("trusted-ca-file", self.trusted_ca_file.is_some()),
+                ("client-crl-file", self.client_crl_file.is_some()),
+                ("client-cert-allowed-hostname", !self.client_cert_allowed_hostname.is_empty()),
+                ("peer-trusted-ca-file", self.peer_trusted_ca_file.is_some()),
+                ("peer-crl-file", self.peer_crl_file.is_some()),
+                ("peer-cert-allowed-cn", !self.admits_any_peer_name()),
+            ]);
+        }
+        all
+    }
+
+    fn admits_any_peer_name(&self) -> bool {
+        self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty()
     }
 
     pub(crate) fn is_secure(&self) -> bool {

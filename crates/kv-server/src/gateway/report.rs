@@ -43,6 +43,7 @@ pub(crate) struct Reporter {
     pub(crate) ports: PortProtection,
     pub(crate) joins: Arc<JoinGuard>,
     pub(crate) capped_flags: Vec<Setting>,
+    pub(crate) safety_options: Vec<(&'static str, bool)>,
     pub(crate) request_memory: RequestMemory,
     pub(crate) recent: Arc<Recent>,
 }
@@ -62,6 +63,7 @@ impl Reporter {
             rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
             is_catching_up: !self.gate.is_open(),
             capped_flags: self.capped_flags.iter().map(|it| it.name()).collect(),
+            safety_options: self.safety_options.clone(),
             log: LogReport {
                 size_bytes: self.log_size_bytes(),
                 syncs: durations(&self.meters.log_syncs),

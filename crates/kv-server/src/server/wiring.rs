@@ -299,6 +299,11 @@ impl<'a> Wiring<'a> {
         watches: &Watches,
         ports: PortProtection,
     ) -> Arc<Reporter> {
+        // Nobody should be advised to harden a node whose data is about to be discarded.
+        let is_temporary = self.settings.demo.is_some() || self.settings.is_throwaway;
+        let safety_options =
+            if is_temporary { Vec::new() } else { self.settings.safety_options.clone() };
+
         Arc::new(Reporter {
             data_dir: self.settings.data_dir.clone(),
             disk: core.disk.clone(),
@@ -311,6 +316,7 @@ impl<'a> Wiring<'a> {
             ports,
             joins: Arc::clone(&self.joins),
             capped_flags: self.settings.announcement.capped_flags.clone(),
+            safety_options,
             request_memory: self.shared.request_memory.clone(),
             recent: Arc::new(Recent::new(Arc::clone(&core.engine.meters().log_syncs))),
         })

@@ -4,7 +4,7 @@ use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, Alarm
 use kv_proto::{Import, Revision};
 use kv_testkit::grpc::Client;
 use kv_testkit::http::{console_call, get};
-use kv_testkit::{Cluster, programs, run};
+use kv_testkit::{Cluster, programs, run, wait_until};
 
 fn raise_alarm(cluster: &Cluster, id: usize) {
     let action = AlarmAction::Activate as i32;
@@ -45,4 +45,28 @@ fn status_doctor_and_console_fail_if_writes_are_rejected_or_may_reach_another_cl
     raise_alarm(&cluster, 1);
     expect(&own, "the alarm NOSPACE");
     expect_in_console("the alarm NOSPACE");
+}
+
+#[test]
+fn the_doctor_reports_a_member_without_the_safety_options_of_the_others() {
+    let mut cluster = Cluster::start(3);
+    let doctor = |cluster: &Cluster| {
+        let json = run(programs::cli(&cluster.endpoints()).args(["-o", "json", "doctor"])).1;
+        serde_json::from_str::<serde_json::Value>(&json).unwrap_or_default()
+    };
+    let warned = |cluster: &Cluster| {
+        let report = doctor(cluster);
+        let warnings = report["warnings"].as_array().into_iter().flatten();
+        let of_joins = warnings.filter(|it| it["problem"].to_string().contains("open-join=false"));
+        of_joins.filter_map(|it| it["node"].as_u64()).collect::<Vec<_>>()
+    };
+
+    wait_until("the note", || doctor(&cluster)["notes"].to_string().contains("--production"));
+    assert!(warned(&cluster).is_empty());
+
+    cluster.kill(1);
+    let mut command = cluster.command(1);
+    command.arg("--open-join=false");
+    cluster.spawn_as(1, command);
+    wait_until("the warnings", || warned(&cluster) == [2, 3]);
 }
