@@ -249,9 +249,9 @@ fn variables() -> impl Iterator<Item = (OsString, OsString)> {
 
 /// Finds the options. Returns `None` if they only asked for output about the binary itself.
 pub(crate) fn load() -> Result<Option<Args>, Failure> {
-    let found = kv_connect::load(variables(), |variables| {
-        Configuration::load(command(), "KV_BACKUP_CONFIG", env::args_os(), variables)
-    });
+    let read =
+        |variables| Configuration::load(command(), "KV_BACKUP_CONFIG", env::args_os(), variables);
+    let found = kv_connect::load(variables(), read, |_| Fallbacks::ALL);
     let found =
         found.and_then(|(found, connect)| Ok((Args { connect, ..found.options()? }, found)));
     let (mut args, found) = found.map_err(|error| match error {

@@ -3,7 +3,8 @@
 //! The first of these sources that names a cluster is used:
 //!
 //! 1. `--cluster`, `--endpoints`, `--context` or `--credentials`, from a flag, a variable or a file
-//! 2. what `lock`, `elect` or `watch --exec` has handed down
+//! 2. what `lock`, `elect` or `watch --exec` has handed down, unless the script has changed
+//!    `ETCDCTL_ENDPOINTS`
 //! 3. the context in use
 //! 4. `ETCDCTL_ENDPOINTS`
 //! 5. the default endpoint
@@ -64,6 +65,10 @@ pub struct ConnectArgs {
     /// The variables of `etcdctl` that are set, but not used.
     #[arg(skip)]
     ignored: Vec<String>,
+
+    /// What a script under a parent has chosen with the variables of `etcdctl`.
+    #[arg(skip)]
+    of_etcdctl: Option<Context>,
 
     /// The file in the directory of `--credentials`, if the addresses come from there.
     #[arg(skip)]
@@ -201,7 +206,7 @@ impl ConnectArgs {
             let is_typed = self.named_by == Some(Origin::Flag) && self.tls.credentials.is_none();
             let of_etcdctl = match &self.endpoints {
                 Some(endpoints) if is_typed => etcdctl::for_endpoints(endpoints),
-                _ if is_named || context.is_some() => None,
+                _ if is_named || context.is_some() => self.of_etcdctl.clone(),
                 _ => etcdctl::cluster(),
             };
             self.ignored = etcdctl::ignored(of_etcdctl.as_ref());
@@ -234,7 +239,7 @@ impl ConnectArgs {
     }
 
     /// Takes the endpoints of `context`, and those of its other options that are not set yet.
-    fn fill_from(&mut self, context: Context) {
+    pub(crate) fn fill_from(&mut self, context: Context) {
         self.endpoints = Some(context.endpoints);
 
         let Self { tls, login, .. } = self;
@@ -252,6 +257,22 @@ impl ConnectArgs {
         }
     }
 
+    /// Puts the command's `own` options, which `etcdctl`'s variables have completed, before the
+    /// inherited ones.
+    pub(crate) fn override_with(&mut self, own: Self, of_etcdctl: Context) {
+        self.endpoints = own.endpoints;
+        self.of_etcdctl = Some(of_etcdctl);
+
+        let Self { tls, login, .. } = self;
+        tls.cacert = own.tls.cacert.or(tls.cacert.take());
+        tls.insecure_skip_tls_verify |= own.tls.insecure_skip_tls_verify;
+        if own.tls.cert.is_some() {
+            tls.cert = own.tls.cert;
+            tls.cert_key = own.tls.cert_key.or(tls.cert_key.take());
+        }
+        login.user = own.login.user.or(login.user.take());
+    }
+
     /// Returns the options of a saved context. No address or credential of `self` carries over.
     pub fn switched_to(&self, name: &str) -> Result<Self, String> {
         let mut switched = Self {
@@ -264,6 +285,7 @@ impl ConnectArgs {
             tls: TlsArgs::default(),
             named_by: None,
             ignored: Vec::new(),
+            of_etcdctl: None,
             endpoints_file: None,
             replaced: self.replaced.clone(),
             beside_credentials: Vec::new(),

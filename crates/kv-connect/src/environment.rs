@@ -6,8 +6,10 @@
 //! `docs/use/kv-cli.md` has the main rules. These are the rare cases:
 //!
 //! * A nested command names its own options with flags, with a configuration file, or by giving a
-//!   variable another value. `context use` and `ETCDCTL_ENDPOINTS` do not override an inherited
-//!   cluster.
+//!   variable another value. That includes the variables of `etcdctl`. Unsetting one of those, or
+//!   `context use`, does not override what is inherited.
+//! * `etcdctl`'s variables for an identity count only if the script has changed them, and only for
+//!   the addresses to which they would apply without a parent.
 //! * A `KV_ENDPOINTS` that the user has set beside the outer `--credentials` overrides the
 //!   addresses of nested `--credentials` too. A directory without the file `endpoints` keeps the
 //!   inherited addresses.
@@ -27,6 +29,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::args::ConnectArgs;
+use crate::etcdctl::{self, Fingerprints};
 use crate::option::ConnectOption::{
     self, Cluster, Context, Credentials, Endpoints, Password, PasswordFile, User,
 };
@@ -59,6 +62,8 @@ pub(crate) struct Record {
     pub(crate) config_file: Option<String>,
     /// The [`real_path`] of that file.
     pub(crate) real_config_file: Option<String>,
+    /// The parent's variables of `etcdctl`. Releases up to 0.4.0 do not record them.
+    pub(crate) etcdctl: Option<Fingerprints>,
 }
 
 impl Record {
@@ -135,6 +140,7 @@ impl Environment {
             beside_credentials: args.beside_credentials.iter().map(|it| it.name().into()).collect(),
             real_config_file: config_file.as_ref().and_then(|file| real_path(file.as_ref())),
             config_file,
+            etcdctl: Some(etcdctl::fingerprints()),
             ..Record::default()
         };
 

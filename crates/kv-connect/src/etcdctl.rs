@@ -3,11 +3,90 @@
 //! They are often left over from another cluster. So they count only where `etcdctl` would have
 //! sent them: to `ETCDCTL_ENDPOINTS`, or to the addresses on the command line.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::path::PathBuf;
 
 use crate::context::Context;
 use crate::endpoints;
+use crate::environment::fingerprint;
+use crate::option::ConnectOption;
+
+/// The variables that are read, each with the option that it stands for.
+const VARIABLES: [(&str, ConnectOption); 7] = [
+    ("ENDPOINTS", ConnectOption::Endpoints),
+    ("CACERT", ConnectOption::CaCert),
+    ("INSECURE_SKIP_TLS_VERIFY", ConnectOption::InsecureSkipTlsVerify),
+    ("CERT", ConnectOption::Cert),
+    ("KEY", ConnectOption::CertKey),
+    ("USER", ConnectOption::User),
+    ("PASSWORD", ConnectOption::Password),
+];
+
+/// The [`fingerprint`] of each variable that is set, by its name without the prefix.
+pub(crate) type Fingerprints = BTreeMap<String, String>;
+
+pub(crate) fn fingerprints() -> Fingerprints {
+    let of_variable = |&(name, option): &(&str, ConnectOption)| {
+        Some((name.to_owned(), fingerprint(option, variable(name)?.as_ref())))
+    };
+    VARIABLES.iter().filter_map(of_variable).collect()
+}
+
+/// The variables to which a script has given another value than its parent had.
+pub(crate) struct Changes(Fingerprints);
+
+impl Changes {
+    pub(crate) fn since(parent: &Fingerprints) -> Self {
+        let mut changed = fingerprints();
+        changed.retain(|name, value| parent.get(name) != Some(value));
+        Self(changed)
+    }
+
+    pub(crate) fn has_endpoints(&self) -> bool {
+        self.has("ENDPOINTS")
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Reduces the `context` of all variables to what the script has chosen. An unchanged identity
+    /// belongs to the parent's cluster. Returns `None` if no change affects the context.
+    pub(crate) fn select(&self, mut context: Context) -> Option<Context> {
+        if !self.has("CERT") && !self.has("KEY") {
+            context.cert = None;
+            context.key = None;
+        }
+        context.user = context.user.and_then(|_| self.user());
+
+        let has_trust = self.has("CACERT") || self.has("INSECURE_SKIP_TLS_VERIFY");
+        let has_identity = context.cert.is_some() || context.user.is_some();
+        (self.has_endpoints() || has_trust || has_identity).then_some(context)
+    }
+
+    /// Returns the user that the script has chosen. An unchanged password goes to no new addresses.
+    fn user(&self) -> Option<String> {
+        let name = variable("USER")?;
+        let has_new_password = self.has("PASSWORD") && !name.contains(':');
+
+        if has_new_password || (self.has("USER") && !self.has_endpoints()) {
+            user()
+        } else {
+            self.has("USER").then_some(name)
+        }
+    }
+}
+
+/// Returns true if the two lists of endpoints have an address in common.
+pub(crate) fn overlap(left: &str, right: &str) -> bool {
+    let both = addresses(left).zip(addresses(right));
+    both.is_some_and(|(left, right)| left.iter().any(|address| right.contains(address)))
+}
+
+fn addresses(list: &str) -> Option<Vec<String>> {
+    endpoints::of_endpoints(&list.replace("https://", "http://")).ok()
+}
 
 /// Returns the cluster that the variables name, if they name one.
 pub(crate) fn cluster() -> Option<Context> {
@@ -22,7 +101,6 @@ pub(crate) fn cluster() -> Option<Context> {
 
 /// Returns the files for the addresses of `--endpoints`, unless they are of another cluster.
 pub(crate) fn for_endpoints(typed: &str) -> Option<Context> {
-    let addresses = |list: &str| endpoints::of_endpoints(&list.replace("https://", "http://")).ok();
     if let Some(own) = variable("ENDPOINTS") {
         let own = addresses(&own)?;
         if !addresses(typed)?.iter().all(|address| own.contains(address)) {

@@ -1,7 +1,8 @@
 //! Decides which inherited options apply to a command under `lock`, `elect` or `watch --exec`.
 //!
 //! The command's own options are read first, as if nothing had been handed down. They are its
-//! flags, its file, and the variables that differ from the parent's [`Record`]. Then:
+//! flags, its file, and the variables that differ from the parent's [`Record`], including those of
+//! `etcdctl`. Then:
 //!
 //! 1. A context or a directory of credentials replaces everything.
 //! 2. A user or another certificate replaces the identity, and keeps the cluster and its CA.
@@ -40,7 +41,9 @@ use flags::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
 use kv_client::Client;
 
 use crate::args::{ConnectArgs, Fallbacks};
+use crate::context;
 use crate::environment::{RECORD, Record, fingerprint, real_path};
+use crate::etcdctl::{self, Changes};
 use crate::option::ConnectOption::{
     self, CaCert, Cert, CertKey, Cluster, Context, Credentials, Endpoints, InsecureSkipTlsVerify,
     Password, PasswordFile, User,
@@ -50,17 +53,24 @@ use crate::tls::{ENDPOINTS_FILE, TlsArgs};
 type Variables = Vec<(OsString, OsString)>;
 
 /// Finds the options of a program, and returns those for the connection separately. `read` loads
-/// the configuration with the variables that it is given.
+/// the configuration with the variables that it is given. `fallbacks` says which other sources the
+/// command in that configuration uses.
 pub fn load(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
     read: impl FnOnce(Variables) -> Result<Configuration, ConfigurationError>,
+    fallbacks: impl FnOnce(&Configuration) -> Fallbacks,
 ) -> Result<(Configuration, ConnectArgs), ConfigurationError> {
     let mut variables: BTreeMap<_, _> = variables.into_iter().collect();
     let inherited = Inherited::take(&mut variables)?;
     let mut found = read(variables.into_iter().collect())?;
     inherited.discard_file(&mut found)?;
 
-    let own: ConnectArgs = found.options()?;
+    let mut own: ConnectArgs = found.options()?;
+    let of_etcdctl = inherited.etcdctl_options(&own, &found, fallbacks);
+    if let Some(context) = &of_etcdctl {
+        own.fill_from(context.clone());
+    }
+
     let (kept, replaced) = inherited.split(&own);
     let is_users_own = |option: &ConnectOption| match found.origin(option.name()) {
         Some(origin) => matches!(origin, Origin::Variable(_)) && own.tls.credentials.is_some(),
@@ -76,6 +86,9 @@ pub fn load(
 
     let mut args: ConnectArgs = found.options()?;
     args.apply_origins(&found);
+    if let Some(context) = of_etcdctl {
+        args.override_with(own, context);
+    }
     args.login.has_foreign_password = replaced.contains(&Password);
     args.replaced = replaced;
     args.beside_credentials = beside_credentials;
@@ -139,6 +152,36 @@ impl Inherited {
         let has_user = self.record.value(User).is_some();
         let options = ConnectOption::all().filter(|option| *option != PasswordFile || has_user);
         found.discard(file.as_ref(), &options.map(ConnectOption::name).collect::<Vec<_>>())
+    }
+
+    /// Returns the options that the script has chosen with the variables of `etcdctl`. As without a
+    /// parent, they yield to every other way in which the command names a cluster.
+    fn etcdctl_options(
+        &self,
+        own: &ConnectArgs,
+        found: &Configuration,
+        fallbacks: impl FnOnce(&Configuration) -> Fallbacks,
+    ) -> Option<context::Context> {
+        let changes = Changes::since(self.record.etcdctl.as_ref()?);
+        let fallbacks = fallbacks(found);
+        let is_named =
+            own.context.is_some() || own.cluster.is_some() || own.tls.credentials.is_some();
+        if is_named || !fallbacks.etcdctl {
+            return None;
+        }
+
+        let mut context = match &own.endpoints {
+            Some(typed) if found.origin(Endpoints.name()) == Some(&Origin::Flag) => {
+                etcdctl::for_endpoints(typed)?
+            }
+            Some(_) => return None,
+            // Addresses that the parent has passed over still belong to another cluster.
+            None => etcdctl::cluster().filter(|context| {
+                changes.has_endpoints() || etcdctl::overlap(&context.endpoints, &self.record.urls)
+            })?,
+        };
+        context.user.take_if(|_| !fallbacks.user);
+        changes.select(context)
     }
 
     /// Returns the inherited options that apply beside `own`, and those that do not.

@@ -9,6 +9,7 @@ use std::process;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use flags::{Configuration, ConfigurationError, Origin};
+use kv_connect::Fallbacks;
 
 use crate::args::Args;
 use crate::args::commands::{Action, CertAction};
@@ -69,9 +70,14 @@ pub(crate) fn load() -> Result<Args, Failure> {
 /// Returns the options, and the record of where each one comes from.
 fn parse(words: &[OsString]) -> Result<(Args, Configuration), ConfigurationError> {
     let variables = env::vars_os().filter(|(name, _)| !name.eq_ignore_ascii_case(SERVER_VERBOSE));
-    let (configuration, connect) = kv_connect::load(variables, |variables| {
-        Configuration::load(Args::command(), FILE_VARIABLE, words.to_vec(), variables)
-    })?;
+    let read =
+        |variables| Configuration::load(Args::command(), FILE_VARIABLE, words.to_vec(), variables);
+    // Invalid options are reported below.
+    let fallbacks = |found: &Configuration| {
+        found.options::<Args>().map_or(Fallbacks::ALL, |args| args.fallbacks())
+    };
+
+    let (configuration, connect) = kv_connect::load(variables, read, fallbacks)?;
     let args = Args { connect, ..configuration.options()? };
     Ok((args, configuration))
 }
@@ -90,7 +96,7 @@ fn exit_with_help(words: &[OsString], ungrouped_help: clap::Error) -> ! {
 fn print_config(args: &mut Args, configuration: &Configuration) -> io::Result<()> {
     write!(io::stdout(), "{configuration}")?;
 
-    if args.connect.endpoints.is_none()
+    if configuration.origin("endpoints").is_none()
         && args.open_context().is_ok()
         && let Some(endpoints) = &args.connect.endpoints
     {

@@ -79,10 +79,15 @@ pub(crate) struct Args {
 impl Args {
     /// Completes the options from a context or etcdctl's variables, unless they name a cluster.
     fn open_context(&mut self) -> Result<(), Failure> {
+        let fallbacks = self.fallbacks();
+        self.connect.open_context(fallbacks).map_err(Failure::Usage)
+    }
+
+    fn fallbacks(&self) -> Fallbacks {
         let user = !matches!(self.action, Some(Action::Login { .. } | Action::Logout));
         let all = Fallbacks { current_context: true, etcdctl: true, user };
 
-        let fallbacks = match &self.action {
+        match &self.action {
             Some(Action::Context { action: ContextAction::Add { .. } }) => {
                 Fallbacks { current_context: false, ..all }
             }
@@ -100,8 +105,7 @@ impl Args {
                 Fallbacks { etcdctl: false, ..all }
             }
             _ => all,
-        };
-        self.connect.open_context(fallbacks).map_err(Failure::Usage)
+        }
     }
 }
 

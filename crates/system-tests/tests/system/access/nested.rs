@@ -185,6 +185,54 @@ fn the_rules_hold_for_every_parent_and_at_every_depth() {
 }
 
 #[test]
+fn the_variables_of_etcdctl_win_if_the_script_has_changed_them() {
+    let site = Site::new();
+    let prod = "ETCDCTL_ENDPOINTS=$PROD ETCDCTL_CACERT=both.crt";
+    let staging = "ETCDCTL_ENDPOINTS=$STAGING ETCDCTL_CACERT=both.crt";
+    let expect = |outer: &str, inner: &str, cluster, user| {
+        site.expect(&format!("{outer} lock a -- env {inner}"), cluster, user);
+    };
+
+    let with_certificate = format!("{prod} ETCDCTL_CERT=prod/client.pem @");
+    let with_password = format!("{prod} ETCDCTL_USER=bob ETCDCTL_PASSWORD=of-prod @");
+    let with_login = format!("{prod} ETCDCTL_USER=bob:of-prod @");
+    for outer in [&with_certificate, &with_password, &with_login, "@ --credentials prod"] {
+        // Production's credentials would fail in staging.
+        expect(outer, &format!("{staging} @"), "staging", "not logged in");
+        expect(outer, &format!("{staging} ETCDCTL_USER=bob:of-staging @"), "staging", "bob");
+        expect(outer, &format!("{staging} ETCDCTL_CERT=staging/client.pem @"), "staging", "root");
+        expect(outer, &format!("{prod} ETCDCTL_CERT=prod-ann/client.pem @"), "prod", "ann");
+        expect(outer, &format!("{staging} @ --context prod"), "prod", "root");
+    }
+
+    site.output("@ --context staging user grant-role bob root");
+    let to_staging = format!("{staging} ETCDCTL_PASSWORD=of-staging");
+    expect(&with_password, &format!("{to_staging} @"), "staging", "bob");
+    expect(&with_password, &format!("{to_staging} @ lock b -- @"), "staging", "bob");
+    expect(&with_login, &format!("{to_staging} @"), "staging", "not logged in");
+    expect(&with_login, "ETCDCTL_ENDPOINTS=localhost:${PROD#*:} @", "prod", "bob");
+
+    // Variables that the outer command has passed over are left over from another cluster.
+    let outer = format!("{staging} @ --context prod");
+    expect(&outer, "@", "prod", "root");
+    expect(&outer, "ETCDCTL_USER=bob:of-staging @", "prod", "root");
+
+    let as_root = format!("env {staging} ETCDCTL_CERT=staging/client.pem");
+    site.expect(&format!("@ --context prod elect e v -- {as_root} @"), "staging", "root");
+
+    site.output("@ --context prod put flag on");
+    let watch =
+        format!("exec @ --context prod watch flag --current --exec {as_root} @ put flag up");
+    Process::spawn(&mut site.shell(&watch)).wait_for_log("ok\n");
+    assert_eq!(site.output("@ --context staging get flag"), "up\n");
+
+    site.output("@ --context prod lock a -- sh -c 'export -p' > outer");
+    let backup = format!(". ./outer; exec {as_root} \"$BACKUP\" run archive");
+    Process::spawn(&mut site.shell(&backup)).wait_for_log("set backup-max-age");
+    assert!(site.output("@ --context staging config get backup-max-age").contains("10m"));
+}
+
+#[test]
 fn the_addresses_of_another_cluster_keep_tls_and_a_denial_names_the_cause() {
     let site = Site::new();
 
