@@ -59,6 +59,9 @@ static ALLOCATOR: allocator::Counting = allocator::Counting;
 fn main() -> ExitCode {
     // Archives, keys and restored files are as private as a node's data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    if let Err(error) = platform::disable_core_dumps() {
+        let _ = writeln!(io::stderr(), "kv-backup: cannot disable core dumps: {error}");
+    }
 
     match args::load().and_then(|args| args.map_or(Ok(()), execute)) {
         Ok(()) => ExitCode::SUCCESS,

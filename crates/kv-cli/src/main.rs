@@ -42,6 +42,10 @@ use crate::shell::{prompt, script};
 
 fn main() -> process::ExitCode {
     logging::start();
+    if let Err(error) = platform::disable_core_dumps() {
+        log::warn!("cannot disable core dumps: {error}");
+    }
+
     let code = config::load().and_then(run).unwrap_or_else(|failure| failure.report());
 
     // The command has cleaned up, so a deferred signal can take effect.

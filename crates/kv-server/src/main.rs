@@ -3,7 +3,6 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::env;
 use std::fmt::Display;
-use std::fs;
 use std::io::{self, stdout};
 use std::panic::PanicHookInfo;
 use std::path::Path;
@@ -19,7 +18,6 @@ use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
     StartError, demo, logging, offline, ownership,
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The exit code for flags that contradict each other; clap uses the same one for unknown flags.
 const USAGE: u8 = 2;
@@ -56,7 +54,7 @@ fn main() -> ExitCode {
     configuration.warnings.extend(notes);
 
     if !options.node.core_dumps
-        && let Err(error) = disable_core_dumps()
+        && let Err(error) = platform::disable_core_dumps()
     {
         configuration.warnings.push(format!("cannot disable core dumps: {error}"));
     }
@@ -99,19 +97,6 @@ fn main() -> ExitCode {
     let code = run_node(options.node, &configuration);
     stdio::finish();
     code
-}
-
-/// Keeps the values and keys in memory from being written to a file when the process aborts.
-///
-/// `PR_SET_DUMPABLE` would also lock profilers and monitoring agents out of the process.
-fn disable_core_dumps() -> io::Result<()> {
-    // This leaves the memory out, should a handler get a dump despite the limit. Only Linux has it.
-    let _ = fs::write("/proc/self/coredump_filter", "0");
-
-    // Linux ignores the limit when it pipes a dump to a handler, unless the limit is exactly 1.
-    let limit = getrlimit(Resource::Core);
-    let bytes = u64::from(cfg!(target_os = "linux") && limit.maximum != Some(0));
-    Ok(setrlimit(Resource::Core, Rlimit { current: Some(bytes), ..limit })?)
 }
 
 /// Runs a node until it stops, and reports a failure.

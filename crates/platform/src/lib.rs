@@ -4,12 +4,14 @@
 //!
 //! This crate is internal: its API may change in any release.
 
+mod core_dumps;
 mod hangup;
 mod open_files;
 mod progress_line;
 
 use std::path::PathBuf;
 
+pub use core_dumps::{disable_core_dumps, with_original_core_dumps};
 pub use hangup::ignores_hangup;
 pub use open_files::{open_file_limit, raise_open_file_limit};
 pub use progress_line::ProgressLine;

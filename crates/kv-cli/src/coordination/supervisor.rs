@@ -85,7 +85,8 @@ impl Supervisor {
         socket.set_nonblocking(true)?;
 
         launcher.arg0(NAME).args([SUPERVISE, "--"]).args(command);
-        let process = launcher.stdin(OwnedFd::from(other_end)).spawn()?;
+        launcher.stdin(OwnedFd::from(other_end));
+        let process = platform::with_original_core_dumps(|| launcher.spawn())?;
         Ok(Self { process, socket })
     }
 
@@ -243,7 +244,8 @@ impl Job {
         if !has_terminal {
             launcher.process_group(0);
         }
-        let pid = Pid::from_child(&launcher.stdin(input).spawn()?);
+        launcher.stdin(input);
+        let pid = Pid::from_child(&platform::with_original_core_dumps(|| launcher.spawn())?);
 
         // The supervisor leaves the caller's group only now, so that the command could inherit it.
         setpgid(None, None)?;
@@ -350,7 +352,7 @@ pub(crate) fn run_with_parent(parent: u32, command: &[OsString]) -> Failure {
         return Failure::Usage("no command to run".into());
     };
     // `exec` returns only if it fails.
-    let error = Command::new(program).args(arguments).exec();
+    let error = platform::with_original_core_dumps(|| Command::new(program).args(arguments).exec());
     eprintln!("kv-cli: cannot run {}: {error}", escape::visible(program.as_bytes()));
     Failure::Program(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
 }

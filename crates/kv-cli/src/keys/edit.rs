@@ -102,12 +102,10 @@ fn run_editor(file: &Path) -> Result<(), Failure> {
     // Ctrl-C belongs to the editor.
     let _deferral = interrupt::defer();
     // A shell runs the editor because, as with git, the variable may have arguments: `code --wait`.
-    let status = Command::new("sh")
-        .arg("-c")
-        .arg(format!("trap : INT; {editor} \"$1\""))
-        .arg("sh")
-        .arg(file)
-        .status();
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("trap : INT; {editor} \"$1\"")).arg("sh").arg(file);
+    let child = platform::with_original_core_dumps(|| shell.spawn());
+    let status = child.and_then(|mut child| child.wait());
     if let Some(signal) = interrupt::take().filter(|signal| interrupt::requests_exit(*signal)) {
         interrupt::terminate_by(signal);
     }

@@ -173,13 +173,13 @@ fn execute(
 
     let mut child = Command::new(program);
     environment.apply(&mut child, kv);
-    let mut child = child
+    child
         .args(arguments)
         .env("KV_EVENT", events::name(event.kind))
         .env("KV_KEY", variable(&event.kv.key))
         .env("KV_REVISION", event.kv.mod_revision.to_string())
-        .stdin(Stdio::piped())
-        .spawn()
+        .stdin(Stdio::piped());
+    let mut child = platform::with_original_core_dumps(|| child.spawn())
         .map_err(|error| cannot_run(program, &error))?;
 
     if let Some(mut input) = child.stdin.take() {

@@ -264,7 +264,9 @@ impl<'a> Run<'a> {
         };
 
         // Standard output is reserved for the result.
-        let child = Command::new("sh").args(["-c", command]).stdout(io::stderr()).spawn();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", command]).stdout(io::stderr());
+        let child = platform::with_original_core_dumps(|| shell.spawn());
         let mut child = child.map_err(|error| self.stop_failed(&error.to_string(), before))?;
 
         // The command may hang, or run a gateway in the foreground.

@@ -320,5 +320,6 @@ fn prompt(
         prompt.env("KV_TIMEOUT", "30s");
     }
 
-    prompt.args(["--endpoints", endpoints]).args(credentials).env(DEMO_VARIABLE, variable).spawn()
+    prompt.args(["--endpoints", endpoints]).args(credentials).env(DEMO_VARIABLE, variable);
+    platform::with_original_core_dumps(|| prompt.spawn())
 }

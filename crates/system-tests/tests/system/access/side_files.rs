@@ -38,22 +38,58 @@ fn no_message_repeats_the_password_in_an_address() {
     }
 }
 
-#[test]
-fn a_node_dumps_core_only_if_asked_to() {
-    let settings = |process: &str| {
-        let read = |file| fs::read_to_string(format!("/proc/{process}/{file}")).unwrap();
-        let limits = read("limits");
-        let limit = limits.split("Max core file size").nth(1).unwrap().split_whitespace().next();
-        (limit.unwrap().to_owned(), read("coredump_filter"))
-    };
+/// Returns the size limit and the filter for the core dumps of a process.
+fn dump_settings(process: &str) -> (String, String) {
+    let read = |file| fs::read_to_string(format!("/proc/{process}/{file}")).unwrap();
+    let limits = read("limits");
+    let limit = limits.split("Max core file size").nth(1).unwrap().split_whitespace().next();
+    (limit.unwrap().to_owned(), read("coredump_filter"))
+}
 
-    let usual = Cluster::start(1);
-    let (limit, filter) = settings(&usual.pid(1).to_string());
+#[track_caller]
+fn assert_no_dumps(process: &str) {
+    let (limit, filter) = dump_settings(process);
     assert!(matches!(&*limit, "0" | "1"), "{limit}");
     assert_eq!(filter, "00000000\n");
+}
+
+#[test]
+fn a_node_dumps_core_only_if_asked_to() {
+    let usual = Cluster::start(1);
+    assert_no_dumps(&usual.pid(1).to_string());
 
     let asked = Cluster::start_with(1, &["--core-dumps"]);
-    assert_eq!(settings(&asked.pid(1).to_string()), settings("self"));
+    assert_eq!(dump_settings(&asked.pid(1).to_string()), dump_settings("self"));
+}
+
+#[test]
+fn the_tools_never_dump_core_but_the_programs_that_they_start_may() {
+    let cluster = Cluster::start(1);
+    cluster.client().put(b"k", b"v").unwrap();
+    let home = TempDir::new().unwrap();
+
+    let mut archiver = programs::command(programs::path("kv-backup"));
+    archiver.args(["--endpoints", &cluster.client_address(1), "run"]).arg(home.path().join("a"));
+    let archiver = Process::spawn(&mut archiver);
+    archiver.wait_for_log("set backup-max-age");
+    assert_no_dumps(&archiver.pid().to_string());
+
+    // The job runs until its directory is deleted, so that it and its parent can be inspected.
+    let job = "echo \"job $$ runs\" >&2; while [ -e job ]; do sleep 0.1; done";
+    fs::write(home.path().join("job"), job).unwrap();
+    for words in ["lock l -- sh job", "watch k --current --exec sh job", "edit k"] {
+        let mut command = programs::cli(&cluster.endpoints());
+        command.args(words.split(' ')).env("VISUAL", "sh job").current_dir(&home);
+        let cli = Process::spawn(&mut command);
+
+        let log = cli.wait_for_log(" runs");
+        let (before, _) = log.split_once(" runs").unwrap();
+        let job = before.rsplit(' ').next().unwrap();
+        assert_eq!(dump_settings(job), dump_settings("self"), "{words}");
+
+        let cli_pid = cli.pid().to_string();
+        wait_until("the end of the job's start", || dump_settings(&cli_pid).1 == "00000000\n");
+    }
 }
 
 #[test]
