@@ -255,3 +255,17 @@ tests:
         exp_samples:
           - labels: '{alertname="QuorateSafetyOptionsDiffer", job="mixed", instance="b", option="open-join=false"}'
             value: 1
+
+  # A busy disk that is slow for two minutes in every four, and one that was slow only once.
+  - interval: 2m
+    input_series:
+      - { series: 'kv_log_sync_seconds_bucket{instance="often", le="0.008"}', values: 0+30000x10 }
+      - { series: 'kv_log_sync_seconds_bucket{instance="often", le="0.512"}', values: 0+30150x10 }
+      - { series: 'kv_log_sync_seconds_bucket{instance="often", le="+Inf"}', values: 0+30150x10 }
+      - { series: 'kv_recent_log_sync_sustained_seconds{instance="often"}', values: 0 0.512 0 0.512 0 0.512 0 0.512 0 0.512 0 }
+      - { series: 'kv_recent_log_sync_sustained_seconds{instance="once"}', values: 0 0.512 0.512 0x7 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[20m]))
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="QuorateSlowDisk", instance="often"}', value: 1 }

@@ -48,8 +48,11 @@ groups:
         annotations:
           summary: "Node {{ $labels.peer }} lacks {{ $value | humanize }} log entries."
           description: Check its disk and its connection to the leader.
+      # A slow disk makes few syncs, so the percentile misses one that is fast in between.
       - alert: QuorateSlowDisk
-        expr: histogram_quantile(0.99, rate(kv_log_sync_seconds_bucket[5m])) > 0.25
+        expr: |
+          histogram_quantile(0.99, rate(kv_log_sync_seconds_bucket[5m])) > 0.25
+          or max_over_time(kv_recent_log_sync_sustained_seconds[5m]) > 0.256
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -18,7 +18,7 @@ use crate::{backup, safety};
 /// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
 
-/// A disk on which one sync in a hundred takes longer is too slow.
+/// A disk is too slow if one sync in a hundred takes longer, or if such syncs keep it busy.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// A cluster is unstable if a node loses its leader more often.
@@ -308,15 +308,20 @@ fn examine_clock(node: &Details, findings: &mut Vec<Finding>) {
 }
 
 fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    if let Some(sync) = metrics.sync_p99_seconds()
-        && sync > SLOW_SYNC.as_secs_f64()
-    {
-        findings.push(Finding::new(
-            Some(id),
-            format!("disk sync latency is high: p99 is up to {:.0} ms", sync * 1e3),
-            "move the data directory to a faster disk: every write waits for a sync",
-        ));
-    }
+    let if_slow = |seconds: Option<f64>| seconds.filter(|it| *it > SLOW_SYNC.as_secs_f64());
+    let p99 = if_slow(metrics.sync_p99_seconds());
+    let sustained = if_slow(metrics.number("kv_recent_log_sync_sustained_seconds"));
+
+    let latency = match (p99, sustained) {
+        (Some(seconds), _) => format!("p99 is up to {:.0} ms", seconds * 1e3),
+        (None, Some(seconds)) => format!("the latest syncs took up to {:.0} ms", seconds * 1e3),
+        (None, None) => return,
+    };
+    findings.push(Finding::new(
+        Some(id),
+        format!("disk sync latency is high: {latency}"),
+        "move the data directory to a faster disk: every write waits for a sync",
+    ));
 }
 
 fn examine_leader_losses(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
@@ -365,6 +370,7 @@ mod tests {
         assert_eq!(count_problems(bad_past), 2);
         assert_eq!(count_problems(&[bad_past, good_present].concat()), 0);
         assert_eq!(count_problems(bad_present), 2);
+        assert_eq!(count_problems("kv_recent_log_sync_sustained_seconds 0.5"), 1);
     }
 
     #[test]

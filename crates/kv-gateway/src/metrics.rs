@@ -624,6 +624,11 @@ impl Page<'_> {
         let help = "Times in the last day that a timeout on this node left it without a leader";
         self.gauge(&["kv_recent_leader_losses"], help, recent.leader_losses)?;
 
+        let name = "kv_recent_log_sync_sustained_seconds";
+        let help = "A bound for the slowest log syncs that have together taken 10 of the last 30 s";
+        let seconds = recent.sustained_sync_seconds;
+        self.0.encode_descriptor(name, help, None, Gauge)?.encode_gauge(&seconds)?;
+
         let name = "kv_recent_log_sync_p99_seconds";
         let help =
             "A bound for the log syncs of the last ten minutes, except the slowest 1% or ten";

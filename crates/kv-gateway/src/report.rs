@@ -104,6 +104,8 @@ pub struct PortReport {
 pub struct RecentReport {
     /// The upper bound of the 99th percentile of log syncs, or 0 with too few of them.
     pub sync_p99_seconds: f64,
+    /// The upper bound of the syncs that have taken much of the last half minute, or 0.
+    pub sustained_sync_seconds: f64,
     /// How often a timeout on this node has left it without a leader.
     pub leader_losses: u64,
 }

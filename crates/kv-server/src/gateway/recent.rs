@@ -18,6 +18,16 @@ const SYNC_PERIOD: Duration = Duration::from_mins(10);
 /// stall would otherwise decide it.
 const MIN_OUTLIERS: u64 = 10;
 
+/// A slow disk makes few syncs, so it barely moves a percentile. Over this period, syncs are
+/// weighted by their duration instead.
+const SUSTAINED_PERIOD: Duration = Duration::from_secs(30);
+
+/// Syncs are sustained if they take longer than this together.
+const SUSTAINED_SECONDS: f64 = 10.0;
+
+/// One sync counts for no more than this, so that a single stall is not sustained.
+const MAX_WEIGHT_SECONDS: f64 = 8.0;
+
 /// Losses of the leader are rare, so a shorter period would not show that they recur.
 const LEADER_PERIOD: Duration = Duration::from_hours(24);
 
@@ -36,6 +46,7 @@ pub(crate) struct Recent {
 #[derive(Debug)]
 struct State {
     syncs: Window<Buckets>,
+    latest_syncs: Window<Buckets>,
     leader_losses: Window<u64>,
     total_losses: u64,
     /// The number of timeouts at the previous sample, if the node had a leader then.
@@ -55,6 +66,7 @@ impl Recent {
     pub(crate) fn new(log_syncs: Arc<Histogram>) -> Self {
         let state = State {
             syncs: Window::new(SYNC_PERIOD, Histogram::default().counts()),
+            latest_syncs: Window::new(SUSTAINED_PERIOD, Histogram::default().counts()),
             leader_losses: Window::new(LEADER_PERIOD, 0),
             total_losses: 0,
             timeouts_with_leader: None,
@@ -68,9 +80,9 @@ impl Recent {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
 
         let syncs = self.log_syncs.counts();
-        let pairs = zip(&syncs, state.syncs.advance(uptime, &syncs));
-        let added: Buckets = pairs.map(|((bound, now), (_, then))| (*bound, now - then)).collect();
-        state.report.sync_p99_seconds = p99_seconds(&added);
+        state.report.sync_p99_seconds = p99_seconds(&state.syncs.added(uptime, &syncs));
+        let latest = state.latest_syncs.added(uptime, &syncs);
+        state.report.sustained_sync_seconds = sustained_seconds(&latest);
 
         // A planned transfer needs no timeout. An outage has many, but counts only once.
         let timeouts = counters.election_timeouts + counters.quorums_lost + counters.disks_stalled;
@@ -103,6 +115,27 @@ impl<T: Clone> Window<T> {
         }
         &self.samples[0].1
     }
+}
+
+impl Window<Buckets> {
+    /// Notes the current counts, and returns their increase within the window.
+    fn added(&mut self, uptime: Duration, current: &Buckets) -> Buckets {
+        let pairs = zip(current, self.advance(uptime, current));
+        pairs.map(|((bound, now), (_, then))| (*bound, now - then)).collect()
+    }
+}
+
+/// Returns the highest bound from which on the syncs are sustained, or 0 if the disk was idle.
+#[expect(clippy::cast_precision_loss, reason = "the counts are small")]
+fn sustained_seconds(buckets: &[(f64, u64)]) -> f64 {
+    let mut seconds = 0.0;
+    for (bound, count) in buckets.iter().rev() {
+        seconds += bound.min(MAX_WEIGHT_SECONDS) * *count as f64;
+        if seconds > SUSTAINED_SECONDS {
+            return *bound;
+        }
+    }
+    0.0
 }
 
 fn p99_seconds(buckets: &[(f64, u64)]) -> f64 {
@@ -142,6 +175,32 @@ mod tests {
         assert!(is_slow_after(1, 500));
         assert!(is_slow_after(1000, 500));
         assert!(!is_slow_after(10, 1));
+    }
+
+    #[test]
+    fn a_busy_past_hides_no_disk_that_is_too_slow_for_many_syncs() {
+        let syncs = Arc::new(Histogram::default());
+        let recent = Recent::new(Arc::clone(&syncs));
+        let mut uptime = Duration::ZERO;
+        let mut is_slow_after = |count: u32, sync_millis| {
+            for _ in 0..count {
+                let took = Duration::from_millis(sync_millis);
+                uptime += took;
+                syncs.add(took);
+                recent.record(uptime, &Counters::default(), true);
+            }
+            assert!(recent.report().sync_p99_seconds < 0.1, "the percentile misses all of this");
+            recent.report().sustained_sync_seconds > 0.1
+        };
+
+        assert!(!is_slow_after(15_000, 4));
+        assert!(!is_slow_after(1, 20_000), "one stall");
+        for (count, sync_millis) in [(75, 400), (6, 5000)] {
+            assert!(!is_slow_after(8000, 4));
+            assert!(is_slow_after(count, sync_millis), "{sync_millis} ms");
+        }
+        assert!(!is_slow_after(8000, 4));
+        assert!(!is_slow_after(10, 400), "a short burst");
     }
 
     #[test]
