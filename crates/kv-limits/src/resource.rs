@@ -64,10 +64,12 @@ impl Resource {
         Self::ALL.into_iter().find(|it| it.name() == name)
     }
 
-    /// Returns true if all nodes report the same row, apart from their lag. Leases are left out,
-    /// because scripts rely on the field `node` in that finding of `doctor`.
+    /// Returns true if all nodes report the same row, apart from their lag.
     pub fn is_cluster_wide(self) -> bool {
-        matches!(self, Self::Memory | Self::Quota | Self::ClusterCa | Self::UserCertificate)
+        matches!(
+            self,
+            Self::Memory | Self::Quota | Self::Leases | Self::ClusterCa | Self::UserCertificate
+        )
     }
 
     /// Returns what an operator should do. It is a metric's label too, so it has no double quotes.

@@ -23,6 +23,8 @@ pub struct LimitRow {
     /// `None` for an expiry.
     pub used_percent: Option<u64>,
     pub is_near: bool,
+    /// The node whose report this is.
+    reporter: u64,
 }
 
 /// Returns the limits of the cluster, and then those of each node.
@@ -55,6 +57,7 @@ impl LimitRow {
             text,
             used_percent: limit.used_and_max().map(percent),
             is_near: limit.is_near(now),
+            reporter: node.id,
         }
     }
 
@@ -64,7 +67,10 @@ impl LimitRow {
             Some(percent) => format!("at {percent}% of a limit: {}", self.text),
             None => self.text.clone(),
         };
-        self.is_near.then(|| Finding::new(self.node, problem, self.resource.remedy()))
+
+        // Scripts rely on the field `node` in the finding for leases.
+        let node = if self.resource == Resource::Leases { Some(self.reporter) } else { self.node };
+        self.is_near.then(|| Finding::new(node, problem, self.resource.remedy()))
     }
 }
 
@@ -148,5 +154,23 @@ mod tests {
         ];
         assert_eq!(found, expected);
         assert!(rows.iter().all(|it| it.is_near));
+    }
+
+    #[test]
+    fn the_lease_limit_is_one_finding_that_names_the_worst_report() {
+        let nodes = [(1, 95), (2, 96), (3, 95)].map(|(id, used)| {
+            let page = format!(
+                "kv_limit_used{{resource=\"leases\"}} {used}\n\
+                 kv_limit_max{{resource=\"leases\"}} 100\n\
+                 kv_limit_near{{resource=\"leases\",remedy=\"act\"}} 1"
+            );
+            Details { id, metrics: Some(Metrics::new(&page, None)), ..Details::default() }
+        });
+        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+
+        let rows = limit_rows(&Observation::new(cluster, Survey::default(), nodes.into()));
+
+        let places: Vec<_> = rows.iter().filter_map(LimitRow::finding).map(|it| it.node).collect();
+        assert_eq!(places, [Some(2)]);
     }
 }
