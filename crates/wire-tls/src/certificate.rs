@@ -36,6 +36,10 @@ const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
 const SHA1_WITH_RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
 const SHA1_WITH_ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
 
+/// The extensions that Go knows, by the last number of 2.5.29.N: the key identifiers, usages, names
+/// and constraints, the policies, and the CRL distribution points.
+const KNOWN_EXTENSIONS: [u8; 12] = [14, 15, 17, 19, 30, 31, 32, 33, 35, 36, 37, 54];
+
 /// The shortest RSA key whose signatures the provider verifies.
 pub(crate) const MIN_RSA_BITS: usize = 2048;
 
@@ -129,6 +133,16 @@ impl<'a> Certificate<'a> {
             parts.read(OID).filter(|found| *found == oid)?;
             let _is_critical = parts.read(BOOLEAN);
             parts.read(OCTET_STRING).map(Der)
+        })
+    }
+
+    /// Returns true if a critical extension is unknown (RFC 5280, 4.2), by the standard of etcd.
+    pub(crate) fn has_unknown_critical_extension(&self) -> bool {
+        self.extensions.clone().any(|(_, extension)| {
+            let mut parts = Der(extension);
+            let is_known =
+                matches!(parts.read(OID), Some([0x55, 29, last]) if KNOWN_EXTENSIONS.contains(last));
+            !is_known && parts.read(BOOLEAN).is_some_and(|is_critical| is_critical != [0])
         })
     }
 

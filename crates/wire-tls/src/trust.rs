@@ -46,10 +46,47 @@ pub(crate) struct Authorities {
     anchors: Vec<TrustAnchor<'static>>,
 }
 
+/// What happens to a trusted CA that has an unknown critical extension, besides a warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnknownExtensions {
+    Ignored,
+    Rejected,
+}
+
+impl UnknownExtensions {
+    /// Returns true if the CA may be trusted.
+    fn allow(self, ca: &[u8], file: &Contents) -> bool {
+        if !Certificate::parse(ca).is_some_and(|ca| ca.has_unknown_critical_extension()) {
+            return true;
+        }
+
+        let effect = match self {
+            Self::Ignored => "which is ignored, although it may restrict that CA",
+            Self::Rejected => "so that CA is not trusted",
+        };
+        log::warn!(
+            "the CA {} in {} has an unknown critical extension, {effect}: issue it again without \
+             marking the extension as critical",
+            explain::subject(ca),
+            file.path.display()
+        );
+        self == Self::Ignored
+    }
+}
+
 impl Authorities {
-    pub(crate) fn parse(file: &Contents) -> Result<Self, Error> {
+    pub(crate) fn parse(file: &Contents, unknown: UnknownExtensions) -> Result<Self, Error> {
+        let mut all = file.certificates()?;
+        all.retain(|ca| unknown.allow(ca, file));
+        if all.is_empty() {
+            return Err(file.error(
+                "contains only authorities with an unknown critical extension: issue the CA \
+                 certificate again without marking the extension as critical",
+            ));
+        }
+
         // As in Go, one authority that cannot be used does not spoil a bundle.
-        let usable = file.certificates()?.into_iter().filter_map(|certificate| {
+        let usable = all.into_iter().filter_map(|certificate| {
             let anchor = webpki::anchor_from_trusted_cert(&certificate).ok()?.to_owned();
             Some((certificate, anchor))
         });

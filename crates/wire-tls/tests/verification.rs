@@ -304,3 +304,33 @@ fn options_that_cannot_work_are_rejected_when_they_are_loaded() {
     };
     assert_eq!(load(of_go, "node"), Ok(()));
 }
+
+#[test]
+fn an_authority_with_an_unknown_critical_extension_is_rejected_on_request() {
+    let pki = Pki::new();
+    let unknown: &[u64] = &[1, 3, 6, 1, 4, 1, 99_999];
+    let policies: &[u64] = &[2, 5, 29, 32];
+    pki.issue("node", &pki.authority("plain", None));
+
+    for (oid, is_critical, is_strict, is_trusted) in [
+        (unknown, true, true, false),
+        (unknown, true, false, true),
+        (unknown, false, true, true),
+        (policies, true, true, true),
+    ] {
+        let mut extension = CustomExtension::from_oid_content(oid, vec![0x30, 0]);
+        extension.set_criticality(is_critical);
+        let marked = pki.issue_with("marked", None, |it| {
+            it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            it.custom_extensions = vec![extension];
+        });
+        pki.issue("alice", &marked);
+        pki.write("ca.crt", pki.read("plain.crt") + &pki.read("marked.crt"));
+
+        let mut files = options(&pki, Some("node"));
+        files.rejects_unknown_critical_extensions = is_strict;
+        let server = ServerTls::load(files).unwrap();
+        assert_eq!(connect(&client(&pki, "alice"), &server).is_ok(), is_trusted, "{oid:?}");
+        assert!(connect(&client(&pki, "node"), &server).is_ok(), "the other CA stays trusted");
+    }
+}

@@ -320,7 +320,7 @@ impl Settings {
             announcement: options.announcement.into(),
             etcd: options.etcd,
             etcd_wal_dir: options.etcd_wal_dir.clone(),
-            tls: options.tls.load().map_err(SettingsError)?,
+            tls: options.tls.load(options.production).map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
             token_max_age: options.auth_token_max_age,

@@ -219,14 +219,14 @@ enum ClientCertificate {
 }
 
 impl TlsOptions {
-    /// Checks the flags, and reads their files.
-    pub(crate) fn load(&self) -> Result<TlsSettings, String> {
-        self.loaded.get_or_init(|| self.load_uncached()).clone()
+    /// Checks the flags, and reads their files. `--production` rejects a CA that etcd would reject.
+    pub(crate) fn load(&self, is_production: bool) -> Result<TlsSettings, String> {
+        self.loaded.get_or_init(|| self.load_uncached(is_production)).clone()
     }
 
-    fn load_uncached(&self) -> Result<TlsSettings, String> {
-        let clients = self.load_clients()?;
-        let peers = self.load_peers()?;
+    fn load_uncached(&self, is_production: bool) -> Result<TlsSettings, String> {
+        let clients = self.load_clients(is_production)?;
+        let peers = self.load_peers(is_production)?;
         if self.tls.is_some() && peers.is_none() && matches!(clients, ClientCertificate::None) {
             return Err(
                 "--tls needs certificates: add --secure, --cert-file or --peer-cert-file".into()
@@ -380,7 +380,7 @@ impl TlsOptions {
         options
     }
 
-    fn load_clients(&self) -> Result<ClientCertificate, String> {
+    fn load_clients(&self, is_production: bool) -> Result<ClientCertificate, String> {
         if self.is_secure() {
             return Ok(ClientCertificate::Unprepared);
         }
@@ -395,6 +395,7 @@ impl TlsOptions {
         let mut options = self.for_clients();
         options.identity = key_files(self.cert_file.as_ref(), self.key_file.as_ref());
         options.trusted_ca_file.clone_from(&self.trusted_ca_file);
+        options.rejects_unknown_critical_extensions = is_production;
         options.crl_file.clone_from(&self.client_crl_file);
         options.allowed_hostnames = words(&self.client_cert_allowed_hostname);
 
@@ -408,12 +409,13 @@ impl TlsOptions {
         }
     }
 
-    fn load_peers(&self) -> Result<Option<PeerTls>, String> {
+    fn load_peers(&self, is_production: bool) -> Result<Option<PeerTls>, String> {
         let mut options = self.common();
         options.identity = key_files(self.peer_cert_file.as_ref(), self.peer_key_file.as_ref());
         options.client_identity =
             key_files(self.peer_client_cert_file.as_ref(), self.peer_client_key_file.as_ref());
         options.trusted_ca_file.clone_from(&self.peer_trusted_ca_file);
+        options.rejects_unknown_critical_extensions = is_production;
         options.crl_file.clone_from(&self.peer_crl_file);
         options.allowed_common_names = words(&self.peer_cert_allowed_cn);
         options.allowed_hostnames = words(&self.peer_cert_allowed_hostname);

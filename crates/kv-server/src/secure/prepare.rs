@@ -56,7 +56,7 @@ pub(crate) fn prepare(
 
     options.tls.set_secure();
     // Invalid TLS flags are reported later, with the other flags.
-    let Ok(flags) = options.tls.load() else { return Ok(false) };
+    let Ok(flags) = options.tls.load(options.production) else { return Ok(false) };
 
     let before = SavedKeyring::read(&dir)?;
     let mut saved = before.clone();

@@ -4,7 +4,7 @@ use kv_client::tls::{ClientTls, KeyFiles, Options};
 use kv_client::{Client, Config};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::{MemberCommand, NewMember};
-use kv_testkit::{Cluster, TIMEOUT, programs, run, users, wait_until};
+use kv_testkit::{Cluster, Process, TIMEOUT, programs, run, users, wait_until};
 
 use super::secure;
 use crate::pki::Pki;
@@ -256,5 +256,37 @@ fn a_start_warns_of_open_joins_beside_authentication() {
         cluster.stop(1);
         cluster.restart_with(1, &[flag]);
         assert_eq!(cluster.latest_log(1).contains(WARNING), warns, "{flag}");
+    }
+}
+
+#[test]
+fn only_production_rejects_a_ca_with_an_unknown_critical_extension() {
+    let pki = Pki::new();
+    let mut extension =
+        rcgen::CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 9], vec![5, 0]);
+    extension.set_criticality(true);
+    let ca = pki.issue_with("ca", None, |it| {
+        it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        it.custom_extensions = vec![extension];
+    });
+    pki.issue("node", &ca);
+
+    for port in ["", "peer-"] {
+        let command = || {
+            let mut command = programs::single_node(&pki.path(&format!("{port}data"))).0;
+            for (flag, file) in
+                [("cert", "node.crt"), ("key", "node.key"), ("trusted-ca", "ca.crt")]
+            {
+                command.arg(format!("--{port}{flag}-file")).arg(pki.path(file));
+            }
+            command
+        };
+
+        let node = Process::start_server(&mut command());
+        node.wait_for_log("unknown critical extension, which is ignored");
+        drop(node);
+
+        let (code, _, err) = run(command().args(["--production", "--check-config"]));
+        assert!(code == Some(2) && err.contains("unknown critical extension"), "{err}");
     }
 }
