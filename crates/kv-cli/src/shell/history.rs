@@ -10,6 +10,7 @@ use rustyline::history::{DefaultHistory, History};
 use crate::args::auth::UserAction;
 use crate::args::commands::Action;
 use crate::args::line::Parsed;
+use crate::args::migrate::MigrateAction;
 use crate::input::statements;
 use crate::shell::script;
 
@@ -86,6 +87,9 @@ fn takes_value(action: &Action) -> bool {
         Action::Lock(args) => !args.hold.command.is_empty(),
         Action::Watch(args) => !args.exec.is_empty(),
         Action::Import(args) => args.migration.from_etcd.is_some(),
+        Action::Migrate { action } => {
+            !matches!(action, MigrateAction::Status | MigrateAction::Freeze { .. })
+        }
         Action::User { action } => matches!(action, UserAction::Add { .. }),
         _ => false,
     }
@@ -106,5 +110,14 @@ mod tests {
         }
 
         assert_eq!(session.iter().collect::<Vec<_>>(), ["get user:1"]);
+    }
+
+    #[test]
+    fn the_login_for_etcd_stays_out_of_the_file() {
+        for command in ["import", "migrate check", "migrate mirror", "migrate switch"] {
+            let line = format!("{command} --from-etcd http://etcd:2379 --etcd-user root:pw");
+            assert!(may_have_value(&line), "{line}");
+        }
+        assert!(!may_have_value("migrate status"));
     }
 }
