@@ -417,7 +417,14 @@ fn settable(program: &Command, subcommand: Option<&str>) -> Vec<Arg> {
         return options;
     };
 
-    let is_shared = |option: &&Arg| options.iter().any(|own| own.get_long() == option.get_long());
+    // A flag that selects what the subcommand does only happens to have the name of an option.
+    let selects_action = |option: &Arg| {
+        let mut required = subcommand.get_groups().filter(|group| group.is_required_set());
+        required.any(|group| group.get_args().any(|id| id == option.get_id()))
+    };
+    let is_shared = |option: &&Arg| {
+        options.iter().any(|own| own.get_long() == option.get_long()) && !selects_action(option)
+    };
     subcommand.get_arguments().filter(is_settable).filter(is_shared).cloned().collect()
 }
 

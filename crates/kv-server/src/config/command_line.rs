@@ -349,6 +349,21 @@ mod tests {
         assert_eq!(flags::unhelpful(&Options::command()), Vec::<String>::new());
     }
 
+    /// The command often runs in the node's container, which has the node's variables.
+    #[test]
+    fn resolve_does_only_what_was_typed() {
+        let variables = [("KV_BOOTSTRAP", "all"), ("KV_REJOIN", "true")];
+        let load = |line: &str| {
+            let variables = variables.map(|(name, value)| (name.into(), value.into()));
+            Options::load(line.split(' ').map(OsString::from), variables).map(|it| it.0.command)
+        };
+
+        let command = load("kv-server resolve dir --separate");
+        let Ok(Some(Command::Resolve(typed))) = command else { panic!("{command:?}") };
+        assert!(typed.separate && !typed.bootstrap && !typed.rejoin);
+        assert!(load("kv-server resolve dir").is_err());
+    }
+
     /// Otherwise, a command that is meant for the demo could reach a real node, and the reverse.
     #[test]
     fn the_demo_avoids_the_usual_ports_of_real_nodes() {
