@@ -19,7 +19,7 @@ use raft_core::{Entries, Index, PersistId, Position, Write};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{IoError, OpenError, WriteError};
 use crate::hard_state_copy::{HardStateCopy, HardStateCopyWriter};
-use crate::log::Log;
+use crate::log::{Expendable, Log};
 use crate::log_tail::LogTail;
 use crate::meta::Meta;
 use crate::open::{check_identity, lock};
@@ -143,7 +143,15 @@ fn find_intact_suffix<D: Disk>(
     let recovered = collector.recovered(disk, &meta, &scanned, Some(copy));
     let writer = Err(WriteError::Damaged(damage));
     let index = collector.index;
-    let log = Log { writer, disk: disk.clone(), meta, index, reader: None, _lock: lock };
+    let log = Log {
+        writer,
+        disk: disk.clone(),
+        meta,
+        index,
+        reader: None,
+        expendable: Expendable::default(),
+        _lock: lock,
+    };
     Ok(Some(IntactSuffix { log, recovered, scanned, copy, is_whole }))
 }
 

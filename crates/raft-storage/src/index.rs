@@ -252,6 +252,19 @@ impl LogIndex {
             .map(|segment_start| segment_start.segment)
     }
 
+    /// Returns the last index at the time when the segment after this one was begun.
+    pub(crate) fn end_of_segment(&self, segment: u32) -> Option<Index> {
+        let next = self.segment_starts.iter().find(|start| start.segment - 1 == segment)?;
+        Some(next.last.index)
+    }
+
+    /// Removes the records that have no entry after `upto`.
+    pub(crate) fn forget_through(&mut self, upto: Index) {
+        let gone = self.records().take_while(|(_, last)| *last <= upto).count();
+        let index = self.slots.get(gone).map_or(self.last.index, |slot| slot.first.prev());
+        self.begin_after(index, gone);
+    }
+
     /// Removes the entries in segments before `segment`, which comes from
     /// [`LogIndex::first_needed`].
     pub(crate) fn forget_before(&mut self, segment: u32) {
@@ -263,6 +276,11 @@ impl LogIndex {
         // begins before that record, not after the entries that it replaced.
         let first_kept = self.slots.get(gone).map(|slot| slot.first.prev());
         let index = first_kept.unwrap_or(segment_start.last.index).min(segment_start.last.index);
+        self.begin_after(index, gone);
+    }
+
+    /// Removes the first `gone` slots, which end at `index`.
+    fn begin_after(&mut self, index: Index, gone: usize) {
         let Some(term) = self.term_at(index) else { return };
 
         self.slots.drain(..gone);

@@ -1,5 +1,7 @@
 //! [`Log`]: the write-ahead log.
 
+use std::fmt::Display;
+
 use raft_core::{Entries, Entry, Index, Position, Write};
 
 use crate::damage::{Damage, Fault};
@@ -29,6 +31,8 @@ use crate::writer::Writer;
 /// 4. After a failure, nothing more is written, and every call returns that failure. A full disk is
 ///    not a failure: a rejected write was not acknowledged, and may be retried.
 /// 5. [`Log::read`] returns the entries that were appended, or an error.
+/// 6. A fault in entries that the state machine [has stored](Log::note_stored) only compacts the
+///    log past them.
 #[derive(Debug)]
 pub struct Log<D: Disk> {
     /// Writes to the log, or the reason why that is not possible.
@@ -38,7 +42,18 @@ pub struct Log<D: Disk> {
     pub(crate) index: LogIndex,
     /// The reader of the segment that was read last, kept open for the next read.
     pub(crate) reader: Option<SegmentReader<D::File>>,
+    pub(crate) expendable: Expendable,
     pub(crate) _lock: LockGuard<D>,
+}
+
+/// The part of a log that may be lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Expendable {
+    /// The state machine has durably stored the entries up to this index.
+    stored: Index,
+    /// The last segment in which a fault was found, or 0. It and the earlier ones are not recycled,
+    /// because a bad sector would then be damage in the new part of the log.
+    last_faulty_segment: u32,
 }
 
 impl<D: Disk> Log<D> {
@@ -148,14 +163,23 @@ impl<D: Disk> Log<D> {
         }
     }
 
+    /// Notes that the state machine has durably stored every entry up to `upto`.
+    ///
+    /// Those entries only serve other nodes. If one of them turns out to be corrupt, unreadable or
+    /// deleted, the log warns, and begins after it from then on. A read then returns
+    /// [`ReadError::NotInLog`], as after a compaction.
+    pub fn note_stored(&mut self, upto: Index) {
+        self.expendable.stored = upto;
+    }
+
     /// Reads entries from `first` to `last`: at least one, and at most `max_bytes`
     /// ([`raft_core::Entry::size_bytes`]) unless the first one alone is larger. If `last` lies
     /// beyond the log, reads to its end.
     ///
     /// # Errors
     ///
-    /// If the entry at `first` is not in the log, an I/O error occurs, the entries are corrupt, or
-    /// an earlier write failed.
+    /// If the entry at `first` is not in the log, entries that are not
+    /// [stored](Self::note_stored) are unreadable or corrupt, or an earlier write failed.
     pub fn read(
         &mut self,
         first: Index,
@@ -175,13 +199,11 @@ impl<D: Disk> Log<D> {
         if let Some((slot, slot_end)) = self.index.locate(first)
             && slot.is_skipped()
         {
-            self.check_skipped(slot, slot_end);
+            self.check_skipped(slot, slot_end).map_err(ReadError::Failed)?;
         }
 
-        let start = self.index.start().index;
-        let end = self.index.last().index;
-        if first <= start || first > end || last < first {
-            return Err(ReadError::NotInLog { first, start, last: end });
+        if first <= self.start().index || first > self.last().index || last < first {
+            return Err(self.not_in_log(first));
         }
 
         let mut entries = Vec::new();
@@ -194,7 +216,16 @@ impl<D: Disk> Log<D> {
                 break;
             }
 
-            for entry in self.record_entries(slot.address, next, slot_end.min(last))? {
+            let record = match self.record_entries(slot.address, next, slot_end.min(last)) {
+                Err(error) if slot_end <= self.expendable.stored => {
+                    self.compact_past(slot.address.segment, slot_end, &error)
+                        .map_err(ReadError::Failed)?;
+                    return Err(self.not_in_log(first));
+                }
+                record => record?,
+            };
+
+            for entry in record {
                 size_bytes = size_bytes.saturating_add(entry.size_bytes());
                 if size_bytes > max_bytes && !entries.is_empty() {
                     return Ok(entries.into());
@@ -206,20 +237,44 @@ impl<D: Disk> Log<D> {
         Ok(entries.into())
     }
 
+    fn not_in_log(&self, first: Index) -> ReadError {
+        ReadError::NotInLog { first, start: self.start().index, last: self.last().index }
+    }
+
+    /// Gives up the entries up to `upto`, which the state machine has, after a `fault` in this
+    /// segment. If the state machine has the rest of the segment too, its file is removed.
+    fn compact_past(
+        &mut self,
+        segment: u32,
+        upto: Index,
+        fault: &dyn Display,
+    ) -> Result<(), WriteError> {
+        log::warn!(
+            "{fault}. Nothing is lost, because the state includes this part of the log. It is a \
+             sign of a failing disk, or of a job that deletes files"
+        );
+
+        let Expendable { stored, last_faulty_segment } = &mut self.expendable;
+        *last_faulty_segment = segment.max(*last_faulty_segment);
+        let segment_end = self.index.end_of_segment(segment).filter(|end| end <= stored);
+        let upto = segment_end.map_or(upto, |end| end.max(upto));
+        self.index.forget_through(upto);
+
+        // Otherwise the next start would find the fault again. A damaged log is read-only.
+        if self.writer.is_ok() { self.compact(upto) } else { Ok(()) }
+    }
+
     /// Indexes the records of a skipped segment, whose entries end at `last`. If some are missing,
     /// the log begins after that segment from now on.
-    fn check_skipped(&mut self, skipped: Slot, last: Index) {
+    fn check_skipped(&mut self, skipped: Slot, last: Index) -> Result<(), WriteError> {
+        let segment = skipped.address.segment;
         match self.find_records(skipped, last) {
-            Ok(Some(records)) => return self.index.fill_in(skipped, records),
-            Ok(None) => {}
-            // An error would stop the node, and its next start would skip the segment again.
-            Err(error) => log::warn!(
-                "{error}. Nothing is lost, because the state includes this part of the log. It is \
-                 a sign of a failing disk"
-            ),
+            Ok(Some(records)) => self.index.fill_in(skipped, records),
+            Ok(None) => self.index.forget_before(segment + 1),
+            // The caller of `open_recent` has made sure that the state includes the segment.
+            Err(error) => self.compact_past(segment, last, &error)?,
         }
-
-        self.index.forget_before(skipped.address.segment + 1);
+        Ok(())
     }
 
     /// Returns the records of a skipped segment, up to the index `last`. Returns `None` if a
@@ -334,14 +389,21 @@ impl<D: Disk> Log<D> {
     /// Removes the segments before this one. Returns `false` if the disk is too full even for that.
     fn remove_before(&mut self, segment: u32) -> Result<bool, WriteError> {
         let preallocated = &mut self.writer.as_mut().map_err(|error| error.clone())?.preallocated;
-        if open::remove_before(&self.disk, &mut self.meta, segment, preallocated)? {
+        let last_faulty = self.expendable.last_faulty_segment;
+        if open::remove_before(&self.disk, &mut self.meta, segment, last_faulty, preallocated)? {
             return Ok(true);
         }
 
         // There was no space for the new `meta` file. Retry with the space of the reserve.
         let released = preallocated.release_reserve();
         if released.map_err(|error| IoError::new("clean up", &self.disk.directory(), error))? {
-            return Ok(open::remove_before(&self.disk, &mut self.meta, segment, preallocated)?);
+            return Ok(open::remove_before(
+                &self.disk,
+                &mut self.meta,
+                segment,
+                last_faulty,
+                preallocated,
+            )?);
         }
         Ok(false)
     }
@@ -364,25 +426,40 @@ impl<D: Disk> Log<D> {
     ///
     /// # Errors
     ///
-    /// If a file was removed, moved or replaced. The log then accepts no more writes.
+    /// If a file was removed, moved or replaced, unless it is an earlier segment whose entries are
+    /// all [stored](Self::note_stored). The log then accepts no more writes.
     pub fn check_files(&mut self) -> Result<(), WriteError> {
         let writer = self.writer.as_ref().map_err(Clone::clone)?;
-
-        // The current segment is compared with its open file. The other files only have to exist.
-        let current = (self.meta.names.of(writer.segment.number), Some(&writer.segment.file));
-        let earlier = self.meta.first_segment..writer.segment.number;
-        let others = [meta::FILE, hard_state_copy::FILE].map(str::to_owned).into_iter();
-        let others =
-            others.chain(earlier.map(|number| self.meta.names.of(number))).map(|name| (name, None));
+        let names = &self.meta.names;
 
         // A failed check does not prove that a file is missing. The next write reports a bad disk.
-        let missing = std::iter::once(current)
-            .chain(others)
-            .find(|(name, open)| matches!(self.disk.is_in_place(name, *open), Ok(false)));
-        let Some((name, _)) = missing else { return Ok(()) };
+        let is_missing = |name: &str, open| matches!(self.disk.is_in_place(name, open), Ok(false));
 
-        let error = IoError::missing(&self.disk.path(&name));
-        self.stop_on_error(Err(error))
+        // The current segment is compared with its open file. The other files only have to exist.
+        let current = names.of(writer.segment.number);
+        let vital = [
+            (&*current, Some(&writer.segment.file)),
+            (meta::FILE, None),
+            (hard_state_copy::FILE, None),
+        ];
+        let missing = vital.into_iter().find(|(name, open)| is_missing(name, *open));
+        if let Some((name, _)) = missing {
+            let error = IoError::missing(&self.disk.path(name));
+            return self.stop_on_error(Err(error));
+        }
+
+        // The last missing segment decides. A full disk may have kept one that is given up already.
+        let earlier = self.meta.first_segment..writer.segment.number;
+        let missing = earlier.rev().find(|number| is_missing(&names.of(*number), None));
+        let Some(segment) = missing else { return Ok(()) };
+        let error = IoError::missing(&self.disk.path(&names.of(segment)));
+
+        match self.index.end_of_segment(segment) {
+            Some(end) if end > self.expendable.stored => self.stop_on_error(Err(error)),
+            _ if segment <= self.expendable.last_faulty_segment => Ok(()),
+            // The index has no end for a segment that is before the start of the log.
+            end => self.compact_past(segment, end.unwrap_or(self.start().index), &error),
+        }
     }
 
     /// Returns the last index and the approximate size in bytes of every record with entries, in

@@ -14,7 +14,7 @@ use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{IoError, OpenError, WriteError};
 use crate::hard_state_copy::{self, HardStateCopy, HardStateCopyWriter};
 use crate::lock::LockGuard;
-use crate::log::Log;
+use crate::log::{Expendable, Log};
 use crate::meta::{self, Identity, Meta};
 use crate::names::{SegmentNames, is_segment_file};
 use crate::options::Options;
@@ -64,7 +64,15 @@ pub(crate) fn open<D: Disk>(
         Some(damage) => Err(WriteError::Damaged(damage.clone())),
         None => Ok(open_writer(&disk, &meta, &scanned, copy, options)?),
     };
-    let log = Log { writer, disk, meta, index: collector.index, reader: None, _lock: lock };
+    let log = Log {
+        writer,
+        disk,
+        meta,
+        index: collector.index,
+        reader: None,
+        expendable: Expendable::default(),
+        _lock: lock,
+    };
     Ok((log, recovered))
 }
 
@@ -329,13 +337,14 @@ fn open_unused_segment<D: Disk>(
     Ok(segment)
 }
 
-/// Makes `segment` the first one of the log. Earlier segments are recycled if they can be, and
-/// removed otherwise. Returns `false` if the disk has no space for the new `meta` file; then
-/// nothing was changed.
+/// Makes `segment` the first one of the log. Earlier segments are recycled if they can be and come
+/// after `last_faulty`, and removed otherwise. Returns `false` if the disk has no space for the new
+/// `meta` file; then nothing was changed.
 pub(crate) fn remove_before<D: Disk>(
     disk: &D,
     meta: &mut Meta,
     segment: u32,
+    last_faulty: u32,
     preallocated: &mut PreallocatedSegments<D>,
 ) -> Result<bool, IoError> {
     let first = meta.first_segment;
@@ -352,7 +361,7 @@ pub(crate) fn remove_before<D: Disk>(
     for number in first..segment {
         let name = meta.names.of(number);
         let failed = |error| IoError::new("remove", &disk.path(&name), error);
-        if !preallocated.recycle(number).map_err(failed)? {
+        if number <= last_faulty || !preallocated.recycle(number) {
             remove_left_over(disk, &name).map_err(failed)?;
         }
     }

@@ -280,20 +280,21 @@ impl<D: Disk> PreallocatedSegments<D> {
     }
 
     /// Keeps a segment that is no longer part of the log, to use it again. Returns `false` if there
-    /// are enough of them, if it has another size, or if overwriting it needs more space. Then the
-    /// caller removes the file.
-    pub(crate) fn recycle(&mut self, number: u32) -> io::Result<bool> {
+    /// are enough of them, if it cannot be opened, if it has another size, or if overwriting it
+    /// needs more space. Then the caller removes the file.
+    pub(crate) fn recycle(&mut self, number: u32) -> bool {
         if self.is_disk_full || self.recycled.len() >= MAX_RECYCLED {
-            return Ok(false);
+            return false;
         }
 
-        let file = self.disk.open(&self.names.of(number), Access::Write)?;
-        let is_reusable = file.size_bytes()? == offset_bytes(self.segment_sectors)
-            && file.unshare().unwrap_or(false);
+        let Ok(file) = self.disk.open(&self.names.of(number), Access::Write) else { return false };
+        let is_reusable =
+            file.size_bytes().is_ok_and(|it| it == offset_bytes(self.segment_sectors))
+                && file.unshare().unwrap_or(false);
         if is_reusable {
             self.recycled.push_back(number);
         }
-        Ok(is_reusable)
+        is_reusable
     }
 
     /// Removes the segments that wait for a new number, to free their space.
@@ -434,10 +435,13 @@ fn make_segment<D: Disk>(
     recycled: Option<u32>,
     urgency: &Urgency,
 ) -> io::Result<SegmentFile<D::File>> {
-    match recycled {
-        Some(old) => make_from_recycled(disk, names, number, sectors, old),
-        None => make(disk, names, number, sectors, urgency),
+    match recycled.map(|old| make_from_recycled(disk, names, number, sectors, old)) {
+        // A job that deletes old files may have taken the segment.
+        Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
+        Some(made) => return made,
+        None => {}
     }
+    make(disk, names, number, sectors, urgency)
 }
 
 fn start_worker<D: Disk>(

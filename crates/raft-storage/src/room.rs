@@ -87,10 +87,10 @@ pub(crate) fn sync<F: DiskFile>(file: &F, path: impl Fn() -> String) -> Result<(
 }
 
 /// Removes a file that is not part of the log. Some full file systems have no space even for that;
-/// then the next start removes it.
+/// then the next start removes it. Another program may have deleted it already.
 pub(crate) fn remove_left_over<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
     match disk.remove(name) {
-        Err(error) if !is_full(&error) => Err(error),
+        Err(error) if !is_full(&error) && error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }

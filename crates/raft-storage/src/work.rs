@@ -155,6 +155,11 @@ impl<S: LogStore> LogWork<S> {
         self.report_room(on_event);
     }
 
+    /// Returns the log, for calls that need no order with the waiting writes.
+    pub fn log_mut(&mut self) -> &mut S {
+        &mut self.log
+    }
+
     /// Returns the log. Waiting writes are dropped.
     pub fn into_log(self) -> S {
         self.log

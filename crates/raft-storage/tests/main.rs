@@ -22,4 +22,5 @@ mod portable;
 mod recent;
 mod repair;
 mod reuse;
+mod stored;
 mod thread;

@@ -113,8 +113,7 @@ fn a_damaged_old_segment_counts_as_compacted() {
     assert_eq!(log.start(), at(1, 21));
     assert_eq!(entries_from(&mut log, Index::new(22)).unwrap().len(), 49);
 
-    // The next compaction removes the file.
-    log.compact(Index::new(21)).unwrap();
+    // The file is removed, so the next start finds no damage.
     drop(log);
     assert_eq!(open(&disk, &options(SEGMENT_SECTORS)).1.damage, None);
 }

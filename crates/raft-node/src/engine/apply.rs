@@ -102,6 +102,8 @@ pub(crate) struct Surroundings<B: Backend> {
     pub(crate) receiver: Arc<SnapshotReceiver<B>>,
     /// Tells the network how recent this node's members are.
     pub(crate) progress: Progress,
+    /// Tells the log up to which index the state is durable.
+    pub(crate) stored: Arc<AtomicU64>,
     pub(crate) problems: ProblemHandler,
 }
 
@@ -115,6 +117,7 @@ impl<B: Backend> Applier<B> {
         let thread = backend.take_thread().map_or_else(crate::ReservedThread::start, Ok)?;
         let ApplyQueue { sender: queue, receiver: work } = queue;
         let reports = Reports::new(backend.version());
+        surroundings.stored.store(backend.stored().get(), Ordering::Release);
         let applied_bytes = Arc::new(AtomicU64::new(0));
         let worker = Worker {
             backend,
@@ -253,9 +256,13 @@ impl<B: Backend> Worker<B> {
         self.send_snapshots()
     }
 
-    /// Tells the event loop what is durable, if that has advanced by at least `step` entries.
+    /// Tells the log what is durable, and the event loop too if that has advanced by at least
+    /// `step` entries.
     fn report_stored(&mut self, step: u64) {
-        if let Some(stored) = self.reports.newly_stored(self.backend.stored(), step) {
+        let stored = self.backend.stored();
+        self.surroundings.stored.store(stored.get(), Ordering::Release);
+
+        if let Some(stored) = self.reports.newly_stored(stored, step) {
             self.bytes_when_reported = self.applied_bytes.load(Ordering::Relaxed);
             self.notify(Event::Stored(stored));
         }

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
@@ -250,11 +250,13 @@ impl<B: Backend> Engine<B> {
         let log_syncs = Arc::new(Histogram::default());
         let sync_times = Arc::new(SyncTimes::default());
         let reads = WaitingReads::new();
+        let stored = Arc::new(AtomicU64::new(0));
         let log = TimedLog {
             log,
             syncs: Arc::clone(&log_syncs),
             latest: Arc::clone(&sync_times),
             reads: reads.clone(),
+            stored: Arc::clone(&stored),
         };
         let apply_queue = ApplyQueue::new();
         let log = start_log(log, inside.clone(), apply_queue.last_store(), problems.clone())
@@ -298,6 +300,7 @@ impl<B: Backend> Engine<B> {
             snapshots: network.snapshots(),
             receiver: Arc::clone(&receiver),
             progress: network.progress(),
+            stored,
             problems: problems.clone(),
         };
         let mut backend = backend(network.snapshots(), sync_times).map_err(thread_error)?;

@@ -1,6 +1,7 @@
 //! [`TimedLog`]: a log that measures how long its disk takes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use raft_core::{Entries, Index, Write};
@@ -18,6 +19,15 @@ pub(crate) struct TimedLog {
     pub(crate) syncs: Arc<Histogram>,
     pub(crate) latest: Arc<SyncTimes>,
     pub(crate) reads: WaitingReads,
+    /// The index up to which the state is durable, from the apply thread.
+    pub(crate) stored: Arc<AtomicU64>,
+}
+
+impl TimedLog {
+    /// Tells the log which entries it may give up. Every call that may find a fault needs that.
+    fn note_stored(&mut self) {
+        self.log.note_stored(Index::new(self.stored.load(Ordering::Acquire)));
+    }
 }
 
 impl LogStore for TimedLog {
@@ -34,11 +44,13 @@ impl LogStore for TimedLog {
     }
 
     fn read(&mut self, first: Index, last: Index, max_bytes: usize) -> Result<Entries, ReadError> {
+        self.note_stored();
         self.log.read(first, last, max_bytes)
     }
 
     fn compact(&mut self, upto: Index) -> Result<(), WriteError> {
         // A `LogReader` wakes this thread with a compaction that removes nothing.
+        self.note_stored();
         self.reads.serve(&mut self.log);
         self.log.compact(upto)
     }
@@ -56,6 +68,7 @@ impl LogStore for TimedLog {
     }
 
     fn check_files(&mut self) -> Result<(), WriteError> {
+        self.note_stored();
         self.log.check_files()
     }
 }

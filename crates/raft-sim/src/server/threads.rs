@@ -280,6 +280,7 @@ impl World {
     /// Runs one step of a node's log thread, and reports the results to the event loop.
     fn log_step(&mut self, node_index: usize, task: LogTask) -> Checked {
         let Some(process) = self.process(node_index) else { return Ok(()) };
+        process.log.log_mut().note_stored(process.applier.stored());
         let mut log_events = Vec::new();
         let mut report = |event| log_events.push(event);
         let done = if task == LogTask::CheckSpace {

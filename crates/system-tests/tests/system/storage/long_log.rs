@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use kv_proto::Setting;
 use kv_testkit::native::{RawClient, write_put};
@@ -91,6 +92,40 @@ fn damage_that_a_start_has_skipped_costs_a_snapshot_and_stops_no_node() {
     cluster.wait_for_log(3, INSTALLED);
     wait_until("the report of the damage", || has_found_damage(&cluster));
     assert!(cluster.is_running(1) && cluster.is_running(2));
+}
+
+/// Lets node 3 return after `harm` was done to an old segment of both other nodes, while they run.
+fn catches_up_despite(harm: impl Fn(&Path)) {
+    let mut cluster = Cluster::start_with(3, &["--log-segment-size=4MiB", "--snapshot-rate=0"]);
+    cluster.wait_until_equal();
+    cluster.stop(3);
+    put_mebibytes(&cluster, 12);
+
+    // A start checks all of so short a log, and the state has all of it.
+    restart_majority(&mut cluster, |_, _| {});
+    for node in [1, 2] {
+        harm(&cluster.data_dir(node).join("00000002.log"));
+    }
+
+    cluster.restart(3);
+    cluster.wait_until_equal();
+    cluster.wait_for_log(3, INSTALLED);
+    wait_until("the warning", || {
+        [1, 2].iter().any(|node| cluster.latest_log(*node).contains("Nothing is lost"))
+    });
+    assert!(cluster.is_running(1) && cluster.is_running(2));
+}
+
+#[test]
+fn damage_below_the_state_costs_a_running_leader_only_a_snapshot() {
+    catches_up_despite(|path| {
+        File::options().write(true).open(path).unwrap().write_all_at(b"rot", 1 << 19).unwrap();
+    });
+}
+
+#[test]
+fn a_deleted_segment_below_the_state_costs_a_running_leader_only_a_snapshot() {
+    catches_up_despite(|path| fs::remove_file(path).unwrap());
 }
 
 #[test]
