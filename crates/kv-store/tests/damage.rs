@@ -293,6 +293,31 @@ fn the_scrub_has_files_replaced_whose_garbage_or_key_list_is_damaged() {
 }
 
 #[test]
+fn a_manifest_that_is_intact_only_in_the_cache_is_rewritten_as_soon_as_there_is_space() {
+    // The disk either reports that it is full, or lets the write fail.
+    for is_reported in [true, false] {
+        let disk = new_disk();
+        let node = Stepped::open(&disk, &unscrubbed()).unwrap();
+        let step_and_count_rewrites = || {
+            disk.take_history();
+            node.step().unwrap();
+            let is_rewrite = |it: &&String| it.starts_with("rename") && it.ends_with(MANIFEST_FILE);
+            disk.take_history().iter().filter(is_rewrite).count()
+        };
+
+        // Without segments, the first read of a scrub is that of the manifest from the device.
+        disk.set_capacity(Some(disk.used_bytes()), is_reported);
+        disk.fail_read_at(disk.reads());
+        node.store.scrub().unwrap();
+        assert_eq!(step_and_count_rewrites(), 0);
+
+        disk.set_capacity(None, is_reported);
+        assert_eq!(step_and_count_rewrites(), 1);
+        assert_eq!(step_and_count_rewrites(), 0);
+    }
+}
+
+#[test]
 fn the_scrub_continues_after_a_restart() {
     let disk = new_disk();
     let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();

@@ -433,9 +433,11 @@ impl Writer {
             return Ok(false);
         }
 
-        let is_condemned = std::mem::take(&mut self.sources.chores.lock().is_manifest_condemned);
-        let rewrite = if is_condemned { Rewrite::Always } else { Rewrite::IfMostlyOutdated };
-        self.shorten_manifest(rewrite)?;
+        if self.sources.chores.lock().is_manifest_condemned {
+            self.replace_condemned_manifest()?;
+        } else {
+            self.shorten_manifest(Rewrite::IfMostlyOutdated)?;
+        }
 
         let mut budget_bytes =
             (COPIED_PER_WRITTEN * written_bytes).max(self.segments.min_bytes / 2);
@@ -453,6 +455,17 @@ impl Writer {
             commit.push(Item::Garbage(&collection.finish(&mut self.segments)?));
             self.commit(self.view.manifest.clone(), commit, self.view.state.clone())?;
         }
+    }
+
+    /// Rewrites a manifest that is damaged on the device. It stays condemned if the disk is full.
+    fn replace_condemned_manifest(&mut self) -> Result<(), StoreError> {
+        match self.shorten_manifest(Rewrite::Always) {
+            Ok(true) => self.sources.chores.lock().is_manifest_condemned = false,
+            Ok(false) => {}
+            // The collection must go on, because it may free the missing space.
+            Err(error) => self.roll_back(error)?,
+        }
+        Ok(())
     }
 
     fn begin_collection(&mut self) -> Result<Option<Collection>, StoreError> {
