@@ -24,7 +24,7 @@ use super::comparison::{Message, Report, StateDigest, is_recent};
 use super::dispatcher::{Dispatcher, Waiter};
 use super::envelope::Envelope;
 use super::in_loop::{InLoop, Notice, Query};
-use super::job::{Outcome, Route};
+use super::job::Outcome;
 use super::member::{Member, Tag};
 use super::replicated::{Applied, Replicated};
 use super::save::{ReadBack, Save, Saved};
@@ -34,7 +34,7 @@ use super::status::Progress;
 use super::{STOP_TIMEOUT, lock};
 use crate::engine::backend::Backend;
 use crate::problem::{Problem, ProblemHandler};
-use crate::replica::{Call, ClusterVersion, Event, PendingQuery};
+use crate::replica::{ClusterVersion, Event, PendingQuery};
 use crate::state::store::StateStore;
 use crate::state::task::{Cancellation, Task};
 
@@ -83,8 +83,8 @@ pub(super) struct StateBackend<S: StateStore> {
     /// Whether the last save could not be read back. An immediate retry would fail in the same way,
     /// so only the growth of the log makes the next one due.
     was_unreadable: bool,
-    /// The tasks that hash the state for a comparison.
-    comparisons: Vec<Task<()>>,
+    /// The tasks that hash the state for a comparison, with the ids of their requests.
+    comparisons: Vec<(u64, Task<()>)>,
     /// The file must be written, however little has changed.
     needs_file: bool,
     /// When to try again, after the disk had no space for the file.
@@ -404,6 +404,10 @@ impl<S: StateStore> StateBackend<S> {
         }
 
         let id = match message {
+            Message::Report(report) if report.is_cancellation() => {
+                let tasks = self.comparisons.iter().filter(|(id, _)| *id == report.id);
+                return tasks.for_each(|(_, task)| task.cancel());
+            }
             Message::Report(report) => return dispatcher.on_report(report),
             Message::Request { id, unix_seconds } if is_recent(unix_seconds) => id,
             Message::Request { .. } => return,
@@ -415,7 +419,7 @@ impl<S: StateStore> StateBackend<S> {
 
     /// Starts a task that hashes the current state, and submits the digest for a comparison.
     fn begin_report(&mut self, id: u64) -> io::Result<()> {
-        self.comparisons.retain(|task| !task.is_finished());
+        self.comparisons.retain(|(_, task)| !task.is_finished());
         if self.comparisons.len() >= MAX_COMPARISONS {
             return Err(io::Error::other("too many comparisons are in progress"));
         }
@@ -428,15 +432,12 @@ impl<S: StateStore> StateBackend<S> {
         let task = Task::start("digest", move |cancellation| {
             let digest = match pending.compute(cancellation) {
                 Ok(value) => StateDigest { version: S::VERSION, value },
+                Err(_) if cancellation.is_cancelled() => return,
                 Err(error) => return warn_of_missing_digest(&error),
             };
-            if let Ok(command) = Message::Report(Report { id, member, index, digest }).command() {
-                let request = (Call::Write(command), Route::Submitted, dispatcher.deadline());
-                // Nobody waits for this request, so its result is dropped.
-                dispatcher.begin(request, |_| Ok(()), drop);
-            }
+            Report { id, member, index, digest }.submit(&dispatcher);
         })?;
-        self.comparisons.push(task);
+        self.comparisons.push((id, task));
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::{Command, Index, NodeId};
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use super::Node;
+use super::dispatcher::Dispatcher;
 use super::envelope::{Envelope, Purpose};
 use super::job::Route;
 use super::levels::ENVELOPES;
@@ -100,6 +101,27 @@ pub(super) struct Report {
     pub(super) digest: StateDigest,
 }
 
+impl Report {
+    /// Returns the report with which a requester says that it no longer waits. Earlier releases
+    /// would halt at a new kind of message, whereas they drop a report that nobody expects.
+    fn cancellation(id: u64) -> Self {
+        Self { id, member: 0, index: 0, digest: StateDigest { version: 0, value: 0 } }
+    }
+
+    /// No state is hashed at index zero, because the request is an entry itself.
+    pub(super) fn is_cancellation(&self) -> bool {
+        self.index == 0
+    }
+
+    /// Submits the report, and does not wait for the result.
+    pub(super) fn submit<S: StateStore>(self, dispatcher: &Arc<Dispatcher<S>>) {
+        if let Ok(command) = Message::Report(self).command() {
+            let request = (Call::Write(command), Route::Submitted, dispatcher.deadline());
+            dispatcher.begin(request, |_| Ok(()), drop);
+        }
+    }
+}
+
 impl Message {
     pub(super) fn command(&self) -> Result<Command, RequestError> {
         let mut bytes = Vec::new();
@@ -136,7 +158,8 @@ impl<S: StateStore> Node<S> {
     }
 
     /// Like [`compare_states`](Self::compare_states), but waits up to `timeout` for the digests.
-    /// A member that needs longer still finishes its hash, so an immediate retry adds to its load.
+    /// Members that need longer then stop hashing, unless the state overrides
+    /// [`StateStore::content_digest`] or [`StateStore::pending_digest`], which run to their end.
     ///
     /// # Errors
     ///
@@ -153,6 +176,12 @@ impl<S: StateStore> Node<S> {
         let compared = requested.map(|()| self.collect_reports(&reports, begun, timeout));
 
         self.dispatcher.expect_reports(id, None);
+
+        // Members that are still hashing would hold their views for nobody.
+        let is_complete = |it: &Comparison| it.digests.values().all(Option::is_some);
+        if !compared.as_ref().is_ok_and(is_complete) {
+            Report::cancellation(id).submit(&self.dispatcher);
+        }
         compared
     }
 

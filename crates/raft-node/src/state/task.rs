@@ -27,6 +27,11 @@ impl<T: Send + 'static> Task<T> {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
+    /// Cancels the work without waiting for it.
+    pub(crate) fn cancel(&self) {
+        self.cancellation.0.store(true, Ordering::Relaxed);
+    }
+
     /// Waits for the result.
     pub(crate) fn finish(mut self) -> io::Result<T> {
         let result = self.thread.take().and_then(|thread| thread.join().ok());
@@ -42,11 +47,15 @@ impl<T> Drop for Task<T> {
     }
 }
 
-/// Tells work that its task was dropped. The default is never cancelled.
+/// Tells work that its task was cancelled or dropped. The default is never cancelled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cancellation(Arc<AtomicBool>);
 
 impl Cancellation {
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Returns a writer that fails after the cancellation, which is the only way to stop a view.
     pub(crate) fn guard<'a>(&'a self, file: &'a mut dyn Write) -> impl Write + 'a {
         Cancellable { file, is_cancelled: &self.0 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use raft_node::{Batch, StateMachine, StateStore, Typed, TypedState, View};
@@ -158,5 +158,59 @@ fn a_comparison_can_wait_longer_than_a_request() {
             drop(closed);
             long.join().unwrap().is_ok_and(|it| it.is_equal()) && are_incomplete
         })
+    });
+}
+
+/// Counts the views that were begun, and those that the node has cancelled.
+#[derive(Default)]
+struct Views {
+    begun: AtomicUsize,
+    cancelled: AtomicUsize,
+}
+
+/// A state that takes forever to hash.
+struct Endless(Arc<Views>);
+
+impl StateStore for Endless {
+    type Output = ();
+
+    fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<()>> {
+        Ok(batch.commands().map(|_| ()).collect())
+    }
+
+    fn view(&self) -> io::Result<View<'_>> {
+        let views = Arc::clone(&self.0);
+        Ok(View::background(move |file| {
+            // A save of the state must finish.
+            if std::thread::current().name() != Some("digest") {
+                return Ok(());
+            }
+
+            views.begun.fetch_add(1, Ordering::SeqCst);
+            while file.write_all(&[0; 1 << 16]).is_ok() {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            views.cancelled.fetch_add(1, Ordering::SeqCst);
+            Err(io::Error::other("cancelled"))
+        }))
+    }
+
+    fn load(&mut self, _: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_comparison_that_times_out_is_cancelled_on_every_member() {
+    let views = Arc::new(Views::default());
+    let shared = Arc::clone(&views);
+    let cluster = Cluster::of(3, move |_| Endless(Arc::clone(&shared)), |it| it.timeout = TIMEOUT);
+    let node = &cluster.nodes[&1];
+
+    // The call fails until the cluster has a leader, and knows that all members support it.
+    wait_until("a comparison", || node.compare_states_within(Duration::ZERO).is_ok());
+    wait_until("every member has released its view", || {
+        let cancelled = views.cancelled.load(Ordering::SeqCst);
+        cancelled >= 3 && cancelled == views.begun.load(Ordering::SeqCst)
     });
 }
