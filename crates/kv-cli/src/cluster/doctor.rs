@@ -3,7 +3,9 @@
 use std::io::Write;
 
 use kv_client::Client;
-use kv_doctor::{Availability, Finding, StandbyReport, Verdict, diagnose, notes, warnings};
+use kv_doctor::{
+    Availability, Finding, StandbyReport, Verdict, diagnose, inactive_limits, notes, warnings,
+};
 use serde::Serialize;
 
 use crate::cluster::health;
@@ -23,7 +25,8 @@ pub(crate) fn run(
     let Verdict { state: health, standby, .. } = Verdict::of(&observation);
     let findings = &diagnose(&observation);
     let nodes = observation.cluster.nodes.len();
-    let warnings = &warnings(&observation.details);
+    let warnings = &mut warnings(&observation.details);
+    warnings.extend(inactive_limits(&observation));
     let notes = &notes(&observation.details);
     print(&Report { nodes, health, standby, findings, warnings, notes }, format, out)?;
 

@@ -200,6 +200,22 @@ fn the_members_that_hold_the_feature_level_back_are_named() {
 }
 
 #[test]
+fn a_raised_limit_is_a_warning_until_the_level_supports_it() {
+    let warns = |setting, value, level| {
+        let mut cluster = Cluster::healthy(3);
+        cluster.health(1).feature_level = level;
+        let settings = Some([(setting, value)].into_iter().collect());
+        cluster.details.push(Details { id: 2, settings, ..Details::default() });
+        crate::inactive_limits(&cluster.observe()).is_some()
+    };
+
+    for (setting, highest) in [(Setting::MaxRequestBytes, 1536 << 10), (Setting::MaxTxnOps, 1365)] {
+        assert!(warns(setting, highest + 1, 6));
+        assert!(!warns(setting, highest + 1, 7) && !warns(setting, highest, 6));
+    }
+}
+
+#[test]
 fn imports_and_full_disks_reject_writes() {
     let rejects =
         |text, change: fn(&mut Cluster)| expect(Availability::RejectsWrites, text, change);
