@@ -140,8 +140,8 @@ impl<'a> Certificate<'a> {
     pub(crate) fn has_unknown_critical_extension(&self) -> bool {
         self.extensions.clone().any(|(_, extension)| {
             let mut parts = Der(extension);
-            let is_known =
-                matches!(parts.read(OID), Some([0x55, 29, last]) if KNOWN_EXTENSIONS.contains(last));
+            let oid = parts.read(OID).unwrap_or_default();
+            let is_known = matches!(oid, [0x55, 29, last] if KNOWN_EXTENSIONS.contains(last));
             !is_known && parts.read(BOOLEAN).is_some_and(|is_critical| is_critical != [0])
         })
     }
