@@ -62,6 +62,7 @@ pub(crate) struct MirrorArgs {
 pub(crate) struct SourceArgs {
     /// The client URLs of etcd, separated by commas. A standby remembers them
     #[arg(long, value_name = "URLS", value_delimiter = ',', env = "KV_MIGRATE_FROM_ETCD")]
+    #[arg(hide_env_values = true)]
     pub(crate) from_etcd: Vec<String>,
     /// Connect to etcd with TLS, and trust these CAs
     #[arg(long, value_name = "FILE", env = "KV_MIGRATE_ETCD_CACERT")]

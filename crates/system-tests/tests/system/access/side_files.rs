@@ -14,6 +14,8 @@ fn no_message_repeats_the_password_in_an_address() {
         "kv-cli --endpoints URL --cacert ca.crt get k",
         "kv-cli --endpoints URL --print-config",
         "kv-cli --endpoints 127.0.0.1:1 import --from-etcd URL",
+        "kv-cli migrate check --from-etcd URL",
+        "KV_MIGRATE_FROM_ETCD=URL kv-cli migrate mirror --help",
         "kv-cli URL",
         "ETCDCTL_ENDPOINTS=URL kv-cli get k",
         "ETCDCTL_ENDPOINTS=URL kv-cli --print-config",
