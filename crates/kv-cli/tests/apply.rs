@@ -261,9 +261,15 @@ fn large_values_share_a_transaction_where_they_fit_and_never_lose_their_guard() 
     desk.fails(APPLY, 2, "detects concurrent edits");
 }
 
-/// Runs `apply --prune` through a proxy. Just before the proxy forwards the first transaction,
-/// another client writes `key`.
+/// Runs `apply --prune`. Just before its first transaction, another client writes `key`.
 fn race(desk: &Desk, key: &str) -> Run {
+    race_with(desk, "--prune", "new-secret", |other| {
+        other.put(key, "theirs").unwrap();
+    })
+}
+
+/// Runs `apply` through a proxy, which calls `edit` before each request that contains `marker`.
+fn race_with(desk: &Desk, flags: &str, marker: &str, edit: impl Fn(&Kv) + Sync) -> Run {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy = listener.local_addr().unwrap();
     let address = desk.server.client_address(1);
@@ -275,8 +281,8 @@ fn race(desk: &Desk, key: &str) -> Run {
         let mut buffer = [0; 4096];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
             seen.extend_from_slice(&buffer[..count]);
-            if String::from_utf8_lossy(&seen).contains("new-secret") {
-                other.put(key, "theirs").unwrap();
+            if String::from_utf8_lossy(&seen).contains(marker) {
+                edit(&other);
                 seen.clear();
             }
             let _ = to.write_all(&buffer[..count]);
@@ -296,7 +302,7 @@ fn race(desk: &Desk, key: &str) -> Run {
             }
         });
 
-        let run = desk.sh(&format!("{APPLY} --prune --endpoints {proxy}"));
+        let run = desk.sh(&format!("{APPLY} {flags} --endpoints {proxy}"));
 
         // A connection wakes the accepting thread.
         is_finished.store(true, Ordering::SeqCst);
@@ -317,11 +323,44 @@ fn a_concurrent_edit_is_neither_overwritten_nor_deleted() {
 }
 
 #[test]
+fn a_concurrent_run_that_changes_other_keys_is_not_mixed_with_this_one() {
+    let desk = desk();
+    for key in ["app/same", "app/extra"] {
+        let run = race(&desk, key);
+        assert!(run.code == 3 && run.err.contains(&format!("just changed {key}")), "{run:?}");
+    }
+
+    desk.sh("kv put app/same 1");
+    let run =
+        race_with(&desk, "", "new-secret", |other| assert!(other.delete("app/same").unwrap()));
+    assert!(run.code == 3 && run.err.contains("just changed app/same"), "{run:?}");
+    desk.expect("kv get app/host", "old-secret\n");
+}
+
+#[test]
+fn a_concurrent_edit_of_a_key_that_the_file_does_not_govern_stops_nothing() {
+    for keeps_changing in [false, true] {
+        let desk = desk();
+        let has_written = AtomicBool::new(false);
+        let run = race_with(&desk, "", "new-secret", |other| {
+            if !has_written.swap(true, Ordering::SeqCst) || keeps_changing {
+                other.put("app/neighbour", "theirs").unwrap();
+            }
+        });
+
+        assert_eq!((run.code, run.err.contains("cannot guard")), (0, keeps_changing), "{run:?}");
+        desk.expect("kv get app/host", "new-secret\n");
+    }
+}
+
+#[test]
 fn a_change_that_stops_halfway_was_announced_and_names_the_way_back() {
     let desk = desk();
     desk.sh("kv config set max-txn-ops 2");
 
-    let run = race(&desk, "app/gone");
+    let run = race_with(&desk, "--prune", "app/gone", |other| {
+        other.put("app/gone", "theirs").unwrap();
+    });
     assert!(run.code == 3 && run.err.contains("2 of 3 changes"), "{run:?}");
     assert!(run.err.contains("need 2 transactions"), "{run:?}");
 

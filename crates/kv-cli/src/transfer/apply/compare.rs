@@ -13,9 +13,13 @@ use crate::transfer::import::Content;
 use crate::{escape, interrupt, output};
 
 /// Returns the steps that make the cluster match the file, and notes the keys that they spare.
-pub(super) fn plan(mut file: Content, args: &ApplyArgs, kv: &Kv) -> Result<Plan, Failure> {
+pub(super) fn plan(
+    mut file: Content,
+    range: Range,
+    args: &ApplyArgs,
+    kv: &Kv,
+) -> Result<Plan, Failure> {
     let mut plan = Plan::default();
-    let Some(range) = range(&file, args) else { return Ok(plan) };
 
     // Only a warning, because a document may have a section that is named like its prefix.
     let prefix = args.prefix.as_bytes();
@@ -81,7 +85,7 @@ pub(super) fn plan(mut file: Content, args: &ApplyArgs, kv: &Kv) -> Result<Plan,
 }
 
 /// Returns the smallest range with all keys that may change.
-fn range(file: &Content, args: &ApplyArgs) -> Option<Range> {
+pub(super) fn range(file: &Content, args: &ApplyArgs) -> Option<Range> {
     if args.prune {
         return Some(Range::prefix(args.prefix.as_bytes()));
     }
@@ -94,7 +98,7 @@ fn range(file: &Content, args: &ApplyArgs) -> Option<Range> {
 }
 
 /// Returns why a key belongs to a running program rather than to a file, if it does.
-fn protection(stored: &KeyValue) -> Option<&'static str> {
+pub(super) fn protection(stored: &KeyValue) -> Option<&'static str> {
     if stored.lease.is_some() {
         return Some("has a lease");
     }

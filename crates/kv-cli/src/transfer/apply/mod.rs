@@ -3,12 +3,13 @@
 //! 1. [`import`] reads the whole file, so a syntax error changes nothing.
 //! 2. [`compare`] plans an undo whose earlier state is the file. In each step, `before` is
 //!    therefore the wanted pair, and `after` is the stored one.
-//! 3. [`restore`] writes the steps, each on the condition that its key has not changed since.
+//! 3. [`guard`] writes the steps, on the condition that no key of the file has changed since.
 //! 4. [`report`] prints them.
 //!
 //! The command keeps no state in the cluster, so it does not know which file has written a key.
 
 mod compare;
+mod guard;
 mod report;
 
 use std::io::Write;
@@ -18,6 +19,7 @@ use kv_client::kv_proto::Limits;
 use kv_client::{Client, Kv};
 use kv_undo::{Difference, Plan};
 
+use self::guard::Guard;
 use super::import;
 use crate::args::apply::ApplyArgs;
 use crate::args::invocation::Invocation;
@@ -25,7 +27,6 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::keys::batch;
 use crate::keys::receipt::Receipt;
-use crate::keys::undo::restore;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
 
@@ -59,7 +60,11 @@ pub(crate) fn run(
         return Err(Failure::Usage(why.into()));
     }
 
-    let plan = compare::plan(file, args, kv)?;
+    let mut guard = Guard::new(&file, args, kv)?;
+    let plan = match &guard {
+        Some(guard) => compare::plan(file, guard.compared(), args, kv)?,
+        None => Plan::default(),
+    };
     let batches = divide(&plan, client)?;
     if args.dry_run || args.check {
         let printed = written(report::print(&plan.steps, args, format, out));
@@ -76,7 +81,8 @@ pub(crate) fn run(
     let mut receipt = Receipt::default();
     let mut done = 0;
     for batch in batches {
-        if let Err(failure) = write(batch, kv, client, &mut receipt) {
+        let Some(guard) = &mut guard else { break };
+        if let Err(failure) = write(batch, guard, kv, client, &mut receipt) {
             receipt.print("the part that is known to be written", kv, invocation);
             return Err(failure.with_advice(format!(
                 "{done} of {} changes are known to be written: --dry-run shows the rest",
@@ -127,19 +133,16 @@ fn divide<'a>(plan: &'a Plan, client: &mut Client) -> Result<Vec<&'a [Difference
     Ok(batches)
 }
 
-/// Writes one transaction, unless one of its keys has changed since the comparison.
+/// Writes one transaction, unless a key of the file has changed since the comparison.
 fn write(
     batch: &[Difference],
+    guard: &mut Guard,
     kv: &Kv,
     client: &mut Client,
     receipt: &mut Receipt,
 ) -> Result<(), Failure> {
     interrupt::check()?;
-    let Some(revision) = restore::write(batch, client).map_err(Failure::Write)? else {
-        let why = restore::describe_changed(&restore::changed_keys(batch, kv));
-        return Err(Failure::Incomplete(format!("{why}, and its edit stays")));
-    };
-
+    let revision = guard.write(batch, kv, client)?;
     receipt.add(revision, batch.iter().map(Difference::key));
     Ok(())
 }

@@ -1,0 +1,167 @@
+//! [`Guard`]: writes the steps of a plan only while the comparison behind that plan still holds.
+//!
+//! A guard on the changed keys is not enough: two runs that change different keys would both
+//! succeed, and leave a mix of their files. A transaction has too few comparisons for every key, so
+//! one comparison covers the whole range. That also fails for keys that the file does not govern,
+//! such as a lock. The write is then retried.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_client::kv_proto::{
+    Bytes, Compare, KeyValue, LimitKind, Range, Revision, RpcError, Transaction,
+};
+use kv_client::{Client, Error, Kv};
+use kv_undo::Difference;
+
+use super::compare;
+use crate::args::apply::ApplyArgs;
+use crate::failure::Failure;
+use crate::keys::undo::restore;
+use crate::output;
+use crate::transfer::import::Content;
+
+/// Each further attempt reads the range twice.
+const MAX_ATTEMPTS: usize = 4;
+
+pub(super) struct Guard {
+    range: Range,
+    /// The keys of the file, with and without a value.
+    wanted: BTreeSet<Vec<u8>>,
+    skipped: BTreeSet<Vec<u8>>,
+    prunes: bool,
+    /// No other client has changed a governed key between the comparison and this revision.
+    checked: Revision,
+    /// False once the range has proven impossible to guard.
+    covers_range: bool,
+}
+
+impl Guard {
+    /// Returns `None` if the file governs no key.
+    pub(super) fn new(file: &Content, args: &ApplyArgs, kv: &Kv) -> Result<Option<Self>, Failure> {
+        let Some(range) = compare::range(file, args) else { return Ok(None) };
+        Ok(Some(Self {
+            range,
+            wanted: file.values.keys().cloned().collect(),
+            skipped: file.skipped.clone(),
+            prunes: args.prune,
+            checked: kv.revision()?,
+            covers_range: true,
+        }))
+    }
+
+    /// Returns the range and the revision that the comparison must read.
+    pub(super) fn compared(&self) -> Range {
+        self.range_at(self.checked)
+    }
+
+    /// Writes one transaction, and returns its revision.
+    pub(super) fn write(
+        &mut self,
+        batch: &[Difference],
+        kv: &Kv,
+        client: &mut Client,
+    ) -> Result<Revision, Failure> {
+        if self.covers_range {
+            if let Some(revision) = self.write_within_range(batch, kv, client)? {
+                self.checked = revision;
+                return Ok(revision);
+            }
+
+            // A busy neighbour must not block a deployment for ever.
+            self.covers_range = false;
+            output::warn(
+                "cannot guard all keys of the file, because other keys among them keep changing, \
+                 or a limit is exceeded; only the keys that differ are guarded",
+            );
+        }
+
+        let revision = restore::write(batch, client).map_err(Failure::Write)?;
+        revision.ok_or_else(|| conflict(&restore::changed_keys(batch, kv)))
+    }
+
+    /// Returns `None` if nothing was written, although no governed key is known to have changed.
+    fn write_within_range(
+        &mut self,
+        batch: &[Difference],
+        kv: &Kv,
+        client: &mut Client,
+    ) -> Result<Option<Revision>, Failure> {
+        for _ in 0..MAX_ATTEMPTS {
+            let Range { key, range_end, .. } = &self.range;
+            let guard = Compare::untouched_since(key, self.checked).up_to(range_end);
+            let operations: Vec<_> = batch.iter().map(Difference::revert).collect();
+            let transaction = Transaction::new([guard], operations);
+
+            let header = match client.with_long_values(|client| client.transaction(&transaction)) {
+                Ok(response) if response.reply.succeeded => {
+                    return Ok(Some(response.header.revision));
+                }
+                Ok(response) => response.header,
+                Err(error) if is_about_guard(&error) => return Ok(None),
+                Err(error) => return Err(Failure::Write(error)),
+            };
+
+            match self.changed_keys(header.revision, kv) {
+                Ok(changed) if changed.is_empty() => self.checked = header.revision,
+                Ok(changed) => {
+                    return Err(conflict(&changed.iter().map(|key| &**key).collect::<Vec<_>>()));
+                }
+                Err(error) if is_about_guard(&error) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the governed keys that have another value or lease at `revision`.
+    fn changed_keys(&self, revision: Revision, kv: &Kv) -> Result<Vec<Bytes>, Error> {
+        let mut earlier = self.read(self.checked, kv)?;
+
+        let mut changed = Vec::new();
+        for (key, pair) in self.read(revision, kv)? {
+            if !(Difference { before: earlier.remove(&key), after: Some(pair) }).is_empty() {
+                changed.push(key);
+            }
+        }
+        changed.extend(earlier.into_keys());
+        Ok(changed)
+    }
+
+    fn read(&self, revision: Revision, kv: &Kv) -> Result<BTreeMap<Bytes, KeyValue>, Error> {
+        let mut governed = BTreeMap::new();
+        for pair in kv.pairs(self.range_at(revision)) {
+            let pair = pair?;
+            if self.governs(&pair) {
+                governed.insert(pair.key.clone(), pair);
+            }
+        }
+        Ok(governed)
+    }
+
+    /// Returns whether the file decides on the key's value, or that the key must not exist.
+    fn governs(&self, pair: &KeyValue) -> bool {
+        let is_spared = self.skipped.contains(&*pair.key) || compare::protection(pair).is_some();
+        self.wanted.contains(&*pair.key) || self.prunes && !is_spared
+    }
+
+    fn range_at(&self, revision: Revision) -> Range {
+        let mut range = self.range.clone();
+        range.options.revision = Some(revision);
+        range
+    }
+}
+
+/// Returns whether a guard on single keys would avoid the error.
+fn is_about_guard(error: &Error) -> bool {
+    match error.rpc_error() {
+        Some(RpcError::LimitExceeded { limit, .. }) => limit == LimitKind::TxnVisitedKeys,
+        Some(
+            RpcError::Compacted { .. } | RpcError::TooLarge { .. } | RpcError::LevelMissing(_),
+        ) => true,
+        _ => false,
+    }
+}
+
+fn conflict(keys: &[&[u8]]) -> Failure {
+    Failure::Incomplete(format!("{}, and its edit stays", restore::describe_changed(keys)))
+}
