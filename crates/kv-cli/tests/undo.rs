@@ -298,6 +298,28 @@ fn a_printed_undo_names_the_user_of_etcdctl() {
 }
 
 #[test]
+fn a_printed_undo_has_the_password_of_etcdctl_only_for_that_user_and_cluster() {
+    let desk = Desk::new();
+    desk.limit_to("app/");
+    let import = desk.sh("echo A=1 | ETCDCTL_USER=root:pw kv import -");
+    let (_, undo) = import.err.trim_end().split_once("run: kv-cli ").unwrap();
+
+    // Without a controlling terminal, the program cannot ask for the password.
+    let detached = "perl -MPOSIX -e 'setsid; exec @ARGV' \"$PROGRAM\" --timeout 20s";
+    for variables in [
+        "ETCDCTL_USER=ann:pw",
+        "ETCDCTL_USER=root:pw ETCDCTL_ENDPOINTS=",
+        "ETCDCTL_USER=root:pw ETCDCTL_ENDPOINTS=other.invalid:2379",
+        "ETCDCTL_USER=root:pw ETCDCTL_ENDPOINTS=https://$SERVER",
+    ] {
+        desk.fails(&format!("{variables} {detached} {undo}; :"), 2, "cannot ask for a password");
+    }
+
+    desk.fails(&format!("ETCDCTL_USER=root:pw {detached} {undo}; :"), 0, "");
+    desk.fails("ETCDCTL_USER=root:pw kv get A", 1, "");
+}
+
+#[test]
 fn a_write_between_two_reverted_revisions_stays() {
     let desk = Desk::new();
     desk.sh("for v in 2 3 4 5; do kv put k $v; done; kv undo k --prefix --revision 3-3,5-5");

@@ -205,11 +205,18 @@ impl ConnectArgs {
         if fallbacks.etcdctl {
             let is_typed = self.named_by == Some(Origin::Flag) && self.tls.credentials.is_none();
             let of_etcdctl = match &self.endpoints {
-                Some(endpoints) if is_typed => etcdctl::for_endpoints(endpoints),
+                Some(endpoints) if is_typed => {
+                    // In a job that has left the cluster of its parent, the password may be the
+                    // parent's.
+                    let user = self.login.user.as_deref().filter(|_| self.replaced.is_empty());
+                    self.login.of_etcdctl = user.and_then(|it| etcdctl::login_for(endpoints, it));
+                    etcdctl::for_endpoints(endpoints)
+                }
                 _ if is_named || context.is_some() => self.of_etcdctl.clone(),
                 _ => etcdctl::cluster(),
             };
             self.ignored = etcdctl::ignored(of_etcdctl.as_ref());
+            self.ignored.retain(|name| name != "ETCDCTL_USER" || self.login.of_etcdctl.is_none());
             context = context.or(of_etcdctl);
         }
         let Some(mut context) = context else { return Ok(()) };
@@ -281,7 +288,7 @@ impl ConnectArgs {
             context: Some(name.to_owned()),
             client_port_offset: self.client_port_offset,
             timeout: self.timeout,
-            login: LoginArgs { user: None, password_file: None, ..self.login },
+            login: LoginArgs { user: None, password_file: None, of_etcdctl: None, ..self.login },
             tls: TlsArgs::default(),
             named_by: None,
             ignored: Vec::new(),

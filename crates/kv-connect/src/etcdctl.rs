@@ -115,6 +115,22 @@ pub(crate) fn for_endpoints(typed: &str) -> Option<Context> {
     Some(Context { endpoints: typed.into(), user: None, ..files })
 }
 
+/// Returns `NAME:PASSWORD` if `ETCDCTL_USER` has a password for the user of `--user`, and for the
+/// addresses of `--endpoints`. The commands that `kv-cli` prints name both.
+pub(crate) fn login_for(typed_endpoints: &str, typed_user: &str) -> Option<String> {
+    let own = cluster()?;
+    for_endpoints(typed_endpoints)?;
+
+    // The password must not travel in plaintext unless `etcdctl` would send it so.
+    let has_files = own.cacert.is_some() || own.cert.is_some();
+    let uses_tls = own.endpoints.contains("https://") || has_files || own.insecure_skip_tls_verify;
+    if uses_tls && !typed_endpoints.contains("https://") {
+        return None;
+    }
+
+    own.user.filter(|user| user.split_once(':').is_some_and(|(name, _)| name == typed_user))
+}
+
 /// Returns the names of the variables with credentials that are set, but not in `used`.
 pub(crate) fn ignored(used: Option<&Context>) -> Vec<String> {
     let used = used.cloned().unwrap_or_default();

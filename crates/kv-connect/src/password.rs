@@ -31,6 +31,10 @@ pub struct LoginArgs {
     /// Whether `KV_PASSWORD` was handed down for another cluster.
     #[arg(skip)]
     pub(crate) has_foreign_password: bool,
+
+    /// `NAME:PASSWORD` from etcdctl's variables, if they are for this cluster.
+    #[arg(skip)]
+    pub(crate) of_etcdctl: Option<String>,
 }
 
 impl LoginArgs {
@@ -38,6 +42,10 @@ impl LoginArgs {
     pub fn given(&self, user: &str) -> Result<Option<Credentials>, String> {
         let variable = env::var("KV_PASSWORD").ok().filter(|value| !value.is_empty());
         let variable = variable.filter(|_| !self.has_foreign_password);
+        let variable = variable.or_else(|| {
+            let (name, password) = self.of_etcdctl.as_ref()?.split_once(':')?;
+            (name == user).then(|| password.to_owned())
+        });
 
         Ok(match (&self.password_file, user.split_once(':')) {
             (Some(file), _) => Some(Credentials::password(user, from_file(file)?)),
