@@ -147,3 +147,16 @@ test("the console moves to the next endpoint when its node stops", async () => {
   await nodes[0].start();
   assert.equal((await call(url, "session")).status, 200);
 });
+
+test("a suggested undo names the cluster, and not the address of the command", async () => {
+  const node = await startNode();
+  const lines = Array.from({ length: 5001 }, (_, at) => `K${at}=1\n`);
+  writeFileSync(file("many.env"), lines.join(""));
+  await node.cli("import", file("many.env"), "--prefix", "many/");
+  await node.cli("delete", "--prefix", "many/");
+
+  await withPage(`${await openConsole([node])}#changes`, async (page) => {
+    await press(page, "Undo…");
+    await sees(page, `use 'kv-cli --endpoints ${new URL(node.url).host} undo --prefix`);
+  });
+});

@@ -5,6 +5,7 @@ import { after, before, test } from "node:test";
 
 import {
   base64,
+  cli,
   directory,
   press,
   sees,
@@ -151,7 +152,8 @@ test("a large folder is exported at one revision, and its deletion names the way
     await press(page, "Delete 10,000 keys");
     await press(page.getByRole("dialog"), "Delete");
     const command = await page.locator(".outcome code").innerText();
-    await node.cli(...command.split(" ").slice(1));
+    assert(command.startsWith(`kv-cli --endpoints ${new URL(node.url).origin} undo `), command);
+    await cli(...command.split(" ").slice(1));
     assert.equal(String(await node.get("many/k15000")), "later");
   });
 });

@@ -67,6 +67,10 @@ export async function startDemo(timingMode) {
   return startServer(["demo", "--timing-mode", timingMode, "--port", address.split(":")[1]]);
 }
 
+export async function cli(...words) {
+  return (await promisify(execFile)(join(BIN, "kv-cli"), words, { env })).stdout;
+}
+
 /** Starts a node, by default as a cluster of one. */
 export async function startNode(flags = [], addresses = null) {
   const [raft, address] = addresses ?? (await freeAddresses(2));
@@ -80,10 +84,7 @@ export async function startNode(flags = [], addresses = null) {
       node.log = server.log;
       await server.next(/ready/);
     },
-    async cli(...words) {
-      const all = ["--endpoints", address, ...words];
-      return (await promisify(execFile)(join(BIN, "kv-cli"), all, { env })).stdout;
-    },
+    cli: (...words) => cli("--endpoints", address, ...words),
     /** Calls etcd's JSON API, which takes any bytes. */
     async etcd(path, request) {
       const body = JSON.stringify(request);

@@ -28,6 +28,27 @@ export function stamp({ node, revision, authChanges }) {
   return [node, revision, authChanges, Math.floor(Date.now() / 30_000)].join();
 }
 
+/** `kv-cli console` sends the beginning of a command for its cluster. @type {string | null} */
+let invocation = null;
+
+/**
+ * Adds the cluster to the `kv-cli undo` in a text. In any other cluster, the same revisions are
+ * other changes.
+ * @param {string} text
+ */
+export function nameCluster(text) {
+  const { protocol, hostname, port } = location;
+  const url = `${protocol}//${hostname}:${port || (protocol === "https:" ? 443 : 80)}`;
+  // A shell would expand the brackets of an IPv6 address.
+  const own = `kv-cli --endpoints ${url.includes("[") ? `'${url}'` : url}`;
+  return text.replace(/kv-cli(?= undo --)/, () => invocation ?? own);
+}
+
+/** A browser reads each byte of a header as one character. @param {string | null} header */
+function decodeHeader(header) {
+  return header && new TextDecoder().decode(Uint8Array.from(header, (it) => it.charCodeAt(0)));
+}
+
 export class CallError extends Error {
   /** @param {number} status @param {string} message */
   constructor(status, message) {
@@ -72,9 +93,11 @@ export async function call(name, request = {}, timeoutMillis = 40_000) {
   } catch {
     throw new CallError(Status.lost, "the node does not respond");
   }
+  invocation = decodeHeader(response.headers.get("Quorate-Invocation")) ?? invocation;
   if (response.ok) return JSON.parse(text);
   const type = response.headers.get("Content-Type") ?? "";
-  if (type === "application/json") throw new CallError(response.status, JSON.parse(text).error);
+  if (type === "application/json")
+    throw new CallError(response.status, nameCluster(JSON.parse(text).error));
   // The node sends no HTML here, and neither status.
   const hasGivenUp = [502, 504].includes(response.status);
   if (hasGivenUp || type.startsWith("text/html"))

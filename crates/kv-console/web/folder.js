@@ -3,7 +3,7 @@
 // The preview of a deletion lists every key at one revision, and never changes by itself. The
 // deletion is one transaction, which does nothing if the folder has changed after that revision.
 
-import { Resource, Status, call, hasStatus } from "./api.js";
+import { Resource, Status, call, hasStatus, nameCluster } from "./api.js";
 import { toShell } from "./bytes.js";
 import { focus, h, redraw } from "./dom.js";
 import { count, counted } from "./format.js";
@@ -247,7 +247,7 @@ function renderOutcome(open) {
     h("span", {}, `Deleted ${counted(keys, "key")} in revision ${revision}.`),
     open.canUndo(keys)
       ? button("Undo…", () => previewUndo(open, revision))
-      : h("span", {}, "To undo it, run ", h("code", {}, command)),
+      : h("span", {}, "To undo it, run ", h("code", {}, nameCluster(command))),
   );
 }
 

@@ -33,6 +33,7 @@ use tokio::time::{sleep, timeout};
 
 use self::gate::Gate;
 use self::upstream::Upstream;
+use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
@@ -46,6 +47,9 @@ const MAX_BODY_BYTES: usize = 4 * MAX_FRAME_BYTES;
 /// The interval between two checks for Ctrl-C.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Tells the pages how a command names the cluster, because their own address is this proxy's.
+const INVOCATION_HEADER: &str = "quorate-invocation";
+
 /// Arguments of `console`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConsoleArgs {
@@ -57,17 +61,20 @@ pub(crate) struct ConsoleArgs {
 struct Proxy {
     gate: Gate,
     upstream: Upstream,
+    invocation: HeaderValue,
 }
 
 /// Prints the URL, and serves until Ctrl-C.
 pub(crate) fn run(
     args: &ConsoleArgs,
     client: &Client,
+    invocation: &Invocation,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let gate = Gate::new().map_err(cannot_start)?;
-    let proxy = Arc::new(Proxy { gate, upstream: Upstream::new(client) });
+    let invocation = describe(invocation, client)?;
+    let proxy = Arc::new(Proxy { gate, upstream: Upstream::new(client), invocation });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(cannot_start)?;
 
@@ -86,6 +93,18 @@ pub(crate) fn run(
     // The prompt must not wait for a connection attempt.
     runtime.shutdown_background();
     Ok(())
+}
+
+/// Returns the beginning of a command for a shell, even if this one was typed at the prompt.
+fn describe(invocation: &Invocation, client: &Client) -> Result<HeaderValue, Failure> {
+    let mut words = invocation.command("");
+    if words.is_empty() {
+        let scheme = if client.config().tls.is_some() { "https://" } else { "" };
+        let urls: Vec<_> =
+            client.endpoints().all().iter().map(|address| format!("{scheme}{address}")).collect();
+        words = format!("kv-cli --endpoints {}", escape::for_shell(urls.join(",").as_bytes()));
+    }
+    HeaderValue::from_bytes(words.trim_end().as_bytes()).map_err(cannot_start)
 }
 
 fn cannot_start(why: impl Display) -> Failure {
@@ -156,9 +175,13 @@ impl Proxy {
 
         // The task outlives a request that the page abandons, so that a hung node still times out.
         let body = body.to_bytes();
+        let invocation = self.invocation.clone();
         let forwarding = tokio::spawn(async move { self.upstream.forward(&target, body).await });
         match forwarding.await {
-            Ok(Ok(response)) => response,
+            Ok(Ok(mut response)) => {
+                response.headers_mut().insert(INVOCATION_HEADER, invocation);
+                response
+            }
             // With status 401, the page would show a login form, which has no effect here.
             Ok(Err(why)) if why.exit_code() == ExitCode::NotPermitted => text(
                 StatusCode::SERVICE_UNAVAILABLE,

@@ -265,7 +265,9 @@ impl Session {
 
             Action::Demo { words } => demo::run(&words, &mut out),
             Action::Doctor => doctor::run(client, format, &mut out),
-            Action::Console(args) => console::run(&args, client, format, &mut out),
+            Action::Console(args) => {
+                console::run(&args, client, &self.invocation, format, &mut out)
+            }
             Action::Top(args) => top::run(&args, client, format, &mut out),
             Action::Cert { action } => {
                 certificate::run(&action, &self.tls, client, format, &mut out)
