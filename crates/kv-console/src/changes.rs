@@ -56,6 +56,9 @@ pub(crate) struct Selection {
     excluded: Vec<Bytes>,
     #[serde(default)]
     fold: bool,
+    /// The revisions that keep their own rows, because the user waits to see their diffs.
+    #[serde(default)]
+    unfolded: Vec<Number>,
     /// The runs that the page has, each with the oldest revision that it has counted. They need no
     /// new row, so a search for older changes gets past any number of their updates.
     #[serde(default)]
@@ -75,6 +78,10 @@ impl Selection {
     fn run_of(&self, change: &Change<'_>) -> Option<String> {
         // A user who has chosen exactly this key wants to see each change.
         if !self.fold || change.kind() != EventKind::Put || change.key() == self.prefix.0 {
+            return None;
+        }
+
+        if self.unfolded.iter().any(|it| it.revision() == change.revision()) {
             return None;
         }
 

@@ -5,7 +5,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_proto::{KeyValue, Principal, Revision, RpcError};
+use kv_proto::{KeyValue, Principal, Revision, RpcError, Write};
 use kv_store::{Change, Feed, FeedError, FeedPosition, Lookup, Need, Previous};
 
 use crate::failure::{Failure, Result};
@@ -66,6 +66,11 @@ impl Past {
 
     pub(crate) fn require_read(&self, key: &[u8], range_end: &[u8]) -> Result<()> {
         Ok(self.feed.auth().authorize(self.principal, Need::Read(key, range_end))?)
+    }
+
+    /// Ignores the rights to leases, which only the store can check.
+    pub(crate) fn may_write(&self, write: &Write<'_>) -> bool {
+        self.feed.auth().authorize(self.principal, Need::Write(write)).is_ok()
     }
 
     /// Counts the changes of all keys after one revision and up to another.

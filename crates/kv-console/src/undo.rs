@@ -90,6 +90,7 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
     });
 
     let regaining = plan.steps.iter().filter(|step| step.regains_lease()).map(Difference::key);
+    let read_only = plan.steps.iter().filter(|step| !may_revert(&past, step)).map(Difference::key);
     let leased = [Reason::LeaseChanged, Reason::LeaseExpired, Reason::ForeignLease, Reason::Lock];
     Ok(json!({
         "seen": seen.to_string(),
@@ -99,9 +100,14 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
         "overwritten": encode(plan.skipped_for(Reason::Overwritten)),
         "excluded": encode(plan.skipped_for(Reason::Excluded)),
         "kubernetes": encode(plan.skipped_for(Reason::Kubernetes)),
+        "readOnly": encode(read_only),
         "regainingLeases": encode(regaining),
         "lostMove": lost_moves.first().map(describe_move),
     }))
+}
+
+fn may_revert(past: &Past, step: &Difference) -> bool {
+    past.may_write(&Write::Transaction(Transaction::new([], [step.revert()])))
 }
 
 pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) -> Result {
@@ -125,10 +131,14 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
     }
 
     let mut done = 0;
+    let mut revisions = Vec::new();
     for batch in batches(node, &plan, &abbreviations)? {
         let expanded = expand_restored(batch, &past, &abbreviations);
         match expanded.and_then(|batch| write(node, &batch, seen)) {
-            Ok(()) => done += batch.len(),
+            Ok(revision) => {
+                done += batch.len();
+                revisions.push(revision.to_string());
+            }
             Err(Failure::Conflict) => {
                 // The user must learn of the progress even if the keys cannot be named.
                 let changed = changed_since(&past, seen, &plan.steps[done..]).unwrap_or_default();
@@ -138,7 +148,7 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
             Err(failure) => return Ok(json!({ "done": done, "error": failure.describe().1 })),
         }
     }
-    Ok(json!({ "done": done }))
+    Ok(json!({ "done": done, "revisions": revisions }))
 }
 
 /// The call `put-back` of 0.2.0, which reports a conflict before the first write as a status.
@@ -280,7 +290,7 @@ fn changed_since(past: &Past, seen: Revision, steps: &[Difference]) -> Result<BT
     Ok(changed)
 }
 
-fn write(node: &impl Node, batch: &[Difference], seen: Revision) -> Result<()> {
+fn write(node: &impl Node, batch: &[Difference], seen: Revision) -> Result<Revision> {
     let guards = batch.iter().map(|step| match &step.after {
         Some(pair) => Compare::unchanged_since(step.key(), pair.mod_revision),
         // A key that is absent may have come and gone since the preview.
@@ -290,7 +300,7 @@ fn write(node: &impl Node, batch: &[Difference], seen: Revision) -> Result<()> {
     let transaction = Transaction::new(guards.collect::<Vec<_>>(), operations);
 
     match node.write(&Write::Transaction(transaction))? {
-        (_, RpcReply::Transaction(reply)) if reply.succeeded => Ok(()),
+        (header, RpcReply::Transaction(reply)) if reply.succeeded => Ok(header.revision),
         (_, RpcReply::Transaction(_)) => Err(Failure::Conflict),
         _ => Err(Failure::unexpected()),
     }

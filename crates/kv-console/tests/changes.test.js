@@ -197,13 +197,14 @@ test("a limited user sees only its keys, with their authors but without addresse
     await seesCount(page.locator(".timeline > li"), 2);
     assert.doesNotMatch(await page.locator("main").innerText(), /vault|127\.0\.0\.1|2 keys/);
     await press(page.locator(".timeline"), "Undo…");
-    await confirm(page, "Undo");
-    await sees(page, "Permission denied");
+    await sees(page, "You have no permission to write: app/open");
   });
   const login = async (name) =>
     (await node.etcd("auth/authenticate", { name, password: "secret" })).token;
   const plan = await call(node, "plan", { revision: both.header.revision }, await login("ann"));
   assert.deepEqual([plan.keys, plan.overwritten.map(atob)], [[], ["app/open"]]);
+  const undo = { revision: String(Number(both.header.revision) + 1), seen: plan.seen };
+  assert.equal((await call(node, "undo", undo, await login("ann"))).status, 403);
   const hidden = {
     prefix: base64("vault/"),
     key: base64("vault/hidden"),
@@ -276,4 +277,28 @@ test("the last write before a crash is not dated at the restart", async () => {
   const downFor = Date.now() - downAt;
   const { ageMillis } = (await call(node, "changes", { prefix: "" })).entries[0].author;
   assert(ageMillis === null || ageMillis >= downFor, `${ageMillis}`);
+});
+
+test("a preview names the keys that the user may only read, and offers to skip them", async () => {
+  const node = await startNode();
+  const success = ["own/key", "shared/key"].map((key) => ({ requestPut: { key: base64(key) } }));
+  const both = await node.etcd("kv/txn", { success });
+  for (const name of ["root", "ann"]) {
+    await node.etcd("auth/user/add", { name, password: "secret" });
+    await node.etcd("auth/role/add", { name });
+    await node.etcd("auth/user/grant", { user: name, role: name });
+  }
+  await node.cli("role", "grant", "ann", "readwrite", "own/key");
+  await node.cli("role", "grant", "ann", "read", "shared/key");
+  await node.etcd("auth/enable", {});
+
+  await withPage(`${node.url}#changes`, async (page) => {
+    await logIn(page, "ann", "secret");
+    await press(entry(page, both), "Undo…");
+    await sees(page, "You have no permission to write: shared/key");
+    await press(page, "Skip 1 key");
+    await confirm(page, "Undo");
+    await seesToast(page, "Reverted 1 key.");
+  });
+  assert.equal(await node.cli("--user", "root:secret", "list"), "shared/key\n");
 });

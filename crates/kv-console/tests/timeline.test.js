@@ -1,7 +1,16 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { base64, press, sees, seesCount, startNode, stopAll, withPage } from "./support.js";
+import {
+  base64,
+  press,
+  sees,
+  seesCount,
+  seesToast,
+  startNode,
+  stopAll,
+  withPage,
+} from "./support.js";
 
 after(stopAll);
 
@@ -101,5 +110,25 @@ test("excluded prefixes stay hidden after a reload, unless the user asks for one
     await page.getByRole("link", { name: "All keys" }).click();
     await press(page.locator(".exclusion", { hasText: "nöise/" }), "Include again");
     await sees(row(page, both), "nöise/a");
+  });
+});
+
+test("a rollback keeps its own row among the updates of a busy key", async () => {
+  const node = await startNode();
+  await node.put("app/hot", "right");
+  const marker = await node.put("app/marker", "1");
+  await node.etcd("kv/deleterange", { key: base64("app/marker") });
+  for (const value of "123") await node.put("app/hot", value);
+
+  await withPage(`${node.url}#changes/app/`, async (page) => {
+    await press(row(page, marker), "Roll back prefix…");
+    await press(page, "Roll back");
+    await press(page.getByRole("dialog"), "Roll back");
+    await seesToast(page, "Reverted 1 key.");
+
+    await node.put("app/hot", "4");
+    await page.mouse.move(0, 0);
+    await sees(page, "4 updates since");
+    await sees(row(page, { header: { revision: 8 } }).locator("ins"), "right");
   });
 });

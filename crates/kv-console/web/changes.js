@@ -8,7 +8,7 @@ import { exclusions, renderExclusions } from "./exclusions.js";
 import { count, counted, time } from "./format.js";
 import { runbookLink } from "./kubernetes.js";
 import { prefixFilter, prefixUrl } from "./prefix.js";
-import { UndoPreview, rollback, undo } from "./undo.js";
+import { UndoPreview, reverts, rollback, undo } from "./undo.js";
 import { badge, button, empty, keyLink, problem, visible } from "./widgets.js";
 
 /**
@@ -89,8 +89,9 @@ class Timeline {
 
   /** @param {{ until?: string, after?: string, shown?: object }} range @returns {Promise<Found>} */
   async #ask(range) {
+    const selection = { prefix: btoa(this.prefix), ...this.filter, unfolded: reverts };
     /** @type {Found} */
-    const found = await call("changes", { prefix: btoa(this.prefix), ...this.filter, ...range });
+    const found = await call("changes", { ...selection, ...range });
     for (const entry of found.entries) entry.receivedAt = Date.now();
     return found;
   }
@@ -208,17 +209,11 @@ function renderActions(entry, prefix) {
   const { revision, keys, deletions } = entry;
   if (keys.every((it) => it.isKubernetes)) return deletions > 0 && runbookLink();
 
-  /** @param {import("./undo.js").Action} action */
-  const revert = (action) => {
-    // The revert may be folded into this row, and must still show its diff.
-    entry.isExpanded = true;
-    preview(action);
-  };
-  const rollBack = () => revert(rollback(prefix, before(revision), `before revision ${revision}`));
+  const rollBack = () => preview(rollback(prefix, before(revision), `before revision ${revision}`));
   return h(
     "div.facts",
     {},
-    button("Undo…", () => revert(undo(revision)), { class: "quiet" }),
+    button("Undo…", () => preview(undo(revision)), { class: "quiet" }),
     prefix && button("Roll back prefix…", rollBack, { class: "quiet" }),
   );
 }

@@ -35,6 +35,7 @@ import {
  * @property {string[]} overwritten
  * @property {string[]} excluded
  * @property {string[]} kubernetes
+ * @property {string[]} readOnly
  * @property {string[]} regainingLeases
  * @property {Move | null} lostMove
  */
@@ -43,6 +44,9 @@ const PAGE_KEYS = 50;
 const NAMED_KEYS = 10;
 
 const LABELS = { created: "recreate", changed: "restore", deleted: "delete" };
+
+/** The revisions that undos and rollbacks have written in this tab. @type {string[]} */
+export const reverts = [];
 
 /** @param {string} revision @returns {Action} */
 export function undo(revision) {
@@ -184,9 +188,15 @@ export class UndoPreview {
     this.#isBusy = true;
     redraw();
     try {
-      /** @type {{ done: number, error?: string, changed?: string[] }} */
-      const { done, error, changed } = await call("undo", { ...this.#request, seen }, 300_000);
+      /** @type {{ done: number, error?: string, changed?: string[], revisions?: string[] }} */
+      const {
+        done,
+        error,
+        changed,
+        revisions = [],
+      } = await call("undo", { ...this.#request, seen }, 300_000);
       if (error === undefined) {
+        reverts.push(...revisions);
         this.#close(true);
         return notify(`Reverted ${counted(done, "key")}.`);
       }
@@ -223,11 +233,25 @@ export class UndoPreview {
     ];
   }
 
+  /** @param {string[]} keys In base64. */
+  #renderSkip(keys) {
+    const skip = () => this.#preview(this.#action, [...this.#skipped, ...keys]);
+    return keys.length > 0 && button(`Skip ${counted(keys.length, "key")}`, skip);
+  }
+
   /** @param {Plan} plan */
   #renderPlan(plan) {
-    const { keys, seen, lostMove } = plan;
+    const { keys, seen, lostMove, readOnly } = plan;
     if (lostMove) return [renderNotices(plan), this.#renderLostMove(lostMove)];
     if (keys.length === 0) return [h("p", {}, "There is nothing to revert."), renderNotices(plan)];
+
+    if (readOnly.length > 0) {
+      return [
+        renderKeys("You have no permission to write", readOnly, "bad"),
+        renderNotices(plan),
+        h("div.actions", {}, this.#renderSkip(readOnly)),
+      ];
+    }
 
     const { verb, to } = this.#action;
     const first = this.#pager.current ?? 0;
@@ -248,7 +272,6 @@ export class UndoPreview {
   }
 
   #renderFailure() {
-    const skip = () => this.#preview(this.#action, [...this.#skipped, ...this.#changed]);
     return [
       problem(this.#error),
       this.#outcome && h("p.notice.bad", { role: "alert" }, visible(this.#outcome)),
@@ -256,7 +279,7 @@ export class UndoPreview {
       h(
         "div.actions",
         {},
-        this.#changed.length > 0 && button(`Skip ${counted(this.#changed.length, "key")}`, skip),
+        this.#renderSkip(this.#changed),
         button("Preview again", () => this.#preview(this.#action, this.#skipped)),
       ),
     ];
