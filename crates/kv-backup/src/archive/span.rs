@@ -70,14 +70,14 @@ pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
         // All backups that one run continues share a span.
         let last_segment = *run.segments.end();
         if !spans.iter().any(|it| it.last_segment == last_segment) {
-            let end = run.end.newest;
+            // In an idle cluster, the backup is the same state at a later time. No further backup
+            // extends the span: the archiver may have been paused before it has read the clock.
+            let end = Moment { millis: run.end.newest.millis.max(start.millis), ..run.end.newest };
             let gaps = run.gaps.clone();
             spans.push(Span { start, end, fulls: Vec::new(), last_segment, gaps });
         }
         for span in spans.iter_mut().filter(|it| it.last_segment == last_segment) {
             span.fulls.push(full);
-            // In an idle cluster, the backup is the same state at a later time.
-            span.end.millis = span.end.millis.max(start.millis);
         }
     }
 
@@ -142,5 +142,18 @@ pub(crate) mod tests {
         assert_eq!(ranges(&[15, 38], &[run(10, 33, &[])]), [(15, 33), (38, 38)]);
         let gaps = [(11, 12), (14, 20), (50, 70)];
         assert_eq!(ranges(&[15], &[run(10, 99, &gaps)]), [(15, 15), (20, 50), (70, 99)]);
+    }
+
+    #[test]
+    fn a_full_backup_with_a_late_time_does_not_vouch_for_the_times_before_it() {
+        // The archiver was paused until second 90, just after the backup had begun.
+        let late = Manifest { moment: Moment { millis: 90_000, ..moment(30) }, ..full(30) };
+        let times = |fulls: &[Manifest]| {
+            let span = spans(fulls, &[run(10, 30, &[])]).remove(0);
+            (span.start.millis, span.end.millis)
+        };
+
+        assert_eq!(times(&[full(15), late]), (15_000, 30_000));
+        assert_eq!(times(&[late]), (90_000, 90_000));
     }
 }

@@ -232,11 +232,12 @@ impl<'a> Follower<'a> {
         call.after = self.end.map(|end| end.index);
         call.last = u64::MAX;
 
-        let asked_millis = now_millis();
+        let mut asked_millis = now_millis();
         let mut response = self.cluster.read(address, connection, call)?;
-        // A response may have waited in the socket while this process was paused. Recording that
-        // old state as current would hide the gap. One retry cannot starve a slow connection.
+        // A response may have waited in the socket while this process was paused. A fresh one ends
+        // the gap at a current state. One retry cannot starve a slow connection.
         if now_millis() > asked_millis + MAX_BLIND_MILLIS {
+            asked_millis = now_millis();
             response = self.cluster.read(address, connection, call)?;
         }
         let (header, mut reply) = response;
@@ -263,6 +264,7 @@ impl<'a> Follower<'a> {
         }
 
         let applied = reply.applied;
+        let asked_millis = self.newest.millis.max(asked_millis);
         let goal = Moment { millis: self.newest.millis.max(now), revision, index: applied.index };
         let goal_end = LogEnd {
             index: applied.index,
@@ -285,7 +287,8 @@ impl<'a> Follower<'a> {
             if is_unproven {
                 warn_of_doubt();
             }
-            self.send(Received { batch, end, at, is_unproven: mem::take(&mut is_unproven) })?;
+            let is_unproven = mem::take(&mut is_unproven);
+            self.send(Received { batch, end, at, asked_millis, is_unproven })?;
 
             self.end = Some(end);
             self.accepts_doubt = false;

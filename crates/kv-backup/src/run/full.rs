@@ -243,10 +243,13 @@ fn write_parts(
     series: SeriesId,
     full: &mut Manifest,
 ) -> Result<(), Failure> {
+    // While a clock that was set back repeats a period, the times of the log stand still. An
+    // earlier time would offer this backup for moments before its writes.
+    let earliest_millis = now_millis().max(full.moment.millis);
     let backup = cluster.first(|address| {
         cluster.client(address)?.backup(BackupOptions::default()).map_err(|it| of_client(&it))
     })?;
-    let millis = now_millis();
+    let millis = now_millis().max(earliest_millis);
     let address = backup.address().to_owned();
     info!("taking full backup {} from {address}", full.number);
 

@@ -17,6 +17,9 @@ pub(super) struct Received {
     pub(super) end: LogEnd,
     /// When the batch's goal was the cluster's state.
     pub(super) at: Instant,
+    /// When the goal was requested. The cluster had that state at some time between this and the
+    /// goal's own time, which is much later if the response has waited for a paused process.
+    pub(super) asked_millis: u64,
     /// Nothing proves that the batch continues the previous one.
     pub(super) is_unproven: bool,
 }
@@ -36,6 +39,8 @@ pub(super) struct OpenSegment {
     idle: Option<Batch>,
     /// The `at` of the newest complete state.
     pub(super) current_at: Option<Instant>,
+    /// The `asked_millis` of that state. The cluster may have left the state at any later time.
+    asked_millis: u64,
     is_new_series: bool,
 }
 
@@ -49,14 +54,21 @@ impl OpenSegment {
             bytes: Vec::new(),
             idle: None,
             current_at: None,
+            asked_millis: header.newest.millis,
             is_new_series: number == 0,
         }
     }
 
-    pub(super) fn add(&mut self, Received { batch, end, at, is_unproven }: Received) {
+    pub(super) fn add(&mut self, received: Received) {
+        let Received { mut batch, end, at, asked_millis, is_unproven } = received;
         if mem::take(&mut self.is_new_series) {
             self.header.after = batch.after;
             self.header.newest = batch.goal;
+        }
+
+        // An unchanged state proves only that nothing was written before the request.
+        if batch.goal.index == self.header.newest.index {
+            batch.goal.millis = batch.goal.millis.min(asked_millis).max(self.header.newest.millis);
         }
 
         self.header.end = end;
@@ -69,14 +81,16 @@ impl OpenSegment {
             let from = self.header.newest;
             let to = batch.goal;
             let pause_millis = to.millis.saturating_sub(from.millis);
+            let blind_millis = to.millis.saturating_sub(self.asked_millis);
             // The index shows every change. The revision misses users, leases and settings.
-            if pause_millis > MAX_BLIND_MILLIS && to.index != from.index {
+            if blind_millis > MAX_BLIND_MILLIS && to.index != from.index {
                 self.header.last_gap = Some(Gap { from, to, segment: self.number });
             }
 
             self.header.watched_millis += pause_millis.min(MAX_BLIND_MILLIS);
             self.header.newest = to;
             self.current_at = Some(at);
+            self.asked_millis = asked_millis;
         }
 
         if batch.entries.is_empty() {
@@ -132,6 +146,7 @@ mod tests {
             batch,
             end: LogEnd { index, ..LogEnd::default() },
             at: Instant::now(),
+            asked_millis: goal.millis,
             is_unproven: false,
         }
     }
@@ -165,5 +180,21 @@ mod tests {
             segment.add(batch(second, 5, 5, b""));
         }
         assert_eq!(lz4_flex::decompress_size_prepended(&segment.close()).unwrap().len(), 48);
+    }
+
+    #[test]
+    fn a_response_that_has_waited_does_not_hide_a_gap() {
+        // The response of second 109 arrives at 118. Whatever it lacks has an unknown time.
+        for revision in [5, 6] {
+            let mut segment = OpenSegment::after(0, SegmentHeader::default());
+            segment.add(batch(100, 5, 5, b""));
+            segment.add(Received { asked_millis: 109_000, ..batch(118, revision, revision, b"") });
+            let newest_second = if revision == 5 { 109 } else { 118 };
+            assert_eq!(segment.header.newest.millis, newest_second * 1000);
+            segment.close();
+
+            segment.add(batch(120, 7, 7, b"x"));
+            assert_eq!(segment.header.last_gap.map(|gap| gap.to.millis), Some(120_000));
+        }
     }
 }

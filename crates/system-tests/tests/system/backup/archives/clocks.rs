@@ -3,6 +3,7 @@
 use std::fs;
 
 use kv_testkit::{Cluster, Process, faketime, run, wait_until};
+use serde_json::Value;
 
 use super::{Archive, put};
 
@@ -61,4 +62,28 @@ fn a_clock_that_jumps_ahead_prunes_nothing_and_hides_no_change_of_users() {
     let (code, said) = archive.restore(&["--at", "20d ago"]).err().unwrap();
     assert!(code == 1 && said.contains("is in a gap"), "{said}");
     assert_eq!(run(&mut archive.command("verify", &["--checksums-only"])).0, Some(0));
+}
+
+#[test]
+fn a_full_backup_is_not_dated_before_its_writes_after_the_clock_was_set_back() {
+    let archive = with_clock();
+    let cluster = Cluster::start(1);
+    let header = |name: &str| -> Value {
+        let text = String::from_utf8_lossy(&fs::read(archive.path(name)).unwrap()).into_owned();
+        serde_json::from_str(text.split(' ').next().unwrap()).unwrap()
+    };
+
+    set_clock(&archive, "+9");
+    let mut archiver = archive.follow(&cluster, &[]);
+    archive.wait_for(put(&mut cluster.client(), "key"));
+    archiver.stop();
+    let written = header(&archive.objects("/log/").pop().unwrap())["content"]["newest"].clone();
+
+    set_clock(&archive, "+0");
+    let mut archiver = archive.follow(&cluster, &["--full-interval", "1ms"]);
+    archiver.wait_for_log("full backup 2 is complete");
+    archiver.stop();
+
+    let full = header(&archive.objects("/index/")[1])["content"]["moment"].clone();
+    assert!(full["millis"].as_u64().unwrap() >= written["millis"].as_u64().unwrap(), "{full}");
 }
