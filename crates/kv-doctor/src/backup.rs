@@ -7,6 +7,9 @@ use crate::observation::Details;
 const TURN_OFF: &str =
     "if the cluster needs no such backup, run 'kv-cli config set backup-max-age default'";
 
+/// An archiver reports every second. After this long, it has probably stopped.
+const MAX_SILENT_SECONDS: f64 = 60.0;
+
 /// What one node knows about the backup.
 #[derive(Clone, Copy)]
 struct Report<'a> {
@@ -29,7 +32,7 @@ pub(crate) fn failure(details: &[Details]) -> Option<Finding> {
     // A retention that awaits its confirmation is never the reason.
     let problem = report.problem.filter(|it| it.task != "retention");
     let (reason, remedy) = match problem {
-        Some(problem) => problem.explain(),
+        Some(problem) => explain(problem, details),
         None => (report.age_text(), "start 'kv-backup run', or see its log"),
     };
 
@@ -40,8 +43,23 @@ pub(crate) fn failure(details: &[Details]) -> Option<Finding> {
 /// Reports a problem that has not made the backup stale so far.
 pub(crate) fn warning(details: &[Details]) -> Option<Finding> {
     let report = latest_report(details).filter(|it| !it.is_stale)?;
-    let (reason, remedy) = report.problem?.explain();
+    let (reason, remedy) = explain(report.problem?, details);
     Some(Finding::new(None, format!("warning: {reason}"), remedy))
+}
+
+/// The nodes keep the last problem of an archiver that has stopped, so this adds its silence.
+fn explain(problem: Problem<'_>, details: &[Details]) -> (String, &'static str) {
+    let (reason, remedy) = problem.explain();
+    let metrics = details.iter().filter_map(|it| it.metrics.as_ref());
+    let ages = metrics.filter_map(|it| it.number("kv_backup_report_age_seconds"));
+
+    match ages.min_by(f64::total_cmp).filter(|age| *age >= MAX_SILENT_SECONDS) {
+        Some(age) => (
+            format!("{reason}; it has been silent for {:.0} min since", age / 60.0),
+            "see the log of 'kv-backup run', and start it again if it has stopped",
+        ),
+        None => (reason, remedy),
+    }
 }
 
 /// Returns the freshest report of any node, because the archiver may be unable to reach some nodes.
@@ -169,5 +187,19 @@ mod tests {
     fn an_unconfirmed_retention_is_not_blamed_for_an_archiver_that_has_stopped() {
         let page = with_problem(OLD, "retention", "unconfirmed");
         assert!(findings(&[&page]).ends_with("is 15 min old"));
+    }
+
+    #[test]
+    fn the_problem_of_an_archiver_that_has_stopped_is_not_shown_as_current() {
+        let page = |state, seconds| {
+            let page = with_problem(state, "upload", "full");
+            format!("{page}\nkv_backup_report_age_seconds {seconds}")
+        };
+
+        for state in [RESTARTED, OLD] {
+            let silent = page(state, 600);
+            assert!(findings(&[&silent]).ends_with("it has been silent for 10 min since"));
+            assert!(findings(&[&silent, &page(state, 1)]).ends_with("the storage is full"));
+        }
     }
 }

@@ -510,6 +510,11 @@ impl Page<'_> {
             self.labelled(Gauge, "kv_backup_problem", help, once((labels, 1)))?;
         }
 
+        if let Some(age) = backup.report_age {
+            let help = "The time since kv-backup has last reported to this node";
+            self.gauge(&["kv_backup_report_age_seconds"], help, age.as_secs())?;
+        }
+
         let Some(age) = backup.age else { return Ok(()) };
         let help = "The age of the newest restorable moment that a healthy kv-backup has reported";
         self.gauge(&["kv_backup_age_seconds"], help, age.as_secs())

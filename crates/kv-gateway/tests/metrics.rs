@@ -175,7 +175,8 @@ fn complete_report() -> Report {
     report.user_certificate_expires_at = Some(1);
 
     let problem = Some(ArchiveProblem::new(ArchiveTask::Upload, ProblemCause::Full));
-    report.backup = Some(BackupHealth { age: Some(Duration::ZERO), is_stale: false, problem });
+    let age = Some(Duration::ZERO);
+    report.backup = Some(BackupHealth { age, is_stale: false, problem, report_age: age });
 
     let standby = report.standby.standby.get_or_insert_default();
     standby.problem = Some(Problem::Unreachable);

@@ -32,6 +32,8 @@ pub(super) struct ArchiveProgress {
     restorable: Option<(Archived, Time)>,
     /// The last reported problem. It stays even if the archiver exits because of it.
     problem: Option<ArchiveProblem>,
+    /// The arrival of the last report of any kind.
+    reported_at: Option<Time>,
     /// The free disk space since the archive has last advanced, at its highest.
     max_free_bytes: u64,
     /// The connections whose reads are in the audit log, newest first.
@@ -48,10 +50,11 @@ impl ArchiveProgress {
         self.configured = (max_age_millis > 0).then_some((max_age, since));
     }
 
-    pub(super) fn note_problem(&mut self, call: &LogCall) {
+    pub(super) fn note_problem(&mut self, now: Time, call: &LogCall) {
         // A plain read of the log says nothing about the archive.
         if call.problem.is_some() || call.archived.is_some() {
             self.problem = call.problem;
+            self.reported_at = Some(now);
         }
     }
 
@@ -90,7 +93,8 @@ impl ArchiveProgress {
         let (max_age, since) = self.configured?;
         let age = self.restorable.map(|report| age(report, now));
         let is_stale = age.unwrap_or(now.since(since)) > max_age;
-        Some(BackupHealth { age, is_stale, problem: self.problem })
+        let report_age = self.reported_at.map(|at| now.since(at));
+        Some(BackupHealth { age, is_stale, problem: self.problem, report_age })
     }
 
     /// Returns true for the first read of a connection. An archiver reads several times a second.

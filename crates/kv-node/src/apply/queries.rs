@@ -157,9 +157,9 @@ impl<H: Host> Applier<H> {
         deadline: Deadline,
         call: &LogCall,
     ) -> Response {
-        self.archive.note_problem(call);
+        let now = self.shared.clock.now();
+        self.archive.note_problem(now, call);
         if let Some(report) = call.archived {
-            let now = self.shared.clock.now();
             self.archive.note(now, report);
             self.retain_for_archive(now);
         }

@@ -183,6 +183,8 @@ pub struct BackupHealth {
     pub is_stale: bool,
     /// The problem in the last report of an archiver.
     pub problem: Option<ArchiveProblem>,
+    /// The time since that report. A running archiver reports every second.
+    pub report_age: Option<std::time::Duration>,
 }
 
 /// The state of a node between two entries.

@@ -56,6 +56,7 @@ fn an_archiver_that_has_never_worked_leaves_an_alert_with_its_cause() {
     assert_eq!(run(&mut archive.command("run", &flags)).0, Some(2));
     let reason = "kv-backup cannot open the archive, because the bucket or directory was not found";
     wait_for_doctor(&cluster, &format!("warning: {reason}"));
+    wait_for_metric(&cluster, "kv_backup_report_age_seconds ");
 
     cluster.set(Setting::BackupMaxAge, 5000);
     wait_for_doctor(&cluster, &format!("is stale: {reason}"));
