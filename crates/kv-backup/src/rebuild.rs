@@ -18,11 +18,11 @@ use kv_store::snapshot::Snapshot;
 use log::warn;
 
 use crate::archive::Archive;
-use crate::archive::format::{MAX_BLIND_MILLIS, Moment, SeriesId};
+use crate::archive::format::{MAX_BLIND_MILLIS, Moment, Name, SeriesId};
 use crate::archive::pruned::Pruned;
 use crate::archive::series::{Scope, Series};
 use crate::archive::span::Span;
-use crate::choice::{OMIT_TARGET, Target, choose};
+use crate::choice::{Candidate, OMIT_TARGET, Target, choose};
 use crate::failure::Failure;
 use crate::progress::{Progress, READING_INDEX};
 use crate::replay::Replay;
@@ -48,7 +48,12 @@ pub(crate) fn rebuild(
 ) -> Result<Rebuilt, Failure> {
     let progress = Progress::new(READING_INDEX);
     let explain = |failure| mention_leftovers(failure, archive, series_prefix, target, zone);
-    let all = Series::load_each(archive, Scope::Around(target)).map_err(explain)?;
+    let mut all = Series::load_each(archive, Scope::Around(target)).map_err(explain)?;
+    if is_ambiguous(&Series::select(&all, series_prefix).map_err(explain)?, target, zone) {
+        // Only the complete listing shows whether each of the series still has the moment.
+        all = Series::load_all(archive)?;
+    }
+
     let selected = Series::select(&all, series_prefix).map_err(explain)?;
     let (series, span) = find(&selected, target, zone).map_err(explain)?;
 
@@ -59,6 +64,31 @@ pub(crate) fn rebuild(
         }
         Failure::not_found("that moment was pruned while it was being read: see 'kv-backup list'")
     })
+}
+
+/// Returns true if several series seem to have a past moment.
+fn is_ambiguous(all: &[&Series], target: Target, zone: &Zone) -> bool {
+    target != Target::Newest
+        && choose(&candidates(all), target, zone).is_err_and(|it| it.code == ExitCode::Usage)
+}
+
+fn candidates<'a>(all: &[&'a Series]) -> Vec<Candidate<'a>> {
+    all.iter().flat_map(|series| series.spans.iter().map(|it| (series.id, it))).collect()
+}
+
+/// Warns of unreadable segments, with one line for each hole in the log.
+fn warn_of_segments(problems: &[Failure]) {
+    let is_next = |one: &Failure, other: &Failure| match (one.missing, other.missing) {
+        (Some(Name::Segment(one)), Some(Name::Segment(other))) => one + 1 == other,
+        _ => false,
+    };
+
+    for hole in problems.chunk_by(is_next) {
+        match hole.len() - 1 {
+            0 => warn!("{}", hole[0]),
+            others => warn!("{}, and so are the {others} after it", hole[0]),
+        }
+    }
 }
 
 /// Returns true if the failure only says that a pruning has overtaken the replay.
@@ -85,9 +115,7 @@ impl Job<'_> {
 
         // A pruning that covers the last skipped segment also covers the earlier ones.
         if replay.skipped.last().is_some_and(|it| !is_pruned(archive, series, it)) {
-            for problem in &replay.skipped {
-                warn!("{problem}");
-            }
+            warn_of_segments(&replay.skipped);
         }
         let (mut snapshot, moment) = replayed?;
 
@@ -213,8 +241,7 @@ fn find<'a>(
         }
     }
 
-    let candidates = all.iter().flat_map(|series| series.spans.iter().map(|it| (series.id, it)));
-    let chosen = choose(&candidates.collect::<Vec<_>>(), target, zone);
+    let chosen = choose(&candidates(all), target, zone);
     let (id, span) = chosen.map_err(|failure| match failure.code {
         ExitCode::NotFound if all.iter().any(|it| !it.problems.is_empty()) => {
             let why = failure.text.trim_end_matches(OMIT_TARGET);
@@ -471,5 +498,22 @@ mod tests {
                 assert_eq!(failure.text.contains("still in the storage"), is_there, "{failure}");
             }
         }
+    }
+
+    #[test]
+    fn a_series_that_has_lost_the_moment_is_not_offered_as_a_choice() {
+        let sample = Sample::with_fulls(5);
+        let other = SeriesId { number: 2, ..ID };
+        sample.add_series(other, 5);
+        let failure = || {
+            let target = Target::Revision(95);
+            rebuild(&sample.archive, None, target, &sample.path(""), &Zone::utc()).err().unwrap()
+        };
+        assert!(failure().text.contains("several series fit"));
+
+        // A sample has no state, so the replay fails at the full backup that it has chosen.
+        sample.remove(&ID.segment(10));
+        let failure = failure();
+        assert!(failure.is_damage() && failure.text.contains(&other.to_string()), "{failure}");
     }
 }

@@ -27,7 +27,11 @@ impl Sample {
         let dir = TempDir::new().unwrap();
         let storage = location(dir.path().to_str().unwrap()).open().unwrap();
         let sample = Self { archive: Archive { storage, keys: Keys::default() }, dir };
+        sample.add_series(ID, count);
+        sample
+    }
 
+    pub(crate) fn add_series(&self, id: SeriesId, count: u64) {
         let mut header = SegmentHeader::default();
         for segment in 1..=3 * count + 2 {
             header.after = header.end.index;
@@ -40,17 +44,16 @@ impl Sample {
             if segment == 5 || segment == 14 {
                 header.unproven = segment;
             }
-            sample.write(&ID.segment(segment), header);
+            self.write(&id.segment(segment), header);
         }
 
         for number in 1..=count {
             let segment = 3 * number;
             let moment = moment(10 * segment + 2);
             let full = Manifest { number, parts: 1, moment, segment, ..Manifest::default() };
-            sample.write(&ID.part(number, 0, 0), ());
-            sample.write(&ID.manifest(number), full);
+            self.write(&id.part(number, 0, 0), ());
+            self.write(&id.manifest(number), full);
         }
-        sample
     }
 
     pub(crate) fn write(&self, name: &str, content: impl Serialize) {

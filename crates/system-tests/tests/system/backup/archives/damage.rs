@@ -126,6 +126,36 @@ fn what_a_restore_does_not_need_does_not_prevent_it() {
 }
 
 #[test]
+fn a_restore_reports_a_hole_of_many_segments_in_one_line() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    let mut archiver = archive.follow(&cluster, &[]);
+    let before = archive.objects("/log/").len();
+
+    let mut revision = 0;
+    for _ in 0..6 {
+        revision = put(&mut client, "key");
+        archive.wait_for(revision);
+    }
+    let hole = archive.objects("/log/").split_off(before);
+    archive.wait_for(put(&mut client, "later"));
+    archiver.stop();
+
+    // A restore lists only the segments after the newest full backup.
+    let mut archiver = archive.follow(&cluster, &["--full-interval", "1ms"]);
+    archiver.wait_for_log("is complete");
+    archiver.stop();
+    for name in &hole {
+        fs::remove_file(archive.path(name)).unwrap();
+    }
+
+    let (code, said) = archive.restore_revision(revision).err().unwrap();
+    assert!(code == 3 && said.contains("and so are the"), "{said}");
+    assert!(said.lines().count() <= 3, "{said}");
+}
+
+#[test]
 fn an_archiver_notices_that_its_archive_was_deleted_and_fills_it_again() {
     let archive = Archive::new();
     let cluster = Cluster::start(1);
