@@ -234,9 +234,9 @@ impl Etcd {
         Ok(cluster)
     }
 
-    /// Returns each peer URL with the ID of its member.
+    /// Returns each peer URL with the ID of its member. Needs no quorum.
     pub(crate) fn peer_urls(&mut self) -> Result<Vec<(u64, String)>> {
-        let request = MemberListRequest { linearizable: true };
+        let request = MemberListRequest { linearizable: false };
         let response: MemberListResponse = self.ask("Cluster/MemberList", &request)?;
 
         let mut urls = Vec::new();

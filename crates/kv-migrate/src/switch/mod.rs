@@ -95,7 +95,7 @@ pub struct Switch {
     follower: Follower,
     /// The source, with the members that must be gone.
     source: SourceCluster,
-    /// The peer URLs of those members, once the checks have read them.
+    /// The peer URLs of those members, once the checks or a survey have read them.
     peer_urls: Vec<(u64, String)>,
     alarms: Alarms,
     prober: Prober,
@@ -199,6 +199,12 @@ impl Switch {
 
         let mut fence = Fence::surround(&self.source, assumed_down, &self.prober)
             .map_err(|error| Error::other(format!("cannot start a thread: {error}")))?;
+
+        // A command that follows the drain has run no checks. A source that rejects this request
+        // must not keep a promotion from waiting for its client ports.
+        if self.peer_urls.is_empty() && !fence.serving().is_empty() {
+            self.peer_urls = self.follower.source.peer_urls().unwrap_or_default();
+        }
         fence.include_peer_ports(&self.peer_urls);
         self.fence = Some(fence);
         self.wait(Duration::ZERO)

@@ -278,6 +278,25 @@ fn a_switch_that_is_killed_while_the_source_stops_finishes_only_without_any_memb
 }
 
 #[test]
+fn a_switch_that_is_run_again_also_waits_for_the_peer_ports() {
+    let mut site = Site::new(1);
+    site.drain().kill();
+    let mut switch = site.drain();
+
+    // The switch wakes up to a member that has closed only its client port so far.
+    switch.signal(Signal::STOP);
+    site.source.kill(1);
+    let address = site.source.raft_address(1);
+    let peer_port = wait_for_ok("the address", || TcpListener::bind(&address));
+    switch.signal(Signal::CONT);
+
+    switch.wait_for_log("its peer port is still open");
+    assert_eq!(site.phase(), Phase::Drained);
+    drop(peer_port);
+    assert!(switch.wait_for_exit().success());
+}
+
+#[test]
 fn a_switch_that_is_killed_after_the_source_has_stopped_keeps_its_drain() {
     let mut site = Site::new(1);
     let clients = ForgottenClients::start(&site);
