@@ -226,6 +226,7 @@ impl Mirror<'_> {
         let mut next_poll = Timer::due();
         let mut polled_connection = 0;
         let mut next_sample = Timer::due();
+        let mut next_position = Timer::due();
         let mut is_reported = true;
         let mut has_caught_up = false;
         loop {
@@ -262,6 +263,10 @@ impl Mirror<'_> {
             if !is_reported && (is_current || (has_advanced && next_sample.is_due())) {
                 self.follower.report_progress()?;
                 is_reported = true;
+            }
+            if is_current && !copies && next_position.is_due() {
+                next_position = Timer::after(POLL_INTERVAL);
+                self.follower.note_log_position()?;
             }
             if is_current && !has_caught_up {
                 (self.report)(Event::Following(self.follower.standby.revision()));

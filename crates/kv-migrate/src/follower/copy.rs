@@ -31,9 +31,6 @@ const RUN_BYTES: usize = 8 << 20;
 /// An attempt fails if the source compacts the revision that it reads.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Allows for a Quorate source, where one entry can expire many leases, each with a revision.
-const MAX_UNLOGGED_REVISIONS: u64 = 100_000;
-
 impl Follower {
     pub(super) fn copy(&mut self) -> Result<()> {
         self.watch = None;
@@ -54,31 +51,12 @@ impl Follower {
 
         for _ in 0..MAX_ATTEMPTS {
             let current = self.sample()?;
-            self.check_jump(current)?;
+            self.check_not_restored(current)?;
             if self.copy_at(current)? == Scan::Complete {
                 return Ok(());
             }
         }
         Err(Error::other("etcd compacts faster than its keys can be read: compact it less often"))
-    }
-
-    /// Fails if the source has gained more revisions than its Raft log ever had entries.
-    ///
-    /// A restored etcd keeps its cluster ID. With `--bump-revision` it otherwise looks compacted,
-    /// and the keys that it has lost look deleted.
-    fn check_jump(&mut self, current: u64) -> Result<()> {
-        let reached = self.standby.revision();
-        // The revision of an incomplete copy may be older than the source's log.
-        if self.standby.is_copying() {
-            return Ok(());
-        }
-
-        let status = self.source.status()?;
-        if (current - reached).saturating_sub(status.raft_index) > MAX_UNLOGGED_REVISIONS {
-            let evidence = format!("its revision has jumped from {reached} to {current}");
-            return Err(Error::went_back(&evidence));
-        }
-        Ok(())
     }
 
     /// Bisects the revisions, because etcd has no cheap call that names the compacted one.

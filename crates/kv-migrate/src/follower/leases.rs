@@ -21,7 +21,8 @@ pub(super) struct Leases {
     present: BTreeSet<u64>,
     /// Whether `present` includes what earlier writers have granted.
     is_loaded: bool,
-    /// Those whose TTL this follower has read. Any other ID may have been granted again.
+    /// Those whose TTL this follower has read since their last put. Any other ID may have been
+    /// granted again.
     verified: BTreeSet<u64>,
     /// The leases of the last list whose TTL is still to be read.
     unread: Vec<u64>,
@@ -31,8 +32,10 @@ pub(super) struct Leases {
 }
 
 impl Follower {
-    /// Makes the standby's leases equal to the source's. Reads each TTL only once.
+    /// Makes the standby's leases equal to the source's. Reads only the TTLs that may have changed.
     pub fn sync_leases(&mut self) -> Result<()> {
+        // The puts show which TTLs those are.
+        self.catch_up()?;
         self.list_leases()?;
         self.follow_to(self.leases.ended_by)?;
         while self.has_pending_leases() {
@@ -75,7 +78,14 @@ impl Follower {
         Ok(())
     }
 
+    /// Prepares the leases of a batch's puts.
     pub(super) fn grant_missing(&mut self, ids: &BTreeSet<u64>) -> Result<()> {
+        // No list shows a lease that has ended and was granted again between two polls. But it has
+        // lost its keys, so a put precedes any effect of its new TTL.
+        for id in ids {
+            self.leases.verified.remove(id);
+        }
+
         let missing: Vec<u64> = ids.difference(&self.leases.present).copied().collect();
         missing.chunks(10 * CONCURRENT_LEASES).try_for_each(|ids| self.grant(ids))
     }

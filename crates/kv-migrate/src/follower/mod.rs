@@ -13,6 +13,7 @@
 mod batch;
 mod copy;
 mod leases;
+mod restores;
 mod sorter;
 mod users;
 mod watch;
@@ -28,6 +29,7 @@ use kv_client::kv_proto::{Revision, RpcError};
 
 use self::batch::Batch;
 use self::leases::Leases;
+use self::restores::LogPosition;
 pub(crate) use self::users::Users;
 use self::watch::Watch;
 use crate::compare::{self, Differences};
@@ -60,6 +62,8 @@ pub struct Follower {
     /// The revision of the last copy.
     copied_revision: Option<u64>,
     source_revision: u64,
+    /// How far the source's Raft log had got while the watch worked.
+    log_position: Option<LogPosition>,
     /// Revisions that the standby has yet to reach, each with a time when the source had no later.
     samples: VecDeque<(u64, Instant)>,
     /// The time of the newest sample that the standby has reached.
@@ -83,6 +87,7 @@ impl Follower {
             written_users: None,
             copied_revision: None,
             source_revision: 0,
+            log_position: None,
             samples: VecDeque::new(),
             current_at: None,
         }

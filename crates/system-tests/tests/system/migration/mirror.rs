@@ -1,5 +1,6 @@
 //! `kv-cli migrate check`, `mirror` and `status`, with another cluster in the place of etcd.
 
+use std::fs;
 use std::process::Command;
 
 use kv_client::Client;
@@ -11,7 +12,7 @@ use kv_proto::{
 };
 use kv_testkit::semantics::leased;
 use kv_testkit::users::{self, PASSWORD};
-use kv_testkit::{Cluster, Process, free_address, programs, run, wait_for_ok, wait_until};
+use kv_testkit::{Cluster, Process, Signal, free_address, programs, run, wait_for_ok, wait_until};
 use serde_json::Value;
 
 use super::scripted_mirror::ScriptedMirror;
@@ -271,6 +272,54 @@ fn a_source_that_was_restored_with_a_bumped_revision_deletes_nothing() {
         assert_eq!(stores.state().problem, Some(Problem::WentBack));
         assert!(stores.standby.client().get(b"lost").unwrap().reply.is_some());
     }
+}
+
+#[test]
+fn a_running_mirror_notices_a_restore_with_a_small_bump() {
+    let mut stores = Stores::start();
+    ScriptedMirror::attach(stores.source.client()).finish_copy(1, &[]);
+    let dir = stores.source.data_dir(1);
+    let backup = stores.source.directory().join("backup");
+    stores.source.stop(1);
+    assert_eq!(run(Command::new("cp").arg("-a").arg(&dir).arg(&backup)).0, Some(0));
+    stores.source.restart(1);
+
+    // The log must not grow as long again after the restore, which adds a few entries a second.
+    let mut source = ScriptedMirror(stores.source.client());
+    for _ in 0..1000 {
+        source.report_lag(0);
+    }
+    source.follow(&[(2, "lost", Some("1"))]);
+    let mut mirror = stores.mirror();
+
+    mirror.signal(Signal::STOP);
+    stores.source.kill(1);
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&backup, &dir).unwrap();
+    stores.source.restart(1);
+    ScriptedMirror(stores.source.client()).finish_copy(10, &[]);
+    mirror.signal(Signal::CONT);
+
+    mirror.wait_for_log("its Raft index has fallen");
+    assert_eq!(mirror.wait_for_exit().code(), Some(3), "{}", mirror.log());
+    assert!(stores.standby.client().get(b"lost").unwrap().reply.is_some());
+}
+
+#[test]
+fn a_lease_that_is_granted_again_between_two_polls_gets_its_new_ttl() {
+    let stores = Stores::start();
+    let mut source = stores.source.client();
+    let id = grant(&stores.source, 1, 600_000);
+    source.put_with(leased(b"lock", id)).unwrap();
+    let mut mirror = stores.mirror();
+
+    mirror.signal(Signal::STOP);
+    source.change_leases(&LeaseCommand::Revoke { id }).unwrap();
+    grant(&stores.source, 1, 900_000);
+    source.put_with(leased(b"lock", id)).unwrap();
+    mirror.signal(Signal::CONT);
+
+    wait_until("the new TTL", || ttl_millis(&stores.standby, id) == Some(900_000));
 }
 
 #[test]
