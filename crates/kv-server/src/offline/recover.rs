@@ -101,6 +101,15 @@ fn describe(survivor: &Survivor<'_>, out: &mut impl Write) -> Result<(), Offline
     if let Some(damage) = &recovered.damage {
         writeln!(out, "- Everything after the damage is lost as well: {damage}.")?;
     }
+    if let Some(source) = &survivor.source {
+        writeln!(
+            out,
+            "- This node is a standby of {}, unless a switch has just opened it. The new cluster \
+             accepts writes, so first stop every member of that source for good. To keep the \
+             source, start a new standby instead.",
+            source.endpoints.join(",").escape_debug()
+        )?;
+    }
     if recovered.hard_state.recovering {
         writeln!(
             out,

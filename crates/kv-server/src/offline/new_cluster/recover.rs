@@ -18,7 +18,8 @@ use kv_data_dir::names::{
 use kv_data_dir::{Stage, Unfinished, last_numbered, move_durably, next_numbered, unfinished};
 use kv_node::members::Members;
 use kv_node::snapshots::position;
-use kv_proto::MemberRecord;
+use kv_proto::standby::{SourceCluster, Step};
+use kv_proto::{ClusterCommand, LogCommand, MemberRecord};
 use kv_store::salvage::Salvage;
 use kv_store::{
     Position as StorePosition, Retention, Store, StoreError, Timeline, damaged, released,
@@ -157,6 +158,8 @@ pub(crate) struct Survivor<'a> {
     pub(crate) recovered: Recovered,
     /// The position of the state, once that was checked or salvaged.
     pub(crate) stored: StorePosition,
+    /// The source of a standby that is not known to have opened. The recovery opens it.
+    pub(crate) source: Option<SourceCluster>,
 }
 
 impl<'a> Survivor<'a> {
@@ -174,7 +177,7 @@ impl<'a> Survivor<'a> {
             Some(rest) => rest,
             None => Log::open(dir.clone(), &options)?,
         };
-        Ok(Self { dir, identity, log, recovered, stored: StorePosition::default() })
+        Ok(Self { dir, identity, log, recovered, stored: StorePosition::default(), source: None })
     }
 
     /// Obtains the approval, and creates the state of the new node in a stage.
@@ -187,11 +190,13 @@ impl<'a> Survivor<'a> {
         if on_damage == OnDamage::Skip && !released::is_in(self.dir.path()) {
             let stage = self.begin_stage()?;
             let (store, losses) = self.salvage_state(stage.tree())?;
+            self.source = source_of(&store);
             approve(self, &losses)?;
             return Ok((stage, store));
         }
 
         self.check_state()?;
+        self.find_source_in_log()?;
         approve(self, "")?;
 
         let stage = self.begin_stage()?;
@@ -211,13 +216,32 @@ impl<'a> Survivor<'a> {
         } else if is_there {
             let log_start = self.recovered.start.index.get();
             let options = kv_store::Options { log_start, ..store_options() };
-            let store = Store::open_on(self.dir.clone(), &options);
-            store.and_then(|it| it.scrub().map(|_| it.position())).map_err(explain_damage)?
+            let store = Store::open_on(self.dir.clone(), &options).map_err(explain_damage)?;
+            store.scrub().map_err(explain_damage)?;
+            self.source = source_of(&store);
+            store.position()
         } else {
             StorePosition::default()
         };
 
         self.check_no_gap()
+    }
+
+    /// The state lags behind the log, and so may not know yet that the node is a standby.
+    fn find_source_in_log(&mut self) -> Result<(), OfflineError> {
+        let mut source = self.source.take();
+        self.apply_after(self.stored.index, |_, command| {
+            if let Some(Ok(LogCommand::Cluster(ClusterCommand::Standby(command)))) =
+                command.map(LogCommand::decode)
+                && let Step::Attach(attached) = &command.step
+            {
+                source = Some(attached.clone());
+            }
+            Ok(())
+        })?;
+
+        self.source = source;
+        Ok(())
     }
 
     /// Checks that no entry is missing between the state and the log.
@@ -383,6 +407,10 @@ impl<'a> Survivor<'a> {
         }
         Ok(())
     }
+}
+
+fn source_of(store: &Store) -> Option<SourceCluster> {
+    store.standby().filter(|it| it.is_closed()).map(|it| it.source.clone())
 }
 
 /// Adds the remedies to an error that reports damage.

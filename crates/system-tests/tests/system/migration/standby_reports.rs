@@ -8,6 +8,7 @@ use kv_testkit::{Cluster, audit, faketime, programs, run, users, wait_for_ok};
 use serde_json::{Value, json};
 
 use super::scripted_mirror::ScriptedMirror;
+use crate::backup::recover::recover;
 
 fn cli(cluster: &Cluster, arguments: &[&str]) -> String {
     run(programs::cli(&cluster.endpoints()).args(arguments)).1
@@ -184,4 +185,20 @@ fn an_audit_log_that_begins_with_the_mirrored_users_has_the_attachment_once() {
     let log = cli(&cluster, &["audit"]);
     let actions: Vec<_> = log.split('\t').filter(|it| it.starts_with("standby-")).collect();
     assert_eq!(actions, ["standby-attach", "standby-users", "standby-copy"], "{log}");
+}
+
+#[test]
+fn recover_says_that_it_opens_a_standby_before_it_asks() {
+    let mut cluster = Cluster::start(1);
+    cluster.wait_for_features();
+    ScriptedMirror::attach(cluster.client()).finish_copy(1, &[]);
+
+    // After a kill, only the log knows of the source. After a stop, the state does.
+    for stop in [Cluster::kill, Cluster::stop] {
+        stop(&mut cluster, 1);
+        let (code, out, _) = run(&mut recover(&cluster.data_dir(1), &[]));
+        let is_named = out.contains("a standby of http://source.invalid:2379");
+        assert!(code != Some(0) && is_named, "{out}");
+        cluster.restart(1);
+    }
 }
