@@ -27,12 +27,12 @@ pub(crate) fn run(
     let nodes = observation.cluster.nodes.len();
     let warnings = &mut warnings(&observation.details);
     warnings.extend(inactive_limits(&observation));
-    let notes = &notes(&observation.details);
-    print(&Report { nodes, health, standby, findings, warnings, notes }, format, out)?;
+    let suggestions = &notes(&observation.details);
+    print(&Report { nodes, health, standby, findings, warnings, notes: suggestions }, format, out)?;
 
     // Standard error keeps the notes out of the report, which scripts may compare.
     if format != Format::Json {
-        for Finding { problem, remedy, .. } in notes {
+        for Finding { problem, remedy, .. } in suggestions {
             output::note(&format!("note: {problem}: {remedy}"));
         }
     }

@@ -131,7 +131,7 @@ fn print_join_command(
     if let Some(address) = address {
         let members: Vec<_> = nodes.iter().map(|row| &row.member).collect();
         announce(client, address, role, &members)?;
-        bind = escape::for_shell(address.to_string().as_bytes()).to_string();
+        bind = escape::for_shell(address.to_string().as_bytes());
     }
 
     let command = format!("kv-server --join {contact}{token}{flags} --data-dir DIR --bind {bind}");

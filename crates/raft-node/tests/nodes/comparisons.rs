@@ -187,7 +187,7 @@ impl StateStore for Endless {
             }
 
             views.begun.fetch_add(1, Ordering::SeqCst);
-            while file.write_all(&[0; 1 << 16]).is_ok() {
+            while file.write_all(&vec![0; 1 << 16]).is_ok() {
                 std::thread::sleep(Duration::from_millis(10));
             }
             views.cancelled.fetch_add(1, Ordering::SeqCst);
