@@ -8,7 +8,7 @@
 //! | `/livez`, `/metrics` | 200 |
 //! | `/readyz`, `/health`, any other HTTP request | 503, with the reason |
 //! | a gRPC call | `Unavailable`, with the reason |
-//! | a gRPC client that waits for the server's settings | none, until the wait is over |
+//! | a gRPC client that waits for the server's settings | none, so that it does not use this node |
 //! | a native client | a temporary failure in place of the welcome, so it pins no cluster id |
 //!
 //! Traffic is light, so each connection has a thread. This module never reads the node's state,
@@ -192,7 +192,6 @@ fn accept(
     let mut open = OpenConnections::new();
     let mut events = Events::with_capacity(listeners.len() + 1);
     let mut timeout = None;
-    let accepting = Arc::new(());
 
     loop {
         // Polling fails only if a signal interrupts it.
@@ -221,10 +220,7 @@ fn accept(
             let tls = tls.cloned();
             let accepts_plaintext =
                 listener.accepts_plaintext || tls.as_ref().is_none_or(|tls| tls.accepts_plaintext);
-            let accepting = Arc::downgrade(&accepting);
-            let is_waiting = move || accepting.strong_count() > 0;
-            let run =
-                move || respond(&socket, tls.as_ref(), accepts_plaintext, &notice, is_waiting);
+            let run = move || respond(&socket, tls.as_ref(), accepts_plaintext, &notice);
 
             // Without a thread the connection is closed, and its client tries again.
             if let Ok(thread) = thread::Builder::new().name("lobby-client".into()).spawn(run) {
@@ -256,7 +252,6 @@ fn respond(
     tls: Option<&ClientPortTls>,
     accepts_plaintext: bool,
     notice: &Notice,
-    is_waiting: impl Fn() -> bool,
 ) -> io::Result<()> {
     socket.set_nonblocking(false)?;
     socket.set_read_timeout(Some(HELLO_TIMEOUT))?;
@@ -277,42 +272,21 @@ fn respond(
         return send_last(&*stream, &plaintext_rejection(protocol));
     }
 
-    let reason = || lock(&notice.reason).clone();
+    let reason = lock(&notice.reason).clone();
     let Protocol::Http(http) = protocol else {
         let mut frames = Vec::new();
-        ServerHello::write_waiting(&reason(), &mut frames).map_err(io::Error::other)?;
+        ServerHello::write_waiting(&reason, &mut frames).map_err(io::Error::other)?;
         return send_last(&*stream, &frames);
     };
 
     if http == HttpVersion::Http2 {
-        hold_handshake(&*stream, &mut input, is_waiting)?;
+        // gRPC's libraries take a server's settings for readiness, and send it a share of their
+        // calls from then on. etcd's client would not retry the writes among them.
+        read_until(&*stream, &mut input, PAUSE_TIMEOUT, |it| has_request(it).then_some(()))?;
     }
 
-    let waiting =
-        Waiting { reason: reason(), version: kv_node::VERSION, started_at: notice.started_at };
+    let waiting = Waiting { reason, version: kv_node::VERSION, started_at: notice.started_at };
     waiting.serve(stream, http, input, HELLO_TIMEOUT)
-}
-
-/// Delays the handshake of an HTTP/2 connection until a request arrives. Fails once the node no
-/// longer waits, so that the client connects again.
-///
-/// gRPC's libraries take a server's settings for readiness, and send it a share of their calls from
-/// then on. etcd's client would not retry the writes among them. Each closed connection lengthens
-/// the client's backoff, so a timeout would make it return long after the node has started.
-fn hold_handshake(
-    stream: &dyn Transport,
-    input: &mut Vec<u8>,
-    is_waiting: impl Fn() -> bool,
-) -> io::Result<()> {
-    loop {
-        let found = read_until(stream, input, PAUSE_TIMEOUT, |it| has_request(it).then_some(()));
-        let is_silent = found.as_ref().is_err_and(|error| {
-            matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
-        });
-        if !is_silent || input.len() >= MAX_FIRST_BYTES || !is_waiting() {
-            return found;
-        }
-    }
 }
 
 /// Appends to `input` until `find` has a result.

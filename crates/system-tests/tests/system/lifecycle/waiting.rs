@@ -1,9 +1,8 @@
 //! A node that waits for its cluster is live and not ready, and says why.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use std::{fs, thread};
 
 use kv_client::{Client, Options};
@@ -108,11 +107,6 @@ fn clients_pass_over_a_waiting_node() {
     let mut grpc = TcpStream::connect(&endpoints[0]).unwrap();
     let mut received = Vec::new();
     grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
-    grpc.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
-    let held = grpc.read(&mut [0]).map_err(|error| error.kind());
-    assert_eq!(held, Err(ErrorKind::WouldBlock), "a closed connection lengthens the backoff");
-
-    waiting.spawn(3);
     grpc.set_read_timeout(Some(TIMEOUT)).unwrap();
     grpc.read_to_end(&mut received).unwrap();
     assert_eq!(received, b"");
