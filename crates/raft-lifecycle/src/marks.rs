@@ -22,7 +22,7 @@ pub struct Marks {
     pub resolution: Option<Resolution>,
     /// The operator lets the node bootstrap a cluster once, despite
     /// [`Bootstrap::Never`](crate::Bootstrap::Never). The permission ends when the node has a log,
-    /// takes a place in an existing cluster, or learns that it was a member.
+    /// takes a place in an existing cluster, or learns that a cluster expects it.
     pub may_bootstrap: bool,
     /// The timeline that the node has entered. Without it, a node would follow any timeline until
     /// it has received its state.

@@ -46,6 +46,8 @@ struct ReceptionState {
     /// The response to HTTP requests.
     page: Mutex<String>,
     callers: Mutex<Vec<Caller>>,
+    /// The last node that has failed in TLS, after it had asked for the server name of the nodes.
+    untrusted_caller: Mutex<Option<IpAddr>>,
     is_closed: AtomicBool,
 }
 
@@ -68,6 +70,7 @@ impl Reception {
             response: Mutex::new(response),
             page: Mutex::default(),
             callers: Mutex::default(),
+            untrusted_caller: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
 
@@ -92,6 +95,11 @@ impl Reception {
     /// Returns the nodes that have called since the last time.
     pub fn take_callers(&self) -> Vec<Caller> {
         std::mem::take(&mut lock(&self.state.callers))
+    }
+
+    /// Returns a node that has called since the last time, and whose certificates do not match.
+    pub fn take_untrusted_caller(&self) -> Option<IpAddr> {
+        lock(&self.state.untrusted_caller).take()
     }
 }
 
@@ -138,7 +146,12 @@ fn accept(state: &Arc<ReceptionState>, listener: &TcpListener) {
 fn serve(state: &ReceptionState, stream: TcpStream, remote: IpAddr) -> Result<(), HandshakeError> {
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    let stream = state.security.accept(Arc::new(stream), TIMEOUT)?.stream;
+    let secured = state.security.accept(Arc::new(stream), TIMEOUT);
+    #[cfg(feature = "tls")]
+    if matches!(secured, Err(HandshakeError::Untrusted(_))) {
+        *lock(&state.untrusted_caller) = Some(remote);
+    }
+    let stream = secured?.stream;
 
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let body = match handshake::read_frame(&*stream, &mut frames, TIMEOUT) {

@@ -7,10 +7,8 @@
 //! | no other members | a new authority, with which it bootstraps the cluster |
 //! | `--tls accept` | a provisional authority, for a move from plaintext |
 
-use std::io::Read;
-use std::net::{IpAddr, TcpListener};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use addresses::Address;
 use kv_data_dir::names::TLS;
@@ -26,7 +24,7 @@ use super::files::{CertificateFacts, CertificateFiles};
 use super::issue;
 use super::join_token::JoinToken;
 use super::saved::{SavedKeyring, keyring_file};
-use crate::config::{NODE_HOST, NodeOptions, Settings};
+use crate::config::NodeOptions;
 
 /// The pause between two attempts to use a join token.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -166,36 +164,4 @@ fn fetch(
         wait(&format!("waiting to join the cluster: {}", obstacles.join("; ")));
         thread::sleep(PAUSE);
     }
-}
-
-/// Listens for a member of a secure cluster that is calling this node's address. A node that has
-/// lost its data directory has lost its certificate too, so all it can see of the caller is the
-/// host name in the TLS handshake.
-pub(crate) fn await_member(settings: &Settings) -> Result<Option<IpAddr>, String> {
-    let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
-    // A port that is in use is reported when the node starts.
-    let Ok(listener) = TcpListener::bind(settings.raft_bind) else { return Ok(None) };
-    listener.set_nonblocking(true).map_err(|why| why.to_string())?;
-
-    let end = Instant::now() + 3 * redial;
-    while Instant::now() < end {
-        let Ok((mut socket, caller)) = listener.accept() else {
-            thread::sleep(Duration::from_millis(10));
-            continue;
-        };
-
-        let mut hello = Vec::<u8>::new();
-        let mut buffer = [0; 4096];
-        let _ = socket.set_nonblocking(false).and_then(|()| socket.set_read_timeout(Some(redial)));
-        while Instant::now() < end
-            && hello.len() < buffer.len()
-            && let Ok(count @ 1..) = socket.read(&mut buffer)
-        {
-            hello.extend(&buffer[..count]);
-            if hello.windows(NODE_HOST.len()).any(|it| it == NODE_HOST.as_bytes()) {
-                return Ok(Some(caller.ip()));
-            }
-        }
-    }
-    Ok(None)
 }

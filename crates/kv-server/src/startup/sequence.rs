@@ -13,7 +13,7 @@ use std::{fs, io, thread};
 use kv_data_dir::Unfinished;
 use kv_node::members::Members;
 use log::warn;
-use raft_lifecycle::{Caller, Contents, Decision, Intent, Marks, Place, Plan, Reason};
+use raft_lifecycle::{Contents, Decision, Intent, Marks, Place, Plan, Reason};
 use raft_node::life_cycle::{Inquirer, Markers};
 use raft_node::{Problem, Rejoin};
 use raft_storage::{FileDisk, META_FILE};
@@ -146,7 +146,7 @@ impl Sequence<'_> {
     /// Executes plans until one lets the node start.
     fn run(mut self) -> Result<(Settings, RaftPort), StartError> {
         let mut contents = self.inspect()?;
-        let mut port = self.open_raft_port(contents)?;
+        let mut port = self.open_raft_port()?;
         if contents == Contents::Empty {
             self.check_client_ports()?;
         }
@@ -197,7 +197,7 @@ impl Sequence<'_> {
                     // A rejoin starts a network of its own, which needs the port.
                     drop(port);
                     let outcome = rejoin::run(&self.settings, place, witnesses);
-                    port = RaftPort::open(&self.settings)?;
+                    port = self.open_raft_port()?;
 
                     match outcome {
                         Ok(settings) => {
@@ -216,7 +216,7 @@ impl Sequence<'_> {
                     // A takeover listens on the port itself, to exchange offers.
                     drop(port);
                     let outcome = takeover::run(&mut self.settings, &mut self.waiting)?;
-                    port = RaftPort::open(&self.settings)?;
+                    port = self.open_raft_port()?;
                     if outcome == TakeoverOutcome::Ready {
                         break;
                     }
@@ -248,20 +248,9 @@ impl Sequence<'_> {
         Ok((self.settings, port))
     }
 
-    /// Opens the Raft port. Before it bootstraps a secure cluster, a node listens for a member of
-    /// an existing one, whose call is evidence for the first decision.
-    fn open_raft_port(&self, contents: Contents) -> Result<RaftPort, StartError> {
-        let secure_caller = match contents {
-            Contents::Empty if self.bootstraps_secure => secure::await_member(&self.settings)?,
-            _ => None,
-        };
-
+    fn open_raft_port(&self) -> Result<RaftPort, StartError> {
         let mut port = RaftPort::open(&self.settings)?;
-        if let Some(ip) = secure_caller {
-            let has_entries = true;
-            let caller = Caller::new(ip.to_string(), Some(self.intent.id), has_entries);
-            port.inquirer.note_caller(caller);
-        }
+        port.inquirer.has_new_authority = self.bootstraps_secure;
         Ok(port)
     }
 
@@ -371,6 +360,10 @@ impl Sequence<'_> {
             }
         }
 
+        // The permission would outlast the claim, and let a restart during an outage bootstrap.
+        if matches!(reason, Reason::Claimed { .. }) {
+            self.markers.set_may_bootstrap(false)?;
+        }
         self.markers.note_waiting(reason);
         self.waiting.because(&why, Some(&self.settings));
         Ok(())

@@ -1,5 +1,8 @@
 //! [`Waiting`]: tells probes, clients and the log why a node has not started yet.
 
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use log::warn;
@@ -131,6 +134,10 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
         Reason::FoundersSilent(_) => "Start all founders with the same list of members. Version \
             0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
             .into(),
+        // The directory only seems to be empty, and a permission in it has no effect either.
+        Reason::NoCluster if is_forbidden(&settings.data_dir) => {
+            format!("This process may not read {dir}: check the owner of it and of its parents")
+        }
         Reason::NoCluster => {
             let is_alone = settings.members.iter().count() == 1;
             format!(
@@ -185,6 +192,10 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+fn is_forbidden(dir: &Path) -> bool {
+    fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 #[cfg(test)]

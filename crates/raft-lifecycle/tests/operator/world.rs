@@ -248,7 +248,10 @@ impl World {
             }
             Plan::Wait(Reason::RejoinUnconfirmed) => self.oracle.reach("waits for a confirmation"),
             Plan::Wait(Reason::NoCluster) => self.oracle.reach("waits for a permission"),
-            Plan::Wait(Reason::Claimed { .. }) => self.oracle.reach("waits in doubt"),
+            Plan::Wait(Reason::Claimed { .. }) => {
+                self.machines[machine_index].volume.marks.may_bootstrap = false;
+                self.oracle.reach("waits in doubt");
+            }
             Plan::Wait(_) | Plan::Reject(_) => {}
             Plan::Resume
             | Plan::ResumeDespiteFlag

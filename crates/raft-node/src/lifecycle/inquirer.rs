@@ -51,6 +51,9 @@ pub struct Inquirer {
     marks: Option<Marks>,
     /// The maximum time for each step of an inquiry.
     pub timeout: Duration,
+    /// The node has just created its own CA. A caller with other certificates may then be a member
+    /// of its cluster, whose CA was on the node's lost volume.
+    pub has_new_authority: bool,
     /// Whether [`reserved_ports`] count as silent without that timeout.
     pub(crate) skips_reserved_ports: bool,
     /// How long the node listens for callers before it may bootstrap a cluster.
@@ -81,6 +84,7 @@ impl Inquirer {
             marks: None,
             // Silence can permit a bootstrap. This timeout stays long even with a fast Raft timing.
             timeout: timing.connect_timeout,
+            has_new_authority: false,
             skips_reserved_ports: false,
             listening: REDIALS_BEFORE_FOUNDING * timing.backoff_max,
             listens_since: Instant::now(),
@@ -130,7 +134,7 @@ impl Inquirer {
 
     /// Runs one round of inquiries, and records the responses in the survey.
     fn ask(&mut self, intent: &Intent, marks: &Marks) {
-        self.take_callers();
+        self.take_callers(intent);
         let addresses = self.survey.addresses(intent, marks);
         let reserved = if self.skips_reserved_ports {
             reserved_ports::find(&addresses, &self.security)
@@ -150,7 +154,7 @@ impl Inquirer {
         if self.listens_since.elapsed() >= self.listening {
             self.survey.finish_listening();
         }
-        self.take_callers();
+        self.take_callers(intent);
     }
 
     /// Returns what a failed inquiry shows about the node at `address`.
@@ -180,9 +184,16 @@ impl Inquirer {
         }
     }
 
-    fn take_callers(&mut self) {
-        for caller in self.reception.iter().flat_map(Reception::take_callers) {
+    fn take_callers(&mut self, intent: &Intent) {
+        let Some(reception) = &self.reception else { return };
+        for caller in reception.take_callers() {
             self.survey.note_caller(caller);
+        }
+
+        // Such a caller says nothing about itself, so it counts as one that expects this node.
+        if let Some(ip) = reception.take_untrusted_caller().filter(|_| self.has_new_authority) {
+            let has_entries = true;
+            self.survey.note_caller(Caller::new(ip.to_string(), Some(intent.id), has_entries));
         }
     }
 }
