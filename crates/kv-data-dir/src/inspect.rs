@@ -62,12 +62,13 @@ const SALVAGE_NAMES: [&str; 4] = ["lost+found", ".Trash", ".Trashes", "$RECYCLE.
 const TRASH_OF_USER: &str = ".Trash-";
 
 /// Returns the name of an item in a directory that may be data. `None` means that the directory
-/// counts as empty.
-pub fn first_in_use(dir: &Path) -> io::Result<Option<OsString>> {
+/// counts as empty. The caller knows that the item `unused` holds no data.
+pub fn first_in_use(dir: &Path, unused: Option<&str>) -> io::Result<Option<OsString>> {
     for item in fs::read_dir(dir)? {
         let item = item?;
         let is_note = item.file_name().to_str().and_then(names::role) == Some(Role::Note);
-        if !is_note && !is_of_system(&item)? {
+        let is_unused = unused.is_some_and(|name| item.file_name() == name);
+        if !is_note && !is_unused && !is_of_system(&item)? {
             return Ok(Some(item.file_name()));
         }
     }

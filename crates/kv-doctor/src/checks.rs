@@ -143,7 +143,15 @@ fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
 
 /// Looks for settings without a cluster-wide value, whose flags differ between the nodes.
 fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
+    let in_production = details.iter().filter(|it| safety::is_in_production(it)).count();
+    let is_adopting_production = (1..details.len()).contains(&in_production);
+
     for &setting in Setting::ALL {
+        // The switch explains this difference, and a stored value would override the switch.
+        if setting == Setting::KeepTime && is_adopting_production {
+            continue;
+        }
+
         let all = details.iter().filter_map(|it| it.settings.as_ref());
         let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
 

@@ -24,7 +24,7 @@ pub use limits::{LimitRow, limit_rows};
 pub use metrics::{Metrics, Offset};
 pub use observation::{Details, Leader, Observation};
 pub use raised_limits::inactive_limits;
-pub use safety::notes;
+pub use safety::{has_closed_joins, is_in_production, notes};
 pub use standby::StandbyReport;
 pub use survey::{Endpoint, Survey};
 pub use units::size_text;

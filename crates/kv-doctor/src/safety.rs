@@ -32,6 +32,16 @@ pub(crate) fn differences(details: &[Details]) -> Vec<Finding> {
     details.iter().filter_map(difference).collect()
 }
 
+/// Returns true if a node reports that it has `--production`.
+pub fn is_in_production(node: &Details) -> bool {
+    options(node).any(|option| option == (PRODUCTION, true))
+}
+
+/// Returns true if a node reports that it has `--open-join=false`.
+pub fn has_closed_joins(node: &Details) -> bool {
+    options(node).any(|option| option == ("open-join=false", true))
+}
+
 /// Returns suggestions, which are neither problems nor risks.
 pub fn notes(details: &[Details]) -> Vec<Finding> {
     let could_adopt = |node| options(node).any(|option| option == (PRODUCTION, false));

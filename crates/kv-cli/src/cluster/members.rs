@@ -5,9 +5,11 @@ use std::io::Write;
 use addresses::Address;
 use kv_client::Client;
 use kv_client::kv_proto::{Member, MemberCommand, NewMember, Role};
+use kv_doctor::{Observation, has_closed_joins, is_in_production};
 use serde::Serialize;
 use serde_json::json;
 
+use super::health;
 use crate::args::commands::MemberAction;
 use crate::escape;
 use crate::failure::Failure;
@@ -106,7 +108,8 @@ fn print_join_command(
         _ => (None, String::new()),
     };
 
-    let nodes = client.cluster_status()?.nodes;
+    let Observation { cluster, details, .. } = health::observe(client)?;
+    let nodes = cluster.nodes;
     if let Some(old) = old.filter(|old| nodes.iter().all(|row| row.member.id != *old)) {
         return Err(Failure::Usage(format!("node {old} is not a member")));
     }
@@ -132,9 +135,13 @@ fn print_join_command(
         let members: Vec<_> = nodes.iter().map(|row| &row.member).collect();
         announce(client, address, role, &members)?;
         bind = escape::for_shell(address.to_string().as_bytes());
+    } else if !is_secure && details.iter().any(has_closed_joins) {
+        output::note("note: this cluster admits a node only if you append its Raft address here");
     }
 
-    let command = format!("kv-server --join {contact}{token}{flags} --data-dir DIR --bind {bind}");
+    let switch = if details.iter().any(is_in_production) { " --production" } else { "" };
+    let command =
+        format!("kv-server{switch} --join {contact}{token}{flags} --data-dir DIR --bind {bind}");
     output::result(out, format, &command, &json!({ "command": command }))
 }
 

@@ -89,12 +89,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.toml");
         std::fs::write(&file, "production = true\n").unwrap();
+        let etcd_file = dir.path().join("etcd.yaml");
+        std::fs::write(&etcd_file, "name: a\n").unwrap();
 
         for node in [
             settings("--production", &[]),
             settings("", &[("KV_PRODUCTION", "true")]),
             settings(&format!("--config {}", file.display()), &[]),
             settings("etcd --production", &[]),
+            settings(&format!("etcd --config-file {} --production", etcd_file.display()), &[]),
             settings("etcd", &[("KV_PRODUCTION", "1")]),
         ] {
             assert!(node.is_production);

@@ -11,6 +11,9 @@ use super::config_file::{self, Line};
 /// These say what the process does, so a configuration file does not replace them.
 const ACTIONS: [&str; 4] = ["help", "version", "print-config", "check-config"];
 
+/// etcd lacks these, so a file that was written for etcd must not silently replace them.
+const SAFETY_FLAGS: [&str; 4] = ["production", "auto-rejoin", "open-join", "wait-for-leader"];
+
 /// The values by the names of their flags. An empty value counts as none.
 #[derive(Debug, Default)]
 pub(super) struct EtcdFlags {
@@ -37,7 +40,7 @@ impl EtcdFlags {
         let mut given = Self::default();
         if let Some(path) = config_file {
             given.read_file(path).map_err(|why| format!("{path}: {why}"))?;
-            of_flags.values.retain(|name, _| ACTIONS.contains(name));
+            of_flags.values.retain(|name, _| ACTIONS.contains(name) || SAFETY_FLAGS.contains(name));
         } else {
             given.read_variables(&variables)?;
             given.unknown.append(&mut of_flags.unknown);

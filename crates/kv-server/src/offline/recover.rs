@@ -10,7 +10,7 @@
 
 use std::io::{BufRead, Write};
 
-use raft_storage::{FileDisk, Tree};
+use raft_storage::{FileDisk, Tree, is_segment_file};
 
 use super::OfflineError;
 use crate::config::RecoverOptions;
@@ -20,8 +20,8 @@ use crate::secure::keyring_file;
 
 const JOIN_WITH_FLAGS: &str = "with their usual flags, this release and empty data directories, \
     they join the new cluster. If this node was no initial member, first give it the addresses of \
-    the initial members in --join. With etcd's flags or --open-join=false, add each of the others \
-    as a new member instead, with 'etcdctl member add'.";
+    the initial members in --join. With etcd's flags, --production or --open-join=false, add each \
+    of the others as a new member instead, with 'etcdctl member add' or 'kv-cli member add ADDRESS'.";
 
 /// An emptied member of a secure cluster has lost its certificates too.
 const JOIN_WITH_TOKENS: &str = "start each with an empty data directory, with this node's Raft \
@@ -53,6 +53,11 @@ pub fn run(
         writeln!(out, "the list of what the damage has cost is in {}", losses.display())?;
     }
 
+    // Only the names of the old segments show how the node has run.
+    let is_of_production = |name: &String| is_segment_file(name) && name.ends_with(".raft");
+    let was_production = Tree::new(&aside).names()?.iter().any(is_of_production);
+    let switch = if was_production { " --production" } else { "" };
+
     let aside = aside.display();
     let new = raft_storage::verify(&FileDisk::existing(dir)?)?;
     let node = new.identity.node_id.get();
@@ -62,7 +67,7 @@ pub fn run(
         out,
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
-         start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
+         start it with: kv-server{switch} --node-id {node} --bind {address} --data-dir {}\n\
          Its usual flags work too. Never start the other members on their old data: {joining}",
         new.identity.cluster_id,
         new.recovered.last,

@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::path::Path;
 
-use kv_data_dir::{Unfinished, set_aside};
+use kv_data_dir::{Unfinished, ownership, set_aside};
 use raft_node::life_cycle::Markers;
 use raft_node::{Resolution, Superseded};
 use raft_storage::{META_FILE, Tree};
@@ -67,8 +67,14 @@ fn permit_bootstrap(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError
         )));
     }
 
+    let ownership_advice = ownership::advice_for_new_node(dir);
     markers.set_may_bootstrap(true).map_err(|error| reject(&error.to_string()))?;
-    Ok(writeln!(out, "the node in {} may bootstrap a new cluster, once", dir.display())?)
+
+    writeln!(out, "the node in {} may bootstrap a new cluster, once", dir.display())?;
+    if let Some(advice) = ownership_advice {
+        writeln!(out, "{advice}")?;
+    }
+    Ok(())
 }
 
 /// Returns true if the directory has a log, a state, or an unfinished copy of one.

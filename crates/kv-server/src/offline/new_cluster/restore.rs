@@ -16,7 +16,7 @@ use raft_storage::{META_FILE, Tree};
 
 use super::bootstrap::{ClusterOrigin, record_bump};
 use crate::offline::{OfflineError, snapshot};
-use crate::secure::FirstKeyring;
+use crate::secure::{FirstKeyring, has_only_own_authority};
 use crate::timeline::Bump;
 
 /// The inputs of a restore.
@@ -59,6 +59,11 @@ impl Restoration<'_> {
         if dir.has(META_FILE) {
             stage.remove()?;
             return Err(not_empty(dir.path(), META_FILE.as_ref()));
+        }
+
+        // A secure node has created this CA while it waited here. Nobody has trusted it.
+        if has_only_own_authority(dir.path()) {
+            dir.child(TLS).remove_all()?;
         }
 
         if let Some(keyring) = self.keyring {
@@ -109,7 +114,7 @@ pub(crate) fn reject_used(dir: &Path) -> Result<(), OfflineError> {
         )));
     }
 
-    match first_in_use(dir) {
+    match first_in_use(dir, has_only_own_authority(dir).then_some(TLS)) {
         Ok(None) => Ok(()),
         Ok(Some(name)) => Err(not_empty(dir, name.as_ref())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

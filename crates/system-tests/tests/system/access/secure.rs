@@ -79,7 +79,7 @@ pub(crate) fn joiner(cluster: &Cluster, id: usize, contact: usize, token: &str) 
     command
 }
 
-pub(super) fn join(cluster: &mut Cluster, id: usize, contact: usize) -> String {
+pub(crate) fn join(cluster: &mut Cluster, id: usize, contact: usize) -> String {
     let token = root(cluster, contact).join_token().unwrap().expose().to_owned();
     cluster.restart_as(id, joiner(cluster, id, contact, &token));
 

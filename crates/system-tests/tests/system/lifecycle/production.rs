@@ -1,17 +1,20 @@
 //! With `--production`, an empty data directory does no harm, whatever has emptied it.
 
 use std::fs;
+use std::path::PathBuf;
 
 use kv_proto::Setting;
 use kv_testkit::http::get;
 use kv_testkit::programs::{cli, server};
-use kv_testkit::{Cluster, run, wait_for};
+use kv_testkit::{Cluster, run, wait_for, wait_until};
 
+use crate::access::secure;
 use crate::lifecycle::fixtures::{
     PRECIOUS, assert_follows, assert_is_back, bootstrapped_by_three, has_key, unstarted,
 };
 
 const INVITATION: &str = "To create a new, empty cluster, run 'kv-server resolve";
+const SECURE: [&str; 2] = ["--production", "--secure"];
 const UNCONFIRMED: &str = "automatic rejoins are turned off";
 
 /// Returns the error message, if the command fails.
@@ -96,6 +99,62 @@ fn a_rollout_with_a_wrong_path_stops_at_the_first_node() {
     assert_is_back(&mut cluster, 1, 1);
 }
 
+/// Returns a secure cluster of two. Both are down, and the first has lost its volume and waits.
+fn with_emptied_secure_founder() -> (Cluster, Vec<PathBuf>) {
+    let mut cluster = Cluster::unstarted(2);
+    resolve(&cluster, 1, "--bootstrap").unwrap();
+    cluster.restart_as(1, secure::node(&cluster, 1, &SECURE));
+    secure::join(&mut cluster, 2, 1);
+
+    let saved = ["backup", "keyring"].map(|name| cluster.directory().join(name));
+    let mut save = cli(&[cluster.client_address(1)]);
+    save.arg("--credentials").arg(secure::credentials(&cluster, 1));
+    assert_eq!(run(save.args(["snapshot", "save"]).arg(&saved[0])).0, Some(0));
+    fs::copy(cluster.data_dir(1).join("tls/keyring"), &saved[1]).unwrap();
+
+    cluster.kill_all();
+    cluster.wipe(1);
+    cluster.spawn_as(1, secure::node(&cluster, 1, &SECURE));
+    cluster.wait_for_log(1, INVITATION);
+    (cluster, saved.into())
+}
+
+#[test]
+fn a_secure_node_hears_its_cluster_return_and_then_keeps_no_permission() {
+    let (mut cluster, _) = with_emptied_secure_founder();
+    cluster.spawn_as(2, secure::node(&cluster, 2, &["--join", &cluster.raft_address(1)]));
+    cluster.wait_for_log(1, "expects a member of its cluster here");
+
+    resolve(&cluster, 1, "--bootstrap").unwrap();
+    wait_until("the end of the permission", || !has_permission(&cluster, 1));
+    assert!(!has_log(&cluster, 1));
+}
+
+#[test]
+fn the_ca_of_a_waiting_secure_node_does_not_prevent_a_restore() {
+    let (mut cluster, saved) = with_emptied_secure_founder();
+    cluster.kill(1);
+
+    let node = secure::node(&cluster, 1, &SECURE);
+    let mut restore = server();
+    restore.arg("restore").arg("--snapshot").arg(&saved[0]).arg("--keyring").arg(&saved[1]);
+    let restored = run(restore.args(node.get_args()));
+    assert_eq!(restored.0, Some(0), "{restored:?}");
+
+    cluster.restart_as(1, node);
+    secure::root(&cluster, 1).put(PRECIOUS, b"").unwrap();
+}
+
+#[test]
+fn the_command_that_recover_prints_keeps_the_switch() {
+    let mut cluster = installed();
+    cluster.kill_all();
+
+    let recover = ["recover", "--yes", "--data-dir"];
+    let (_, printed, why) = run(server().args(recover).arg(cluster.data_dir(1)));
+    assert!(printed.contains("start it with: kv-server --production "), "{printed}{why}");
+}
+
 #[test]
 fn a_confirmed_rejoin_needs_no_permission() {
     let mut cluster = installed();
@@ -125,13 +184,16 @@ fn a_node_is_added_and_replaced_with_the_commands_that_kv_cli_prints() {
         let address = cluster.raft_address(at);
         let (code, command, why) = member(&[action, &[&address]].concat());
         assert_eq!(code, Some(0), "{why}");
-        let flags = command.trim().replace("kv-server ", "").replace(" --data-dir DIR", "");
+        // The test gives the switch to every node.
+        let flags = command.trim().strip_prefix("kv-server --production ").expect(&command);
+        let flags = flags.replace(" --data-dir DIR", "");
         cluster.set_member_flags(at, &flags.split(' ').collect::<Vec<_>>());
         cluster.spawn(at);
         assert_eq!(cluster.wait_until_ready(at), id);
         cluster.wait_for_voters(&voters);
     }
 
+    assert!(member(&["add"]).2.contains("only if you append its Raft address"));
     for (address, reason) in [(&*cluster.raft_address(2), "node 2 has"), ("0.0.0.0:1", "reach")] {
         let (code, _, why) = member(&["add", address]);
         assert!(code == Some(2) && why.contains(reason), "{why}");
@@ -228,6 +290,14 @@ fn a_rolling_restart_adopts_and_drops_the_switch_and_keeps_a_stored_setting() {
     };
 
     let mut cluster = bootstrapped_by_three();
+    cluster.stop(1);
+    cluster.restart_with(1, &["--production"]);
+    let report = wait_for("the doctor's warning", || {
+        let (_, report, _) = run(cli(&cluster.endpoints()).arg("doctor"));
+        report.contains("lacks safety options").then_some(report)
+    });
+    assert!(!report.contains("keep-time"), "{report}");
+
     roll_out(&mut cluster, &["--production"]);
     assert_eq!(wait_for("the settings", || keep_time(&cluster)), "keep-time\t0ms\tflag");
 
