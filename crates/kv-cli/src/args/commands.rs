@@ -141,7 +141,7 @@ pub(crate) enum Action {
     ///
     /// Serves the console on 127.0.0.1 until Ctrl-C, and prints its URL. The browser needs no
     /// certificate and no password. Keep the URL private: its random token gives your permissions.
-    Console(crate::console::ConsoleArgs),
+    Console(ConsoleArgs),
     /// Show the busiest keys, prefixes and clients
     ///
     /// Every node keeps a sample of its requests, so the figures of a busy cluster are estimates. A
@@ -707,6 +707,14 @@ pub(crate) struct ExportArgs {
     /// Resume an interrupted export after this key
     #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     pub(crate) after: Option<OsString>,
+}
+
+/// Arguments of `console`.
+#[derive(Debug, Args)]
+pub(crate) struct ConsoleArgs {
+    /// Listen on this port of 127.0.0.1 [default: any free port]
+    #[arg(long, value_name = "PORT", value_parser = whole(0..=u16::MAX))]
+    pub(crate) port: Option<u16>,
 }
 
 /// Arguments of `compact`.

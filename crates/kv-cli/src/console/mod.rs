@@ -15,7 +15,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flags::whole;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -33,6 +32,7 @@ use tokio::time::{sleep, timeout};
 
 use self::gate::Gate;
 use self::upstream::Upstream;
+use crate::args::commands::ConsoleArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
@@ -49,14 +49,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Tells the pages how a command names the cluster, because their own address is this proxy's.
 const INVOCATION_HEADER: &str = "quorate-invocation";
-
-/// Arguments of `console`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ConsoleArgs {
-    /// Listen on this port of 127.0.0.1 [default: any free port]
-    #[arg(long, value_name = "PORT", value_parser = whole(0..=u16::MAX))]
-    port: Option<u16>,
-}
 
 struct Proxy {
     gate: Gate,

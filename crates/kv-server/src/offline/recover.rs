@@ -21,7 +21,8 @@ use crate::secure::keyring_file;
 const JOIN_WITH_FLAGS: &str = "with their usual flags, this release and empty data directories, \
     they join the new cluster. If this node was no initial member, first give it the addresses of \
     the initial members in --join. With etcd's flags, --production or --open-join=false, add each \
-    of the others as a new member instead, with 'etcdctl member add' or 'kv-cli member add ADDRESS'.";
+    of the others as a new member instead, with 'etcdctl member add' or \
+    'kv-cli member add ADDRESS'.";
 
 /// An emptied member of a secure cluster has lost its certificates too.
 const JOIN_WITH_TOKENS: &str = "start each with an empty data directory, with this node's Raft \
@@ -54,7 +55,7 @@ pub fn run(
     }
 
     // Only the names of the old segments show how the node has run.
-    let is_of_production = |name: &String| is_segment_file(name) && name.ends_with(".raft");
+    let is_of_production = |name: &String| is_segment_file(name) && name.contains(".raft");
     let was_production = Tree::new(&aside).names()?.iter().any(is_of_production);
     let switch = if was_production { " --production" } else { "" };
 

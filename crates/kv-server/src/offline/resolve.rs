@@ -53,7 +53,7 @@ fn permit_bootstrap(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError
     let reject = |why: &str| OfflineError::Rejected(format!("cannot resolve {shown}: {why}"));
     let markers = Markers::new(dir);
 
-    flags::NewPath::Directory.check(dir).map_err(|why| reject(why))?;
+    flags::NewPath::Directory.check(dir).map_err(reject)?;
     if has_data(dir) {
         return Err(reject("it has data, and only an empty node bootstraps a cluster"));
     }
