@@ -25,8 +25,8 @@ const SUSTAINED_PERIOD: Duration = Duration::from_secs(30);
 /// Syncs are sustained if they take longer than this together.
 const SUSTAINED_SECONDS: f64 = 10.0;
 
-/// One sync counts for no more than this, so that a single stall is not sustained.
-const MAX_WEIGHT_SECONDS: f64 = 8.0;
+/// Fewer syncs than this are stalls, and are not sustained however long they take.
+const MIN_SUSTAINED_SYNCS: u64 = 5;
 
 /// Losses of the leader are rare, so a shorter period would not show that they recur.
 const LEADER_PERIOD: Duration = Duration::from_hours(24);
@@ -128,10 +128,13 @@ impl Window<Buckets> {
 /// Returns the highest bound from which on the syncs are sustained, or 0 if the disk was idle.
 #[expect(clippy::cast_precision_loss, reason = "the counts are small")]
 fn sustained_seconds(buckets: &[(f64, u64)]) -> f64 {
+    let mut syncs = 0;
     let mut seconds = 0.0;
-    for (bound, count) in buckets.iter().rev() {
-        seconds += bound.min(MAX_WEIGHT_SECONDS) * *count as f64;
-        if seconds > SUSTAINED_SECONDS {
+    for ((lower_bound, _), (bound, count)) in zip(buckets, &buckets[1..]).rev() {
+        // The upper bound could count a sync for twice its duration, and raise a false alarm.
+        seconds += lower_bound * *count as f64;
+        syncs += count;
+        if seconds > SUSTAINED_SECONDS && syncs >= MIN_SUSTAINED_SYNCS {
             return *bound;
         }
     }
@@ -199,8 +202,10 @@ mod tests {
             assert!(!is_slow_after(8000, 4));
             assert!(is_slow_after(count, sync_millis), "{sync_millis} ms");
         }
-        assert!(!is_slow_after(8000, 4));
-        assert!(!is_slow_after(10, 400), "a short burst");
+        for (count, sync_millis) in [(10, 400), (5, 1100), (30, 260), (2, 9000)] {
+            assert!(!is_slow_after(8000, 4));
+            assert!(!is_slow_after(count, sync_millis), "a short burst of {sync_millis} ms");
+        }
     }
 
     #[test]
