@@ -1,6 +1,6 @@
 //! `doctor`: prints the cluster's problems and risks, each with a remedy. `kv-doctor` finds them.
 
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 
 use kv_client::Client;
 use kv_doctor::{
@@ -30,8 +30,9 @@ pub(crate) fn run(
     let suggestions = &notes(&observation.details);
     print(&Report { nodes, health, standby, findings, warnings, notes: suggestions }, format, out)?;
 
-    // Standard error keeps the notes out of the report, which scripts may compare.
-    if format != Format::Json {
+    // Standard error keeps the notes out of the report, which scripts may compare. They are only
+    // for a terminal, because cron mails whatever a job prints.
+    if format != Format::Json && io::stderr().is_terminal() {
         for Finding { problem, remedy, .. } in suggestions {
             output::note(&format!("note: {problem}: {remedy}"));
         }

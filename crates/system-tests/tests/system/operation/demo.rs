@@ -44,8 +44,9 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
     assert_eq!(&*greeting.value, b"hello");
     assert_eq!(client.cluster_status().unwrap().nodes.len(), 3);
 
-    let (_, report, notes) = kv_testkit::run(programs::cli(&[endpoints.into()]).arg("doctor"));
-    assert!(!report.is_empty() && !notes.contains("--production"), "{report}{notes}");
+    let doctor = ["-o", "json", "doctor"];
+    let (_, report, _) = kv_testkit::run(programs::cli(&[endpoints.into()]).args(doctor));
+    assert!(!report.is_empty() && !report.contains("--production"), "{report}");
 
     // A node that is removed exits, and the other two go on.
     let removed = endpoints.rsplit(',').next().unwrap();

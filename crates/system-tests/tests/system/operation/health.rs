@@ -64,6 +64,10 @@ fn the_doctor_reports_a_member_without_the_safety_options_of_the_others() {
     wait_until("the note", || doctor(&cluster)["notes"].to_string().contains("--production"));
     assert!(warned(&cluster).is_empty());
 
+    // Cron would mail the note after every run.
+    let (_, _, err) = run(programs::cli(&cluster.endpoints()).arg("doctor"));
+    assert!(!err.contains("--production"), "{err}");
+
     cluster.kill(1);
     let mut command = cluster.command(1);
     command.arg("--open-join=false");
