@@ -39,7 +39,7 @@ pub struct MemberRules {
     pub keeps_removed_urls: bool,
     /// A change must pass etcd's `--strict-reconfig-check`.
     pub checks_quorum: bool,
-    /// Every member announces a name, so none is invented for one that has yet to do so.
+    /// No name is invented for a member that may have etcd's flags, and has yet to announce one.
     pub expects_names: bool,
 }
 

@@ -86,7 +86,7 @@ impl<N: Node> Etcd<N> {
             }
         }
 
-        self.record_urls(id, request.peer_urls).await?;
+        self.record_urls(id, String::new(), request.peer_urls).await?;
         self.wait_until(|report| follows_as_learner(report, id) || is_connected(report, id))
             .await?;
 
@@ -148,13 +148,13 @@ impl<N: Node> Etcd<N> {
     ) -> Result<MemberUpdateResponse> {
         let address = address(&peer_urls, self.peer_scheme())?;
         let members = self.confirmed_members().await?;
-        find(&members, id)?;
+        let name = find(&members, id)?.name.clone();
         if is_taken(&address, members.iter().filter(|member| member.id != id)) {
             return Err(URL_EXISTS);
         }
 
         // The URLs are recorded first, because the move may cut this node off.
-        self.record_urls(id, peer_urls.clone()).await?;
+        self.record_urls(id, name, peer_urls.clone()).await?;
         let command =
             MemberCommand::Move { id, raft_address: address, client_address: String::new() };
         self.change_members(command).await?;
@@ -222,15 +222,22 @@ impl<N: Node> Etcd<N> {
         Ok(())
     }
 
-    /// Records the peer URLs of a member, unless its address is all there is to them.
-    async fn record_urls(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
-        let known = self.node.report().await?.profiles.0.remove(&id);
-        if known.is_none() && peer_urls.len() == 1 {
-            return Ok(());
-        }
+    /// Records the peer URLs of a member that is listed as `name`, unless its address is all there
+    /// is to them. Among members with etcd's flags, a new member always gets a profile, which says
+    /// that its name is still to come.
+    async fn record_urls(&self, id: u64, name: String, peer_urls: Vec<String>) -> Result<()> {
+        let mut profiles = self.node.report().await?.profiles;
+        let expects_names = self.shared.settings.member_rules.expects_names
+            || profiles.0.values().any(has_etcd_flags);
+        let awaits_name = expects_names && name.is_empty();
 
-        let MemberProfile { name, client_urls, .. } = known.unwrap_or_default();
-        let profile = MemberProfile::new(name, peer_urls, client_urls);
+        let profile = match profiles.0.remove(&id) {
+            Some(known) => MemberProfile::new(known.name, peer_urls, known.client_urls),
+            None if awaits_name || peer_urls.len() > 1 => {
+                MemberProfile::new(name, peer_urls, Vec::new())
+            }
+            None => return Ok(()),
+        };
         let mut bytes = Vec::new();
         ClusterCommand::Describe(id, Box::new(profile))
             .encode(&mut bytes)
@@ -284,10 +291,22 @@ impl<N: Node> Etcd<N> {
         let Report { members: records, mut profiles, .. } = self.node.report().await?;
 
         let expects_names = self.shared.settings.member_rules.expects_names;
+        let is_initial = |id| records.0.get(&id).is_none_or(|it| it.wanted == Wanted::Unchanged);
+        let is_bootstrapped_as_etcd = is_initial(self.member_id)
+            || profiles.0.iter().any(|(id, profile)| is_initial(*id) && has_etcd_flags(profile));
+
         let members = members.into_iter().map(|member| {
             let record = records.0.get(&member.id);
             let is_announced = record.is_some_and(MemberRecord::is_announced);
-            let profile = profiles.0.remove(&member.id).unwrap_or_default();
+            let profile = profiles.0.remove(&member.id);
+
+            // A member with etcd's flags is an initial one, or has a profile from `MemberAdd`. Any
+            // other member may never announce a name.
+            let may_have_etcd_flags =
+                profile.is_some() || (is_bootstrapped_as_etcd && is_initial(member.id));
+            let awaits_name = is_announced || (expects_names && may_have_etcd_flags);
+
+            let profile = profile.unwrap_or_default();
             let client_urls = member
                 .client_address
                 .map(|address| urls(&address, self.client_scheme(), profile.client_urls));
@@ -296,7 +315,7 @@ impl<N: Node> Etcd<N> {
                 name: match profile.name {
                     // Clients take a member without a name for one that has not started.
                     // Cluster API removes a member whose name belongs to no machine.
-                    name if is_announced || expects_names || !name.is_empty() => name,
+                    name if awaits_name || !name.is_empty() => name,
                     _ => format!("node{}", member.id),
                 },
                 peer_urls: urls(&member.raft_address, self.peer_scheme(), profile.peer_urls),
@@ -322,6 +341,11 @@ impl<N: Node> Etcd<N> {
 
 fn find(members: &[messages::Member], id: u64) -> Result<&messages::Member> {
     members.iter().find(|member| member.id == id).ok_or(MEMBER_NOT_FOUND)
+}
+
+/// Returns true if a member has announced this profile from etcd's flags.
+fn has_etcd_flags(profile: &MemberProfile) -> bool {
+    !profile.name.is_empty() && !profile.peer_urls.is_empty() && !profile.client_urls.is_empty()
 }
 
 fn is_taken<'m>(address: &str, mut members: impl Iterator<Item = &'m messages::Member>) -> bool {

@@ -24,6 +24,7 @@ pub(super) struct Announcer {
     pub(super) announcement: Announcement,
     /// The peer URLs that the cluster has recorded outrank those in the flags.
     pub(super) keeps_urls: bool,
+    pub(super) is_joiner: bool,
     pub(super) calls: NodeCalls,
     /// Disconnected when the node stops.
     pub(super) stop: Receiver<()>,
@@ -37,7 +38,7 @@ impl Announcer {
         await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
         awaits_vote: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<()> {
-        if self.announcement.profile.is_none() && !self.has_settings() {
+        if !self.has_flags() && !self.is_joiner {
             return Ok(());
         }
 
@@ -50,6 +51,10 @@ impl Announcer {
             }
         };
         std::thread::Builder::new().name("announce".into()).spawn(run).map(drop)
+    }
+
+    fn has_flags(&self) -> bool {
+        self.announcement.profile.is_some() || self.has_settings()
     }
 
     fn has_settings(&self) -> bool {
@@ -70,6 +75,12 @@ impl Announcer {
                 profile.peer_urls = recorded.peer_urls;
             }
             commands.push(ClusterCommand::Describe(self.node_id, Box::new(profile)));
+        } else if let Some(mut profile) = recorded.0.remove(&self.node_id)
+            && profile.name.is_empty()
+        {
+            // After etcd's `MemberAdd`, a member is listed as unstarted until it has a name.
+            profile.name = format!("node{}", self.node_id);
+            commands.push(ClusterCommand::Describe(self.node_id, Box::new(profile)));
         }
         commands
     }
@@ -78,7 +89,8 @@ impl Announcer {
     fn propose_all(&self, mut commands: Vec<ClusterCommand>, takes_part: impl Fn() -> bool) {
         let serves_since = Instant::now();
         let mut pause = MIN_PAUSE;
-        let mut is_ready = false;
+        // A node without these flags does not log etcd's line.
+        let mut is_ready = !self.has_flags();
 
         loop {
             // A leader may reject one command, and accept the other. Version 0.1.1, for example,

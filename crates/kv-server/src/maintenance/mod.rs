@@ -77,6 +77,8 @@ pub(crate) struct Maintenance {
     pub(crate) data_dir: PathBuf,
     /// What the node tells the cluster at every start.
     pub(crate) announcement: Announcement,
+    /// Whether the node's options name a cluster to join.
+    pub(crate) is_joiner: bool,
     /// What the cluster must learn of this node, and the node of the cluster.
     pub(crate) news: NodeNews,
     /// etcd's flags, once the cluster has learned them.
@@ -124,6 +126,7 @@ impl Maintenance {
             node_id: self.node_id,
             announcement: self.announcement.clone(),
             keeps_urls,
+            is_joiner: self.is_joiner,
             calls: self.calls.clone(),
             stop: stop.clone(),
         };

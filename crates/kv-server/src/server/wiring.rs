@@ -390,6 +390,7 @@ impl<'a> Wiring<'a> {
             client_delay: settings.timing.client_delay,
             data_dir: settings.data_dir.clone(),
             announcement: settings.announcement.clone(),
+            is_joiner: !settings.contacts.is_empty(),
             events: events.clone(),
             given: None,
             memory_sources: settings.memory_sources.clone(),

@@ -6,8 +6,8 @@ use kv_gateway::etcd::messages::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
-use kv_proto::MemberCommand;
-use kv_testkit::{free_ports, wait_for, wait_for_ok};
+use kv_proto::{MemberCommand, NewMember};
+use kv_testkit::{free_ports, programs, wait_for, wait_for_ok};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING};
 
@@ -169,4 +169,47 @@ fn a_member_has_no_name_until_it_has_announced_its_own() {
 
     etcd.start("c", "abc", &[]);
     wait_for("the third name", || (names(&etcd) == ["a", "b", "c"]).then_some(()));
+}
+
+#[test]
+fn a_started_member_without_etcds_flags_and_without_a_name_gets_the_default_name() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &[]);
+
+    for (name, is_added_first) in [('b', false), ('c', true)] {
+        if is_added_first {
+            wait_for_ok("the announcement", || add(&etcd, etcd.peer_url(name)));
+        }
+
+        let mut command = programs::server();
+        command.arg("--data-dir").arg(etcd.data_dir(name));
+        command.args(["--bind", &etcd.peer_address(name), "--join", &etcd.peer_address('a')]);
+        command.args(["--advertise", &etcd.peer_address(name)]);
+        command.args(["--client-bind", &etcd.client_address(name)]);
+        etcd.spawn_as(name, command);
+
+        let has_default_name = || {
+            let mut members = etcd.members('a').into_iter();
+            let member = members.find(|it| it.peer_urls == [etcd.peer_url(name)])?;
+            (member.name == format!("node{}", member.id)).then_some(())
+        };
+        wait_for("the default name", has_default_name);
+    }
+}
+
+#[test]
+fn a_member_from_member_add_has_no_name_while_it_catches_up() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &[]);
+    wait_for_ok("the announcement", || add(&etcd, etcd.peer_url('b')));
+
+    // This is the first thing that the member does when it starts.
+    let join = MemberCommand::Add {
+        id: etcd.members('a')[1].id,
+        raft_address: etcd.peer_address('b'),
+        client_address: etcd.client_address('b'),
+        role: NewMember::Voter,
+    };
+    etcd.kv('a').with(|client| client.change_members(join)).unwrap();
+    assert_eq!(etcd.members('a')[1].name, "");
 }
