@@ -1,7 +1,8 @@
 //! The variables `ETCDCTL_...`, as a [`Context`].
 //!
 //! They are often left over from another cluster. So they count only where `etcdctl` would have
-//! sent them: to `ETCDCTL_ENDPOINTS`, or to the addresses on the command line.
+//! sent them: to `ETCDCTL_ENDPOINTS`, or to the addresses on the command line. Without either,
+//! those that a job has changed count for the cluster that the job inherits.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -34,13 +35,18 @@ pub(crate) fn fingerprints() -> Fingerprints {
 }
 
 /// The variables to which a script has given another value than its parent had.
-pub(crate) struct Changes(Fingerprints);
+pub(crate) struct Changes {
+    changed: Fingerprints,
+    /// Whether the script has changed or unset `ETCDCTL_ENDPOINTS`.
+    has_moved: bool,
+}
 
 impl Changes {
     pub(crate) fn since(parent: &Fingerprints) -> Self {
         let mut changed = fingerprints();
+        let has_moved = changed.get("ENDPOINTS") != parent.get("ENDPOINTS");
         changed.retain(|name, value| parent.get(name) != Some(value));
-        Self(changed)
+        Self { changed, has_moved }
     }
 
     pub(crate) fn has_endpoints(&self) -> bool {
@@ -48,13 +54,34 @@ impl Changes {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.changed.contains_key(name)
+    }
+
+    pub(crate) fn has_user(&self) -> bool {
+        self.user().is_some()
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        (self.has("CERT") || self.has("KEY")) && variable("CERT").is_some()
+    }
+
+    /// Returns the variables as a context for `endpoints`, which the variables do not name. Trust
+    /// that the script has not chosen may be left over from another cluster.
+    pub(crate) fn at(&self, endpoints: &str) -> Context {
+        let files = tls_files();
+        Context {
+            endpoints: endpoints.into(),
+            cacert: files.cacert.filter(|_| self.has("CACERT")),
+            insecure_skip_tls_verify: self.has("INSECURE_SKIP_TLS_VERIFY") && skips_verification(),
+            user: user(),
+            ..files
+        }
     }
 
     /// Reduces the `context` of all variables to what the script has chosen. An unchanged identity
     /// belongs to the parent's cluster. Returns `None` if no change affects the context.
     pub(crate) fn select(&self, mut context: Context) -> Option<Context> {
-        if !self.has("CERT") && !self.has("KEY") {
+        if !self.has_certificate() {
             context.cert = None;
             context.key = None;
         }
@@ -70,7 +97,7 @@ impl Changes {
         let name = variable("USER")?;
         let has_new_password = self.has("PASSWORD") && !name.contains(':');
 
-        if has_new_password || (self.has("USER") && !self.has_endpoints()) {
+        if has_new_password || (self.has("USER") && !self.has_moved) {
             user()
         } else {
             self.has("USER").then_some(name)
@@ -92,7 +119,7 @@ fn addresses(list: &str) -> Option<Vec<String>> {
 pub(crate) fn cluster() -> Option<Context> {
     let endpoints = variable("ENDPOINTS")?;
     let user = user();
-    let insecure_skip_tls_verify = variable("INSECURE_SKIP_TLS_VERIFY").as_deref() == Some("true");
+    let insecure_skip_tls_verify = skips_verification();
 
     // Like etcdctl, ignore the files for http:// addresses.
     let files = if endpoints.contains("http://") { Context::default() } else { tls_files() };
@@ -149,6 +176,10 @@ pub(crate) fn ignored(used: Option<&Context>) -> Vec<String> {
 fn tls_files() -> Context {
     let file = |name| variable(name).map(PathBuf::from);
     Context { cacert: file("CACERT"), cert: file("CERT"), key: file("KEY"), ..Context::default() }
+}
+
+fn skips_verification() -> bool {
+    variable("INSECURE_SKIP_TLS_VERIFY").as_deref() == Some("true")
 }
 
 /// Returns the user, as `NAME` or `NAME:PASSWORD`.

@@ -8,6 +8,8 @@
 //! 2. A user or another certificate replaces the identity, and keeps the cluster and its CA.
 //! 3. Addresses keep the identity only if they belong to the inherited cluster.
 //! 4. The inherited password goes to no other cluster, regardless of the user.
+//! 5. If a changed identity of `etcdctl` cannot be used, the command fails rather than act under
+//!    another one.
 //!
 //! In detail, the table says when each inherited option is kept. Its columns are for a command with
 //! its own `--context`, with its own `--credentials`, and with neither. *Same* means that the
@@ -66,12 +68,18 @@ pub fn load(
     inherited.discard_file(&mut found)?;
 
     let mut own: ConnectArgs = found.options()?;
+    let fallbacks = fallbacks(&found);
     let of_etcdctl = inherited.etcdctl_options(&own, &found, fallbacks);
     if let Some(context) = &of_etcdctl {
         own.fill_from(context.clone());
     }
 
     let (kept, replaced) = inherited.split(&own);
+    if fallbacks.etcdctl {
+        inherited.check_etcdctl_identity(&own, &kept, fallbacks)?;
+        found.warnings.extend(inherited.ignored_etcdctl_endpoints(&own));
+    }
+
     let is_users_own = |option: &ConnectOption| match found.origin(option.name()) {
         Some(origin) => matches!(origin, Origin::Variable(_)) && own.tls.credentials.is_some(),
         None => kept.contains(option) && inherited.record.was_beside_credentials(*option),
@@ -160,10 +168,9 @@ impl Inherited {
         &self,
         own: &ConnectArgs,
         found: &Configuration,
-        fallbacks: impl FnOnce(&Configuration) -> Fallbacks,
+        fallbacks: Fallbacks,
     ) -> Option<context::Context> {
         let changes = Changes::since(self.record.etcdctl.as_ref()?);
-        let fallbacks = fallbacks(found);
         let is_named =
             own.context.is_some() || own.cluster.is_some() || own.tls.credentials.is_some();
         if is_named || !fallbacks.etcdctl {
@@ -175,13 +182,83 @@ impl Inherited {
                 etcdctl::for_endpoints(typed)?
             }
             Some(_) => return None,
-            // Addresses that the parent has passed over still belong to another cluster.
-            None => etcdctl::cluster().filter(|context| {
-                changes.has_endpoints() || etcdctl::overlap(&context.endpoints, &self.record.urls)
-            })?,
+            None => match etcdctl::cluster() {
+                // Addresses that the parent has passed over still belong to another cluster.
+                Some(_) if !changes.has_endpoints() && self.has_foreign_etcdctl() => return None,
+                Some(context) => context,
+                None if self.uses_addresses(own) => changes.at(&self.record.urls),
+                None => return None,
+            },
         };
         context.user.take_if(|_| !fallbacks.user);
         changes.select(context)
+    }
+
+    /// Fails if the script has chosen an identity with the variables of `etcdctl`, but the command
+    /// would act in the inherited cluster under another one.
+    fn check_etcdctl_identity(
+        &self,
+        own: &ConnectArgs,
+        kept: &[ConnectOption],
+        fallbacks: Fallbacks,
+    ) -> Result<(), ConfigurationError> {
+        let Some(changes) = self.record.etcdctl.as_ref().map(Changes::since) else { return Ok(()) };
+        let has_identity = own.login.user.is_some()
+            || own.context.is_some()
+            || own.tls.credentials.is_some()
+            || self.has_other_certificate(own);
+        let (variable, flag) = if has_identity {
+            return Ok(());
+        } else if changes.has_user() && fallbacks.user {
+            ("ETCDCTL_USER", "--user")
+        } else if changes.has_certificate() && own.tls.cert.is_none() {
+            ("ETCDCTL_CERT", "--cert")
+        } else {
+            return Ok(());
+        };
+
+        // A script may address one cluster with `etcdctl`'s variables, and name this one itself.
+        let is_foreign = self.has_foreign_etcdctl();
+        let keeps_identity = [User, Cert, Credentials].iter().any(|option| kept.contains(option));
+        let why = if is_foreign && self.uses_addresses(own) {
+            "ETCDCTL_ENDPOINTS has none of those addresses"
+        } else if !is_foreign && keeps_identity {
+            "it does not apply to the addresses that are in force"
+        } else {
+            return Ok(());
+        };
+
+        Err(ConfigurationError::VariableOrFile(format!(
+            "the job has set {variable}, which cannot be used for the outer command's cluster at \
+             {}, because {why}: pass {flag} or --context, or unset the variable",
+            self.record.urls
+        )))
+    }
+
+    /// Returns a note if the command goes to the inherited cluster although `ETCDCTL_ENDPOINTS`
+    /// names another. The script may have set the variable to the value that it already had.
+    fn ignored_etcdctl_endpoints(&self, own: &ConnectArgs) -> Option<String> {
+        (self.uses_addresses(own) && self.has_foreign_etcdctl()).then(|| {
+            format!(
+                "note: ignoring ETCDCTL_ENDPOINTS, and using the outer command's cluster at {}: \
+                 pass --endpoints or --context to choose a cluster, or unset the variable",
+                self.record.urls
+            )
+        })
+    }
+
+    /// Returns true if `ETCDCTL_ENDPOINTS` is set, and has no address of the inherited cluster.
+    fn has_foreign_etcdctl(&self) -> bool {
+        let mut known = self.record.members.iter().chain([&self.record.urls]);
+        etcdctl::cluster().is_some_and(|context| {
+            !known.any(|addresses| etcdctl::overlap(&context.endpoints, addresses))
+        })
+    }
+
+    /// Returns true if addresses were handed down, and the command goes to them.
+    fn uses_addresses(&self, own: &ConnectArgs) -> bool {
+        let has_addresses = [Endpoints, Cluster].iter().any(|it| self.values.contains_key(it));
+        has_addresses && self.keeps_addresses(own)
     }
 
     /// Returns the inherited options that apply beside `own`, and those that do not.

@@ -212,11 +212,6 @@ fn the_variables_of_etcdctl_win_if_the_script_has_changed_them() {
     expect(&with_login, &format!("{to_staging} @"), "staging", "not logged in");
     expect(&with_login, "ETCDCTL_ENDPOINTS=localhost:${PROD#*:} @", "prod", "bob");
 
-    // Variables that the outer command has passed over are left over from another cluster.
-    let outer = format!("{staging} @ --context prod");
-    expect(&outer, "@", "prod", "root");
-    expect(&outer, "ETCDCTL_USER=bob:of-staging @", "prod", "root");
-
     let as_root = format!("env {staging} ETCDCTL_CERT=staging/client.pem");
     site.expect(&format!("@ --context prod elect e v -- {as_root} @"), "staging", "root");
 
@@ -230,6 +225,54 @@ fn the_variables_of_etcdctl_win_if_the_script_has_changed_them() {
     let backup = format!(". ./outer; exec {as_root} \"$BACKUP\" run archive");
     Process::spawn(&mut site.shell(&backup)).wait_for_log("set backup-max-age");
     assert!(site.output("@ --context staging config get backup-max-age").contains("10m"));
+}
+
+#[test]
+fn a_changed_identity_of_etcdctl_wins_or_the_command_fails() {
+    let site = Site::new();
+    let as_bob = "ETCDCTL_USER=bob:of-prod";
+    let as_ann = "ETCDCTL_CERT=prod-ann/client.pem";
+
+    for (outer, _) in OUTER {
+        site.expect(&format!("{outer} lock a -- env {as_bob} @"), "prod", "bob");
+        site.expect(&format!("{outer} lock a -- env {as_ann} @"), "prod", "ann");
+    }
+
+    // Only what the job has set applies to a cluster that the variables do not name.
+    let outer = "ETCDCTL_CACERT=staging/ca.crt @ --context prod lock a -- env";
+    site.expect(&format!("{outer} {as_bob} @ lock b -- @"), "prod", "bob");
+
+    let left_over = "ETCDCTL_ENDPOINTS=$STAGING @ --context prod lock a -- env";
+    for command in [
+        format!("{left_over} {as_bob} @"),
+        format!("{left_over} {as_ann} @"),
+        format!("{outer} {as_bob} @ --endpoints $PROD"),
+        format!("{outer} {as_bob} KV_ENDPOINTS=$PROD @"),
+    ] {
+        let (code, _, err) = run(&mut site.shell(&format!("{command} put k v")));
+        assert!(code == Some(2) && err.contains("the job has set ETCDCTL_"), "{command}: {err}");
+    }
+
+    // An explicit identity needs no guess, and neither do variables with their own addresses.
+    site.expect(&format!("{left_over} {as_ann} @ --user bob:of-prod"), "prod", "bob");
+    site.expect(&format!("{left_over} {as_bob} @ --endpoints $PROD"), "prod", "root");
+}
+
+#[test]
+fn a_nested_command_says_that_it_ignores_the_endpoints_of_another_cluster() {
+    let site = Site::new();
+    let prod = site.prod.client_address(1);
+
+    for (endpoints, inner, has_note) in
+        [("$STAGING", "@", true), ("$STAGING", "@ --context prod", false), ("$PROD", "@", false)]
+    {
+        let nested = format!("ETCDCTL_ENDPOINTS={endpoints} @ --context prod lock a -- {inner}");
+        site.expect(&nested, "prod", "root");
+
+        let (_, _, err) = run(&mut site.shell(&format!("{nested} put k v")));
+        let is_said = err.contains("ignoring ETCDCTL_ENDPOINTS") && err.contains(&prod);
+        assert_eq!(is_said, has_note, "{nested}: {err}");
+    }
 }
 
 #[test]
