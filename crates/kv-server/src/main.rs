@@ -133,7 +133,15 @@ fn check(node: &NodeOptions, configuration: &Configuration) -> ExitCode {
     for warning in &configuration.warnings {
         print_error(warning);
     }
-    match Settings::try_from(node.clone()) {
+
+    // Loading the TLS files logs the same warnings as at a start. The takeover's checks read those
+    // files again, and return their findings.
+    logging::start(logging::LogFormat::Text, false, Target::Stderr);
+    logging::set_quiet();
+    let settings = Settings::try_from(node.clone());
+    log::set_max_level(log::LevelFilter::Off);
+
+    match settings {
         Ok(settings) => {
             for warning in kv_server::takeover_warnings(node, &settings) {
                 print_error(&format_args!("warning: {warning}"));

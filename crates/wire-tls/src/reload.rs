@@ -92,6 +92,13 @@ impl Files {
             None => None,
         };
 
+        // Peers share their options, so they would all reject each other.
+        if let (Role::Peer, Some(authorities)) = (role, &authorities) {
+            for pair in identity.iter().chain(&client_identity) {
+                authorities.value.check_issuer_is_not_rejected(&pair.value.cert, provider)?;
+            }
+        }
+
         let revocations = match (&options.crl_file, &authorities) {
             (None, _) => None,
             (Some(path), Some(authorities)) => Some(Loaded::new(&[path], |files| {

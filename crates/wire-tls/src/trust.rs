@@ -44,6 +44,8 @@ pub(crate) struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
     /// One for each of the certificates.
     anchors: Vec<TrustAnchor<'static>>,
+    /// The other certificates of the file, which have an unknown critical extension.
+    rejected: Vec<CertificateDer<'static>>,
 }
 
 /// What happens to a trusted CA that has an unknown critical extension, besides a warning.
@@ -76,8 +78,8 @@ impl UnknownExtensions {
 
 impl Authorities {
     pub(crate) fn parse(file: &Contents, unknown: UnknownExtensions) -> Result<Self, Error> {
-        let mut all = file.certificates()?;
-        all.retain(|ca| unknown.allow(ca, file));
+        let (all, rejected): (Vec<_>, Vec<_>) =
+            file.certificates()?.into_iter().partition(|ca| unknown.allow(ca, file));
         if all.is_empty() {
             return Err(file.error(
                 "contains only authorities with an unknown critical extension: issue the CA \
@@ -95,7 +97,32 @@ impl Authorities {
         if anchors.is_empty() {
             return Err(file.error("contains no usable authority: issue the CA certificate again"));
         }
-        Ok(Self { path: file.path.clone(), certificates, anchors })
+        Ok(Self { path: file.path.clone(), certificates, anchors, rejected })
+    }
+
+    /// Fails if only a rejected CA of the file vouches for `chain`.
+    pub(crate) fn check_issuer_is_not_rejected(
+        &self,
+        chain: &[CertificateDer<'_>],
+        provider: &CryptoProvider,
+    ) -> Result<(), Error> {
+        let vouches = |ca: &CertificateDer<'_>| {
+            let has_signed =
+                |link| Certificate::parse(ca).is_some_and(|ca| ca.has_signed(link, provider));
+            chain.iter().any(|link| link == ca || has_signed(link))
+        };
+
+        let Some(rejected) = self.rejected.iter().find(|ca| vouches(ca)) else { return Ok(()) };
+        if self.certificates.iter().any(vouches) {
+            return Ok(());
+        }
+        Err(Error(format!(
+            "this node's certificate is issued by the CA {} in {}, which has an unknown critical \
+             extension, so nodes with these options reject it: issue the CA certificate again \
+             without marking the extension as critical",
+            explain::subject(rejected),
+            self.path.display()
+        )))
     }
 
     pub(crate) fn certificates(&self) -> Vec<Certificate<'_>> {

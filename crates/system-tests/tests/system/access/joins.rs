@@ -270,6 +270,8 @@ fn only_production_rejects_a_ca_with_an_unknown_critical_extension() {
         it.custom_extensions = vec![extension];
     });
     pki.issue("node", &ca);
+    pki.issue("other", &pki.authority("plain", None));
+    pki.write("both.crt", pki.read("ca.crt") + &pki.read("plain.crt"));
 
     for port in ["", "peer-"] {
         let command = || {
@@ -288,5 +290,19 @@ fn only_production_rejects_a_ca_with_an_unknown_critical_extension() {
 
         let (code, _, err) = run(command().args(["--production", "--check-config"]));
         assert!(code == Some(2) && err.contains("unknown critical extension"), "{err}");
+
+        let (code, _, err) = run(command().arg("--check-config"));
+        assert!(code == Some(0) && err.contains("extension, which is ignored"), "{err}");
+    }
+
+    // Members whose certificates come from the rejected CA of a bundle would reject each other.
+    for (name, expected) in [("node", 2), ("other", 0)] {
+        let mut command = programs::single_node(&pki.path("data")).0;
+        command.arg("--peer-cert-file").arg(pki.path(&format!("{name}.crt")));
+        command.arg("--peer-key-file").arg(pki.path(&format!("{name}.key")));
+        command.arg("--peer-trusted-ca-file").arg(pki.path("both.crt"));
+
+        let (code, _, err) = run(command.args(["--production", "--check-config"]));
+        assert!(code == Some(expected) && err.contains("that CA is not trusted"), "{err}");
     }
 }
