@@ -24,6 +24,9 @@ pub(crate) struct Progress {
     /// The next index to send.
     pub(crate) next: Index,
     pub(crate) mode: Mode,
+    /// A snapshot or a log read for the follower has failed, and it has not responded since.
+    /// Nothing but heartbeats is sent meanwhile, or every proposal would repeat the failed work.
+    pub(crate) is_paused: bool,
 
     /// When the follower was last heard from in this term, not counting while `doubts_term`.
     pub(crate) heard_at: Time,
@@ -106,6 +109,7 @@ impl Progress {
             matched: Index::ZERO,
             next: last.next(),
             mode: Mode::Probe { is_waiting: false, large: None },
+            is_paused: false,
             heard_at: now,
             round: 0,
             bound_since: Time::ZERO,
@@ -121,6 +125,7 @@ impl Progress {
     /// Whether entries may be sent now.
     pub(crate) fn may_send(&self, limits: &Limits) -> bool {
         match &self.mode {
+            _ if self.is_paused => false,
             Mode::Probe { is_waiting, .. } => !is_waiting,
             Mode::Replicate(inflight) => inflight.has_capacity(limits),
             Mode::Snapshot => false,

@@ -43,7 +43,7 @@ impl Raft {
     }
 
     /// Returns the id of the peer in `slot` and the index to send it next. Returns nothing
-    /// if it has been sent everything, if its window is full, or if it is a learner that must wait.
+    /// if it has been sent everything, if its window is full, or if it must wait.
     #[inline]
     fn next_to_send(&self, slot: usize) -> Option<(NodeId, Index)> {
         let Role::Leader(leader) = &self.role else {
@@ -131,6 +131,9 @@ impl Raft {
         };
         let Some(entry) = entries.first() else {
             // An immediate retry would probably fail again. The next heartbeat reply causes one.
+            if let Role::Leader(leader) = &mut self.role {
+                leader.peers[slot].is_paused = true;
+            }
             return;
         };
 
@@ -160,6 +163,7 @@ impl Raft {
             return None;
         };
 
+        leader.peers[slot].is_paused = false;
         if !leader.peers[slot].doubts_term {
             leader.peers[slot].heard_at = now;
         }

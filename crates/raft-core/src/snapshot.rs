@@ -16,6 +16,8 @@
 //!    log is emptied on disk, the node starts with a state machine that its log does not reach, and
 //!    [`Log::restore`](crate::log::Log::restore) empties it then.
 //! 6. The configuration travels with the snapshot, joint or not.
+//! 7. A failed snapshot is requested again only when the follower responds. So a dead follower
+//!    costs one snapshot, and a live one gets the next with its reply to the next heartbeat.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -159,7 +161,7 @@ impl Raft {
     }
 
     /// Handles the outcome of a snapshot transfer. After a success, the leader probes at the end of
-    /// the snapshot. After a failure, the next heartbeat reply leads to another snapshot.
+    /// the snapshot. After a failure, the follower's next response leads to another (rule 7).
     pub(crate) fn on_snapshot_sent(
         &mut self,
         to: NodeId,
@@ -189,6 +191,8 @@ impl Raft {
         peer.probe_at(arrived.map_or(peer.next, |at| at.index.next()));
         if arrived.is_some() {
             self.probe(slot, out);
+        } else {
+            peer.is_paused = true;
         }
     }
 }

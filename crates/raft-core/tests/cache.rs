@@ -75,3 +75,24 @@ fn entries_for_a_paused_state_machine_wait_on_disk_and_so_do_reads() {
     assert_eq!(cluster.nodes[&n(3)].applied, cluster.nodes[&n(1)].applied);
     assert_eq!(cluster.outcome(read), Some(raft_core::Outcome::ReadAt(last)));
 }
+
+#[test]
+fn a_failed_read_for_a_follower_is_retried_only_after_a_sign_of_life() {
+    let mut cluster = Cluster::configured(3, |config| config.limits.max_cached_bytes = 0);
+    cluster.elect(n(1));
+    cluster.isolate(n(3));
+    cluster.propose(n(1), &["a"]);
+    cluster.settle();
+
+    cluster.unreachable(n(1), n(3));
+    cluster.propose(n(1), &["b"]);
+    assert_eq!(cluster.nodes[&n(1)].log_reads.len(), 1);
+    cluster.answer_log_read(n(1), 0);
+
+    cluster.propose(n(1), &["c"]);
+    assert_eq!(cluster.nodes[&n(1)].log_reads.len(), 0);
+
+    cluster.heal();
+    cluster.run(Duration::from_millis(200));
+    assert_eq!(cluster.status(n(3)).last, cluster.status(n(1)).last);
+}

@@ -226,6 +226,35 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
     assert!(cluster.status(n(1)).handed_out >= promised.index, "no Apply will carry it");
 }
 
+#[test]
+fn a_failed_snapshot_is_retried_only_after_a_sign_of_life() {
+    let signs_of_life = [
+        Body::HeartbeatReply { round: 1 },
+        // A follower that doubts its term names no round.
+        Body::HeartbeatReply { round: 0 },
+        Body::Appended { matched: Index::new(1) },
+    ];
+    for body in signs_of_life {
+        let mut cluster = with_a_snapshot_requested();
+        cluster.isolate(n(3));
+        cluster.end_transfer(n(1), n(3));
+
+        for _ in 0..5 {
+            cluster.propose(n(1), &["d"]);
+            cluster.unreachable(n(1), n(3));
+            assert_eq!(cluster.transfers(), []);
+            cluster.run(HEARTBEAT);
+        }
+
+        cluster.compact(n(1), 0);
+        let status = cluster.status(n(1));
+        assert_eq!(status.start, status.last, "no log is kept for n3");
+
+        cluster.receive(Message { from: n(3), to: n(1), term: Term::new(1), body });
+        assert_eq!(cluster.transfers(), [(n(1), n(3), false)]);
+    }
+}
+
 /// Nobody ever says what became of the snapshot for n3: the network was shut down.
 fn with_a_snapshot_nobody_speaks_of() -> Cluster {
     let mut cluster = with_a_snapshot_requested();
