@@ -430,6 +430,7 @@ impl<'a> Cluster<'a> {
 
         let mut effects = Vec::new();
         for event in events {
+            process.silent_peers.observe_event(&event);
             process.replica.handle(now, event, &mut effects);
         }
         process.replica.note_applied(now, process.applied_bytes, &mut effects);
@@ -437,6 +438,11 @@ impl<'a> Cluster<'a> {
             process.replica.handle(now, Event::Wake, &mut effects);
         }
         process.replica.end_iteration(now, &mut effects);
+
+        for effect in &effects {
+            process.silent_peers.observe_effect(effect);
+        }
+        process.silent_peers.end_step(process.replica.raft())?;
 
         // Time passes before the next iteration, even if something is overdue.
         let due = process.replica.deadline().max(now + Duration::from_micros(10));

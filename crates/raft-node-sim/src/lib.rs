@@ -64,6 +64,7 @@
 //! 5. Once the faults stop, the cluster makes progress, the operator's last change completes, and
 //!    all members converge to the same state.
 //! 6. A member is only recorded at an address that it has had.
+//! 7. A member that does not respond causes a [bounded](parts::silence) amount of work.
 //!
 //! [`check_upgrade`] also mixes two versions of a program.
 //!

@@ -13,6 +13,7 @@ use raft_storage::{Log, LogQueue, LogWork, Options};
 use crate::connections::Link;
 use crate::parts::disk::SimDisk;
 use crate::parts::rng::Rng;
+use crate::parts::silence::SilentPeers;
 use crate::parts::violation::Violation;
 use crate::program::{DynState, Program};
 use crate::snapshots::Transfer;
@@ -97,6 +98,7 @@ pub(crate) struct Process {
     pub(crate) incarnation: u64,
     pub(crate) replica: Replica<SimApplication>,
     pub(crate) wakes_at: Option<Time>,
+    pub(crate) silent_peers: SilentPeers,
 
     pub(crate) log: LogWork<Log<SimDisk>>,
     pub(crate) log_queue: LogQueue,
@@ -209,6 +211,7 @@ impl Node {
             replica,
             applied_bytes: 0,
             wakes_at: None,
+            silent_peers: SilentPeers::default(),
             log: LogWork::new(log),
             log_queue: LogQueue::default(),
             is_logging: false,

@@ -47,6 +47,7 @@ impl World {
             self.operator.transfer_requested(id, *ticket);
         }
 
+        node.silent_peers.observe_input(&input);
         let before = Before::of(raft);
         let mut actions = std::mem::take(&mut self.actions);
         raft.step(now, input, &mut actions);
@@ -54,6 +55,11 @@ impl World {
             rule: violation.rule,
             detail: format!("{id} breaks an invariant of its own"),
         })?;
+
+        for action in &actions {
+            node.silent_peers.observe_action(action);
+        }
+        node.silent_peers.end_step(raft)?;
 
         // Writes go to the storage first, and the oracle observes the node next, so that the other
         // actions are checked against the state after the step.

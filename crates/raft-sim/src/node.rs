@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raft_core::{ClusterConfig, Config, Index, Input, NodeId, Position, Raft, Term, Time};
+use raft_node_sim::parts::silence::SilentPeers;
 
 use crate::clock::Clock;
 use crate::machine::Machine;
@@ -37,6 +38,7 @@ pub(crate) struct Node {
     /// How often the process has started.
     pub(crate) start: u64,
     pub(crate) seen: Seen,
+    pub(crate) silent_peers: SilentPeers,
     /// Old responses that the network may deliver again.
     pub(crate) replays: Replays,
     /// A crash that waits for the next write.
@@ -72,6 +74,7 @@ impl Node {
             is_damaged: false,
             start: 0,
             seen: Seen::default(),
+            silent_peers: SilentPeers::default(),
             replays: Replays::default(),
             pending_stop: None,
         }

@@ -6,6 +6,7 @@ pub mod disk;
 pub mod network;
 pub mod rng;
 pub mod schedule;
+pub mod silence;
 pub mod tally;
 pub mod trace;
 pub mod violation;

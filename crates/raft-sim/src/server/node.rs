@@ -26,6 +26,7 @@ use kv_store::{Options, Retention, Steps, Store, StoreError, damaged};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
 use raft_node::Reports;
 use raft_node::replica::FullDiskBudget;
+use raft_node_sim::parts::silence::SilentPeers;
 use raft_storage::{Log, LogQueue, LogWork, OpenError, Recovered, RepairError, Room};
 
 use super::damage::LogDamage;
@@ -83,6 +84,7 @@ pub(super) struct Process {
     pub(super) start: u64,
     pub(super) replica: Replica,
     pub(super) wakes_at: Option<Time>,
+    pub(super) silent_peers: SilentPeers,
 
     pub(super) log: LogWork<Log<SimDisk>>,
     pub(super) requests: LogQueue,
@@ -415,6 +417,7 @@ impl Node {
             start: self.starts,
             replica,
             wakes_at: None,
+            silent_peers: SilentPeers::default(),
             log: LogWork::new(log),
             requests: LogQueue::default(),
             is_logging: false,

@@ -39,12 +39,18 @@ impl World {
         let mut effects = Vec::new();
         for event in events {
             process.space.observe(&event);
+            process.silent_peers.observe_event(&event);
             process.replica.handle(now, event, &mut effects);
         }
         if now >= process.replica.deadline() {
             process.replica.handle(now, Event::Wake, &mut effects);
         }
         process.replica.end_iteration(now, &mut effects);
+
+        for effect in &effects {
+            process.silent_peers.observe_effect(effect);
+        }
+        process.silent_peers.end_step(process.replica.raft())?;
 
         let mut stops = false;
         for effect in effects {
