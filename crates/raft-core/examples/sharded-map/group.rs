@@ -3,7 +3,7 @@
 //! Nothing here waits. The core itself holds back whatever depends on a write, until the disk
 //! thread responds with `Input::Persisted`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -73,6 +73,7 @@ impl Group {
         let input = match &call.request {
             Request::Get { .. } => Input::Read(ticket, ReadMode::Confirmed),
             Request::Put(put) => Input::ProposeOne(ticket, put.encode()),
+            Request::Change { change, .. } => Input::ChangeConfig(ticket, change.clone()),
         };
 
         self.unresolved.insert(ticket, call);
@@ -87,25 +88,21 @@ impl Group {
     }
 
     pub(crate) fn step(&mut self, input: Input) {
-        let mut inputs = VecDeque::from([input]);
+        let now = Time::ZERO + self.context.started.elapsed();
         let mut actions = Vec::new();
+        self.raft.step(now, input, &mut actions);
 
-        while let Some(input) = inputs.pop_front() {
-            let now = Time::ZERO + self.context.started.elapsed();
-            self.raft.step(now, input, &mut actions);
-            for action in actions.drain(..) {
-                inputs.extend(self.execute(action));
-            }
+        for action in actions {
+            self.execute(action);
         }
     }
 
-    /// Executes an action. Returns the response for the core, if there is one already.
-    fn execute(&mut self, action: Action) -> Option<Input> {
+    fn execute(&mut self, action: Action) {
         let group = self.id;
         let Context { network, storage, .. } = &*self.context;
 
         match action {
-            Action::Send(message) => network.send(Packet { group, message, snapshot: None }),
+            Action::Send(message) => network.send(group, message),
 
             // These share a queue, so a read sees all earlier writes.
             Action::Persist(write) => storage.submit(group, Job::Persist(write)),
@@ -117,10 +114,7 @@ impl Group {
 
             Action::SendSnapshot(request) => {
                 let message = request.message(self.shard.applied.clone());
-                network.send(Packet { group, message, snapshot: Some(self.shard.clone()) });
-
-                // This network confirms nothing. The core asks again if the follower stays behind.
-                return Some(Input::SnapshotSent { to: request.to, arrived: None });
+                network.send_snapshot(group, message, self.shard.clone());
             }
             Action::InstallSnapshot(_) => self.install_snapshot(),
 
@@ -132,10 +126,9 @@ impl Group {
                 from,
             }) => panic!("{from} leads group {group}, but has lost committed entries"),
 
-            // A program that changes its members connects to the new ones on `ConfigChanged`.
+            // The network connects on demand, so it need not know the members.
             Action::ConfigChanged(_) | Action::RoleChanged(_) | Action::Trace(_) => {}
         }
-        None
     }
 
     fn resolve(&mut self, ticket: Ticket, outcome: Outcome) {
@@ -148,6 +141,9 @@ impl Group {
             (Outcome::Committed(at), _) if at.index > self.shard.applied.at.index => {
                 self.unapplied.insert(at.index, call);
             }
+
+            // An earlier attempt has made this change.
+            (Outcome::Rejected(Rejection::NoChange), _) => call.respond(Ok(None)),
 
             (Outcome::Rejected(why), _) => call.respond(Err(Failure::Rejected(why))),
             _ => call.respond(Err(Failure::NoResult)),

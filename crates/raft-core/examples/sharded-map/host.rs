@@ -12,7 +12,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::group::{Call, Context, Failure, Group, Response};
-use crate::network::{AddressBook, Network, Packet};
+use crate::network::{AddressBook, Network, NetworkEvent};
 use crate::shard::{GroupId, Request};
 use crate::storage::{Journal, Storage};
 
@@ -29,12 +29,14 @@ pub(crate) struct Host {
 /// What the event loop waits for, besides the next deadline.
 struct Inbox {
     calls: mpsc::Receiver<Call>,
-    packets: mpsc::Receiver<Packet>,
+    network_events: mpsc::Receiver<NetworkEvent>,
     disk_responses: mpsc::Receiver<(GroupId, Input)>,
 }
 
 impl Host {
     /// Starts a host from its journal. A first start differs only in that there is none yet.
+    ///
+    /// `members` are the initial members. A host that joins later has none.
     pub(crate) async fn start(
         id: NodeId,
         members: ClusterConfig,
@@ -42,7 +44,7 @@ impl Host {
         addresses: &AddressBook,
     ) -> io::Result<Self> {
         let mut tasks = JoinSet::new();
-        let (network, packets) = Network::start(id, &members, addresses, &mut tasks).await?;
+        let (network, network_events) = Network::start(id, addresses, &mut tasks).await?;
 
         let journal = spawn_blocking(move || Journal::open(path, members)).await??;
         let recovered = journal.recovered();
@@ -62,7 +64,7 @@ impl Host {
         }
 
         let (sender, calls) = mpsc::channel(QUEUED_CALLS);
-        tasks.spawn(run(groups, Inbox { calls, packets, disk_responses }));
+        tasks.spawn(run(groups, Inbox { calls, network_events, disk_responses }));
         Ok(Self { calls: sender, context, tasks })
     }
 
@@ -100,7 +102,10 @@ async fn run(mut groups: Vec<Group>, mut inbox: Inbox) {
         tokio::select! {
             () = sleep_until(deadline) => groups[due].step(Input::Wake),
             Some(call) = inbox.calls.recv() => groups[call.request.group()].on_call(call),
-            Some(packet) = inbox.packets.recv() => groups[packet.group].on_packet(packet),
+            Some(event) = inbox.network_events.recv() => match event {
+                NetworkEvent::Received(packet) => groups[packet.group].on_packet(packet),
+                NetworkEvent::TransferEnded(group, input) => groups[group].step(input),
+            },
             Some((group, input)) = inbox.disk_responses.recv() => groups[group].step(input),
         }
     }

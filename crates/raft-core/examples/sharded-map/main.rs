@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The program kills a host, and keeps writing until the others have compacted their logs. The host
-//! returns and catches up from snapshots. Finally, all hosts restart from their files.
+//! returns and catches up from snapshots. Then a new host replaces it. Finally, all hosts restart
+//! from their files.
 //!
 //! ```text
 //!              +----------------- one host -----------------+
@@ -22,7 +23,7 @@
 //! 2. `group.rs` executes the actions of one Raft core. It never waits.
 //! 3. `host.rs` is the event loop for all groups.
 //! 4. `storage.rs` makes their writes durable with a shared sync, and finds them after a restart.
-//! 5. `network.rs` carries their messages over one connection to each peer.
+//! 5. `network.rs` carries their messages over one connection to each peer, and their snapshots.
 //!
 //! To stay short, the example uses JSON and sends a snapshot as one message. A production driver
 //! also needs stable formats with checksums and size limits, snapshots in pieces, authenticated
@@ -34,12 +35,12 @@ mod network;
 mod shard;
 mod storage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::ops::Range;
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, NodeId};
+use raft_core::{ClusterConfig, ConfigChange, NodeId};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -47,20 +48,21 @@ use crate::host::Host;
 use crate::network::AddressBook;
 use crate::shard::{GROUPS, Put, Request};
 
-const HOSTS: [NodeId; 3] = [NodeId::new(1), NodeId::new(2), NodeId::new(3)];
+const INITIAL_HOSTS: [NodeId; 3] = [NodeId::new(1), NodeId::new(2), NodeId::new(3)];
+const NEW_HOST: NodeId = NodeId::new(4);
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let mut cluster = Cluster::new()?;
-    for id in HOSTS {
+    for id in INITIAL_HOSTS {
         cluster.start(id).await?;
     }
     cluster.write(0..10).await?;
 
     // Two hosts are a majority in every group.
-    let victim = HOSTS[0];
+    let victim = INITIAL_HOSTS[0];
     cluster.kill(victim).await;
     cluster.write(10..70).await?;
 
@@ -71,19 +73,30 @@ async fn main() -> Result<()> {
     println!("{victim} has installed {snapshots} snapshots");
     assert!(snapshots >= GROUPS);
 
+    // The old host runs until it is replaced in every group, because it may lead some of them.
+    let members = [INITIAL_HOSTS[1], INITIAL_HOSTS[2], NEW_HOST];
+    cluster.start(NEW_HOST).await?;
+    cluster.change_members(ConfigChange::AddLearner(NEW_HOST)).await?;
+    let voters = BTreeSet::from(members);
+    cluster.change_members(ConfigChange::Replace { voters, learners: BTreeSet::new() }).await?;
+    println!("{NEW_HOST} has replaced {victim}");
+
+    cluster.kill(victim).await;
+    cluster.write(70..80).await?;
+
     // Now the data exists only in the files.
-    for id in HOSTS {
+    for id in members {
         cluster.kill(id).await;
     }
-    for id in HOSTS {
+    for id in members {
         cluster.start(id).await?;
     }
-    for id in HOSTS {
-        cluster.verify(id, 0..70).await?;
+    for id in members {
+        cluster.verify(id, 0..80).await?;
     }
 
     // The hosts must close their files before the directory is removed.
-    for id in HOSTS {
+    for id in members {
         cluster.kill(id).await;
     }
     Ok(())
@@ -102,7 +115,13 @@ impl Cluster {
     }
 
     async fn start(&mut self, id: NodeId) -> Result<()> {
-        let members = ClusterConfig::of_voters(HOSTS);
+        // A host that joins later learns the members from the leaders.
+        let members = if INITIAL_HOSTS.contains(&id) {
+            ClusterConfig::of_voters(INITIAL_HOSTS)
+        } else {
+            ClusterConfig::default()
+        };
+
         let journal = self.dir.path().join(format!("{id}.journal"));
         let host = Host::start(id, members, journal, &self.addresses).await?;
         self.hosts.insert(id, host);
@@ -125,6 +144,15 @@ impl Cluster {
             call(&hosts, &Request::Put(Put { key, value: format!("value {key}") })).await?;
         }
         println!("wrote the keys {keys:?}");
+        Ok(())
+    }
+
+    /// Changes every group. A new voter is rejected until it has caught up, so `call` retries.
+    async fn change_members(&self, change: ConfigChange) -> Result<()> {
+        let hosts: Vec<&Host> = self.hosts.values().collect();
+        for group in 0..GROUPS {
+            call(&hosts, &Request::Change { group, change: change.clone() }).await?;
+        }
         Ok(())
     }
 
@@ -157,6 +185,6 @@ async fn call(hosts: &[&Host], request: &Request) -> Result<Option<String>> {
 }
 
 #[test]
-fn all_keys_survive_a_failover_snapshots_and_a_restart() -> Result<()> {
+fn all_keys_survive_a_failover_snapshots_a_replacement_and_a_restart() -> Result<()> {
     main()
 }

@@ -1,6 +1,13 @@
 //! The network: one TCP connection to each peer, shared by all groups, with a packet on each line.
 //!
 //! Raft retransmits what matters. So a packet is simply dropped if its peer is slow or down.
+//!
+//! The network knows nothing of members. It delivers every packet, connects to whichever host a
+//! packet is for, and closes idle connections. That satisfies the "Rules for members" in the
+//! documentation of `raft_core`.
+//!
+//! A snapshot has its own connection, so that no heartbeat waits behind it. The receiver confirms
+//! it there. Otherwise the leader would send one after another, until the first is installed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,18 +15,25 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, Message, NodeId};
+use raft_core::{Input, Message, NodeId};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::shard::{GroupId, Shard};
 
 const QUEUED_PACKETS: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A program with large snapshots sends them in pieces, and limits the time for each piece.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The byte with which a host confirms a snapshot.
+const RECEIPT: u8 = b'\n';
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Packet {
@@ -29,66 +43,121 @@ pub(crate) struct Packet {
     pub(crate) snapshot: Option<Shard>,
 }
 
+/// What the network reports to its host.
+pub(crate) enum NetworkEvent {
+    Received(Packet),
+    /// The `Input::SnapshotSent` for a group.
+    TransferEnded(GroupId, Input),
+}
+
 pub(crate) struct Network {
-    peers: BTreeMap<NodeId, Sender<Packet>>,
+    addresses: AddressBook,
+    host: Sender<NetworkEvent>,
+    /// The queues of the outgoing connections.
+    peers: Mutex<BTreeMap<NodeId, Sender<Packet>>>,
+    /// Dropping the set closes those connections when the host stops.
+    senders: Mutex<JoinSet<()>>,
 }
 
 impl Network {
-    /// Listens on a free port, and connects to the other members. Also returns their packets.
+    /// Listens on a free port.
     pub(crate) async fn start(
         own: NodeId,
-        members: &ClusterConfig,
         addresses: &AddressBook,
         tasks: &mut JoinSet<()>,
-    ) -> io::Result<(Self, Receiver<Packet>)> {
+    ) -> io::Result<(Self, Receiver<NetworkEvent>)> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         addresses.insert(own, listener.local_addr()?);
-        let (host, incoming) = mpsc::channel(QUEUED_PACKETS);
-        tasks.spawn(accept(listener, host));
+        let (host, events) = mpsc::channel(QUEUED_PACKETS);
+        tasks.spawn(accept(listener, host.clone()));
 
-        let mut peers = BTreeMap::new();
-        for peer in members.members().filter(|id| *id != own) {
-            let (queue, outgoing) = mpsc::channel(QUEUED_PACKETS);
-            peers.insert(peer, queue);
-            tasks.spawn(stay_connected(peer, addresses.clone(), outgoing));
-        }
-        Ok((Self { peers }, incoming))
+        let addresses = addresses.clone();
+        Ok((Self { addresses, host, peers: Mutex::default(), senders: Mutex::default() }, events))
     }
 
-    pub(crate) fn send(&self, packet: Packet) {
+    pub(crate) fn send(&self, group: GroupId, message: Message) {
+        let to = message.to;
+        let mut peers = self.peers.lock().unwrap();
+        peers.retain(|_, queue| !queue.is_closed());
+        let queue = peers.entry(to).or_insert_with(|| self.open_queue(to));
+
         // Waiting for one slow peer would stall every group.
-        let _ = self.peers[&packet.message.to].try_send(packet);
+        let _ = queue.try_send(Packet { group, message, snapshot: None });
+    }
+
+    /// Starts a transfer, which always ends with a [`NetworkEvent::TransferEnded`].
+    pub(crate) fn send_snapshot(&self, group: GroupId, message: Message, shard: Shard) {
+        let to = message.to;
+        let at = shard.applied.at;
+        let packet = Packet { group, message, snapshot: Some(shard) };
+        let addresses = self.addresses.clone();
+        let host = self.host.clone();
+
+        self.spawn(async move {
+            let outcome = timeout(TRANSFER_TIMEOUT, transfer(&packet, &addresses)).await;
+            let arrived = matches!(outcome, Ok(Ok(RECEIPT))).then_some(at);
+            let response = Input::SnapshotSent { to, arrived };
+
+            // The host may have been killed.
+            let _ = host.send(NetworkEvent::TransferEnded(group, response)).await;
+        });
+    }
+
+    /// Starts a connection to a peer. Its queue closes when the connection does.
+    fn open_queue(&self, peer: NodeId) -> Sender<Packet> {
+        let (queue, mut packets) = mpsc::channel(QUEUED_PACKETS);
+        let addresses = self.addresses.clone();
+
+        self.spawn(async move {
+            if transmit(peer, &addresses, &mut packets).await.is_err() {
+                // The queue stays open meanwhile, so that not every packet causes another attempt.
+                sleep(RETRY_PAUSE).await;
+            }
+        });
+        queue
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut senders = self.senders.lock().unwrap();
+        while senders.try_join_next().is_some() {}
+        senders.spawn(task);
     }
 }
 
-async fn stay_connected(peer: NodeId, addresses: AddressBook, mut packets: Receiver<Packet>) {
-    while transmit(peer, &addresses, &mut packets).await.is_err() {
-        sleep(RETRY_PAUSE).await;
-
-        // The packets that were queued meanwhile are outdated.
-        while packets.try_recv().is_ok() {}
-    }
-}
-
-/// Connects to a peer, and sends it packets until the connection breaks or the host stops.
+/// Connects to a peer, and sends it packets until the connection breaks or is idle.
 async fn transmit(
     peer: NodeId,
     addresses: &AddressBook,
     packets: &mut Receiver<Packet>,
 ) -> io::Result<()> {
-    let address = addresses.get(peer).ok_or(io::ErrorKind::NotFound)?;
-    let mut stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-
-    while let Some(packet) = packets.recv().await {
-        let mut line = serde_json::to_vec(&packet)?;
-        line.push(b'\n');
-        stream.write_all(&line).await?;
+    let mut stream = connect(peer, addresses).await?;
+    while let Ok(Some(packet)) = timeout(IDLE_TIMEOUT, packets.recv()).await {
+        write_packet(&mut stream, &packet).await?;
     }
     Ok(())
 }
 
-async fn accept(listener: TcpListener, host: Sender<Packet>) {
+/// Sends a snapshot on a new connection, and returns the peer's response.
+async fn transfer(packet: &Packet, addresses: &AddressBook) -> io::Result<u8> {
+    let mut stream = connect(packet.message.to, addresses).await?;
+    write_packet(&mut stream, packet).await?;
+    stream.read_u8().await
+}
+
+async fn connect(peer: NodeId, addresses: &AddressBook) -> io::Result<TcpStream> {
+    let address = addresses.get(peer).ok_or(io::ErrorKind::NotFound)?;
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+async fn write_packet(stream: &mut TcpStream, packet: &Packet) -> io::Result<()> {
+    let mut line = serde_json::to_vec(packet)?;
+    line.push(b'\n');
+    stream.write_all(&line).await
+}
+
+async fn accept(listener: TcpListener, host: Sender<NetworkEvent>) {
     // Dropping the set closes the connections when the host stops.
     let mut connections = JoinSet::new();
     loop {
@@ -102,11 +171,20 @@ async fn accept(listener: TcpListener, host: Sender<Packet>) {
     }
 }
 
-async fn receive(stream: TcpStream, host: Sender<Packet>) -> io::Result<()> {
-    let mut lines = BufReader::new(stream).lines();
+async fn receive(mut stream: TcpStream, host: Sender<NetworkEvent>) -> io::Result<()> {
+    // A real program checks here that the caller belongs to this cluster, for example with TLS.
+    let (reader, mut writer) = stream.split();
+    let mut lines = BufReader::new(reader).lines();
+
     while let Some(line) = lines.next_line().await? {
-        let packet = serde_json::from_str(&line)?;
-        host.send(packet).await.map_err(io::Error::other)?;
+        let packet: Packet = serde_json::from_str(&line)?;
+        let is_snapshot = packet.snapshot.is_some();
+        host.send(NetworkEvent::Received(packet)).await.map_err(io::Error::other)?;
+
+        // The snapshot is queued first, so that the leader's next append cannot overtake it.
+        if is_snapshot {
+            writer.write_u8(RECEIPT).await?;
+        }
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_core::{ClusterConfig, Command, Entry, Payload, Position, Snapshot};
+use raft_core::{ClusterConfig, Command, ConfigChange, Entry, Payload, Position, Snapshot};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const GROUPS: usize = 4;
@@ -17,12 +17,16 @@ pub(crate) enum Request {
     Get { key: usize },
     /// Returns the key's previous value.
     Put(Put),
+    /// Changes the members of a group. Returns no value.
+    Change { group: GroupId, change: ConfigChange },
 }
 
 impl Request {
     pub(crate) fn group(&self) -> GroupId {
-        let (Self::Get { key } | Self::Put(Put { key, .. })) = self;
-        key % GROUPS
+        match self {
+            Self::Get { key } | Self::Put(Put { key, .. }) => key % GROUPS,
+            Self::Change { group, .. } => *group,
+        }
     }
 }
 
