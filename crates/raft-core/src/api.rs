@@ -71,7 +71,9 @@ pub enum Input {
         /// The recipient.
         to: NodeId,
         /// The last position of the snapshot, if it arrived intact; `None` if the transfer failed
-        /// or its outcome is unknown. The core asks again while a snapshot is needed.
+        /// or its outcome is unknown. After `None`, the core asks again as soon as the follower
+        /// responds to a heartbeat, even if it is still receiving or installing this snapshot. So
+        /// let the follower confirm each transfer.
         arrived: Option<Position>,
     },
     /// The response to [`Action::InstallSnapshot`]: `true` if the snapshot has durably replaced the
@@ -128,9 +130,9 @@ pub enum Action {
     Resolved(Ticket, Outcome),
     /// This node's role, term or leader has changed.
     RoleChanged(RoleChange),
-    /// The membership has changed (paper §6). The driver may need to open connections, and may
-    /// close those to removed nodes. An uncommitted change can be rolled back; this action is then
-    /// emitted again with the old members.
+    /// The latest membership in the log has changed (paper §6). The change may not be committed
+    /// yet. If it is rolled back, this action is emitted again with the old members. The
+    /// [rules for members](crate#rules-for-members) say when to open and close connections.
     ConfigChanged(Arc<ClusterConfig>),
     /// A diagnostic event. No action is required.
     Trace(Event),

@@ -19,8 +19,8 @@
 //! 2. It responds to every [`ReadLog`], even if with no entries.
 //! 3. It calls [`Raft::step`] with [`Input::Wake`] no later than [`Raft::deadline`].
 //! 4. It restarts a node with all of its durable state ([`Boot`]), or not at all.
-//! 5. It delivers only messages from cluster members. (No message can cause a panic or violate the
-//!    node's own invariants, but a member that lies is believed.)
+//! 5. It follows the [rules for members](#rules-for-members), which say whose messages to deliver,
+//!    whom to respond to, and when to close a connection.
 //!
 //! # How to drive it
 //!
@@ -81,7 +81,8 @@
 //! With more nodes, [`Action::Send`] goes to the network, [`Input::Message`] comes from it, and the
 //! loop waits for a message, the disk, a client or the deadline. The `counter` example runs three
 //! nodes on threads, and `election` traces an election step by step. `sharded-map` is a complete
-//! driver to copy: several groups on tokio, with TCP, files, snapshots and restarts.
+//! driver to copy: several groups on tokio, with TCP, files, snapshots, restarts and the
+//! replacement of a member.
 //!
 //! # Guarantees
 //!
@@ -103,12 +104,34 @@
 //! [`ConfigChange::Promote`] makes it a voter once it has caught up. [`ConfigChange::Replace`]
 //! changes several voters at a time, using joint consensus automatically (paper §6). A removed node
 //! is not notified; whether it is stopped, keeps running or restarts, it cannot disrupt the
-//! cluster. [`Action::ConfigChanged`] says which nodes to connect to.
+//! cluster.
 //!
 //! [`Input::TransferLeadership`] moves leadership to another voter within a few message delays. A
 //! leader also steps down, and asks an up-to-date voter to take over, if it is removed, if its disk
 //! has not finished a write for an election timeout, or if its disk lags behind the others for
 //! four. So the election timeout should be longer than any stall of a healthy disk.
+//!
+//! # Rules for members
+//!
+//! A node's list of members can be outdated. A new node knows no members, and a node that was down
+//! may not know its leader. Only that leader's messages correct the list. So the driver must not
+//! filter messages by [`Raft::cluster`] or [`Action::ConfigChanged`].
+//!
+//! 1. **Deliver the messages of every node of this cluster**, whether or not it is listed as a
+//!    member. The core itself ignores what only a member may send, such as a vote. Keep out
+//!    everyone else, for example with a cluster id and TLS. No message can cause a panic or violate
+//!    the node's own invariants, but a node that lies is believed.
+//! 2. **Respond to whoever writes.** [`Action::Send`] may name a node that is not listed as a
+//!    member. So respond on the connection that the node opened, let it announce its address, or
+//!    look the address up. A leader also sends to a new member as soon as `ConfigChanged` lists it.
+//! 3. **Close a connection only after the removal is committed.** `ConfigChanged` is too early: a
+//!    leader that removes itself still has to replicate that entry. Wait until the node is missing
+//!    both from the applied membership (the last [`Payload::Config`] or installed [`Snapshot`]) and
+//!    from `Raft::cluster`. Then wait for another election timeout, because a removed leader hands
+//!    over after the commit. Rules 1 and 2 still apply if the node writes again.
+//!
+//! The simplest driver knows nothing of members: it connects on demand, and closes idle
+//! connections. The `sharded-map` example does that.
 //!
 //! # Snapshots and log corruption
 //!
