@@ -22,6 +22,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("etcd-file", &["kv-proto", "kv-store"]),
     ("etcd-messages", &[]),
     ("raft-core", &[]),
+    // Users of the core depend on it for their tests, so it stays as light as the core.
+    ("raft-core-sim", &["raft-core"]),
     ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
     ("raft-lifecycle", &["raft-core"]),
     (
@@ -41,7 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft-net-tcp",
         ],
     ),
-    ("raft-node-sim", &["raft-core", "raft-storage", "raft-node"]),
+    ("raft-node-sim", &["raft-core", "raft-core-sim", "raft-storage", "raft-node"]),
     ("kv-proto", &["wire"]),
     // The store shares the abstraction of a disk with the log.
     ("kv-store", &["kv-proto", "raft-storage"]),

@@ -1,12 +1,8 @@
 //! Building blocks for simulating other programs: a disk that loses unsynced data, a network that
 //! loses, duplicates and delays messages, and a seeded random number generator.
 
-pub mod conditions;
 pub mod disk;
-pub mod network;
-pub mod rng;
-pub mod schedule;
 pub mod silence;
-pub mod tally;
-pub mod trace;
-pub mod violation;
+
+#[doc(inline)]
+pub use raft_core_sim::parts::{conditions, network, rng, schedule, tally, trace, violation};

@@ -21,7 +21,7 @@ use xtask::workspace::{self, source_path, succeed};
 use crate::dist::{make_directory, output_of, temporary_directory, write};
 
 /// The crates that are packaged. The copy has no others, so a dependency on another one fails.
-pub(crate) const LIBRARIES: [&str; 14] = [
+pub(crate) const LIBRARIES: [&str; 15] = [
     "addresses",
     "durable-fs",
     "handoff",
@@ -29,6 +29,7 @@ pub(crate) const LIBRARIES: [&str; 14] = [
     "kv-proto",
     "pacing",
     "raft-core",
+    "raft-core-sim",
     "raft-lifecycle",
     "raft-net-tcp",
     "raft-node",

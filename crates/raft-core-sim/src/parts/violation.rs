@@ -1,16 +1,24 @@
 //! [`Violation`]: an invariant that did not hold.
 
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{rule}: {detail}")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The invariant. The text is the same for every seed that violates it.
     pub rule: &'static str,
     /// The nodes and values involved.
     pub detail: String,
 }
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.rule, self.detail)
+    }
+}
+
+impl std::error::Error for Violation {}
 
 /// The result of checking invariants.
 pub type Checked = Result<(), Violation>;
