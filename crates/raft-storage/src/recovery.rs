@@ -51,6 +51,9 @@ pub struct Torn {
 impl Recovered {
     /// Returns the core's initial state for an intact log. `cluster` is the membership as of
     /// `start`, and the state machine has applied everything up to `applied`.
+    ///
+    /// After a crash during the installation of a snapshot, `applied` may have a later term than
+    /// the hard state. The caller must then raise the term to that one, and clear the vote.
     pub fn boot(&self, cluster: ClusterConfig, applied: Position) -> Boot {
         Boot {
             cluster,

@@ -6,6 +6,7 @@
 //! down to every bit of a small log.
 
 mod common;
+mod contract;
 mod copy_on_write;
 mod crash;
 mod damage;

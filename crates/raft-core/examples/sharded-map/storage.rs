@@ -261,3 +261,76 @@ fn only_the_last_line_may_be_torn() -> io::Result<()> {
     assert!(replay(format!("{image}\n[[0,\n[]\n").as_bytes()).is_err());
     Ok(())
 }
+
+/// Runs simulated clusters on the journal. Keep this test when you change the storage.
+#[cfg(test)]
+mod contract {
+    use raft_core::{Entries, Snapshot};
+    use raft_core_sim::Result;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const GROUP: GroupId = 1;
+
+    struct Tested {
+        journal: Journal,
+        members: ClusterConfig,
+        directory: TempDir,
+    }
+
+    impl Tested {
+        fn open(directory: TempDir, members: ClusterConfig) -> Result<Self> {
+            let journal = Journal::open(directory.path().join("journal"), members.clone())?;
+            Ok(Self { journal, members, directory })
+        }
+
+        /// Does what the disk thread does with a batch. Returns the last response.
+        fn run(&mut self, jobs: impl IntoIterator<Item = Job>) -> Result<Option<Input>> {
+            let batch: Batch = jobs.into_iter().map(|job| (GROUP, job)).collect();
+            self.journal.append(&batch)?;
+
+            let mut response = None;
+            for (group, job) in batch {
+                response = self.journal.groups[group].execute(job);
+            }
+            Ok(response)
+        }
+    }
+
+    impl raft_core_sim::Storage for Tested {
+        fn reopen(self) -> Result<(Self, Boot)> {
+            drop(self.journal);
+            let reopened = Self::open(self.directory, self.members)?;
+            let (boot, _) = reopened.journal.recovered().swap_remove(GROUP);
+            Ok((reopened, boot))
+        }
+
+        fn write(&mut self, writes: &[Write]) -> Result<()> {
+            self.run(writes.iter().cloned().map(Job::Persist)).map(drop)
+        }
+
+        fn read(&mut self, read: ReadLog) -> Result<Entries> {
+            match self.run([Job::Read(read)])? {
+                Some(Input::LogRead(response)) => Ok(response.entries),
+                other => Err(format!("the response to a read is {other:?}").into()),
+            }
+        }
+
+        fn save(&mut self, state: &Snapshot) -> Result<()> {
+            let mut shard = Shard::new(ClusterConfig::default());
+            shard.applied = state.clone();
+            self.run([Job::Save { shard, response: Input::Wake }]).map(drop)
+        }
+
+        fn compact(&mut self, upto: Index) -> Result<()> {
+            self.run([Job::Compact(upto)]).map(drop)
+        }
+    }
+
+    #[test]
+    fn the_journal_keeps_the_contract_of_the_core() {
+        // Each seed takes several hundred syncs. Run more of them after a change.
+        raft_core_sim::check(0..1, |_, members| Tested::open(TempDir::new()?, members.clone()));
+    }
+}
