@@ -82,7 +82,7 @@
 //! loop waits for a message, the disk, a client or the deadline. The `counter` example runs three
 //! nodes on threads, and `election` traces an election step by step. `sharded-map` is a complete
 //! driver to copy: several groups on tokio, with TCP, files, snapshots, restarts and the
-//! replacement of a member.
+//! replacement of a member. The crate `raft-core-sim` tests the storage of your driver.
 //!
 //! # Guarantees
 //!
