@@ -127,6 +127,7 @@ pub enum Action {
     /// [`Boot::start`]: crate::Boot::start
     Compact(Index),
     /// The outcome of a ticket, reported exactly once. Committed proposals resolve in log order.
+    /// A node that is removed while it is cut off [may report none](crate#guarantees).
     Resolved(Ticket, Outcome),
     /// This node's role, term or leader has changed.
     RoleChanged(RoleChange),

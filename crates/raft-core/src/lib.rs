@@ -91,7 +91,9 @@
 //!   figure 3).
 //! - Every [`Ticket`] gets exactly one [`Outcome`], and it is accurate. It may come late: after a
 //!   leader change, a proposal stays pending until its log index is decided. A driver that cannot
-//!   wait that long reports "unknown" to its client.
+//!   wait that long reports "unknown" to its client. A node that is removed before it learns the
+//!   decision never reports an outcome, because no leader contacts it again. That happens to a
+//!   leader that is removed while it is cut off. Its proposals may or may not be committed.
 //! - Reads are linearizable, on any member, without writing to the log. Optional lease reads need
 //!   no messages, as long as clocks stay within a configured drift ([`ReadMode::Lease`]).
 //! - Memory use, in-flight data and pending requests are all bounded ([`Limits`]).

@@ -152,8 +152,9 @@ impl fmt::Display for Position {
     }
 }
 
-/// The caller's id for a proposal or read. The core returns it exactly once, in
-/// [`Action::Resolved`](crate::Action::Resolved). It is opaque to the core and need not be unique.
+/// The caller's id for a proposal or read. The core returns it once, in
+/// [`Action::Resolved`](crate::Action::Resolved), with [one exception](crate#guarantees). It is
+/// opaque to the core and need not be unique.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Ticket(u64);
