@@ -13,7 +13,7 @@
 //! [`Input::Persisted`] releases it. So a driver cannot send before persisting or apply before
 //! committing. It only has to keep writes in order, and applied entries in order.
 //!
-//! In return, the driver has five obligations. (The README lists what each action requires.)
+//! In return, the driver has five obligations.
 //! 1. It acknowledges a [`Write`] with [`Input::Persisted`] only once the write would survive a
 //!    power loss, and terminates the process if a write fails.
 //! 2. It responds to every [`ReadLog`], even if with no entries.
@@ -23,6 +23,9 @@
 //!    whom to respond to, and when to close a connection.
 //!
 //! # How to drive it
+//!
+//! [Writing a driver](guide::driver#writing-a-driver) lists what each action requires. The
+//! [porting guide](guide::porting) maps the concepts of raft-rs and etcd/raft to these.
 //!
 //! A complete single-node server, with a `Vec` as its disk:
 //!
@@ -194,10 +197,20 @@
 
 extern crate alloc;
 
-/// The code in the README is compiled and run, like every example here.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-mod readme {}
+/// Guides for the author of a driver. These modules contain only documentation.
+#[cfg(any(doc, doctest))]
+pub mod guide {
+    /// The README, with what a driver must do for each action.
+    ///
+    // The first definition of a link counts, so this replaces the README's link to a file.
+    /// [porting]: crate::guide::porting
+    ///
+    #[doc = include_str!("../README.md")]
+    pub mod driver {}
+
+    #[doc = include_str!("../PORTING.md")]
+    pub mod porting {}
+}
 
 mod api;
 mod apply;
