@@ -19,6 +19,7 @@ use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, PeerProcess};
 use crate::network_state::NetworkState;
+use crate::panics::PanicGuard;
 use crate::peer_names::Direction;
 use crate::problem::Problem;
 use crate::read_progress::{ReadProgress, Received};
@@ -91,7 +92,10 @@ fn start_reader(
     let connection_id = registered.id;
     let started = thread::Builder::new().name("raft-net-in".into()).spawn({
         let shared = Arc::clone(shared);
-        move || run_reader(&shared, connection_id, stream, remote)
+        move || {
+            let _guard = PanicGuard { shared: &shared, is_fatal: false };
+            run_reader(&shared, connection_id, stream, remote);
+        }
     });
     if started.is_err() {
         shared.inbound_connections.remove(connection_id);

@@ -12,6 +12,7 @@ use crate::link::{Link, OnMove};
 use crate::network_state::NetworkState;
 use crate::outbox::Outbox;
 use crate::outgoing;
+use crate::panics::PanicGuard;
 use crate::start_error::StartError;
 use crate::sync::lock;
 
@@ -139,6 +140,7 @@ impl NetworkState {
         self.links.insert(Arc::clone(&link));
         let shared = Arc::clone(self);
         let started = spawn(format!("raft-net-{peer}"), move || {
+            let _guard = PanicGuard { shared: &shared, is_fatal: true };
             outgoing::run(&shared, &link);
             link.outbound_snapshot.stop_and_join();
         });

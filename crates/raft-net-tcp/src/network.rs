@@ -22,6 +22,7 @@ use crate::link::Link;
 use crate::links::spawn;
 use crate::network_state::{Distant, NetworkState};
 use crate::outbox::Pushed;
+use crate::panics::{PanicGuard, ThreadPanic};
 use crate::requests::Requests;
 use crate::security::Security;
 use crate::snapshot::{SnapshotSender, SnapshotSink};
@@ -226,12 +227,16 @@ impl Network {
 
         // Connections are accepted only now, so that no peer is refused for being unknown.
         let shared = Arc::clone(&network.shared);
-        let accept = move || incoming::run(&shared, &accepting);
+        let accept = move || {
+            let _guard = PanicGuard { shared: &shared, is_fatal: true };
+            incoming::run(&shared, &accepting);
+        };
         lock(&network.shared.threads).push(spawn("raft-net-accept".into(), accept)?);
 
         if network.shared.discoverer.is_some() {
             let shared = Arc::clone(&network.shared);
             let discover = move || {
+                let _guard = PanicGuard { shared: &shared, is_fatal: true };
                 if let Some(discoverer) = &shared.discoverer {
                     discoverer.run(&shared);
                 }
@@ -372,6 +377,14 @@ impl Network {
     pub fn on_dead_peer(&self, callback: impl Fn(NodeId) + Send + Sync + 'static) {
         // A second callback is dropped.
         let _ = self.shared.on_dead_peer.set(Box::new(callback));
+    }
+
+    /// Sets a callback for a panic on one of the network's threads, which includes the other
+    /// callbacks. It runs on that thread during the unwinding, and must not panic. Only the first
+    /// call has an effect.
+    pub fn on_panic(&self, callback: impl Fn(ThreadPanic) + Send + Sync + 'static) {
+        // A second callback is dropped.
+        let _ = self.shared.on_panic.set(Box::new(callback));
     }
 
     /// Sets a callback for peers whose next message is arriving slowly, such as a large entry on a

@@ -21,6 +21,7 @@ use crate::introduction::Introduction;
 use crate::known_peers::KnownPeers;
 use crate::link::Link;
 use crate::links::Links;
+use crate::panics::ThreadPanic;
 use crate::peer_names::Direction;
 use crate::problem::{LOG_INTERVAL, Problem};
 use crate::requests::{Acceptor, RejoinCheck};
@@ -47,6 +48,7 @@ pub(crate) struct NetworkState {
     pub(crate) distant: OnceLock<Distant>,
     /// Reports peers whose process is gone, once the application has set it.
     pub(crate) on_dead_peer: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
+    pub(crate) on_panic: OnceLock<Box<dyn Fn(ThreadPanic) + Send + Sync>>,
     /// Reports peers whose message is arriving slowly, once the application has set it.
     pub(crate) on_arriving: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
     /// Takes the connections for requests, once the application has set it.
@@ -99,6 +101,7 @@ impl NetworkState {
             receiver: OnceLock::new(),
             distant: OnceLock::new(),
             on_dead_peer: OnceLock::new(),
+            on_panic: OnceLock::new(),
             on_arriving: OnceLock::new(),
             acceptor: OnceLock::new(),
             rejoin_check: OnceLock::new(),

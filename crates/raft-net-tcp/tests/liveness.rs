@@ -136,6 +136,19 @@ fn a_peer_whose_port_is_closed_is_reported_as_dead_once_it_stops_sending() {
 }
 
 #[test]
+fn a_panic_on_the_thread_of_a_link_is_reported_as_fatal() {
+    let (played, address) = listener();
+    let one = Node::start(config(1, &[(2, address)]));
+    let (panicked, reports) = std::sync::mpsc::channel();
+    one.network.on_panic(move |panic| _ = panicked.send(panic));
+    one.network.on_dead_peer(|_| panic!("a mistake in a callback"));
+
+    drop(played);
+    let panic = reports.recv_timeout(TIMEOUT).expect("a report");
+    assert!(panic.is_fatal && panic.thread.starts_with("raft-net-"), "{panic:?}");
+}
+
+#[test]
 fn a_message_that_arrives_slowly_is_reported_and_confirmed_without_a_ping() {
     let (_nobody, address) = listener();
     let mut config = config(1, &[(2, address)]);

@@ -14,6 +14,7 @@ use super::send::send_snapshot;
 use crate::event::NetEvent;
 use crate::link::Link;
 use crate::network_state::NetworkState;
+use crate::panics::PanicGuard;
 use crate::stats::{Counter, SnapshotProgress};
 use crate::sync::{SocketShutdown, lock};
 
@@ -147,6 +148,7 @@ fn start(
         let link = Arc::clone(link);
         let transfer = Arc::clone(&transfer);
         move || {
+            let _guard = PanicGuard { shared: &shared, is_fatal: false };
             if let Some(before) = before {
                 // The outcomes must come in order, so the earlier transfer reports first. A panic
                 // has been reported by the thread itself.
