@@ -42,6 +42,7 @@ mod engine;
 pub mod guide;
 mod lifecycle;
 mod node;
+mod panics;
 mod problem;
 pub mod replica;
 mod state;

@@ -89,6 +89,11 @@ pub enum Problem {
         /// The recovered voter.
         peer: NodeId,
     },
+    /// A thread without which the node cannot continue has panicked, such as the event loop. A
+    /// panic of the state machine is [`StateFailed`](Self::StateFailed).
+    Panicked(String),
+    /// A snapshot transfer, a digest or another task has panicked. Only that task has failed.
+    TaskPanicked(String),
 }
 
 impl Problem {
@@ -104,6 +109,7 @@ impl Problem {
             | Self::RefusedByMajority { .. }
             | Self::EarlierFounding { .. }
             | Self::SupersededByRecovery { .. }
+            | Self::Panicked(_)
             | Self::Removed { .. } => true,
             Self::RefusedByOne { .. }
             | Self::FirstStateInDoubt
@@ -111,6 +117,7 @@ impl Problem {
             | Self::SaveDiffers
             | Self::OtherCluster { .. }
             | Self::DistantPeer { .. }
+            | Self::TaskPanicked(_)
             | Self::SnapshotRejected(_) => false,
         }
     }
@@ -126,6 +133,7 @@ impl fmt::Display for Problem {
             ),
             Self::LogFailed(failure) => write!(f, "the log failed: {failure}"),
             Self::StateFailed(why) => write!(f, "the state cannot be stored: {why}"),
+            Self::Panicked(what) | Self::TaskPanicked(what) => f.write_str(what),
             Self::Incompatible(why) => write!(
                 f,
                 "this node cannot apply {why}. Restart it with the version of the program that \

@@ -17,7 +17,7 @@ use raft_net_tcp::{Progress, SnapshotSender};
 
 use super::backend::Backend;
 use super::reports::Reports;
-use super::snapshots::SnapshotReceiver;
+use super::snapshots::{Guarded, SnapshotReceiver};
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, Event};
 
@@ -179,11 +179,10 @@ impl<B: Backend> Worker<B> {
             self.surroundings.problems.halt(&problem);
         }
 
-        if self.surroundings.problems.fatal().is_some() {
-            self.backend.stop_after_halt();
-        } else {
-            self.backend.stop();
-        }
+        // The node is ending already, and its log has all entries, so a panic here is not fatal.
+        let problems = &self.surroundings.problems;
+        let stop = if problems.fatal().is_some() { B::stop_after_halt } else { B::stop };
+        let _ = problems.report_panic("the state machine's shutdown", || stop(self.backend));
     }
 
     /// Executes work until the queue is closed, or the node has halted.
@@ -310,6 +309,7 @@ impl<B: Backend> Worker<B> {
             }
             match self.backend.snapshot(&request) {
                 Ok((snapshot, source)) => {
+                    let source = Guarded::new(source, &self.surroundings.problems);
                     self.surroundings.snapshots.send(request.message(snapshot), source);
                 }
                 Err(why) => {
@@ -342,9 +342,13 @@ impl<B: Backend> Worker<B> {
                 outcome.report(Ok(()));
             }
             Err(Problem::SnapshotRejected(why)) => {
-                self.notify(Event::SnapshotInstalled(None));
+                let is_running =
+                    self.surroundings.events.send(Event::SnapshotInstalled(None)).is_ok();
                 outcome.report(Err(format!("its state machine cannot restore it: {why}")));
-                self.surroundings.problems.report(&Problem::SnapshotRejected(why));
+                // A node that stops may abandon the restore on purpose, and waits for no other.
+                if is_running {
+                    self.surroundings.problems.report(&Problem::SnapshotRejected(why));
+                }
             }
             Err(problem) => return Err(problem),
         }

@@ -28,6 +28,7 @@ use super::clock::Clock;
 use super::log_messages;
 use super::observer::Observer;
 use super::runtime::Runtime;
+use crate::panics;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, Effect, Event, Pace, Replica};
 
@@ -244,27 +245,54 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
     /// Runs until the replica stops, or a fatal problem halts it. Returns the inbox, where client
     /// requests may still arrive ([`Inbox::refuse_all`]), and the runtime, whose pending work the
     /// caller must finish.
-    pub fn run(mut self) -> (Inbox<A>, R) {
-        while let Some(due_at) = self.iterate() {
+    ///
+    /// A panic unwinds into the caller. Only an [`Engine`](crate::Engine), which owns the loop's
+    /// thread, reports it as [`Problem::Panicked`].
+    pub fn run(self) -> (Inbox<A>, R) {
+        self.repeat(Self::iterate)
+    }
+
+    fn repeat(mut self, iterate: impl Fn(&mut Self) -> Option<Instant>) -> (Inbox<A>, R) {
+        while let Some(due_at) = iterate(&mut self) {
             self.inbox.parker.wait_until(due_at);
         }
         (self.inbox, self.runtime)
     }
 
-    /// Like [`run`](Self::run), but follows [`Inbox::run_on_senders`]. That needs a bound which
-    /// `run` does not have.
+    /// Like [`run`](Self::run), but reports a panic, and follows [`Inbox::run_on_senders`]. That
+    /// needs a bound which `run` does not have.
     pub(crate) fn run_in_engine(mut self) -> (Inbox<A>, R)
     where
         R: 'static,
     {
         if !self.inbox.runs_on_senders {
             // Without a task, `Sender::send_and_run` only wakes this thread.
-            return self.run();
+            return self.repeat(Self::iterate_or_halt);
         }
 
         let parker = std::mem::take(&mut self.inbox.parker);
         let Self { inbox, runtime, .. } = parker.run(self);
         (Inbox { parker, ..inbox }, runtime)
+    }
+
+    /// Like [`iterate`](Self::iterate), but a panic halts the node. The loop then ends as after any
+    /// fatal problem, so that the engine can stop the other threads.
+    fn iterate_or_halt(&mut self) -> Option<Instant> {
+        match panics::catch("the event loop", || self.iterate()) {
+            Ok(due_at) => due_at,
+            Err(what) => {
+                self.problems.halt(&Problem::Panicked(what));
+                // The replica may be half changed. After a second panic, its waiters are dropped.
+                let _ = panics::catch("the event loop", || self.abandon(self.clock.now()));
+                None
+            }
+        }
+    }
+
+    /// Fails all requests, and executes no other effect.
+    fn abandon(&mut self, now: Time) {
+        let effects = std::mem::take(&mut self.effects);
+        self.runtime.fail(self.replica.abandon(now, effects));
     }
 
     /// Runs one iteration. Returns when the next one is due, or `None` if it was the last.
@@ -274,8 +302,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         self.feed_replica(now);
 
         if self.has_halted() {
-            let effects = std::mem::take(&mut self.effects);
-            self.runtime.fail(self.replica.abandon(now, effects));
+            self.abandon(now);
             return None;
         }
 
@@ -425,7 +452,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
 
 impl<A: Application, R: Runtime<A> + 'static> Task for EventLoop<A, R> {
     fn step(&mut self) -> Option<Instant> {
-        self.iterate()
+        self.iterate_or_halt()
     }
 }
 

@@ -51,15 +51,19 @@ use self::histogram::Histogram;
 use self::log_reader::WaitingReads;
 use self::peers::PeerSettings;
 use self::runtime::Runtime;
-use self::snapshots::SnapshotReceiver;
+use self::snapshots::{Guarded, SnapshotReceiver};
 use self::sync_times::SyncTimes;
 use self::timed_log::TimedLog;
 use crate::lifecycle::rejoin::FIRST_BOOTS;
+use crate::panics::PanicGuard;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, ClusterVersion, Event, Replica, Request};
 
 /// Sends the error responses of failed requests.
 type Fail<A> = Box<dyn Fn(Vec<(<A as Application>::Waiter, <A as Application>::Error)>) + Send>;
+
+/// What the event loop leaves for the shutdown.
+type LoopRemains<B> = (Inbox<<B as Backend>::Application>, Threads<B>);
 
 /// The components from which an [`Engine`] is started.
 pub struct Parts<B: Backend> {
@@ -90,7 +94,7 @@ impl<B: Backend> fmt::Debug for Parts<B> {
 /// The running threads of a node.
 #[derive(Debug)]
 pub struct Engine<B: Backend> {
-    the_loop: JoinHandle<(Inbox<B::Application>, Threads<B>)>,
+    the_loop: JoinHandle<Option<LoopRemains<B>>>,
     inside: Sender<Event<B::Application>>,
     raft_address: SocketAddr,
     meters: Meters,
@@ -288,6 +292,7 @@ impl<B: Backend> Engine<B> {
         let to_loop = inside.clone();
         // An error means that the loop has stopped; then the event is not needed.
         let notify = move |event| _ = to_loop.send(event);
+        let snapshot_files = Guarded::new(snapshot_files, &problems);
         let receiver = Arc::new(SnapshotReceiver::new(snapshot_files, notify));
         let receiving = Arc::clone(&receiver);
         network.receive_snapshots(move |offer| receiving.open(offer));
@@ -315,10 +320,11 @@ impl<B: Backend> Engine<B> {
         let threads =
             Threads { log, applier, network, progress, receiver, has_history, peers: known, fail };
         let event_loop = EventLoop::new(replica, inbox, clock, threads, problems.clone());
-        let the_loop = std::thread::Builder::new()
-            .name("loop".into())
-            .spawn(move || event_loop.run_in_engine())
-            .map_err(thread_error)?;
+        let handler = problems.clone();
+        // The loop handles a panic in an iteration, but not one in the drop of the application.
+        let run = move || handler.halt_on_panic("the event loop", || event_loop.run_in_engine());
+        let the_loop =
+            std::thread::Builder::new().name("loop".into()).spawn(run).map_err(thread_error)?;
 
         Ok(Self { the_loop, inside, raft_address, meters, requests, problems })
     }
@@ -357,9 +363,8 @@ impl<B: Backend> Engine<B> {
         drop(inside);
         close();
 
-        let Ok((inbox, threads)) = ended else {
-            return error!("the event loop panicked");
-        };
+        // Otherwise the loop's thread has reported a panic, and has dropped the other threads.
+        let Ok(Some((inbox, threads))) = ended else { return };
         inbox.refuse_all(refuse);
 
         let Threads { log, applier, network, .. } = threads;
@@ -392,7 +397,11 @@ fn start_log<A: Application>(
     last_store: LastStore<A>,
     problems: ProblemHandler,
 ) -> io::Result<LogThread<TimedLog>> {
+    // The log thread owns this closure, and so drops the guard when it ends.
+    let guard = PanicGuard { name: "the log thread", problems };
     let on_event = move |event| {
+        let PanicGuard { problems, .. } = &guard;
+
         // An error means that the loop has stopped; then the event is not needed.
         let _ = match event {
             LogEvent::Persisted(id) => inside.send_and_run(Event::Persisted(id)),

@@ -104,6 +104,13 @@ pub(crate) fn start<A: Application>(
         let feature_level = introduction.feature_level;
         let _ = to_loop.send(Event::Introduced { peer, feature_level });
     });
+    let handler = problems.clone();
+    network.on_panic(move |panic| {
+        let what = format!("the network's thread {} panicked", panic.thread);
+        let kind = if panic.is_fatal { Problem::Panicked } else { Problem::TaskPanicked };
+        handler.report(&kind(what));
+    });
+
     let problems = problems.clone();
     network.on_distant_peer(longest_round_trip, move |peer, round_trip| {
         problems.report(&Problem::DistantPeer { peer, round_trip, longest: longest_round_trip });

@@ -428,9 +428,12 @@ impl<S: StateStore> StateBackend<S> {
         let member = self.own.get();
         let index = self.applied().get();
         let dispatcher = Arc::clone(&self.outlets.dispatcher);
+        let problems = self.problems.clone();
 
         let task = Task::start("digest", move |cancellation| {
-            let digest = match pending.compute(cancellation) {
+            let computed = problems.report_panic("a digest", || pending.compute(cancellation));
+            let Ok(computed) = computed else { return };
+            let digest = match computed {
                 Ok(value) => StateDigest { version: S::VERSION, value },
                 Err(_) if cancellation.is_cancelled() => return,
                 Err(error) => return warn_of_missing_digest(&error),
@@ -439,12 +442,6 @@ impl<S: StateStore> StateBackend<S> {
         })?;
         self.comparisons.push((id, task));
         Ok(())
-    }
-
-    /// Returns true if the node has stopped long enough ago. A slow state machine may have hours of
-    /// work in its queue, which the log keeps for the next start.
-    fn skips_work(&self) -> bool {
-        self.outlets.dispatcher.closed_for().is_some_and(|time| time > STOP_TIMEOUT)
     }
 }
 
@@ -458,7 +455,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         entries: &Entries,
         waiters: Vec<(Index, Waiter<S>)>,
     ) -> Result<(), Problem> {
-        if self.skips_work() {
+        if skips_work(&self.outlets.dispatcher) {
             return Ok(());
         }
 
@@ -514,7 +511,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         match query.query {
             Query::Transferred => query.waiter.succeed(Outcome::Changed),
             // The state may lack entries that the read must see.
-            _ if self.skips_work() => {}
+            _ if skips_work(&self.outlets.dispatcher) => {}
             Query::Read | Query::Status => query.waiter.succeed(Outcome::State(&self.replicated)),
         }
         Ok(())
@@ -574,7 +571,10 @@ impl<S: StateStore> Backend for StateBackend<S> {
             self.replicated.check_replaceable(&reader.checkpoint)?;
         }
 
-        self.replicated.load(&mut reader).map_err(rejected)?;
+        // A large restore may take minutes. After a stop, the next start gets another snapshot.
+        let is_stopping = || skips_work(&self.outlets.dispatcher);
+        self.replicated.load_unless(&mut reader, is_stopping).map_err(rejected)?;
+
         // Cancel a save in progress: its older state must not replace the snapshot in the file.
         self.saver = None;
         lock(&self.outlets.progress).is_saving = false;
@@ -625,6 +625,12 @@ impl<S: StateStore> Backend for StateBackend<S> {
 
     /// Saves nothing: a state file in a directory whose log is gone would prevent a rejoin.
     fn stop_after_halt(self) {}
+}
+
+/// Returns true if the node has stopped long enough ago. A slow state machine may have hours of
+/// work in its queue, which the log keeps for the next start.
+fn skips_work<S: StateStore>(dispatcher: &Dispatcher<S>) -> bool {
+    dispatcher.closed_for().is_some_and(|time| time > STOP_TIMEOUT)
 }
 
 fn is_comparison(entry: &Entry) -> bool {

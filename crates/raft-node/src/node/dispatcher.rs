@@ -27,6 +27,7 @@ use super::member::{NodeCommand, Tag};
 use super::pending::Expiring;
 use super::submissions::Submissions;
 use crate::lifecycle::startup::seed;
+use crate::problem::ProblemHandler;
 use crate::replica::{Call, Event, Request, RequestError};
 use crate::state::store::StateStore;
 
@@ -116,7 +117,7 @@ impl<S: StateStore> Dispatcher<S> {
     }
 
     /// Forwards commands over this network, and accepts those of other members.
-    pub(super) fn connect(self: &Arc<Self>, network: &Requests) {
+    pub(super) fn connect(self: &Arc<Self>, network: &Requests, problems: &ProblemHandler) {
         // The callbacks hold weak references: the dispatcher owns them, which would be a cycle.
         let weak = Arc::downgrade(self);
         let on_verdicts = move |leader, verdicts| {
@@ -124,8 +125,9 @@ impl<S: StateStore> Dispatcher<S> {
                 this.on_verdicts(leader, verdicts);
             }
         };
-        self.forwarding
-            .get_or_init(|| Forwarding::new(network.clone(), Arc::new(on_verdicts), self.timeout));
+        self.forwarding.get_or_init(|| {
+            Forwarding::new(network.clone(), Arc::new(on_verdicts), self.timeout, problems.clone())
+        });
 
         let accepting = Arc::downgrade(self);
         network.accept(move |member, stream| {
@@ -411,11 +413,12 @@ impl<S: StateStore> Dispatcher<S> {
     }
 
     /// Runs the timer until the node has ended, and the program has dropped it.
-    pub(super) fn run_timer(self: &Arc<Self>, is_dropped: &AtomicBool) {
+    pub(super) fn run_timer(self: &Arc<Self>, is_dropped: &AtomicBool, problems: &ProblemHandler) {
         loop {
             let is_last =
                 is_dropped.load(Ordering::Acquire) && self.has_ended.load(Ordering::Acquire);
-            self.tick();
+            // The timer continues after a panic, because it fails the requests of a halted node.
+            problems.halt_on_panic("the timer", || self.tick());
             if is_last {
                 return;
             }

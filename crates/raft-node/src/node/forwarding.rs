@@ -25,6 +25,7 @@ use wire::transport::Transport;
 use super::envelope::Envelope;
 use super::lock;
 use super::member::NodeCommand;
+use crate::problem::ProblemHandler;
 
 /// The maximum number of commands that wait for the connection to the leader.
 const MAX_QUEUED: usize = 1 << 14;
@@ -83,6 +84,7 @@ pub(super) struct Forwarding {
     network: Requests,
     on_verdicts: OnVerdicts,
     max_silence: Duration,
+    problems: ProblemHandler,
     /// `None` when the node has stopped.
     connections: Mutex<Option<Connections>>,
 }
@@ -114,10 +116,15 @@ impl Drop for Closing {
 impl Forwarding {
     /// `timeout` is that of a request. The request after one that has timed out gets a new
     /// connection.
-    pub(super) fn new(network: Requests, on_verdicts: OnVerdicts, timeout: Duration) -> Self {
+    pub(super) fn new(
+        network: Requests,
+        on_verdicts: OnVerdicts,
+        timeout: Duration,
+        problems: ProblemHandler,
+    ) -> Self {
         let max_silence = (timeout / 2).clamp(MIN_SILENCE, MAX_SILENCE);
         let connections = Mutex::new(Some(Connections::default()));
-        Self { network, on_verdicts, max_silence, connections }
+        Self { network, on_verdicts, max_silence, problems, connections }
     }
 
     /// Queues a command for the leader of `term`. Returns false if it will not be sent.
@@ -143,7 +150,7 @@ impl Forwarding {
         let weak = Arc::downgrade(&connection);
         let max_silence = self.max_silence;
 
-        thread::Builder::new().name("forward".into()).spawn(move || {
+        let run = move || {
             let mut unsent = None;
             while let Some(first) = unsent.take().or_else(|| queue.recv().ok()) {
                 let verdict = match network.connect(leader) {
@@ -168,7 +175,12 @@ impl Forwarding {
                 let rejected = rejected.map(|(number, _)| (number, verdict.clone()));
                 on_verdicts(leader, rejected.collect());
             }
-        })?;
+        };
+
+        // Without this thread, no command would reach the leader for the rest of the term.
+        let problems = self.problems.clone();
+        let run = move || problems.halt_on_panic("the forwarding of commands", run);
+        thread::Builder::new().name("forward".into()).spawn(run)?;
 
         Ok(Link { term, commands, _connection: connection })
     }
@@ -215,10 +227,16 @@ impl Forwarding {
             }
         };
 
-        let named = || thread::Builder::new().name("forwarded".into());
-        if let Err(error) = named().spawn(write).and_then(|_| named().spawn(read)) {
+        if let Err(error) = self.spawn_server(write).and_then(|()| self.spawn_server(read)) {
             warn_of(&error);
         }
+    }
+
+    /// Starts a thread of a follower's connection. A panic closes only that connection.
+    fn spawn_server(&self, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let problems = self.problems.clone();
+        let run = move || problems.report_panic("the receiver of forwarded commands", work);
+        thread::Builder::new().name("forwarded".into()).spawn(run).map(drop)
     }
 
     /// Closes all connections, and accepts no more.

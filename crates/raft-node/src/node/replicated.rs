@@ -113,12 +113,21 @@ impl<S: StateStore> Replicated<S> {
 
     /// Replaces the state. After an error it is unchanged.
     pub(super) fn load(&mut self, reader: &mut StateReader) -> io::Result<()> {
+        self.load_unless(reader, || false)
+    }
+
+    /// Like [`load`](Self::load), but the state's reader fails once `is_stopping` returns true.
+    pub(super) fn load_unless(
+        &mut self,
+        reader: &mut StateReader,
+        is_stopping: impl Fn() -> bool,
+    ) -> io::Result<()> {
         Self::check_level(&reader.checkpoint)?;
 
         // Releases before 0.1.2 do not store the cluster's id.
         let cluster_id = self.checkpoint.cluster_id;
         let checkpoint = Checkpoint { cluster_id, ..reader.checkpoint.clone() };
-        self.state.load(reader, &checkpoint.encode()?)?;
+        self.state.load(&mut Stoppable { reader, is_stopping }, &checkpoint.encode()?)?;
         self.checkpoint = checkpoint;
         self.first = None;
         Ok(())
@@ -227,6 +236,22 @@ impl<S: StateStore> Replicated<S> {
         }
         let view = self.state.view()?;
         file.save(&self.checkpoint, |file| view.write(file))
+    }
+}
+
+/// A reader that fails when its node stops, which is the only way to end the program's restore.
+struct Stoppable<'a, F> {
+    reader: &'a mut StateReader,
+    is_stopping: F,
+}
+
+impl<F: Fn() -> bool> io::Read for Stoppable<'_, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // Not `ErrorKind::Interrupted`, which `read_exact` would retry forever.
+        if (self.is_stopping)() {
+            return Err(io::Error::other("the node is stopping"));
+        }
+        self.reader.read(buffer)
     }
 }
 

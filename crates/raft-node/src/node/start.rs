@@ -139,7 +139,7 @@ impl<S: StateStore> Node<S> {
         published: Arc<Published>,
         progress: Arc<Mutex<Progress>>,
     ) -> io::Result<Self> {
-        dispatcher.connect(&engine.requests());
+        dispatcher.connect(&engine.requests(), engine.problems());
 
         // If a thread cannot be started, dropping this stops the others.
         let mut node = Self {
@@ -170,13 +170,14 @@ impl<S: StateStore> Node<S> {
                     it.problem = problems.fatal().cloned();
                 });
             };
-            engine.wait(close, reject_late_requests);
+            problems.halt_on_panic("the shutdown", || engine.wait(close, reject_late_requests));
             dispatcher.end();
         };
         node.threads.push(thread::Builder::new().name("node".into()).spawn(supervise)?);
 
         let is_dropped = Arc::clone(&node.is_dropped);
-        let run_timer = move || timer.run_timer(&is_dropped);
+        let problems = node.problems.clone();
+        let run_timer = move || timer.run_timer(&is_dropped, &problems);
         node.threads.push(thread::Builder::new().name("timer".into()).spawn(run_timer)?);
         Ok(node)
     }

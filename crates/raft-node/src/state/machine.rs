@@ -60,7 +60,8 @@ pub trait StateMachine: Sized + Send + 'static {
     ///
     /// # Errors
     ///
-    /// If reading from `file` fails or its contents are invalid.
+    /// If reading from `file` fails or its contents are invalid. Reading also fails if the node
+    /// [stops](crate::Node::stop).
     fn restore(file: &mut impl Read) -> io::Result<Self>;
 
     /// Returns the view from which a snapshot is written, in the format of [`save`](Self::save). A

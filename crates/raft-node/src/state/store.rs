@@ -63,7 +63,8 @@ pub trait StateStore: Send + 'static {
     ///
     /// # Errors
     ///
-    /// If the snapshot cannot be read or is invalid. The state must then be unchanged.
+    /// If the snapshot cannot be read or is invalid. The state must then be unchanged. Reading
+    /// also fails if the node [stops](crate::Node::stop).
     fn load(&mut self, snapshot: &mut dyn Read, checkpoint: &[u8]) -> io::Result<()>;
 
     /// Returns a hash that is equal for equal states, by default of the bytes that a

@@ -3,13 +3,14 @@
 use std::collections::{BTreeSet, HashSet};
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
 use raft_core::{
-    ClusterConfig, Command, Config, Entries, Index, Message, NodeId, Position, Raft, SendSnapshot,
-    Snapshot, Time,
+    ClusterConfig, Command, Config, Entries, Index, Message, NodeId, Payload, Position, Raft,
+    RoleKind, SendSnapshot, Snapshot, Time,
 };
 use raft_net_tcp::SnapshotSource;
 use raft_node::low_level::{
@@ -21,6 +22,7 @@ use raft_node::{Problem, ProblemHandler, RequestError};
 use raft_storage::{FileDisk, Options};
 use tempfile::TempDir;
 
+use crate::problems::without_exit;
 use crate::{ELECTION_TIMEOUT, LOG_FILE_BYTES, TIMEOUT, wait_until};
 
 const CLUSTER_ID: u64 = 7;
@@ -29,7 +31,7 @@ type Reply = Sender<Result<(), RequestError>>;
 
 #[test]
 fn an_application_and_an_observer_are_called_only_on_the_loops_thread() {
-    let pair = Pair::start(|_| {});
+    let pair = Pair::start(|_| {}, &ProblemHandler::default());
     let calls = pair.calls.clone();
     for _ in 0..50 {
         pair.write();
@@ -47,13 +49,62 @@ fn an_application_and_an_observer_are_called_only_on_the_loops_thread() {
 
 #[test]
 fn a_program_can_let_the_senders_run_the_loop() {
-    let pair = Pair::start(Inbox::run_on_senders);
+    let pair = Pair::start(Inbox::run_on_senders, &ProblemHandler::default());
 
     // A sender runs an iteration only if it finds the loop asleep.
     wait_until("both loops have run on several threads", || {
         pair.write();
         pair.calls.iter().all(|node| node.threads().len() > 1)
     });
+}
+
+#[test]
+fn a_panic_in_the_loop_halts_the_node_and_fails_its_requests() {
+    for runs_on_senders in [false, true] {
+        let (handler, problems) = without_exit();
+        let is_armed = Arc::new(AtomicBool::new(false));
+        let configure = |inbox: &mut Inbox<Recorder>| {
+            inbox.observe(PanicsAtCommand(Arc::clone(&is_armed)));
+            if runs_on_senders {
+                inbox.run_on_senders();
+            }
+        };
+        let pair = Pair::start(configure, &handler);
+        pair.write();
+
+        // `try_write` panics if a request is dropped without a response.
+        is_armed.store(true, Ordering::SeqCst);
+        wait_until("the leader has panicked", || {
+            let is_accepted = pair.try_write();
+            let has_panicked = !is_armed.load(Ordering::SeqCst);
+            assert!(!(is_accepted && has_panicked));
+            has_panicked
+        });
+        drop(pair);
+
+        let problem = problems.try_iter().find(Problem::is_fatal).expect("it is reported");
+        assert!(problem.to_string().contains("event loop panicked: a mistake"), "{problem}");
+    }
+}
+
+/// Panics once after it is armed, in an iteration that adds a command to the log.
+#[derive(Debug)]
+struct PanicsAtCommand(Arc<AtomicBool>);
+
+impl Observer<Recorder> for PanicsAtCommand {
+    fn receive(&mut self, _: &Message) -> bool {
+        true
+    }
+
+    fn end_iteration(&mut self, _: Time, raft: &Raft, effects: &[Effect<Recorder>]) {
+        let has_command = |effect: &Effect<Recorder>| {
+            let Effect::Persist(write) = effect else { return false };
+            write.entries.iter().any(|entry| matches!(entry.payload, Payload::Command(_)))
+        };
+        if raft.status().role == RoleKind::Leader && effects.iter().any(has_command) {
+            assert!(!self.0.swap(false, Ordering::SeqCst), "a mistake in an observer");
+        }
+    }
 }
 
 /// The methods that one node has called, with their threads.
@@ -122,7 +173,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn start(configure: fn(&mut Inbox<Recorder>)) -> Self {
+    fn start(configure: impl Fn(&mut Inbox<Recorder>), problems: &ProblemHandler) -> Self {
         let dir = TempDir::new().unwrap();
         let calls = [Calls::default(), Calls::default()];
         let ids = [1, 2].map(NodeId::new);
@@ -140,7 +191,8 @@ impl Pair {
             inbox.observe(calls[own].clone());
             configure(&mut inbox);
 
-            let parts = parts(ids[own], dir.path(), peers, Recorder(calls[own].clone()));
+            let mut parts = parts(ids[own], dir.path(), peers, Recorder(calls[own].clone()));
+            parts.problems = problems.clone();
             let backend = |_, _| Ok(Acknowledger(Index::ZERO));
             engines.push(Engine::start(parts, senders, inbox, backend).unwrap());
         }
@@ -149,6 +201,11 @@ impl Pair {
 
     /// Writes at whichever node leads.
     fn write(&self) {
+        wait_until("a node leads", || self.try_write());
+    }
+
+    /// Returns true if one of the nodes has committed a write.
+    fn try_write(&self) -> bool {
         let accepts = |engine: &Engine<Acknowledger>| {
             let (waiter, reply) = channel();
             let call = Call::Write(vec![1].into());
@@ -156,7 +213,7 @@ impl Pair {
             engine.events().send(Event::Requests(vec![request])).unwrap();
             reply.recv().unwrap().is_ok()
         };
-        wait_until("a node leads", || self.engines.iter().any(accepts));
+        self.engines.iter().any(accepts)
     }
 }
 

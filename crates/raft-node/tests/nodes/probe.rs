@@ -43,6 +43,11 @@ pub(crate) struct Controls {
     pub(crate) is_disk_full: AtomicBool,
     /// A save continues until it is cancelled, or this is cleared.
     pub(crate) prolongs_saves: AtomicBool,
+    /// A load continues until its reader fails, or this is cleared.
+    pub(crate) prolongs_loads: AtomicBool,
+    /// Stays set if the reader of a prolonged load has failed.
+    pub(crate) is_loading: AtomicBool,
+    pub(crate) panics_in_views: AtomicBool,
     pub(crate) database: Mutex<Database>,
 }
 
@@ -90,6 +95,7 @@ impl<const IS_DURABLE: bool> StateStore for Probe<IS_DURABLE> {
         let controls = Arc::clone(&self.controls);
         let write = move |file: &mut dyn io::Write| {
             controls.save.pass();
+            assert!(!controls.panics_in_views.load(Ordering::SeqCst), "a mistake in a view");
             if controls.is_disk_full.load(Ordering::SeqCst) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
@@ -110,6 +116,16 @@ impl<const IS_DURABLE: bool> StateStore for Probe<IS_DURABLE> {
         if self.count > 0 && self.controls.fails_next_load.swap(false, Ordering::Relaxed) {
             return Err(io::Error::other("it fails once"));
         }
+        // Not at the start either. The limit lets a failed test stop its nodes.
+        let begun = Instant::now();
+        let is_prolonged = || self.count > 0 && self.controls.prolongs_loads.load(Ordering::SeqCst);
+        while is_prolonged() && begun.elapsed() < 2 * TIMEOUT {
+            self.controls.is_loading.store(true, Ordering::SeqCst);
+            std::thread::sleep(Duration::from_millis(10));
+            _ = snapshot.read(&mut [])?;
+        }
+        self.controls.is_loading.store(false, Ordering::SeqCst);
+
         let mut bytes = [0; 8];
         snapshot.read_exact(&mut bytes)?;
         self.count = u64::from_le_bytes(bytes);

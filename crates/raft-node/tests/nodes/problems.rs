@@ -10,7 +10,7 @@ use raft_node::{Node, NodeId, Problem, ProblemHandler, RequestError};
 use crate::probe::{Probe, probes};
 use crate::{Cluster, TIMEOUT, Text, wait_until};
 
-fn without_exit() -> (ProblemHandler, Receiver<Problem>) {
+pub(crate) fn without_exit() -> (ProblemHandler, Receiver<Problem>) {
     let (sender, problems) = channel();
     (ProblemHandler::without_exit(move |problem| _ = sender.send(problem.clone())), problems)
 }
@@ -131,6 +131,49 @@ fn a_snapshot_that_cannot_be_restored_is_sent_again() {
     cluster.start_node(3, |settings| settings.problems = handler);
     wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
     assert!(problems.try_iter().any(|problem| matches!(problem, Problem::SnapshotRejected(_))));
+}
+
+#[test]
+fn a_stop_abandons_the_restore_of_a_snapshot() {
+    let (mut cluster, controls) = probes(3, |settings| settings.timeout = TIMEOUT);
+    let count = leave_behind(&mut cluster);
+    let (handler, problems) = without_exit();
+    controls[2].prolongs_loads.store(true, Ordering::SeqCst);
+    cluster.start_node(3, |settings| settings.problems = handler);
+    wait_until("it restores a snapshot", || controls[2].is_loading.load(Ordering::SeqCst));
+
+    cluster.stop(3);
+    assert!(controls[2].is_loading.load(Ordering::SeqCst), "it has waited for the whole restore");
+    assert!(!problems.try_iter().any(|problem| matches!(problem, Problem::SnapshotRejected(_))));
+
+    controls[2].prolongs_loads.store(false, Ordering::SeqCst);
+    cluster.start_node(3, |settings| settings.timeout = TIMEOUT);
+    wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
+}
+
+#[test]
+fn a_panic_in_a_digest_or_in_the_last_save_is_reported_and_halts_nothing() {
+    let (handler, problems) = without_exit();
+    let (mut cluster, controls) = probes(1, |settings| {
+        settings.problems = handler.clone();
+        settings.save_after_bytes = u64::MAX;
+    });
+    let expect_report = |task: &str| {
+        let problem = problems.recv_timeout(TIMEOUT).unwrap();
+        let expected = format!("{task} panicked: a mistake in a view");
+        assert!(!problem.is_fatal() && problem.to_string().contains(&expected), "{problem}");
+    };
+    cluster.nodes[&1].propose(b"x").unwrap();
+
+    controls[0].saves_in_background.store(true, Ordering::SeqCst);
+    controls[0].panics_in_views.store(true, Ordering::SeqCst);
+    // The comparison lacks the only digest, so its result does not matter.
+    _ = cluster.nodes[&1].compare_states_within(std::time::Duration::ZERO);
+    expect_report("a digest");
+    cluster.nodes[&1].propose(b"x").unwrap();
+
+    cluster.stop(1);
+    expect_report("the state machine's shutdown");
 }
 
 #[test]

@@ -24,7 +24,9 @@
 //!    so a snapshot always reaches the beginning of its sender's log.
 
 mod backoff;
+mod guarded;
 mod receiver;
 
 pub use backoff::SnapshotBackoff;
+pub(crate) use guarded::Guarded;
 pub(crate) use receiver::SnapshotReceiver;

@@ -11,6 +11,7 @@ use raft_core::{Body, Message, Position, Snapshot, Term};
 use raft_net_tcp::SnapshotSink;
 
 use super::backoff::SnapshotBackoff;
+use super::guarded::Guarded;
 use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
 use crate::replica::Event;
 
@@ -32,7 +33,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// 3. A snapshot for which the disk has no space is removed, and no other is accepted for a while
 ///    (`SnapshotBackoff`).
 pub(crate) struct SnapshotReceiver<B: Backend> {
-    files: B::SnapshotFiles,
+    files: Guarded<B::SnapshotFiles>,
     notify: Box<dyn Fn(Event<B::Application>) + Send + Sync>,
     state: Mutex<ReceiverState<B::SnapshotFiles>>,
 }
@@ -72,7 +73,7 @@ impl InstallOutcome {
 impl<B: Backend> SnapshotReceiver<B> {
     /// Creates a receiver that keeps snapshots in `files`. `notify` sends events to the loop.
     pub(crate) fn new(
-        files: B::SnapshotFiles,
+        files: Guarded<B::SnapshotFiles>,
         notify: impl Fn(Event<B::Application>) + Send + Sync + 'static,
     ) -> Self {
         let state = ReceiverState {
@@ -389,7 +390,8 @@ mod tests {
     fn a_stopping_node_does_not_wait_for_the_order_to_install() {
         let (sender, events) = channel();
         let notify = move |event| _ = sender.send(event);
-        let receiver = Arc::new(SnapshotReceiver::<Nothing>::new(Anything, notify));
+        let files = Guarded::new(Anything, &crate::ProblemHandler::default());
+        let receiver = Arc::new(SnapshotReceiver::<Nothing>::new(files, notify));
         let [from, to] = [1, 2].map(NodeId::new);
         let at = Position::new(Term::new(1), Index::new(1));
         let cluster = Arc::new(ClusterConfig::of_voters([from, to]));
