@@ -30,7 +30,7 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 25] = [
+const COMMANDS: [(&str, Handler, &str); 26] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
@@ -50,6 +50,7 @@ const COMMANDS: [(&str, Handler, &str); 25] = [
     ("parity", Tool("system-tests"), "Compare with etcd on slow disks, links and CPUs"),
     ("dist", Tool("xtask-release"), "Build an archive, a Debian package and a container image"),
     ("package", Tool("xtask-release"), "Package the libraries as quorate-*, and test them"),
+    ("publish", Tool("xtask-release"), "Upload the packaged libraries to a registry, or resume"),
     ("deploy", Tool("xtask-release"), "Test the image, Compose file, chart and alerts"),
     ("systemd", Tool("xtask-release"), "Install, upgrade and recover under a real systemd"),
     ("vm", Tool("xtask-release"), "Test power cuts, cgroup v2 and Docker in a virtual machine"),

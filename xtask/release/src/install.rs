@@ -18,7 +18,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
 use crate::dist::output_of;
-use crate::package::LIBRARIES;
+use crate::package::libraries;
 
 /// Address of the project's repository in the READMEs.
 const ADDRESS: &str = "REPOSITORY";
@@ -186,8 +186,8 @@ impl Installer {
 
 /// Returns the dependency line from the README of each library that is meant for other projects.
 fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
-    let libraries = LIBRARIES.into_iter().filter(|library| *library != INTERNAL);
-    let line = |library: &str| {
+    let libraries = libraries()?.into_iter().filter(|library| library != INTERNAL);
+    let line = |library: String| {
         let readme = metadata.workspace_root.join(format!("crates/{library}/README.md"));
         line_of(readme.as_std_path(), &format!("{library} = "))
     };
@@ -271,7 +271,7 @@ mod tests {
         let metadata = metadata().expect("cargo describes the workspace");
         let packed = with_dependencies(&metadata, SERVER);
         assert_eq!(packed[0].name.as_str(), SERVER);
-        for library in LIBRARIES {
+        for library in libraries().expect("git lists the crates") {
             assert!(packed.iter().any(|it| it.name.as_str() == library), "{library} is missing");
         }
     }

@@ -24,6 +24,8 @@ enum Task {
     Dist(dist::Options),
     /// Package the libraries as quorate-* in target/libraries, and test them (publishes nothing)
     Package,
+    /// Upload the packages in target/libraries, except those that the registry has
+    Publish(package::publish::Options),
     /// Test the image, the Compose file, the chart and the alerts (needs root)
     Deploy(deploy::Options),
     /// Install the packages under a real systemd, and follow the manual (needs root)
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
     failure::exit_code(match Task::parse() {
         Task::Dist(options) => dist::run(&options),
         Task::Package => package::run(),
+        Task::Publish(options) => package::publish::run(&options),
         Task::Deploy(options) => deploy::run(&options),
         Task::Systemd(options) => machines::systemd::run(&options),
         Task::Vm(options) => machines::vm::run(&options),

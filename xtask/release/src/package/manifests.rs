@@ -7,11 +7,17 @@ use std::path::Path;
 use toml::{Table, Value};
 use xtask::failure::{Context, Failure};
 
-use super::{LIBRARIES, Package, package_name, read};
+use super::{Package, package_name, read};
 use crate::dist::write;
 
+/// Returns true if a crate's manifest has a version, instead of inheriting the workspace's.
+pub(super) fn has_own_version(file: &Path) -> Result<bool, Failure> {
+    let mut manifest = parse(file)?;
+    Ok(section(&mut manifest, "package")?.get("version").is_some_and(Value::is_str))
+}
+
 /// Reduces the workspace to the libraries, and points its dependencies at their new names.
-pub(super) fn rename_workspace(file: &Path) -> Result<(), Failure> {
+pub(super) fn rename_workspace(file: &Path, libraries: &[String]) -> Result<(), Failure> {
     let mut manifest = parse(file)?;
     // The profiles name crates that the copy lacks.
     manifest.remove("profile");
@@ -21,7 +27,7 @@ pub(super) fn rename_workspace(file: &Path) -> Result<(), Failure> {
     workspace.remove("default-members");
 
     let dependencies = section(workspace, "dependencies")?;
-    for library in LIBRARIES {
+    for library in libraries {
         section(dependencies, library)?.insert("package".into(), package_name(library).into());
     }
     write(file, manifest.to_string())

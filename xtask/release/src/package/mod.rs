@@ -3,16 +3,18 @@
 //! Some of the libraries' names belong to unrelated projects in the public registry. Renaming them
 //! in the repository would break Git and path dependents, so only a temporary copy is renamed, by
 //! `manifests` and `readme`. Imports and log filters keep their names. `programs` then builds and
-//! runs two programs from the `.crate` files.
+//! runs two programs from the `.crate` files, and `rustdoc` checks their documentation.
 //!
-//! This command publishes nothing: see `docs/internals/releasing.md`.
+//! This command publishes nothing. `publish` does that: see `docs/internals/releasing.md`.
 
 mod manifests;
 mod programs;
+pub(crate) mod publish;
 mod readme;
+mod rustdoc;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use xtask::failure::{Context, Failure};
@@ -20,24 +22,8 @@ use xtask::workspace::{self, source_path, succeed};
 
 use crate::dist::{make_directory, output_of, temporary_directory, write};
 
-/// The crates that are packaged. The copy has no others, so a dependency on another one fails.
-pub(crate) const LIBRARIES: [&str; 15] = [
-    "addresses",
-    "durable-fs",
-    "handoff",
-    "kv-client",
-    "kv-proto",
-    "pacing",
-    "raft-core",
-    "raft-core-sim",
-    "raft-lifecycle",
-    "raft-net-tcp",
-    "raft-node",
-    "raft-node-sim",
-    "raft-storage",
-    "wire",
-    "wire-tls",
-];
+/// The one crate with a version of its own that is not packaged: it needs most of the workspace.
+const SERVER: &str = "kv-server";
 
 /// A renamed library.
 struct Package {
@@ -58,7 +44,7 @@ impl Package {
 
 /// Writes the packages and the renamed copy to `target/libraries`, but only if they pass the test.
 pub(crate) fn run() -> Result<(), Failure> {
-    let output = workspace::target_directory()?.join("libraries");
+    let output = output_directory()?;
     if output.exists() {
         fs::remove_dir_all(&output).context(|| format!("cannot remove {}", output.display()))?;
     }
@@ -81,29 +67,53 @@ pub(crate) fn run() -> Result<(), Failure> {
     succeed(Command::new("cp").arg("-R").arg(&copy).arg(&output))
 }
 
+/// Returns the crates that are packaged: those that do not share the product's version. The copy
+/// has no others, so a dependency on another one fails.
+pub(crate) fn libraries() -> Result<Vec<String>, Failure> {
+    let mut git = Command::new("git");
+    git.args(["ls-files", "-z", ":(glob)crates/*/Cargo.toml"]).current_dir(workspace::root());
+
+    let mut libraries = Vec::new();
+    for file in output_of(&mut git)?.split_terminator('\0') {
+        let name = file.trim_start_matches("crates/").trim_end_matches("/Cargo.toml");
+        if name != SERVER && manifests::has_own_version(&source_path(file))? {
+            libraries.push(name.to_owned());
+        }
+    }
+    Ok(libraries)
+}
+
+fn output_directory() -> Result<PathBuf, Failure> {
+    Ok(workspace::target_directory()?.join("libraries"))
+}
+
 fn package_name(library: &str) -> String {
     format!("quorate-{library}")
 }
 
 /// Creates a workspace of the renamed libraries in `copy`.
 fn make_renamed_copy(copy: &Path) -> Result<Vec<Package>, Failure> {
+    let libraries = libraries()?;
+
     // Only tracked files, so that no local data or key can end up in a package.
     let mut git = Command::new("git");
     git.args(["ls-files", "-z", "Cargo.toml", "Cargo.lock"]).current_dir(workspace::root());
-    git.args(LIBRARIES.map(|library| format!("crates/{library}")));
+    git.args(libraries.iter().map(|library| format!("crates/{library}")));
     for file in output_of(&mut git)?.split_terminator('\0') {
         copy_file(&source_path(file), &copy.join(file))?;
     }
 
-    manifests::rename_workspace(&copy.join("Cargo.toml"))?;
+    manifests::rename_workspace(&copy.join("Cargo.toml"), &libraries)?;
 
     let mut packages = Vec::new();
-    for library in LIBRARIES {
+    for library in &libraries {
         let directory = copy.join("crates").join(library);
         let package = manifests::rename_library(&directory.join("Cargo.toml"), library)?;
 
         let page = directory.join("README.md");
-        write(&page, readme::rewrite(&read(&page)?, library, &package.version))?;
+        let crate_root = read(&directory.join("src/lib.rs"))?;
+        let text = readme::rewrite(&read(&page)?, &crate_root, library, &package.version);
+        write(&page, readme::rename_libraries(text, &libraries))?;
 
         for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
             copy_file(&source_path(licence), &directory.join(licence))?;
@@ -146,8 +156,12 @@ mod tests {
         let copy = temporary_directory().expect("a temporary directory");
         make_renamed_copy(copy.path()).expect("the libraries are renamed");
 
+        let libraries = libraries().expect("git lists the crates");
+        let order = publish::in_dependency_order(copy.path()).expect("there is no cycle");
+        assert_eq!(order.len(), libraries.len());
+
         let renamed = members(copy.path());
-        assert_eq!(renamed.len(), LIBRARIES.len());
+        assert_eq!(renamed.len(), libraries.len());
         for member in renamed {
             let library = member.name.strip_prefix("quorate-").expect("it is renamed");
             let import = library.replace('-', "_");
@@ -155,7 +169,7 @@ mod tests {
             assert!(member.targets.iter().any(|it| it.is_lib() && it.name == import), "{library}");
 
             for dependency in &member.dependencies {
-                assert!(!LIBRARIES.contains(&dependency.name.as_str()), "{dependency:?}");
+                assert!(!libraries.contains(&dependency.name), "{dependency:?}");
             }
 
             let page = member.manifest_path.with_file_name("README.md");

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile, source_path, succeed};
 
-use super::{Package, copy_file, read};
+use super::{Package, copy_file, read, rustdoc};
 use crate::dist::{extract, temporary_directory, write};
 
 const GUIDE: &str = "crates/raft-node/src/guide/first-node.md";
@@ -50,6 +50,8 @@ pub(super) fn build_and_run(packages: &[Package], archives: &Path) -> Result<(),
     copy_file(&source_path(CLIENT), &project.join("src/bin/kv-cli.rs"))?;
     // Keeps the tested versions of the external dependencies.
     copy_file(&source_path("Cargo.lock"), &project.join("Cargo.lock"))?;
+
+    rustdoc::check(&project)?;
 
     succeed(workspace::cargo(&["build", "--target-dir", "target"]).current_dir(&project))?;
     let binaries = project.join("target/debug");
