@@ -202,12 +202,17 @@ extern crate alloc;
 pub mod guide {
     /// The README, with what a driver must do for each action.
     ///
-    // The first definition of a link counts, so this replaces the README's link to a file.
+    // The first definition of a link counts, so these replace the README's links to files.
     /// [porting]: crate::guide::porting
+    /// [rules]: crate#rules-for-members
     ///
     #[doc = include_str!("../README.md")]
     pub mod driver {}
 
+    /// The concepts of raft-rs and etcd/raft, and the steps of a port.
+    ///
+    /// [rules]: crate#rules-for-members
+    ///
     #[doc = include_str!("../PORTING.md")]
     pub mod porting {}
 }

@@ -44,6 +44,9 @@ const EXPECTED: [(&str, &[&str]); 4] = [
     ),
 ];
 
+/// How the links end that work only in the repository.
+const FILE_LINKS: [&str; 2] = [r#".md">"#, r#"/lib.rs">"#];
+
 /// Renders and checks the documentation. `project` depends on the unpacked packages.
 pub(super) fn check(project: &Path) -> Result<(), Failure> {
     let mut cargo = workspace::cargo(&["doc", "--no-deps", "--target-dir", "target"]);
@@ -56,6 +59,9 @@ pub(super) fn check(project: &Path) -> Result<(), Failure> {
         let html = read(&project.join("target/doc").join(page))?;
         if let Some(missing) = fragments.iter().find(|fragment| !html.contains(**fragment)) {
             return Err(Failure::new(format!("the packaged page {page} lacks `{missing}`")));
+        }
+        if let Some(link) = FILE_LINKS.iter().find(|link| html.contains(**link)) {
+            return Err(Failure::new(format!("the packaged page {page} links to a file: {link}")));
         }
     }
     println!("the packaged documentation is complete");
