@@ -76,6 +76,7 @@ fn with_io_error<T>(run: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<
 impl StateStore for DiskMap {
     type Output = Option<String>;
     const IS_DURABLE: bool = true;
+    const STOP_INTERRUPTS_LOAD: bool = true;
 
     fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<Option<String>>> {
         self.change(batch.checkpoint(), |pairs| {

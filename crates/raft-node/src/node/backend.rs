@@ -248,6 +248,10 @@ impl<S: StateStore> StateBackend<S> {
 
     /// Finishes the save in progress, and begins the one that is due.
     fn advance_saves(&mut self) -> Result<(), Problem> {
+        if self.replicated.is_abandoned {
+            return Ok(());
+        }
+
         if let Some(saver) = self.saver.take_if(|saver| saver.is_finished()) {
             self.on_file_written(saver.finish().flatten())?;
         }
@@ -572,7 +576,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         }
 
         // A large restore may take minutes. After a stop, the next start gets another snapshot.
-        let is_stopping = || skips_work(&self.outlets.dispatcher);
+        let is_stopping = || S::STOP_INTERRUPTS_LOAD && skips_work(&self.outlets.dispatcher);
         self.replicated.load_unless(&mut reader, is_stopping).map_err(rejected)?;
 
         // Cancel a save in progress: its older state must not replace the snapshot in the file.
@@ -608,7 +612,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
     fn stop(mut self) {
         self.saver = None;
         self.comparisons.clear();
-        if self.changed <= self.stored {
+        if self.changed <= self.stored || self.replicated.is_abandoned {
             return;
         }
 

@@ -372,8 +372,8 @@ impl<S: StateStore> Node<S> {
 
     /// Shuts down gracefully: finishes in-flight requests, transfers leadership, saves the state,
     /// and stops. It waits for a call of the state machine that is in progress. If that call
-    /// restores a snapshot, its reader fails after 1.5 seconds. Afterwards the node does nothing to
-    /// the process.
+    /// restores a snapshot, its reader [can fail](StateStore::STOP_INTERRUPTS_LOAD) after 1.5
+    /// seconds. Afterwards the node does nothing to the process.
     ///
     /// In a callback, this returns immediately, and the node stops afterwards.
     pub fn stop(self) {

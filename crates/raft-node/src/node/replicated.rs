@@ -1,6 +1,7 @@
 //! [`Replicated`]: the program's state, with the node's own part of what the log determines.
 
 use std::io;
+use std::panic::{self, AssertUnwindSafe};
 
 use raft_core::{Entry, Index, Payload};
 
@@ -19,6 +20,9 @@ pub(super) struct Replicated<S> {
     pub(super) checkpoint: Checkpoint,
     /// The state before the first command, if it was examined at the start.
     pub(super) first: Option<FirstState>,
+    /// A stop has interrupted a load. If the program has ignored that error, the state is half of
+    /// a snapshot, so it must never be stored.
+    pub(super) is_abandoned: bool,
 }
 
 /// The effects of a batch of entries.
@@ -32,7 +36,7 @@ pub(super) struct Applied<O> {
 
 impl<S: StateStore> Replicated<S> {
     pub(super) fn new(state: S, checkpoint: Checkpoint) -> Self {
-        Self { state, checkpoint, first: None }
+        Self { state, checkpoint, first: None, is_abandoned: false }
     }
 
     /// Returns the checkpoint of a durable state that is not new.
@@ -127,7 +131,18 @@ impl<S: StateStore> Replicated<S> {
         // Releases before 0.1.2 do not store the cluster's id.
         let cluster_id = self.checkpoint.cluster_id;
         let checkpoint = Checkpoint { cluster_id, ..reader.checkpoint.clone() };
-        self.state.load(&mut Stoppable { reader, is_stopping }, &checkpoint.encode()?)?;
+        let encoded = checkpoint.encode()?;
+
+        let mut reader = Stoppable { reader, is_stopping, has_failed: false };
+        let load = || self.state.load(&mut reader, &encoded);
+        let loaded = panic::catch_unwind(AssertUnwindSafe(load));
+        // The node has caused this error, so whatever the program has made of it does not count.
+        if reader.has_failed {
+            self.is_abandoned = true;
+            return Err(stopping());
+        }
+        loaded.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
+
         self.checkpoint = checkpoint;
         self.first = None;
         Ok(())
@@ -243,16 +258,26 @@ impl<S: StateStore> Replicated<S> {
 struct Stoppable<'a, F> {
     reader: &'a mut StateReader,
     is_stopping: F,
+    has_failed: bool,
 }
 
 impl<F: Fn() -> bool> io::Read for Stoppable<'_, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        // Not `ErrorKind::Interrupted`, which `read_exact` would retry forever.
+        // A program that skips errors would never see the end.
+        if self.has_failed {
+            return Ok(0);
+        }
         if (self.is_stopping)() {
-            return Err(io::Error::other("the node is stopping"));
+            self.has_failed = true;
+            return Err(stopping());
         }
         self.reader.read(buffer)
     }
+}
+
+/// This is not `ErrorKind::Interrupted`, which `read_exact` would retry.
+fn stopping() -> io::Error {
+    io::Error::other("the node is stopping")
 }
 
 fn state_failed(error: &io::Error) -> Problem {

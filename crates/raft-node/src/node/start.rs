@@ -272,7 +272,7 @@ fn make_state_durable<S: StateStore>(
 fn restore_replica<S: StateStore>(
     settings: &Settings,
     opened: &OpenedLog,
-    Replicated { state, checkpoint, first }: &mut Replicated<S>,
+    Replicated { state, checkpoint, first, .. }: &mut Replicated<S>,
     levels: &Arc<Mutex<Levels>>,
 ) -> Result<(Replica<InLoop<S>>, Arc<Published>), StartError> {
     let boot = boot(&opened.recovered, (*checkpoint.at.cluster).clone(), checkpoint.at.at);

@@ -29,6 +29,13 @@ pub trait StateStore: Send + 'static {
     /// [`sync`](Self::sync).
     const IS_DURABLE: bool = false;
 
+    /// Whether the reader of [`load`](Self::load) fails when the node [stops](crate::Node::stop),
+    /// so that the stop does not wait for the whole snapshot.
+    ///
+    /// Set it for a durable state if `load` returns every error of its reader. A database that
+    /// ignored the error would commit half a snapshot.
+    const STOP_INTERRUPTS_LOAD: bool = !Self::IS_DURABLE;
+
     /// See [`StateMachine::VERSION`].
     const VERSION: u16 = 0;
 
@@ -64,7 +71,7 @@ pub trait StateStore: Send + 'static {
     /// # Errors
     ///
     /// If the snapshot cannot be read or is invalid. The state must then be unchanged. Reading
-    /// also fails if the node [stops](crate::Node::stop).
+    /// may also fail [because the node stops](Self::STOP_INTERRUPTS_LOAD).
     fn load(&mut self, snapshot: &mut dyn Read, checkpoint: &[u8]) -> io::Result<()>;
 
     /// Returns a hash that is equal for equal states, by default of the bytes that a

@@ -45,6 +45,8 @@ pub(crate) struct Controls {
     pub(crate) prolongs_saves: AtomicBool,
     /// A load continues until its reader fails, or this is cleared.
     pub(crate) prolongs_loads: AtomicBool,
+    /// A prolonged load panics if its reader fails, as after an `unwrap`.
+    pub(crate) unwraps_reads: AtomicBool,
     /// Stays set if the reader of a prolonged load has failed.
     pub(crate) is_loading: AtomicBool,
     pub(crate) panics_in_views: AtomicBool,
@@ -122,7 +124,9 @@ impl<const IS_DURABLE: bool> StateStore for Probe<IS_DURABLE> {
         while is_prolonged() && begun.elapsed() < 2 * TIMEOUT {
             self.controls.is_loading.store(true, Ordering::SeqCst);
             std::thread::sleep(Duration::from_millis(10));
-            _ = snapshot.read(&mut [])?;
+            let read = snapshot.read(&mut []);
+            assert!(read.is_ok() || !self.controls.unwraps_reads.load(Ordering::SeqCst));
+            read?;
         }
         self.controls.is_loading.store(false, Ordering::SeqCst);
 

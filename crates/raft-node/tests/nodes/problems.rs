@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use raft_node::replica::DiskState;
 use raft_node::{Node, NodeId, Problem, ProblemHandler, RequestError};
 
-use crate::probe::{Probe, probes};
+use crate::probe::{Probe, probes, probes_of};
 use crate::{Cluster, TIMEOUT, Text, wait_until};
 
 pub(crate) fn without_exit() -> (ProblemHandler, Receiver<Problem>) {
@@ -135,16 +135,47 @@ fn a_snapshot_that_cannot_be_restored_is_sent_again() {
 
 #[test]
 fn a_stop_abandons_the_restore_of_a_snapshot() {
+    stop_during_restore(false);
+}
+
+#[test]
+fn a_restore_that_panics_because_of_a_stop_is_no_problem() {
+    stop_during_restore(true);
+}
+
+/// A database that ignores the reader's error would commit half a snapshot.
+#[test]
+fn a_stop_lets_a_durable_state_finish_its_load() {
+    let (mut cluster, controls) = probes_of::<true>(3, |settings| settings.timeout = TIMEOUT);
+    leave_behind(&mut cluster);
+    controls[2].prolongs_loads.store(true, Ordering::SeqCst);
+    cluster.start_node(3, |_| {});
+    wait_until("it restores a snapshot", || controls[2].is_loading.load(Ordering::SeqCst));
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // This is longer than the node waits before it interrupts any other load.
+            std::thread::sleep(std::time::Duration::from_secs(3));
+            controls[2].prolongs_loads.store(false, Ordering::SeqCst);
+        });
+        cluster.stop(3);
+    });
+    assert!(!controls[2].is_loading.load(Ordering::SeqCst), "its reader has failed");
+}
+
+fn stop_during_restore(unwraps_reads: bool) {
     let (mut cluster, controls) = probes(3, |settings| settings.timeout = TIMEOUT);
     let count = leave_behind(&mut cluster);
     let (handler, problems) = without_exit();
     controls[2].prolongs_loads.store(true, Ordering::SeqCst);
+    controls[2].unwraps_reads.store(unwraps_reads, Ordering::SeqCst);
     cluster.start_node(3, |settings| settings.problems = handler);
     wait_until("it restores a snapshot", || controls[2].is_loading.load(Ordering::SeqCst));
 
     cluster.stop(3);
     assert!(controls[2].is_loading.load(Ordering::SeqCst), "it has waited for the whole restore");
-    assert!(!problems.try_iter().any(|problem| matches!(problem, Problem::SnapshotRejected(_))));
+    let is_of_restore = |it: &Problem| it.is_fatal() || matches!(it, Problem::SnapshotRejected(_));
+    assert!(problems.try_iter().find(is_of_restore).is_none());
 
     controls[2].prolongs_loads.store(false, Ordering::SeqCst);
     cluster.start_node(3, |settings| settings.timeout = TIMEOUT);
