@@ -94,6 +94,13 @@ fn join_an_old_cluster<S: Storage>(storage: &mut Audited<S>) -> Checked {
     hard_state.boots += (1 << 32) + 1;
     hard_state.recovering = true;
     storage.write(&[write(1, hard_state, FAR.index)])?;
+    restart(storage)?;
+
+    // The write that ends the recovery changes nothing else.
+    hard_state.boots += 1;
+    storage.write(&[write(1, hard_state, FAR.index)])?;
+    hard_state.recovering = false;
+    storage.write(&[write(2, hard_state, FAR.index)])?;
     restart(storage)
 }
 

@@ -23,6 +23,7 @@ enum Quirk {
     SkipsWritesWithoutEntries,
     StoresBootsIn32Bits,
     ForgetsRecovering,
+    NeverEndsRecovering,
     KeepsTermBehindSnapshot,
     BuffersLastEntry,
     StoresOnlyLastWriteOfBatch,
@@ -212,10 +213,13 @@ impl<const WAITS: bool> Storage for Disk<WAITS> {
             self.append(&write.entries)?;
 
             self.commit = write.commit;
+            let was_recovering = self.hard_state.recovering;
             self.hard_state.boots = write.hard_state.boots;
             if self.quirk != Quirk::SkipsWritesWithoutEntries || !write.entries.is_empty() {
                 self.hard_state = write.hard_state;
             }
+            self.hard_state.recovering |=
+                was_recovering && self.quirk == Quirk::NeverEndsRecovering;
         }
         Ok(())
     }
@@ -282,6 +286,7 @@ fn each_mistake_is_named_and_its_seed_reproduces_it() {
         (Quirk::SkipsWritesWithoutEntries, rules::KEEPS_TERM_AND_VOTE),
         (Quirk::StoresBootsIn32Bits, rules::KEEPS_BOOTS_AND_RECOVERING),
         (Quirk::ForgetsRecovering, rules::KEEPS_BOOTS_AND_RECOVERING),
+        (Quirk::NeverEndsRecovering, rules::KEEPS_BOOTS_AND_RECOVERING),
         (Quirk::KeepsTermBehindSnapshot, rules::TERM_COVERS_STATE),
         (Quirk::BuffersLastEntry, rules::KEEPS_ENTRIES),
         (Quirk::StoresOnlyLastWriteOfBatch, rules::READS_WRITES),
