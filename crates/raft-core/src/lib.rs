@@ -130,10 +130,12 @@
 //!    member. So respond on the connection that the node opened, let it announce its address, or
 //!    look the address up. A leader also sends to a new member as soon as `ConfigChanged` lists it.
 //! 3. **Close a connection only after the removal is committed.** `ConfigChanged` is too early: a
-//!    leader that removes itself still has to replicate that entry. Wait until the node is missing
-//!    both from the applied membership (the last [`Payload::Config`] or installed [`Snapshot`]) and
-//!    from `Raft::cluster`. Then wait for another election timeout, because a removed leader hands
-//!    over after the commit. Rules 1 and 2 still apply if the node writes again.
+//!    leader that removes itself still has to replicate that entry. A node counts as removed if it
+//!    was listed before, and is now missing both from the applied membership (the last
+//!    [`Payload::Config`] or installed [`Snapshot`]) and from `Raft::cluster`. A node that was
+//!    never listed may be the leader. Close the connection once it has been idle for an election
+//!    timeout, because a removed leader hands over after the commit, and a snapshot may be in
+//!    transit. Rules 1 and 2 still apply if the node writes again.
 //!
 //! The simplest driver knows nothing of members: it connects on demand, and closes idle
 //! connections. The `sharded-map` example does that.
