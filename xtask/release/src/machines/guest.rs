@@ -1,5 +1,5 @@
-//! The operating system of all test machines: Debian with systemd, a kernel and Docker Engine, but
-//! without Quorate. It is built once, and cached in `target/guest`.
+//! The operating system of all test machines: Debian with systemd, a kernel, Docker Engine, etcd
+//! and SSH, but without Quorate. It is built once, and cached in `target/guest`.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -17,6 +17,7 @@ const MMDEBSTRAP_ARGUMENTS: &[&str] = &[
     "--include=systemd-sysv,udev,dbus,passwd,iproute2,procps,curl",
     "--include=linux-image-cloud-amd64,tiny-initramfs,kmod,e2fsprogs,xfsprogs,btrfs-progs",
     "--include=docker.io,docker-cli,docker-compose,apparmor",
+    "--include=etcd-server,etcd-client,openssh-server",
     "trixie",
 ];
 
@@ -65,7 +66,7 @@ const SETUP: &str = "
     chmod +x /usr/local/sbin/agent
     systemd-machine-id-setup
     systemctl enable agent
-    systemctl disable docker.service docker.socket containerd apparmor
+    systemctl disable docker.service docker.socket containerd apparmor etcd ssh
     systemctl mask getty.target systemd-logind timers.target e2scrub_reap ldconfig
     ln /boot/vmlinuz-* /boot/kernel
     mktirfs -o /boot/initrd -m no -M no --include-modules=virtio_pci,virtio_blk $(ls /lib/modules)";

@@ -94,6 +94,17 @@ pub(super) struct Container<'a> {
 }
 
 impl Container<'_> {
+    /// Gives the machine permanent addresses in 10.0.0.0/24, which end in these numbers.
+    pub(super) fn set_addresses(&self, numbers: &[usize]) -> Result<(), Failure> {
+        let addresses = numbers.iter().map(|number| format!("Address=10.0.0.{number}/24"));
+        let addresses = addresses.collect::<Vec<_>>().join("\n");
+
+        let network =
+            format!("[Match]\nName=host0\n[Network]\n{addresses}\nLinkLocalAddressing=no");
+        self.write("/etc/systemd/network/10-site.network", &network)?;
+        self.run("systemctl enable --now systemd-networkd").map(drop)
+    }
+
     /// Shuts the machine down gracefully, and boots it.
     pub(super) fn reboot(&mut self) -> Result<(), Failure> {
         // The shutdown may kill this command, so its exit code is meaningless.
@@ -185,7 +196,7 @@ impl Shell for Container<'_> {
     fn logs(&self) -> Result<Outcome, Failure> {
         let name = &self.name;
         self.execute(&format!(
-            "echo Journal of {name}:; journalctl --sync; journalctl -n 30 -u 'kv-*'"
+            "echo Journal of {name}:; journalctl --sync; journalctl -n 30 -u 'kv-*' -u 'etcd*'"
         ))
     }
 }

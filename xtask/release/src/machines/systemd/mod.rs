@@ -10,12 +10,13 @@
 //!   time, crashes all machines, and restores the archive.
 //!
 //! After each step of the last two, three voters must have every write, and accept the original
-//! credentials. The other scenarios each test one property of the units. To add a scenario, write a
-//! function and list it in `SCENARIOS`.
+//! credentials. `switch` replaces Debian's etcd with a standby. The other scenarios each test one
+//! property of the units. To add a scenario, write a function and list it in `SCENARIOS`.
 
 mod container;
 mod packages;
 mod production;
+mod switch;
 mod units;
 
 use std::path::{Path, PathBuf};
@@ -38,6 +39,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("tarball", packages::tarball),
     ("production", production::life_cycle),
     ("upgrade", production::upgrade),
+    ("switch", switch::beside_applications),
     ("late-address", units::late_address),
     ("late-default-disk", units::late_default_disk),
     ("late-other-disk", units::late_other_disk),

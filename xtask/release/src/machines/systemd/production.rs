@@ -262,12 +262,7 @@ impl<'a> Cluster<'a> {
 /// Boots a machine, gives it a permanent address, and installs the package.
 fn prepare_machine(site: &Site, number: usize, package: Package) -> Result<Container<'_>, Failure> {
     let node = site.boot(&format!("node{number}"))?;
-
-    let network = format!(
-        "[Match]\nName=host0\n[Network]\nAddress=10.0.0.{number}/24\nLinkLocalAddressing=no"
-    );
-    node.write("/etc/systemd/network/10-site.network", &network)?;
-    node.run("systemctl enable --now systemd-networkd")?;
+    node.set_addresses(&[number])?;
 
     node.run(match package {
         Package::Current => "dpkg --install /packages/quorate.deb",
