@@ -134,6 +134,14 @@ impl Stream {
         Summary::of(lock(&self.session).peer_certificates()?.first()?)
     }
 
+    /// Returns the host names and IP addresses in the other side's certificate, even if that was
+    /// not verified.
+    pub fn peer_hosts(&self) -> Vec<String> {
+        let session = lock(&self.session);
+        let leaf = session.peer_certificates().and_then(<[_]>::first);
+        leaf.and_then(|leaf| Certificate::parse(leaf)).map(|it| it.hosts()).unwrap_or_default()
+    }
+
     fn of_peer(&self, field: fn(&Name<'_>) -> Option<String>) -> Option<String> {
         self.verified_at?;
         let session = lock(&self.session);

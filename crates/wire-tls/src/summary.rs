@@ -13,6 +13,8 @@ use crate::certificate::Certificate;
 pub struct Summary {
     /// The issuer's Common Name.
     pub issuer: Option<String>,
+    /// The subject's Common Name.
+    pub subject: Option<String>,
     /// The serial number, with its highest byte first.
     pub serial: Vec<u8>,
     /// When it is valid, in seconds since 1970.
@@ -21,9 +23,13 @@ pub struct Summary {
 
 impl Summary {
     pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
-        let Certificate { issuer, serial, not_before, not_after, .. } = Certificate::parse(bytes)?;
-        let validity = not_before.unix_seconds()..not_after.unix_seconds();
-        Some(Self { issuer: issuer.common_name(), serial: serial.into(), validity })
+        let certificate = Certificate::parse(bytes)?;
+        Some(Self {
+            issuer: certificate.issuer.common_name(),
+            subject: certificate.subject.common_name(),
+            serial: certificate.serial.into(),
+            validity: certificate.not_before.unix_seconds()..certificate.not_after.unix_seconds(),
+        })
     }
 }
 
