@@ -25,6 +25,40 @@ impl Relay {
         })
     }
 
+    /// Forwards everything, and lets `change` edit each part of a response as it arrives.
+    pub fn rewriting(target: String, change: impl Fn(&mut [u8]) + Clone + Send + 'static) -> Self {
+        Self::start(target, move |mut caller, mut node| {
+            let mut buffer = vec![0; 64 << 10];
+            carry_both_ways(
+                caller,
+                node,
+                || false,
+                || {
+                    while let count @ 1.. = node.read(&mut buffer)? {
+                        change(&mut buffer[..count]);
+                        caller.write_all(&buffer[..count])?;
+                    }
+                    caller.shutdown(Shutdown::Write)
+                },
+            )
+        })
+    }
+
+    /// Sends `response` to a caller that begins with `request`, and forwards all others.
+    pub fn intercepting(target: String, request: &'static str, response: &'static str) -> Self {
+        Self::start(target, move |mut caller, node| {
+            let mut first = [0; 1024];
+            let count = caller.peek(&mut first)?;
+            if !first[..count].starts_with(request.as_bytes()) {
+                return carry_both_ways(caller, node, || false, || copy(node, caller, || false));
+            }
+
+            // Closing with unread bytes would reset the connection.
+            caller.read_exact(&mut first[..count])?;
+            caller.write_all(response.as_bytes())
+        })
+    }
+
     /// Connects each caller with `target`, and passes both sockets to `carry`, the caller's first.
     pub(super) fn start(
         target: String,
