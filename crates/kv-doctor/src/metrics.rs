@@ -49,8 +49,9 @@ impl Metrics {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
     }
 
+    /// Returns the value of a sample as a whole number, or 0 if it is negative.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
-    pub(crate) fn integer(&self, name: &str) -> Option<u64> {
+    pub fn integer(&self, name: &str) -> Option<u64> {
         self.number(name).map(|value| value as u64)
     }
 

@@ -65,19 +65,25 @@ pub fn dial(
     tls: Option<&ClientTls>,
     timeout: Duration,
 ) -> io::Result<Arc<dyn Transport>> {
-    let mut socket = Err(io::ErrorKind::NotFound.into());
-    for address in address.to_socket_addrs()? {
-        socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
-    }
-    let socket = Arc::new(socket?);
-    socket.set_nodelay(true)?;
-
+    let socket = connect(address, timeout)?;
     let transport: Arc<dyn Transport> = match tls {
         Some(tls) => tls.connect(socket, address, timeout)?,
         None => socket,
     };
     transport.socket().set_read_timeout(None)?;
     Ok(transport)
+}
+
+/// Opens a socket to `HOST:PORT`.
+pub(crate) fn connect(address: &str, timeout: Duration) -> io::Result<Arc<TcpStream>> {
+    let mut socket = Err(io::ErrorKind::NotFound.into());
+    for address in address.to_socket_addrs()? {
+        socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
+    }
+
+    let socket = socket?;
+    socket.set_nodelay(true)?;
+    Ok(Arc::new(socket))
 }
 
 /// Returns a non-blocking socket with the bytes of a blocking transport. Two threads copy them

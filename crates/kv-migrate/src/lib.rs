@@ -7,8 +7,9 @@
 //! 2. [`compare`] walks both stores in key order, and [`survey`] checks what would fit.
 //! 3. [`Writer`] sends the steps of [`kv_client::kv_proto::standby`]. [`Follower`] derives those
 //!    steps from the source, and [`mirror`] keeps a follower running.
-//! 4. [`switch`] opens the standby in place of the source.
+//! 4. [`checks`] says whether the standby can replace the source, and [`switch`] opens it.
 
+pub mod checks;
 pub mod compare;
 mod error;
 pub mod etcd;
@@ -16,7 +17,9 @@ mod exposure;
 mod follower;
 pub mod grpc;
 pub mod http2;
+mod members;
 pub mod mirror;
+mod probe;
 pub mod source;
 mod spans;
 pub mod survey;

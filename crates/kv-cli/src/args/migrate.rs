@@ -21,7 +21,7 @@ pub(crate) enum MigrateAction {
     /// Copies keys, revisions, history, leases and users, and only reads from etcd. Runs until the
     /// standby opens. After an interruption, the same command resumes.
     Mirror(Box<MirrorArgs>),
-    /// Show the standby's lag and its last comparison with etcd
+    /// Show the standby's lag, its last comparison with etcd, and what would stop a switch
     Status,
     /// Freeze etcd, copy its last writes, wait until it has stopped, and open the standby
     ///

@@ -1,7 +1,9 @@
 //! Arguments of `migrate switch` and `migrate promote`.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use flags::whole;
+use kv_migrate::checks::Check;
 
 use super::migrate::SourceArgs;
 
@@ -17,18 +19,17 @@ pub(crate) struct SwitchArgs {
     /// Cancel an unfinished switch, so that the source accepts writes again
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) cancel: bool,
-    /// Switch even if this check would fail
-    #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
+    /// Do not run this check
+    #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = check())]
     pub(crate) skip_check: Vec<Check>,
     #[command(flatten)]
     pub(crate) fence: FenceArgs,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Check {
-    Certificates,
-    Limits,
-    Logins,
+fn check() -> impl TypedValueParser<Value = Check> {
+    PossibleValuesParser::new(Check::ALL.map(Check::name)).try_map(|name| {
+        Check::ALL.into_iter().find(|check| check.name() == name).ok_or("no such check")
+    })
 }
 
 #[derive(Debug, Args)]

@@ -39,6 +39,13 @@ pub(super) fn observe(client: &mut Client) -> Result<Observation, Error> {
     Ok(observation)
 }
 
+/// Asks the nodes for their settings too.
+pub(crate) fn observe_with_settings(client: &mut Client) -> Result<Observation, Error> {
+    let mut observation = observe(client)?;
+    add_configuration(client, &mut observation);
+    Ok(observation)
+}
+
 /// Adds the settings of every node.
 pub(super) fn add_configuration(client: &Client, observation: &mut Observation) {
     let config = client.config().with_timeout(NODE_TIMEOUT);

@@ -5,7 +5,7 @@ pub(crate) mod certificate;
 pub(crate) mod demo;
 pub(crate) mod doctor;
 pub(crate) mod endpoints_file;
-mod health;
+pub(crate) mod health;
 pub(crate) mod keyring;
 pub(crate) mod leader;
 pub(crate) mod members;

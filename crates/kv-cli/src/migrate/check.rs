@@ -1,14 +1,18 @@
 //! `migrate check`: prints the survey of a running etcd.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use kv_client::kv_proto::Setting;
 use kv_migrate::Etcd;
+use kv_migrate::checks::{self, SourceView};
 use kv_migrate::survey::Survey;
 use serde::Serialize;
 
+use super::concerns::{self, Row};
 use crate::args::migrate::SourceArgs;
 use crate::auth::password::etcd_access;
+use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -29,6 +33,12 @@ struct Report<'a> {
     settings: BTreeMap<&'static str, u64>,
     problem_count: u64,
     problems: &'a [String],
+    /// The names that the certificates of a standby should cover.
+    certificate_names: BTreeSet<String>,
+    oldest_revision: Option<u64>,
+    /// An upper bound for the busiest member.
+    connections: Option<u64>,
+    concerns: Vec<Row<'a>>,
 }
 
 pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
@@ -36,6 +46,10 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
     // Fails for a release that cannot be mirrored.
     source.auth_version()?;
     let survey = Survey::of(&mut source)?;
+
+    let mut view = SourceView::of(&mut source)?;
+    let concerns = checks::of_source(&mut view);
+    let settings = needed_settings(&survey, &mut view);
 
     let report = Report {
         revision: survey.revision,
@@ -47,15 +61,16 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
         is_auth_enabled: survey.is_auth_enabled,
         memory_bytes: survey.memory_bytes(),
         disk_bytes: survey.disk_bytes(),
-        settings: survey
-            .settings()
-            .iter()
-            .map(|(setting, value)| (setting.name(), *value))
-            .collect(),
+        settings: settings.iter().map(|(setting, value)| (setting.name(), *value)).collect(),
         problem_count: survey.misfits,
         problems: &survey.examples,
+        certificate_names: view.certificate_names(),
+        oldest_revision: view.oldest_revision(),
+        connections: view.most_connections(),
+        concerns: concerns::rows(&concerns),
     };
-    output::result(out, format, &describe(&survey), &report)?;
+    let text = escape::visible(describe(&report, &settings).as_bytes());
+    output::result(out, format, &text, &report)?;
 
     match survey.misfits {
         0 => Ok(()),
@@ -65,33 +80,60 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
     }
 }
 
-fn describe(survey: &Survey) -> String {
-    let shortest = match survey.shortest_lease_seconds {
+/// Returns the settings that etcd's data needs, or that etcd has raised.
+fn needed_settings(survey: &Survey, view: &mut SourceView) -> BTreeMap<Setting, u64> {
+    let raised = view.raised_limits().unwrap_or_else(|error| {
+        output::warn(&format!("cannot measure etcd's request limits: {error}"));
+        Vec::new()
+    });
+
+    let mut settings = BTreeMap::new();
+    for (setting, value) in survey.settings().into_iter().chain(raised) {
+        let highest = settings.entry(setting).or_default();
+        *highest = value.max(*highest);
+    }
+    settings
+}
+
+fn describe(report: &Report<'_>, settings: &BTreeMap<Setting, u64>) -> String {
+    let shortest = match report.shortest_lease_seconds {
         None => String::new(),
         Some(seconds @ SAFE_LEASE_SECONDS..) => format!(", the shortest with a TTL of {seconds}s"),
         Some(seconds) => {
             format!(", the shortest with a TTL of {seconds}s: its holder may lose it in a switch")
         }
     };
-    let auth = if survey.is_auth_enabled { "enabled" } else { "disabled" };
-    let memory = output::size(survey.memory_bytes());
-    let disk = output::size(survey.disk_bytes());
+    let history = match report.oldest_revision {
+        None => String::new(),
+        Some(1) => ", never compacted".into(),
+        Some(oldest) => format!(", compacted up to {oldest}"),
+    };
+    let auth = if report.is_auth_enabled { "enabled" } else { "disabled" };
 
     let mut lines = vec![
-        format!("Revision:      {}", survey.revision),
-        format!("Keys:          {}, with {}", survey.keys, output::size(survey.data_bytes)),
-        format!("Leases:        {}{shortest}", survey.leases),
-        format!("Users:         {}, authentication is {auth}", survey.users),
-        format!("A node needs:  {memory} of memory and {disk} of disk space"),
+        format!("Revision:      {}{history}", report.revision),
+        format!("Keys:          {}, with {}", report.keys, output::size(report.data_bytes)),
+        format!("Leases:        {}{shortest}", report.leases),
+        format!("Users:         {}, authentication is {auth}", report.users),
     ];
-    for (setting, value) in survey.settings() {
+    lines.extend(report.connections.map(|count| format!("Connections:   up to {count} a member")));
+    if !report.certificate_names.is_empty() {
+        let names: Vec<_> = report.certificate_names.iter().map(String::as_str).collect();
+        lines.push(format!("TLS names:     {}", names.join(", ")));
+    }
+
+    let memory = output::size(report.memory_bytes);
+    let disk = output::size(report.disk_bytes);
+    lines.push(format!("A node needs:  {memory} of memory and {disk} of disk space"));
+    for (&setting, &value) in settings {
         let value = flags::setting_text(setting, value);
         lines.push(format!("Raise a limit: kv-cli config set {} {value}", setting.name()));
     }
 
-    lines.extend(survey.examples.iter().map(|example| format!("Does not fit:  {example}")));
-    if survey.misfits == 0 {
+    lines.extend(report.problems.iter().map(|example| format!("Does not fit:  {example}")));
+    if report.problem_count == 0 {
         lines.push("All keys, leases and users fit.".into());
     }
+    lines.extend(report.concerns.iter().map(|row| row.line("Raise a limit: ".len())));
     lines.join("\n")
 }

@@ -2,8 +2,10 @@
 //! these modules print its results.
 
 mod check;
+mod concerns;
 mod freeze;
 mod mirror;
+mod opening;
 mod status;
 mod switch;
 

@@ -1,12 +1,15 @@
-//! `migrate status`: prints what the standby has stored, so it needs neither mirror nor source.
+//! `migrate status`: prints what the standby knows, so it needs neither mirror nor source.
 
 use std::io::Write;
 use std::time::Duration;
 
 use kv_client::Client;
 use kv_client::kv_proto::standby::{Phase, Standby};
+use kv_migrate::checks::{self, Concern, StandbyView};
 use serde::Serialize;
 
+use super::concerns::{self, Row};
+use crate::cluster::health::observe_with_settings;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -25,6 +28,7 @@ struct Report<'a> {
     lag_seconds: Option<f64>,
     problem: Option<String>,
     comparison: Option<Comparison>,
+    concerns: Vec<Row<'a>>,
 }
 
 #[derive(Serialize)]
@@ -45,9 +49,21 @@ pub(super) fn run(
         return Err(Failure::Usage(why.into()));
     };
 
-    let report = Report::new(state, answer.header.revision.get(), answer.reply.unix_millis);
+    let concerns = if state.is_closed() { check(client, state) } else { Vec::new() };
+    let mut report = Report::new(state, answer.header.revision.get(), answer.reply.unix_millis);
+    report.concerns = concerns::rows(&concerns);
+
     let text = escape::visible(report.describe(state.phase).as_bytes());
     output::result(out, format, &text, &report)
+}
+
+/// A user who may read the status gets it, even if the checks need more.
+fn check(client: &Client, state: &Standby) -> Vec<Concern> {
+    let view = StandbyView::of(client, state, observe_with_settings);
+    view.and_then(|mut view| checks::of_standby(&mut view)).unwrap_or_else(|error| {
+        output::warn(&format!("cannot check whether a switch would work: {error}"));
+        Vec::new()
+    })
 }
 
 impl<'a> Report<'a> {
@@ -78,6 +94,7 @@ impl<'a> Report<'a> {
                 differences: comparison.differences,
                 age_seconds: age(comparison.unix_millis).as_secs(),
             }),
+            concerns: Vec::new(),
         }
     }
 
@@ -109,6 +126,7 @@ impl<'a> Report<'a> {
         lines.extend(self.lag_seconds.map(|seconds| format!("Lag:         {seconds:.1}s")));
         lines.push(format!("Comparison:  {comparison}"));
         lines.extend(self.problem.iter().map(|problem| format!("Problem:     {problem}")));
+        lines.extend(self.concerns.iter().map(|row| row.line("Comparison:  ".len())));
         lines.join("\n")
     }
 }

@@ -1,5 +1,6 @@
 //! `migrate switch` and `migrate promote`: open a standby, and tell the operator what to do.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command};
@@ -7,27 +8,23 @@ use std::time::{Duration, Instant};
 
 use kv_client::Client;
 use kv_client::kv_proto::standby::{Phase, Problem};
-use kv_migrate::switch::{Doubt, Loss, Survey, Switch, Waivers};
-use serde::Serialize;
+use kv_migrate::checks::{Check, Concern};
+use kv_migrate::switch::{Doubt, Loss, Survey, Switch, Thaw};
 
+use super::concerns;
+use super::opening::{AddressRow, Outcome};
 use crate::args::invocation::Invocation;
 use crate::args::migrate::SourceArgs;
-use crate::args::switch::{Check, FenceArgs, PromoteArgs, SwitchArgs};
+use crate::args::switch::{FenceArgs, PromoteArgs, SwitchArgs};
+use crate::cluster::health::observe_with_settings;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// The minimum time between two reports of what a switch waits for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-const CANCELLED: &str = "the switch is cancelled, and the source accepts writes";
-
-#[derive(Serialize)]
-struct Outcome {
-    is_open: bool,
-    revision: u64,
-    /// From the freeze to the opening, if this process has done both.
-    pause_seconds: Option<f64>,
-}
+/// How long gateways get to start before their addresses are reported. The standby is open then.
+const GATEWAY_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) fn switch(
     args: &SwitchArgs,
@@ -44,15 +41,14 @@ pub(super) fn switch(
         _ => failure,
     })?;
     if args.cancel {
-        run.cancel()?;
+        let thaw = run.cancel()?;
         run.warn_about_moved_urls()?;
-        let text = "the switch is cancelled: its alarm is disarmed, and the mirror can resume";
-        return run.print(text, false, format, out);
+        return run.print(cancellation(thaw), format, out);
     }
 
     let phase = run.switch.phase()?;
     if phase == Phase::Open {
-        return run.print_open(format, out);
+        return run.print_earlier_opening(format, out);
     }
     if phase != Phase::Drained {
         run.check(&args.skip_check, phase)?;
@@ -68,21 +64,27 @@ pub(super) fn switch(
         return Err(Failure::Source(explain(&survey.doubts, &remedy)));
     }
     if args.dry_run {
-        return run.print("ready to switch; nothing was changed", false, format, out);
+        let reservation = if run.concerns.is_empty() { "" } else { ", apart from the warnings" };
+        return run.print(
+            &format!("ready to switch{reservation}; nothing was changed"),
+            format,
+            out,
+        );
     }
 
     output::note(&run.ways_out());
     if phase != Phase::Drained {
         run.drain()?;
     } else if !survey.serving.is_empty() {
-        run.switch.confirm_alarm()?;
+        run.confirm(Switch::confirm_alarm)?;
     }
 
     let mut unfinished = None;
     if phase != Phase::Drained || !survey.serving.is_empty() {
-        unfinished = run.stop_source(args.stop_source.as_deref(), &survey)?;
+        unfinished = run.stop_source(args.stop_source.as_deref())?;
     }
     run.open()?;
+    run.wait_for_gateways()?;
     run.print_open(format, out)?;
 
     if let Some(mut child) = unfinished {
@@ -106,7 +108,7 @@ pub(super) fn promote(
     let mut run = Run::new(&args.fence, client, invocation)?;
     let phase = run.switch.phase()?;
     if phase == Phase::Open {
-        return run.print_open(format, out);
+        return run.print_earlier_opening(format, out);
     }
 
     let survey = run.switch.survey(&args.fence.assume_down)?;
@@ -129,7 +131,7 @@ pub(super) fn promote(
         }
         announce(run.switch.loss()?, args.allow_incomplete)?;
     } else if !survey.serving.is_empty() {
-        run.switch.confirm_alarm()?;
+        run.confirm(Switch::confirm_alarm)?;
     }
 
     if !survey.doubts.is_empty() {
@@ -168,6 +170,16 @@ fn announce(loss: Loss, allows_incomplete: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+fn cancellation(thaw: Thaw) -> &'static str {
+    match thaw {
+        Thaw::Writable => "the switch is cancelled, and the source accepts writes",
+        Thaw::OtherAlarm => {
+            "the switch is cancelled, but the source is still frozen by another CORRUPT alarm: see \
+             'etcdctl alarm list'"
+        }
+    }
+}
+
 fn explain(doubts: &[Doubt], remedy: &str) -> String {
     let mut text = "cannot confirm that these members of the source serve no clients:".to_owned();
     for Doubt { member, reason } in doubts {
@@ -203,7 +215,11 @@ struct Run<'a> {
     switch: Switch,
     args: &'a FenceArgs,
     invocation: &'a Invocation,
+    /// The warnings of the checks.
+    concerns: Vec<Concern>,
     frozen_at: Option<Instant>,
+    /// The time from the freeze to the opening.
+    pause: Option<Duration>,
 }
 
 impl<'a> Run<'a> {
@@ -213,16 +229,13 @@ impl<'a> Run<'a> {
         invocation: &'a Invocation,
     ) -> Result<Self, Failure> {
         let (source, standby) = super::connect(&args.source, client)?;
-        Ok(Self { switch: Switch::new(source, standby)?, args, invocation, frozen_at: None })
+        let switch = Switch::new(source, standby)?;
+        Ok(Self { switch, args, invocation, concerns: Vec::new(), frozen_at: None, pause: None })
     }
 
     fn check(&mut self, skipped: &[Check], phase: Phase) -> Result<(), Failure> {
-        let waivers = Waivers {
-            limits: skipped.contains(&Check::Limits),
-            certificates: skipped.contains(&Check::Certificates),
-            logins: skipped.contains(&Check::Logins),
-        };
-        self.switch.check(waivers).map_err(|error| match (phase, &error) {
+        let found = self.switch.check(skipped, &self.args.assume_down, observe_with_settings);
+        self.concerns = found.map_err(|error| match (phase, &error) {
             (Phase::Mirroring, kv_migrate::Error::Source(Problem::Unreachable, _)) => {
                 let promote = self.command("promote");
                 Failure::from(error).with_advice(format!(
@@ -231,6 +244,11 @@ impl<'a> Run<'a> {
             }
             (Phase::Mirroring, _) => error.into(),
             _ => self.left_frozen(error),
+        })?;
+
+        concerns::enforce(&self.concerns).map_err(|failure| match phase {
+            Phase::Mirroring => failure,
+            _ => self.left_frozen(failure),
         })
     }
 
@@ -240,21 +258,29 @@ impl<'a> Run<'a> {
                 self.frozen_at = Some(frozen_at);
                 Ok(())
             }
-            Err(error) if self.switch.retreat().is_ok() => {
-                Err(Failure::from(error).with_advice(CANCELLED))
-            }
-            Err(error) => Err(self.left_frozen(error)),
+            Err(error) => Err(match self.switch.retreat() {
+                Ok(thaw) => Failure::from(error).with_advice(cancellation(thaw)),
+                Err(_) => self.left_frozen(error),
+            }),
         }
     }
 
+    /// Runs a step that relies on the drain. If that is gone, no alarm may be left behind.
+    fn confirm(&mut self, step: fn(&mut Switch) -> kv_migrate::Result<()>) -> Result<(), Failure> {
+        let Err(error) = step(&mut self.switch) else { return Ok(()) };
+
+        Err(match self.switch.thaw_if_mirroring() {
+            Ok(Some(thaw)) => Failure::from(error).with_advice(cancellation(thaw)),
+            Ok(None) if self.switch.phase()? == Phase::Open => error.into(),
+            _ => Failure::from(error)
+                .with_advice(format!("the source is still frozen;\n{}", self.ways_out())),
+        })
+    }
+
     /// Returns the operator's command if it has replaced the source, and may still be running.
-    fn stop_source(
-        &mut self,
-        command: Option<&str>,
-        before: &Survey,
-    ) -> Result<Option<Child>, Failure> {
+    fn stop_source(&mut self, command: Option<&str>) -> Result<Option<Child>, Failure> {
         // An interrupted switch may have been thawed since. Then the source must keep running.
-        self.switch.confirm_drain()?;
+        self.confirm(Switch::confirm_drain)?;
 
         let revision = self.switch.revision();
         output::note(&format!("the source is frozen, and drained at revision {revision}"));
@@ -263,6 +289,7 @@ impl<'a> Run<'a> {
             return Ok(None);
         };
 
+        let before = &self.switch.responding_members();
         // Standard output is reserved for the result.
         let mut shell = Command::new("sh");
         shell.args(["-c", command]).stdout(io::stderr());
@@ -289,15 +316,25 @@ impl<'a> Run<'a> {
     }
 
     /// Cancels if the command has stopped nothing, so that a typo does not cause an outage.
-    fn stop_failed(&mut self, why: &str, before: &Survey) -> Failure {
+    fn stop_failed(&mut self, why: &str, before: &BTreeSet<Option<u64>>) -> Failure {
         let text = format!("the command of --stop-source has failed ({why})");
 
         // This needs new connections, because a member that is shutting down serves its old ones.
-        let is_intact = self.switch.survey(&self.args.assume_down).is_ok_and(|now| now == *before);
-        if is_intact && self.frozen_at.is_some() && self.switch.retreat().is_ok() {
-            return Failure::Source(text).with_advice(CANCELLED);
+        // Members count instead of URLs, because the freeze may have emptied a balancer.
+        let is_intact = self.switch.survey(&self.args.assume_down).is_ok_and(|now| {
+            now.doubts.is_empty() && self.switch.responding_members().is_superset(before)
+        });
+        if is_intact
+            && self.moved_urls().is_empty()
+            && self.frozen_at.is_some()
+            && let Ok(thaw) = self.switch.retreat()
+        {
+            return Failure::Source(text).with_advice(cancellation(thaw));
         }
-        Failure::Source(format!("{text}, and neither side accepts writes;\n{}", self.ways_out()))
+        Failure::Source(format!(
+            "{text}, and neither side accepts writes, because the source is still frozen;\n{}",
+            self.ways_out()
+        ))
     }
 
     /// Waits until the source is gone, and opens the drained standby.
@@ -306,15 +343,25 @@ impl<'a> Run<'a> {
         loop {
             let survey = self.switch.wait(REPORT_INTERVAL)?;
             if survey == Survey::default() {
-                return Ok(self.switch.open()?);
+                self.confirm(Switch::open)?;
+                self.pause = self.frozen_at.map(|time| time.elapsed());
+                return Ok(());
             }
 
-            self.switch.confirm_drain()?;
+            self.confirm(Switch::confirm_drain)?;
             if survey != reported {
                 self.report(&survey);
                 reported = survey;
             }
         }
+    }
+
+    fn wait_for_gateways(&mut self) -> Result<(), Failure> {
+        let began = Instant::now();
+        while !self.switch.is_source_replaced() && began.elapsed() < GATEWAY_PATIENCE {
+            self.switch.wait(Duration::ZERO)?;
+        }
+        Ok(())
     }
 
     fn report(&self, Survey { serving, doubts }: &Survey) {
@@ -327,7 +374,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn cancel(&mut self) -> Result<(), Failure> {
+    fn cancel(&mut self) -> Result<Thaw, Failure> {
         self.switch.cancel().map_err(|error| match error {
             kv_migrate::Error::Source(..) => Failure::from(error).with_advice(format!(
                 "the source may still be frozen, so cancel again when it responds. If it is gone \
@@ -340,7 +387,7 @@ impl<'a> Run<'a> {
 
     fn warn_about_moved_urls(&mut self) -> Result<(), Failure> {
         self.switch.survey(&[])?;
-        for url in self.switch.moved_urls() {
+        for url in self.moved_urls() {
             output::warn(&format!(
                 "{url} still leads to the standby, where clients can neither write nor renew \
                  leases: stop that gateway, or change the balancer back"
@@ -349,9 +396,15 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn left_frozen(&self, error: kv_migrate::Error) -> Failure {
+    /// Returns the URLs of the source that lead to the standby.
+    fn moved_urls(&self) -> Vec<String> {
+        let moved = self.switch.old_addresses().into_iter().filter(|it| it.obstacle.is_none());
+        moved.map(|address| address.url).collect()
+    }
+
+    fn left_frozen(&self, error: impl Into<Failure>) -> Failure {
         let cancel = self.command("switch --cancel");
-        Failure::from(error).with_advice(format!("the source may be frozen. To cancel: {cancel}"))
+        error.into().with_advice(format!("the source may be frozen. To cancel: {cancel}"))
     }
 
     fn ways_out(&self) -> String {
@@ -391,28 +444,33 @@ impl<'a> Run<'a> {
         words.join(" ")
     }
 
-    fn print_open(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-        let revision = self.switch.revision();
-        let pause =
-            self.pause_seconds().map(|seconds| format!("; writes paused for {seconds:.1} s"));
-        let text =
-            format!("the cluster is open at revision {revision}{}", pause.unwrap_or_default());
-        self.print(&text, true, format, out)
-    }
-
-    fn print(
-        &self,
-        text: &str,
-        is_open: bool,
+    /// Repeating the command shows whether a gateway has started since.
+    fn print_earlier_opening(
+        &mut self,
         format: Format,
         out: &mut impl Write,
     ) -> Result<(), Failure> {
-        let revision = self.switch.revision();
-        let outcome = Outcome { is_open, revision, pause_seconds: self.pause_seconds() };
-        output::result(out, format, text, &outcome)
+        self.switch.survey(&[])?;
+        self.print_open(format, out)
     }
 
-    fn pause_seconds(&self) -> Option<f64> {
-        self.frozen_at.map(|time| time.elapsed().as_secs_f64())
+    fn print_open(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+        let since_freeze = self.frozen_at.map(|time| time.elapsed());
+        self.outcome(true).print_open(since_freeze, format, out)
+    }
+
+    /// Prints the result of a command that leaves the standby closed.
+    fn print(&self, text: &str, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+        output::result(out, format, text, &self.outcome(false))
+    }
+
+    fn outcome(&self, is_open: bool) -> Outcome<'_> {
+        Outcome {
+            is_open,
+            revision: self.switch.revision(),
+            pause_seconds: self.pause.as_ref().map(Duration::as_secs_f64),
+            concerns: concerns::rows(&self.concerns),
+            old_addresses: self.switch.old_addresses().into_iter().map(AddressRow::from).collect(),
+        }
     }
 }

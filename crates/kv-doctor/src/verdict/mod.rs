@@ -93,6 +93,12 @@ impl Verdict {
         let state = findings.first().map_or(Availability::Available, |worst| worst.effect);
         Self { state, leader, findings, standby }
     }
+
+    /// Returns the findings that would remain if a standby opened now.
+    pub fn findings_apart_from_mirror(&self) -> impl Iterator<Item = &Finding> {
+        let of_mirror: Vec<_> = self.standby.iter().flat_map(StandbyReport::findings).collect();
+        self.findings.iter().filter(move |finding| !of_mirror.contains(finding))
+    }
 }
 
 fn no_quorum(seen: &Observation) -> Finding {

@@ -35,14 +35,18 @@ impl Alarms {
         call(source, AlarmAction::Deactivate, self.member(position)).map(drop)
     }
 
-    /// Disarms the alarms of all switches that began at `position` or before.
-    pub(super) fn disarm_up_to(self, source: &mut Etcd, position: u64) -> Result<()> {
+    /// Disarms the alarms of all switches that began at `position` or before. Returns whether
+    /// another alarm keeps the source frozen.
+    pub(super) fn disarm_up_to(self, source: &mut Etcd, position: u64) -> Result<bool> {
+        let mut stays_frozen = false;
         for member in list(source)? {
             if (self.first..=self.member(position)).contains(&member) {
                 call(source, AlarmAction::Deactivate, member)?;
+            } else {
+                stays_frozen = true;
             }
         }
-        Ok(())
+        Ok(stays_frozen)
     }
 
     /// Returns whether a switch of this standby keeps the source frozen.

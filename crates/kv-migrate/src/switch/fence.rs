@@ -20,7 +20,8 @@ use std::time::Duration;
 use kv_client::kv_proto::standby::{SourceCluster, SourceMember};
 
 use super::peer_ports::PeerPorts;
-use super::probe::{Probe, Prober, Sighting};
+use crate::members::{is_named, name_of, urls_of};
+use crate::probe::{Probe, Prober, Sighting};
 
 /// The time between two probes of an address.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,6 +41,14 @@ pub struct Doubt {
     pub member: String,
     /// What has happened at its addresses.
     pub reason: String,
+}
+
+/// An address at which clients have reached the source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OldAddress {
+    pub url: String,
+    /// What a client meets there, unless the address leads to the standby.
+    pub obstacle: Option<String>,
 }
 
 /// Probes every address of the source, each in a thread that ends after this is dropped.
@@ -126,13 +135,25 @@ impl Fence {
 
     /// Returns whether the source is gone, and has no address left to start again on.
     pub(super) fn is_replaced(&self) -> bool {
-        self.is_closed() && self.moved().len() == self.addresses.len()
+        self.is_closed() && self.old_addresses().iter().all(|it| it.obstacle.is_none())
     }
 
-    /// Returns the addresses at which the standby responds.
-    pub(super) fn moved(&self) -> Vec<String> {
-        let moved = self.addresses.iter().filter(|(_, it)| it.latest == Some(Sighting::Standby));
-        moved.map(|(url, _)| url.clone()).collect()
+    /// Returns where each address of the source leads now.
+    pub(super) fn old_addresses(&self) -> Vec<OldAddress> {
+        let describe = |(url, evidence): (&String, &Evidence)| {
+            let sighting = evidence.latest.as_ref().filter(|it| **it != Sighting::Standby);
+            OldAddress { url: url.clone(), obstacle: sighting.map(Sighting::to_string) }
+        };
+        self.addresses.iter().map(describe).collect()
+    }
+
+    /// Returns the IDs of the members that respond at any address. `None` is a learner.
+    pub(super) fn responding_members(&self) -> BTreeSet<Option<u64>> {
+        let member_at = |evidence: &Evidence| match evidence.latest {
+            Some(Sighting::Source { member, .. }) => Some(member),
+            _ => None,
+        };
+        self.addresses.values().filter_map(member_at).collect()
     }
 
     /// Returns the addresses at which the source responds.
@@ -190,20 +211,6 @@ fn keep_probing(mut probe: Probe, url: &str, sightings: &Sender<(String, Sightin
     while sightings.send((url.to_owned(), probe.look())).is_ok() {
         thread::sleep(PROBE_INTERVAL);
     }
-}
-
-/// Returns every URL at which clients are known to reach the source.
-pub(super) fn urls_of(source: &SourceCluster) -> impl Iterator<Item = &String> {
-    source.members.iter().flat_map(|member| &member.client_urls).chain(&source.endpoints)
-}
-
-pub(super) fn name_of(member: &SourceMember) -> String {
-    if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
-}
-
-/// Returns whether `word` is the name of a member, or its ID as `etcdctl` prints it.
-pub(super) fn is_named(member: &SourceMember, word: &str) -> bool {
-    word == name_of(member) || word == format!("{:x}", member.id)
 }
 
 #[cfg(test)]

@@ -18,11 +18,11 @@
 //! What this does not do: it neither stops the source nor moves its addresses.
 
 mod alarms;
-mod checks;
 mod fence;
 mod peer_ports;
-mod probe;
+mod preconditions;
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,9 +31,11 @@ use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby, Step};
 
 use self::alarms::Alarms;
-pub use self::fence::Doubt;
 use self::fence::Fence;
-use self::probe::Prober;
+pub use self::fence::{Doubt, OldAddress};
+use crate::checks::{self, Check, Concern, Observe, SourceView, StandbyView};
+use crate::members::{is_named, name_of, own_urls_of};
+use crate::probe::Prober;
 use crate::{Error, Etcd, Follower, Result, Writer};
 
 /// How long the checks wait for a mirror that has just started or resumed.
@@ -56,17 +58,6 @@ const REPORT_DELAY_MILLIS: u64 = 1000;
 /// Added to the revision by a promotion, as by a restore, because clocks differ.
 const MARGIN_REVISIONS: u64 = 1_000_000_000;
 
-/// The checks that the operator has waived.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Waivers {
-    /// The standby may reject requests of a size that the source has accepted.
-    pub limits: bool,
-    /// The standby may be unusable under the source's URLs.
-    pub certificates: bool,
-    /// The standby may require a login although the source does not.
-    pub logins: bool,
-}
-
 /// The members of the source, as this process sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
@@ -74,6 +65,14 @@ pub struct Survey {
     pub serving: Vec<String>,
     /// The members for which the operator must state that they are down.
     pub doubts: Vec<Doubt>,
+}
+
+/// The state of the source after a cancellation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Thaw {
+    Writable,
+    /// A `CORRUPT` alarm remains that no cancelled switch of this standby has raised.
+    OtherAlarm,
 }
 
 /// What a standby without a drain may lack.
@@ -114,7 +113,7 @@ impl Switch {
         let prober = Prober {
             access: source.access().clone(),
             source_id: cluster.cluster_id,
-            standby_ids: [native_id ^ timeline, native_id],
+            standby_ids: vec![native_id ^ timeline, native_id],
         };
 
         source.set_timeout(SOURCE_TIMEOUT);
@@ -135,42 +134,45 @@ impl Switch {
 
     /// Returns the names of the source's members.
     pub fn members(&self) -> Vec<String> {
-        self.source.members.iter().map(fence::name_of).collect()
+        self.source.members.iter().map(name_of).collect()
     }
 
-    /// Checks that the standby can replace the source, and changes nothing.
-    pub fn check(&mut self, waivers: Waivers) -> Result<()> {
+    /// Runs the checks that are not `waived`, and changes nothing. Fails if the standby is not
+    /// even a current copy.
+    pub fn check(
+        &mut self,
+        waived: &[Check],
+        assumed_down: &[String],
+        observe: Observe,
+    ) -> Result<Vec<Concern>> {
         self.source.members = self.follower.source.cluster()?.members;
         self.peer_urls = self.follower.source.peer_urls()?;
         self.alarms.expect_no_other(&mut self.follower.source)?;
         self.wait_for_mirror()?;
 
         let health = self.follower.standby.call(|it| it.health(it.endpoints().current()))?;
-        checks::alarms(&health.reply.map(|health| health.alarms).unwrap_or_default())?;
+        preconditions::alarms(&health.reply.map(|health| health.alarms).unwrap_or_default())?;
 
-        if !waivers.limits {
-            let [_, settings] = self.follower.standby.call(Client::settings)?.reply;
-            checks::limits(self.state()?, &settings)?;
+        let mut standby = StandbyView::of(self.follower.standby.client(), self.state()?, observe)?;
+        let cluster = self.source.clone();
+        let mut source =
+            SourceView::new(&self.follower.source, cluster, self.prober.clone(), assumed_down);
+
+        let mut concerns = Vec::new();
+        for check in Check::ALL.into_iter().filter(|check| !waived.contains(check)) {
+            concerns.extend(checks::run(check, &mut source, &mut standby)?);
         }
-        if !waivers.logins && self.follower.standby.call(Client::auth_status)?.is_enabled {
-            checks::logins(self.state()?)?;
-        }
-        if !waivers.certificates {
-            let nodes = self.follower.standby.call(Client::cluster_status)?.nodes;
-            let running = nodes.into_iter().filter(|node| node.status.is_ok());
-            let addresses: Vec<_> = running.filter_map(|node| node.member.client_address).collect();
-            checks::certificates(&self.source, &addresses, &self.prober)?;
-        }
-        Ok(())
+        Ok(concerns)
     }
 
     fn wait_for_mirror(&mut self) -> Result<()> {
         let began = Instant::now();
         loop {
             self.follower.standby.refresh()?;
-            checks::equality(self.state()?)?;
+            preconditions::equality(self.state()?)?;
 
-            let mut backlog = checks::backlog(self.state()?, self.follower.standby.unix_millis());
+            let now_unix_millis = self.follower.standby.unix_millis();
+            let mut backlog = preconditions::backlog(self.state()?, now_unix_millis);
             if self.phase()? == Phase::Mirroring && !self.follower.has_current_users()? {
                 backlog.get_or_insert_with(|| "the users have changed".into());
             }
@@ -189,7 +191,7 @@ impl Switch {
     /// Opens a stream to each member of the source, and holds it from now on.
     pub fn survey(&mut self, assumed_down: &[String]) -> Result<Survey> {
         for word in assumed_down {
-            if !self.source.members.iter().any(|member| fence::is_named(member, word)) {
+            if !self.source.members.iter().any(|member| is_named(member, word)) {
                 return Err(Error::Usage(format!(
                     "--assume-down: the source has no member {word:?}; its members are {}",
                     self.members().join(", ")
@@ -274,7 +276,7 @@ impl Switch {
     }
 
     /// Cancels after a failed [`drain`](Self::drain), unless another switch has taken over.
-    pub fn retreat(&mut self) -> Result<()> {
+    pub fn retreat(&mut self) -> Result<Thaw> {
         self.follower.standby.refresh()?;
         if self.phase()? != Phase::Mirroring && !self.follower.standby.has_written_last() {
             return Err(Error::Moved);
@@ -283,7 +285,7 @@ impl Switch {
     }
 
     /// Returns the standby to its mirror, and then lets the source accept writes.
-    pub fn cancel(&mut self) -> Result<()> {
+    pub fn cancel(&mut self) -> Result<Thaw> {
         let phase = self.phase()?;
         if phase == Phase::Open {
             return Err(Error::Usage(
@@ -295,14 +297,47 @@ impl Switch {
 
         if phase == Phase::Drained {
             // If the source is gone for good, only the drain saves revision and history.
-            alarms::list(&mut self.follower.source)?;
+            self.at_any_member(alarms::list)?;
         }
         if phase != Phase::Mirroring {
             self.return_to_mirror()?;
         }
 
         // Also without a switch, because an alarm may have arrived after its cancellation.
-        self.alarms.disarm_up_to(&mut self.follower.source, self.follower.standby.position())
+        self.thaw()
+    }
+
+    /// Disarms the alarms of this standby's switches if the standby is mirroring, because none of
+    /// those can open it then. Returns `None` in any other phase.
+    pub fn thaw_if_mirroring(&mut self) -> Result<Option<Thaw>> {
+        self.follower.standby.refresh()?;
+        if self.phase()? == Phase::Mirroring { self.thaw().map(Some) } else { Ok(None) }
+    }
+
+    /// The standby must have been seen mirroring at its current position.
+    fn thaw(&mut self) -> Result<Thaw> {
+        let alarms = self.alarms;
+        let position = self.follower.standby.position();
+        let stays_frozen = self.at_any_member(|source| alarms.disarm_up_to(source, position))?;
+        Ok(if stays_frozen { Thaw::OtherAlarm } else { Thaw::Writable })
+    }
+
+    /// Calls the source at the given URLs, and then at the members' own. A frozen etcd fails its
+    /// health checks, so a balancer may have no backend left.
+    fn at_any_member<T>(&mut self, call: impl Fn(&mut Etcd) -> Result<T>) -> Result<T> {
+        let error = match call(&mut self.follower.source) {
+            Err(error) => error,
+            result => return result,
+        };
+
+        for (url, _) in self.prober.find_source(own_urls_of(&self.source)) {
+            let Some(mut member) = self.prober.client(&url) else { continue };
+            member.set_timeout(SOURCE_TIMEOUT);
+            if let Ok(value) = call(&mut member) {
+                return Ok(value);
+            }
+        }
+        Err(error)
     }
 
     fn return_to_mirror(&mut self) -> Result<()> {
@@ -331,15 +366,21 @@ impl Switch {
         self.fence.as_ref().is_some_and(Fence::is_replaced)
     }
 
-    /// Returns the URLs of the source that lead to the standby.
-    pub fn moved_urls(&self) -> Vec<String> {
-        self.fence.as_ref().map(Fence::moved).unwrap_or_default()
+    /// Returns where each address of the source has led at the last survey or wait.
+    pub fn old_addresses(&self) -> Vec<OldAddress> {
+        self.fence.as_ref().map(Fence::old_addresses).unwrap_or_default()
+    }
+
+    /// Returns the IDs of the members that have responded then. `None` is a learner.
+    pub fn responding_members(&self) -> BTreeSet<Option<u64>> {
+        self.fence.as_ref().map(Fence::responding_members).unwrap_or_default()
     }
 
     /// Discards the drain of an earlier process, and fails, if its alarm has been disarmed.
     pub fn confirm_alarm(&mut self) -> Result<()> {
+        let alarms = self.alarms;
         // A source without a quorum cannot list its alarms, but cannot write either.
-        if matches!(self.alarms.is_raised(&mut self.follower.source), Ok(false)) {
+        if matches!(self.at_any_member(|source| alarms.is_raised(source)), Ok(false)) {
             return self.discard_drain("accepts writes");
         }
         Ok(())
@@ -370,8 +411,8 @@ impl Switch {
         self.return_to_mirror()?;
         Err(Error::other(format!(
             "the source was drained at revision {drained}, but {evidence}, so the standby is \
-             mirroring again: find out what has disarmed the source's CORRUPT alarm, and switch \
-             again"
+             mirroring again. Before the next switch, find out what has disarmed the source's \
+             CORRUPT alarm, or whether its members disagree"
         )))
     }
 

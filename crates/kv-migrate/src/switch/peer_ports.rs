@@ -10,6 +10,7 @@ use std::time::Duration;
 use addresses::Address;
 
 use crate::http2;
+use crate::members::address_of;
 
 /// A firewall may drop the connections, and the source may be frozen meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,11 +43,6 @@ impl PeerPorts {
     pub(super) fn open_address(&self, member: u64) -> Option<&Address> {
         self.0.get(&member)
     }
-}
-
-fn address_of(url: &str) -> Option<Address> {
-    let (_, address) = url.split_once("://")?;
-    address.trim_end_matches('/').parse().ok()
 }
 
 fn accepts(address: &Address) -> bool {

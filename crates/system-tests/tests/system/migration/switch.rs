@@ -1,161 +1,29 @@
-//! `kv-cli migrate switch`, `promote` and `freeze`. A second cluster stands in for etcd.
+//! `kv-cli migrate switch`, `promote` and `freeze`.
 
 use std::io;
 use std::net::TcpListener;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use kv_client::{Client, Kv};
+use kv_client::Kv;
 use kv_gateway::etcd::messages::{
-    AlarmRequest, AlarmResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
-    PutResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
 };
 use kv_proto::admin::Alarm;
 use kv_proto::auth::AuthCommand;
-use kv_proto::standby::{Phase, Problem, Standby, StandbyCommand, Step};
-use kv_proto::{AlarmCommand, LeaseCommand, LeaseId, Revision, RpcError, Setting};
+use kv_proto::standby::{Phase, Problem, StandbyCommand, Step};
+use kv_proto::{AlarmCommand, Revision, RpcError, Setting};
 use kv_testkit::faults::{Relay, Tripwire};
-use kv_testkit::semantics::leased;
 use kv_testkit::users::{self, PASSWORD};
 use kv_testkit::{
-    Cluster, Process, Signal, TIMEOUT, grpc, programs, run, wait_for_more, wait_for_ok, wait_until,
+    Cluster, Process, Signal, free_address, grpc, run, wait_for_more, wait_for_ok, wait_until,
 };
+use serde_json::{Value, json};
 
-const LOCK_LEASE: LeaseId = LeaseId::new(7);
-
-const STOP_REQUEST: &str = "stop every member";
-
-/// A source with a lock, and its standby.
-struct Site {
-    mirror: Process,
-    source: Cluster,
-    standby: Cluster,
-}
-
-impl Site {
-    fn new(source_size: usize) -> Self {
-        let source = Cluster::start(source_size);
-        let standby = Cluster::start(1);
-        source.wait_for_features();
-
-        let mut client = source.client();
-        let grant = LeaseCommand::Grant { id: Some(LOCK_LEASE), ttl_millis: 600_000 };
-        client.change_leases(&grant).unwrap();
-        client.put_with(leased(b"lock", LOCK_LEASE)).unwrap();
-
-        let urls = source.endpoints().join(",");
-        let address = standby.client_address(1);
-        let mirror = Process::spawn(&mut migrate(&address, &["mirror", "--from-etcd", &urls]));
-        wait_until("a comparison", || state(&standby.kv()).comparison.is_some());
-        Self { mirror, source, standby }
-    }
-
-    fn migrate(&self, words: &[&str]) -> Command {
-        migrate(&self.standby.client_address(1), words)
-    }
-
-    fn phase(&self) -> Phase {
-        state(&self.standby.kv()).phase
-    }
-
-    fn alarms(&self) -> Vec<u64> {
-        let response: AlarmResponse = wait_for_ok("the alarms", || {
-            let mut client = grpc::Client::connect(&self.source.client_address(1)).unwrap();
-            client.call("/etcdserverpb.Maintenance/Alarm", &AlarmRequest::default())
-        });
-        response.alarms.iter().map(|alarm| alarm.member_id).collect()
-    }
-
-    /// Returns a test for a frozen source that is cheap enough for a tripwire.
-    fn freeze_detector(&self) -> impl Fn() -> bool + Clone + use<> {
-        let source = self.source.kv();
-        move || source.delete("absent").is_err_and(|error| error.to_string().contains("CORRUPT"))
-    }
-
-    fn kill_command(&self, nodes: impl IntoIterator<Item = usize>) -> String {
-        let pids: Vec<_> =
-            nodes.into_iter().map(|node| self.source.pid(node).to_string()).collect();
-        format!("kill -9 {}", pids.join(" "))
-    }
-
-    /// Starts a switch, and returns when it waits for the source to stop.
-    fn drain(&self) -> Process {
-        let switch = Process::spawn(&mut self.migrate(&["switch"]));
-        switch.wait_for_log(STOP_REQUEST);
-        switch
-    }
-
-    /// Starts a command, and cuts it off from the standby at the first moment with this state.
-    fn hold(&self, words: &[&str], phase: Phase, needs_alarm: bool) -> (Process, Tripwire) {
-        let standby = self.standby.kv();
-        let is_frozen = self.freeze_detector();
-        let tripwire = Tripwire::to(self.standby.client_address(1), move || {
-            state(&standby).phase == phase && (!needs_alarm || is_frozen())
-        });
-
-        let process = Process::spawn(&mut migrate(&tripwire.address(), words));
-        tripwire.wait();
-        (process, tripwire)
-    }
-
-    /// Does what `etcdctl alarm disarm` does.
-    fn disarm(&self) {
-        let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: self.alarms()[0] };
-        self.source.client().change_alarms(disarm).unwrap();
-    }
-
-    /// Kills a member of the source, and forwards its address to the standby.
-    fn replace(&mut self, node: usize) -> Relay {
-        self.source.kill(node);
-        let address = self.source.client_address(node);
-        let listener = wait_for_ok("the address", || TcpListener::bind(&address));
-        Relay::forward(listener, self.standby.client_address(1))
-    }
-
-    fn wait_for_key(&self, key: &str) {
-        let standby = self.standby.kv();
-        wait_until(key, || standby.get(key).unwrap().is_some());
-    }
-}
-
-fn migrate(address: &str, words: &[&str]) -> Command {
-    let mut command = programs::cli(&[address.to_owned()]);
-    command.arg("migrate").args(words);
-    command
-}
-
-fn state(standby: &Kv) -> Standby {
-    standby.with(Client::standby).unwrap().reply.standby.unwrap_or_default()
-}
-
-/// Returns the command that `output` suggests after `label`.
-#[track_caller]
-fn printed(output: &str, label: &str) -> Command {
-    let (_, rest) = output.split_once(&format!("{label}: kv-cli ")).expect(output);
-    let words = rest.lines().next().unwrap().split(' ').map(|word| word.trim_matches('\''));
-
-    let mut command = programs::command(programs::path("kv-cli"));
-    command.args(words).arg(format!("--timeout={}s", TIMEOUT.as_secs()));
-    command
-}
-
-#[track_caller]
-fn succeeds(mut command: Command) -> String {
-    let (code, out, err) = run(&mut command);
-    assert_eq!(code, Some(0), "{err}");
-    out
-}
-
-#[track_caller]
-fn fails(mut command: Command, reason: &str) -> String {
-    let (code, _, err) = run(&mut command);
-    assert!(code != Some(0) && err.contains(reason), "{code:?}: {err}");
-    err
-}
+use super::site::{LOCK_LEASE, Site, fails, migrate, printed, state, succeeds};
 
 /// A writer and a lock holder that nobody has told about the switch. They use the first member.
 struct ForgottenClients {
@@ -433,6 +301,88 @@ fn a_failed_stop_command_cancels_the_switch_only_if_it_has_stopped_nothing() {
 }
 
 #[test]
+fn a_drain_that_the_source_contradicts_leaves_no_alarm_behind() {
+    let mut site = Site::new(1);
+    let mut switch = site.drain();
+    site.mirror.kill();
+
+    // The switch wakes up to its alarm and a later revision, as with members that disagree.
+    switch.signal(Signal::STOP);
+    let member = site.alarms()[0];
+    site.disarm();
+    site.source.kv().put("unknown to the standby", "").unwrap();
+    let raise = AlarmCommand::Raise { kind: Alarm::Corrupt, member, clears_itself: false };
+    site.source.client().change_alarms(raise).unwrap();
+    switch.signal(Signal::CONT);
+
+    assert!(!switch.wait_for_exit().success());
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+    assert!(switch.log().contains("the source accepts writes"), "{}", switch.log());
+}
+
+#[test]
+fn a_retreat_that_the_standby_does_not_confirm_leaves_the_source_frozen_and_says_so() {
+    let mut site = Site::new(1);
+    let stop = format!("kill -9 {}; exit 1", site.standby.pid(1));
+    let mut switch = site.migrate(&["switch", "--stop-source", &stop]);
+    switch.arg("--timeout=5s");
+
+    fails(switch, "the source is still frozen");
+    assert_eq!(site.alarms().len(), 1);
+    site.standby.kill(1);
+}
+
+#[test]
+fn a_cancellation_reaches_the_members_behind_an_empty_balancer() {
+    let mut site = Site::new(1);
+    site.drain().kill();
+    succeeds(site.migrate(&["switch", "--cancel", "--from-etcd", &free_address()]));
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+
+    // The balancer closes while the command of --stop-source runs, which then fails.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let balancer = Relay::forward(listener, site.source.client_address(1));
+    site.mirror_from(&balancer.address());
+
+    let (input, keyboard) = io::pipe().unwrap();
+    let mut switch = site.migrate(&["switch", "--stop-source=cat; exit 255"]);
+    let mut switch = Process::spawn(switch.stdin(input));
+    switch.wait_for_log("drained at");
+    drop((balancer, keyboard));
+
+    assert!(!switch.wait_for_exit().success());
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+#[test]
+fn a_cancellation_says_when_another_alarm_keeps_the_source_frozen() {
+    let site = Site::new(1);
+    site.drain().kill();
+    let raise = AlarmCommand::Raise { kind: Alarm::Corrupt, member: 1, clears_itself: false };
+    site.source.client().change_alarms(raise).unwrap();
+
+    let out = succeeds(site.migrate(&["switch", "--cancel"]));
+    assert!(out.contains("still frozen by another"), "{out}");
+}
+
+#[test]
+fn a_switch_claims_the_end_of_the_pause_only_if_every_old_address_leads_to_the_standby() {
+    let mut site = Site::new(1);
+    let url = format!("http://{}", site.source.client_address(1));
+    let stop = site.kill_command([1]);
+
+    let (code, out, err) = run(&mut site.migrate(&["switch", "--stop-source", &stop]));
+    assert_eq!(code, Some(0), "{err}");
+    assert!(out.contains("1 of 1 old addresses") && !out.contains("paused"), "{out}");
+    assert!(err.contains(&format!("{url} does not lead to this cluster")), "{err}");
+
+    let _gateway = site.replace(1);
+    let report: Value = succeeds(site.migrate(&["switch", "-o", "json"])).parse().unwrap();
+    assert_eq!(report["old_addresses"], json!([{"url": url, "leads_to_standby": true}]));
+    assert_eq!((&report["is_open"], &report["revision"]), (&json!(true), &json!(2)));
+}
+
+#[test]
 fn a_stop_command_that_hangs_does_not_delay_a_standby_that_has_all_addresses() {
     let mut site = Site::new(1);
     let (input, keyboard) = io::pipe().unwrap();
@@ -444,6 +394,7 @@ fn a_stop_command_that_hangs_does_not_delay_a_standby_that_has_all_addresses() {
 
     drop(keyboard);
     assert!(switch.wait_for_exit().success());
+    assert!(switch.log().contains("leads to this cluster"), "{}", switch.log());
 }
 
 #[test]
@@ -590,7 +541,7 @@ fn an_incomplete_copy_is_promoted_only_on_request() {
 
     let words = ["promote", "--allow-incomplete", "--bump-revision=1000"];
     let output = fails(site.migrate(&words), "cannot confirm");
-    assert_eq!(succeeds(printed(&output, "run")), "the cluster is open at revision 1005\n");
+    assert!(succeeds(printed(&output, "run")).starts_with("the cluster is open at revision 1005,"));
 }
 
 #[test]

@@ -1,15 +1,10 @@
-//! What must hold before a switch freezes the source. These checks change nothing.
+//! What must hold before a switch, whatever [checks](crate::checks) the operator waives.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_client::kv_proto::admin::Alarm;
-use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby};
-use kv_client::kv_proto::{ClusterSettings, Setting};
+use kv_client::kv_proto::standby::{Phase, Standby};
 
-use super::fence::urls_of;
-use super::probe::{Prober, Sighting};
-use crate::etcd::{Endpoint, load_tls};
 use crate::{Error, Result};
 
 const MAX_LAG: Duration = Duration::from_secs(10);
@@ -56,63 +51,6 @@ pub(super) fn alarms(raised: &[Alarm]) -> Result<()> {
         "the standby has a {} alarm, so it would reject writes: see 'kv-cli doctor'",
         alarm.name()
     )))
-}
-
-/// Fails if the standby would reject a write that the source has accepted.
-pub(super) fn limits(standby: &Standby, settings: &ClusterSettings) -> Result<()> {
-    for (setting, seen, unit) in [
-        (Setting::MaxRequestBytes, standby.largest_write_bytes, "bytes"),
-        (Setting::MaxTxnOps, standby.most_puts, "keys"),
-    ] {
-        let limit = settings.limit(setting);
-        if seen > limit {
-            return Err(Error::Usage(format!(
-                "an application has written {seen} {unit} in one request, and the standby allows \
-                 {limit}: raise the limit with 'kv-cli config set {}', or add --skip-check limits",
-                setting.name()
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// For a standby that requires a login: fails if the applications have needed none so far.
-pub(super) fn logins(standby: &Standby) -> Result<()> {
-    if standby.source_auth.is_enabled {
-        return Ok(());
-    }
-
-    let why = "the standby requires a login and the source does not, so a switch could lock the \
-               applications out: run 'kv-cli auth disable', or give each application a user and \
-               add --skip-check logins";
-    Err(Error::Usage(why.into()))
-}
-
-/// Connects to each node of the standby like a client that has dialled a URL of the source.
-pub(super) fn certificates(
-    source: &SourceCluster,
-    nodes: &[String],
-    prober: &Prober,
-) -> Result<()> {
-    for url in urls_of(source).collect::<BTreeSet<_>>() {
-        // No gateway forwards other kinds of URLs, such as those of Unix sockets.
-        let Ok(dialled) = prober.endpoint(url) else { continue };
-        let host = dialled.address.rsplit_once(':').map(|(host, _)| host);
-        let tls = dialled.tls.as_ref().map(|_| load_tls(&prober.access, host)).transpose()?;
-
-        for node in nodes {
-            let sighting = prober.look_at(Endpoint { address: node.clone(), tls: tls.clone() });
-            if sighting != Sighting::Standby {
-                return Err(Error::Usage(format!(
-                    "a client that dials {url} could not use the standby's node at {node}: \
-                     {sighting}. Each node needs the same kind of TLS as the source, with a \
-                     certificate for the source's hosts. If the clients get other addresses or \
-                     certificates, add --skip-check certificates"
-                )));
-            }
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -5,22 +5,23 @@
 
 use std::fmt;
 use std::io::ErrorKind;
+use std::thread;
 use std::time::Duration;
 
 use etcd_messages::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion, WatchResponse,
 };
 
-use crate::Access;
 use crate::etcd::Endpoint;
 use crate::grpc::{Channel, Status, Stream};
+use crate::{Access, Etcd};
 
 /// The time after which an address counts as silent.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a probe has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Sighting {
+pub(crate) enum Sighting {
     /// A member of the source. A learner tells neither its ID nor its revision.
     Source {
         member: Option<u64>,
@@ -45,26 +46,56 @@ impl fmt::Display for Sighting {
 
 /// What all probes have in common.
 #[derive(Clone, Debug)]
-pub(super) struct Prober {
-    pub(super) access: Access,
-    pub(super) source_id: u64,
+pub(crate) struct Prober {
+    pub(crate) access: Access,
+    pub(crate) source_id: u64,
     /// The cluster IDs that the standby may show to clients of etcd.
-    pub(super) standby_ids: [u64; 2],
+    pub(crate) standby_ids: Vec<u64>,
 }
 
 impl Prober {
-    pub(super) fn probe(&self, url: &str) -> Probe {
+    pub(crate) fn probe(&self, url: &str) -> Probe {
         Probe { prober: self.clone(), endpoint: self.endpoint(url), stream: None }
     }
 
-    pub(super) fn look_at(&self, endpoint: Endpoint) -> Sighting {
+    pub(crate) fn look_at(&self, endpoint: Endpoint) -> Sighting {
         Probe { prober: self.clone(), endpoint: Ok(endpoint), stream: None }.look()
     }
 
-    pub(super) fn endpoint(&self, url: &str) -> Result<Endpoint, String> {
+    pub(crate) fn endpoint(&self, url: &str) -> Result<Endpoint, String> {
         // A member may advertise URLs with and without TLS.
         let access = if url.starts_with("http://") { &Access::default() } else { &self.access };
         Endpoint::parse(url, access).map_err(|error| error.to_string())
+    }
+
+    /// Returns those of `urls` at which the source responds, each once, with the ID of the member.
+    pub(crate) fn find_source<'a>(
+        &self,
+        urls: impl Iterator<Item = &'a String>,
+    ) -> Vec<(String, Option<u64>)> {
+        let mut distinct = Vec::new();
+        for url in urls {
+            if !distinct.contains(&url) {
+                distinct.push(url);
+            }
+        }
+
+        let look = |url: &String| match self.probe(url).look() {
+            Sighting::Source { member, .. } => Some((url.clone(), member)),
+            _ => None,
+        };
+        thread::scope(|scope| {
+            let probes: Vec<_> = distinct.iter().map(|url| scope.spawn(|| look(url))).collect();
+            probes.into_iter().filter_map(|probe| probe.join().ok()?).collect()
+        })
+    }
+
+    /// Returns a client that logs in at a URL of [`find_source`](Self::find_source). Any other URL
+    /// may lead to a stranger, such as `localhost`. With TLS, a URL without it gets no client.
+    pub(crate) fn client(&self, url: &str) -> Option<Etcd> {
+        let mut client = Etcd::new(&[url.to_owned()], &self.access).ok()?;
+        client.expect_cluster(self.source_id);
+        Some(client)
     }
 
     fn identify(&self, header: &ResponseHeader) -> Sighting {
@@ -79,7 +110,7 @@ impl Prober {
     }
 }
 
-pub(super) struct Probe {
+pub(crate) struct Probe {
     prober: Prober,
     endpoint: Result<Endpoint, String>,
     /// Only the source ends this stream. It is kept through any silence.
@@ -88,7 +119,7 @@ pub(super) struct Probe {
 
 impl Probe {
     /// Asks on the stream. Makes a new connection only when the source has closed that.
-    pub(super) fn look(&mut self) -> Sighting {
+    pub(crate) fn look(&mut self) -> Sighting {
         if let Some(mut stream) = self.stream.take()
             && let Ok(response) = stream.send(&request()).and_then(|()| next_header(&mut stream))
         {

@@ -1,0 +1,75 @@
+//! Whether the standby has room for the source's clients and its growth.
+
+use kv_client::kv_proto::Setting;
+use kv_doctor::size_text;
+
+use super::source::OPEN_FILES;
+use super::{Check, Concern, SourceView, StandbyView};
+
+pub(super) fn connections(source: &SourceView, standby: &StandbyView) -> Vec<Concern> {
+    if source.most_connections().is_none() {
+        return vec![Check::Connections.warning(
+            "etcd serves no metrics at its client URLs, so its connections, watches, quota and \
+             history were not compared with the standby's",
+        )];
+    }
+
+    let mut concerns = Vec::new();
+    for (what, metric, limit, remedy) in [
+        (
+            "connections",
+            OPEN_FILES,
+            standby.metric("kv_client_connections_limit").min(),
+            "raise the nodes' open file limit, or their connection limit",
+        ),
+        (
+            "watches",
+            "etcd_debugging_mvcc_watcher_total",
+            Some(standby.limit(Setting::MaxWatches)),
+            "raise the limit with 'kv-cli config set max-watches'",
+        ),
+    ] {
+        let counts: Vec<_> = source.metric(metric).collect();
+        let needed = share_of_a_node(&counts, standby.addresses().count());
+
+        // The same margin as that of the table of limits.
+        if let Some(limit) = limit.filter(|limit| needed > limit - limit / 10) {
+            concerns.push(Check::Connections.warning(format!(
+                "etcd's clients will open about {needed} {what} on a node of the standby, which \
+                 allows {limit}: {remedy}"
+            )));
+        }
+    }
+    concerns
+}
+
+/// A client may prefer one member, and a standby may have fewer nodes than its source.
+fn share_of_a_node(counts: &[u64], nodes: usize) -> u64 {
+    let busiest = counts.iter().copied().max().unwrap_or_default();
+    busiest.max(counts.iter().sum::<u64>() / nodes.max(1) as u64)
+}
+
+pub(super) fn quota(source: &SourceView, standby: &StandbyView) -> Option<Concern> {
+    let of_source = source.metric("etcd_server_quota_backend_bytes").min()?;
+    let limit = standby.limit(Setting::Quota);
+
+    (limit < of_source).then(|| {
+        Check::Limits.warning(format!(
+            "etcd has a quota of {}, and the standby one of {}: raise it with 'kv-cli config set \
+             quota'",
+            size_text(of_source),
+            size_text(limit)
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_gets_the_clients_of_the_busiest_member_or_its_share_of_all() {
+        assert_eq!(share_of_a_node(&[900, 10, 10], 3), 900);
+        assert_eq!(share_of_a_node(&[300, 300, 300], 1), 900);
+    }
+}

@@ -1,0 +1,145 @@
+//! Whether the members of the source agree with each other.
+//!
+//! The mirror reads one member at a time. If that member has silently lost writes, the standby
+//! equals it, and lacks those writes too.
+
+use etcd_messages::{HashKVRequest, HashKVResponse};
+
+use super::source::Member;
+use super::{Check, Concern, SourceView};
+use crate::grpc::Status;
+use crate::{Error, Result};
+
+/// A compaction between two members' hashes makes them incomparable.
+const MAX_ATTEMPTS: usize = 3;
+
+enum Outcome {
+    Equal,
+    /// With the evidence.
+    Different(String),
+    Incomparable,
+}
+
+pub(super) fn compare(source: &mut SourceView) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    if source.members.len() > 1 {
+        concerns.extend(compare_members(&mut source.members));
+    }
+
+    if !source.missing.is_empty() {
+        concerns.push(Check::Hashes.warning(format!(
+            "these members of etcd do not respond at their client URLs, so their keys were not \
+             compared with those of the others: {}",
+            source.missing.join(", ")
+        )));
+    }
+    concerns
+}
+
+fn compare_members(members: &mut [Member]) -> Option<Concern> {
+    let unknown = |why: &str| {
+        Check::Hashes.warning(format!(
+            "cannot compare the members of etcd: {why}; run 'etcdctl endpoint hashkv --cluster'"
+        ))
+    };
+
+    for _ in 0..MAX_ATTEMPTS {
+        match attempt(members) {
+            Ok(Outcome::Equal) => return None,
+            Ok(Outcome::Different(evidence)) => {
+                return Some(Check::Hashes.failure(format!(
+                    "the members of etcd disagree, so a standby may lack writes: {evidence}. \
+                     Replace the wrong member, and then mirror etcd into a new standby"
+                )));
+            }
+            Ok(Outcome::Incomparable) => {}
+            Err(error) => return Some(unknown(&error.to_string())),
+        }
+    }
+    Some(unknown("their compactions keep interfering"))
+}
+
+fn attempt(members: &mut [Member]) -> Result<Outcome> {
+    let mut revision = 0;
+    for member in &mut *members {
+        revision = revision.max(member.etcd.header()?.revision);
+    }
+
+    // These reads are linearizable, so a member that is still behind has lost revisions for good.
+    for member in &mut *members {
+        let reached = member.etcd.header()?.revision;
+        if reached < revision {
+            return Ok(Outcome::Different(format!(
+                "{} is at revision {reached} after another member has reached {revision}",
+                member.name
+            )));
+        }
+    }
+
+    // A member cannot commit to its database while it computes a hash, so they take turns.
+    let mut hashes = Vec::new();
+    for member in members {
+        let Some(response) = hash_of(member, revision)? else { return Ok(Outcome::Incomparable) };
+        hashes.push(Hash {
+            member: &member.name,
+            value: response.hash,
+            compacted_revision: response.compact_revision,
+        });
+    }
+    Ok(judge(&hashes, revision))
+}
+
+/// Returns `None` if the revision has been compacted.
+fn hash_of(member: &mut Member, revision: i64) -> Result<Option<HashKVResponse>> {
+    let request = HashKVRequest { revision };
+    let response: HashKVResponse = match member.etcd.call("Maintenance/HashKV", &request) {
+        Ok(response) => response,
+        Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(None),
+        Err(status) => return Err(member.etcd.failed(&status)),
+    };
+
+    if response.header.as_ref().is_some_and(|header| header.member_id != member.id) {
+        return Err(Error::other(format!("the URL of {} leads to several members", member.name)));
+    }
+    Ok(Some(response))
+}
+
+struct Hash<'a> {
+    member: &'a str,
+    value: u32,
+    /// etcd's hash covers the history since this revision.
+    compacted_revision: i64,
+}
+
+fn judge(hashes: &[Hash<'_>], revision: i64) -> Outcome {
+    let pairs = || hashes.iter().flat_map(|one| hashes.iter().map(move |other| (one, other)));
+    let is_comparable =
+        |(one, other): &(&Hash<'_>, &Hash<'_>)| one.compacted_revision == other.compacted_revision;
+
+    if pairs().filter(is_comparable).any(|(one, other)| one.value != other.value) {
+        let list: Vec<_> =
+            hashes.iter().map(|it| format!("{} has {}", it.member, it.value)).collect();
+        let list = list.join(", ");
+        return Outcome::Different(format!("of the hashes at revision {revision}, {list}"));
+    }
+
+    if pairs().all(|pair| is_comparable(&pair)) { Outcome::Equal } else { Outcome::Incomparable }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(hashes: [(u32, i64); 3]) -> Outcome {
+        let hash = |(value, compacted_revision)| Hash { member: "m", value, compacted_revision };
+        judge(&hashes.map(hash), 9)
+    }
+
+    #[test]
+    fn hashes_differ_only_at_equal_compaction_revisions() {
+        assert!(matches!(outcome([(1, 5), (1, 5), (1, 5)]), Outcome::Equal));
+        assert!(matches!(outcome([(1, 5), (1, 5), (2, 5)]), Outcome::Different(_)));
+        assert!(matches!(outcome([(1, 5), (1, 5), (2, 7)]), Outcome::Incomparable));
+        assert!(matches!(outcome([(3, 7), (1, 5), (2, 5)]), Outcome::Different(_)));
+    }
+}

@@ -1,0 +1,145 @@
+//! The checks that say whether a standby can replace its source.
+//!
+//! A check asks both sides the same question, and compares the responses. It sends only reads, and
+//! none while the source is frozen by this process.
+//!
+//! A certain outage or loss is a [failure](Severity::Failure). A mere risk is a
+//! [warning](Severity::Warning), and so is a question to which the source does not respond.
+//!
+//! | caller | has | runs |
+//! | --- | --- | --- |
+//! | `migrate check` | a [`SourceView`] | [`of_source`] |
+//! | `migrate status` | a [`StandbyView`] | [`of_standby`] |
+//! | `migrate switch` | both | every check |
+//!
+//! What this does not do: it sees neither the applications' certificates nor their reads.
+
+mod capacity;
+mod certificates;
+mod hashes;
+mod limits;
+mod logins;
+mod retention;
+mod source;
+mod standby;
+mod web;
+
+pub use self::source::SourceView;
+pub use self::standby::{Observe, StandbyView};
+use crate::Result;
+
+/// A check that the operator can waive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    ApiV2,
+    Certificates,
+    Connections,
+    Exposure,
+    Hashes,
+    Health,
+    Limits,
+    Logins,
+    Retention,
+}
+
+impl Check {
+    pub const ALL: [Self; 9] = [
+        Self::Certificates,
+        Self::Logins,
+        Self::Exposure,
+        Self::Limits,
+        Self::Hashes,
+        Self::Health,
+        Self::ApiV2,
+        Self::Retention,
+        Self::Connections,
+    ];
+
+    /// Returns the value for `--skip-check`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ApiV2 => "api-v2",
+            Self::Certificates => "certificates",
+            Self::Connections => "connections",
+            Self::Exposure => "exposure",
+            Self::Hashes => "hashes",
+            Self::Health => "health",
+            Self::Limits => "limits",
+            Self::Logins => "logins",
+            Self::Retention => "retention",
+        }
+    }
+
+    fn failure(self, text: impl Into<String>) -> Concern {
+        Concern { check: self, severity: Severity::Failure, text: text.into() }
+    }
+
+    fn warning(self, text: impl Into<String>) -> Concern {
+        Concern { check: self, severity: Severity::Warning, text: text.into() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// Stops a switch.
+    Failure,
+    /// Changes no exit code.
+    Warning,
+}
+
+/// Something that a check has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Concern {
+    pub check: Check,
+    pub severity: Severity,
+    /// The reason and the remedy. It may contain control characters from the source.
+    pub text: String,
+}
+
+/// Runs the checks that need no standby.
+pub fn of_source(source: &mut SourceView) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    concerns.extend(hashes::compare(source));
+    concerns.extend(web::keys_of_api_v2(source));
+    concerns
+}
+
+/// Runs the checks that need only what the standby has stored about its source.
+pub fn of_standby(standby: &mut StandbyView) -> Result<Vec<Concern>> {
+    let mut concerns = certificates::advertised_names(standby);
+    concerns.extend(logins::required_login(standby));
+    concerns.extend(limits::seen_requests(standby)?);
+    concerns.extend(standby.health());
+    Ok(concerns)
+}
+
+/// Runs one check of a switch.
+pub(crate) fn run(
+    check: Check,
+    source: &mut SourceView,
+    standby: &mut StandbyView,
+) -> Result<Vec<Concern>> {
+    let mut concerns = Vec::new();
+    match check {
+        Check::ApiV2 => concerns.extend(web::keys_of_api_v2(source)),
+        Check::Certificates => {
+            concerns.extend(certificates::dial_as_clients(source, standby)?);
+            concerns.extend(certificates::unadvertised_names(source, standby));
+        }
+        Check::Connections => concerns.extend(capacity::connections(source, standby)),
+        Check::Exposure => {}
+        Check::Hashes => concerns.extend(hashes::compare(source)),
+        Check::Health => concerns.extend(standby.health()),
+        Check::Limits => {
+            concerns.extend(limits::seen_requests(standby)?);
+            concerns.extend(limits::compare(source, standby));
+            concerns.extend(capacity::quota(source, standby));
+        }
+        Check::Logins => {
+            concerns.extend(logins::required_login(standby));
+            concerns.extend(logins::compare_identities(source, standby)?);
+        }
+        Check::Retention => concerns.extend(retention::compare(source, standby)?),
+    }
+    Ok(concerns)
+}

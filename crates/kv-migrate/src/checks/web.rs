@@ -1,0 +1,79 @@
+//! What a member of the source serves over plain HTTP at its client URL.
+
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use kv_doctor::Metrics;
+use wire::timed::TimedReader;
+
+use super::certificates::probe_tls;
+use super::{Check, Concern, SourceView};
+use crate::etcd::Endpoint;
+use crate::{Access, Etcd, http2};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Far above the size of etcd's metrics.
+const MAX_RESPONSE_BYTES: u64 = 16 << 20;
+
+/// Returns the metrics of the only endpoint of `member`, or none.
+pub(super) fn metrics(member: &Etcd) -> Metrics {
+    let response = get(&member.endpoints()[0], member.access(), "/metrics");
+    Metrics::parse(&response.unwrap_or_default())
+}
+
+/// API v2 has its own keys, which neither a watch nor a snapshot of API v3 includes.
+pub(super) fn keys_of_api_v2(source: &SourceView) -> Option<Concern> {
+    // Each member has its own `--enable-v2`.
+    let has_keys = |endpoint: &&Endpoint| {
+        get(endpoint, &source.prober.access, "/v2/keys").is_ok_and(|it| may_have_keys(&it))
+    };
+    let url = source.endpoints.iter().find(has_keys)?.url();
+
+    Some(Check::ApiV2.warning(format!(
+        "etcd serves keys of its API v2 at {url}/v2/keys, and a standby neither copies nor serves \
+         those: move their applications to API v3 first"
+    )))
+}
+
+/// API v2 has its own users too, which may hide its keys.
+fn may_have_keys(response: &str) -> bool {
+    match response.split(' ').nth(1) {
+        Some("200") => response.contains("\"nodes\":"),
+        Some("401") => response.contains("\"errorCode\":"),
+        _ => false,
+    }
+}
+
+/// Returns the whole response, with its head.
+fn get(endpoint: &Endpoint, access: &Access, path: &str) -> io::Result<String> {
+    let Endpoint { address, tls } = endpoint;
+    let tls = tls.as_ref().map(|_| probe_tls(access, b"http/1.1")).transpose();
+    let transport = http2::dial(address, tls.map_err(io::Error::other)?.as_ref(), TIMEOUT)?;
+
+    // With this version of HTTP, the response is not chunked and ends with the connection.
+    let mut stream = &*transport;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
+
+    let mut response = Vec::new();
+    TimedReader::new(stream, TIMEOUT).take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_api_v2_with_keys_or_with_a_login_counts() {
+        let response = |status, body| may_have_keys(&format!("HTTP/1.0 {status}\r\n\r\n{body}"));
+
+        let listed = r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/service"}]}}"#;
+        assert!(response("200 OK", listed));
+        assert!(response("401 Unauthorized", r#"{"errorCode":110}"#));
+
+        assert!(!response("200 OK", r#"{"action":"get","node":{"dir":true}}"#));
+        assert!(!response("404 Not Found", "404 page not found"));
+        assert!(!response("401 Unauthorized", "a proxy wants a password"));
+    }
+}
