@@ -15,8 +15,6 @@ import (
 	. "etcdclients/harness"
 )
 
-const ledgerCount = 3
-
 type ledger struct {
 	client *clientv3.Client
 	prefix string
@@ -26,9 +24,11 @@ type ledger struct {
 
 func setUpLedgers(t *trial) {
 	record := t.newRecord("ledgers")
+	byPassword := t.security.asApplication()
+	byCertificate := t.addCertificateUser()
 
-	for number := range ledgerCount {
-		l := ledger{t.connect(), fmt.Sprintf("/ledgers/%d/", number), map[string]int64{}}
+	for number, who := range []credentials{byPassword, byPassword, byCertificate} {
+		l := ledger{t.connectWith(who), fmt.Sprintf("/ledgers/%d/", number), map[string]int64{}}
 		t.writeEvery(50*time.Millisecond, record, l.add)
 		t.finalChecks = append(t.finalChecks, func() { t.waitFor(l.prefix, l.audit) })
 	}

@@ -32,6 +32,8 @@ type member struct {
 	// These apply from its next start.
 	server       server
 	initialState string
+	// These override its other flags.
+	extraFlags []string
 }
 
 // A rack gives the members of one cluster their names and addresses.
@@ -133,6 +135,7 @@ func (c *cluster) start(m *member) {
 		fmt.Sprint("--snapshot-count=", snapshotCount),
 		"--"+m.server.experimentalPrefix+"watch-progress-notify-interval=5s",
 	)
+	command.Args = append(command.Args, m.extraFlags...)
 
 	log.Print("starting ", m.name)
 	c.startProcess(m.name, command)

@@ -28,8 +28,8 @@
 // With --alerts, the report also lists every alert that was pending or firing; see alerts.go.
 //
 // The operations include reboot, replace and upgrade. The migrations takeover, way-back and undo
-// have etcd's version as a suffix, as in takeover-3.5 or undo-3.7. To add an operation, copy
-// op_upgrade.go.
+// have etcd's version as a suffix, as in takeover-3.5 or undo-3.7. So do mirror, dry-run and
+// switch, which use a standby. To add an operation, copy op_upgrade.go.
 //
 // Everything runs on one machine. A member that is down refuses connections, whereas a machine that
 // is down would drop the packets.

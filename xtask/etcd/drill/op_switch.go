@@ -1,6 +1,7 @@
 // A switch to a standby. The applications keep their addresses, through `etcd gateway`.
 //
-// Unlike in the other migrations, they must also keep their locks and watches.
+// Unlike in the other migrations, they must also keep their locks and watches. The API server
+// and one ledger log in with certificates, and the others with passwords.
 
 package main
 

@@ -20,7 +20,11 @@ import (
 	. "etcdclients/harness"
 )
 
-const applicationUser = "application"
+const (
+	applicationUser = "application"
+	// This user has the same role, but no password.
+	certificateUser = "certified"
+)
 
 // A nil *security stands for a cluster without TLS and users.
 type security struct {
@@ -46,15 +50,9 @@ func newSecurity(dir string) *security {
 		KeyUsage:              x509.KeyUsageCertSign,
 	})
 
-	member := &x509.Certificate{Subject: pkix.Name{CommonName: "member"}}
-	// etcd also checks the address from which a peer connects.
-	member.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
-	for number := 1; number <= memberCount; number++ {
-		// After a switch, clients reach the standby at the addresses of its source.
-		member.IPAddresses = append(member.IPAddresses,
-			net.ParseIP(mainRack.host(number)), net.ParseIP(standbyRack.host(number)))
-	}
-	s.issue("member", member)
+	// After a switch, clients reach the standby at the addresses of its source.
+	s.issueForMembers("member", mainRack, standbyRack)
+	s.issue(certificateUser, &x509.Certificate{Subject: pkix.Name{CommonName: certificateUser}})
 	s.issue("root", &x509.Certificate{Subject: pkix.Name{CommonName: "root"}})
 	// etcd's JSON gateway rejects a certificate with a Common Name.
 	s.issue("nameless", &x509.Certificate{Subject: pkix.Name{Organization: []string{"drill"}}})
@@ -82,6 +80,18 @@ func (s *security) issue(name string, template *x509.Certificate) tls.Certificat
 	return s.load(name)
 }
 
+func (s *security) issueForMembers(name string, racks ...rack) {
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: "member"}}
+	// etcd also checks the address from which a peer connects.
+	template.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
+	for _, rack := range racks {
+		for number := 1; number <= memberCount; number++ {
+			template.IPAddresses = append(template.IPAddresses, net.ParseIP(rack.host(number)))
+		}
+	}
+	s.issue(name, template)
+}
+
 func writePEM(file, kind string, bytes []byte) {
 	Check(os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: bytes}), 0o600))
 }
@@ -106,6 +116,14 @@ func (c *cluster) enableAuthentication() {
 	Must(c.operator.RoleGrantPermission(c.ctx, applicationUser,
 		"/", clientv3.GetPrefixRangeEnd("/"), clientv3.PermissionType(clientv3.PermReadWrite)))
 	Must(c.operator.AuthEnable(c.ctx))
+}
+
+// addCertificateUser returns the credentials of a user who can log in only with a certificate.
+func (c *cluster) addCertificateUser() credentials {
+	options := &clientv3.UserAddOptions{NoPassword: true}
+	Must(c.operator.UserAddWithOptions(c.ctx, certificateUser, "", options))
+	Must(c.operator.UserGrantRole(c.ctx, certificateUser, applicationUser))
+	return credentials{tls: c.security.clientTLS(certificateUser)}
 }
 
 func (s *security) scheme() string {
@@ -158,11 +176,11 @@ func (s *security) cliFlags() []string {
 }
 
 // sourceFlags make `kv-cli migrate` log in with a password, so that it has a token that can expire.
-func (s *security) sourceFlags() []string {
+func (s *security) sourceFlags(certificate string) []string {
 	return []string{
 		"--etcd-cacert=" + s.certFile("ca"),
-		"--etcd-cert=" + s.certFile("nameless"),
-		"--etcd-key=" + s.keyFile("nameless"),
+		"--etcd-cert=" + s.certFile(certificate),
+		"--etcd-key=" + s.keyFile(certificate),
 		"--etcd-user=root",
 		"--etcd-password-file=" + s.passwordFile(),
 	}

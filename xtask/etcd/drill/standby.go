@@ -61,7 +61,7 @@ func (s standby) migrate(action string, flags ...string) []string {
 // startMigrate starts an action that connects to both clusters. The process gets the action's name.
 func (s standby) startMigrate(action string, flags ...string) {
 	log.Print("starting the ", action)
-	command := s.migrate(action, append(s.security.sourceFlags(), flags...)...)
+	command := s.migrate(action, append(s.security.sourceFlags("nameless"), flags...)...)
 	s.startProcess(action, exec.Command(command[0], command[1:]...))
 }
 
