@@ -222,6 +222,9 @@ tests:
       - { series: 'kv_raft_has_leader{job="failing", instance="a"}', values: 1+0x180 }
       - { series: 'kv_standby_phase{job="failing", instance="a", phase="mirroring"}', values: 1+0x180 }
       - { series: 'kv_standby_problem{job="failing", instance="a", cause="denied"}', values: 1+0x180 }
+      # One of two nodes has a listener without TLS.
+      - { series: 'kv_standby_more_open{job="exposed", instance="a"}', values: 1+0x180 }
+      - { series: 'kv_standby_more_open{job="exposed", instance="b"}', values: 0+0x180 }
       # A switch was interrupted after a failed comparison.
       - { series: 'kv_raft_has_leader{job="stuck", instance="a"}', values: 1+0x180 }
       - { series: 'kv_standby_phase{job="stuck", instance="a", phase="switching"}', values: 1+0x180 }
@@ -235,6 +238,7 @@ tests:
           - { labels: '{alertname="QuorateStandbyNotCompared", job="dead"}', value: 1 }
           - { labels: '{alertname="QuorateMirrorFailing", job="failing"}', value: 1 }
           - { labels: '{alertname="QuorateStandbyNotCompared", job="failing"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyMoreOpen", job="exposed"}', value: 1 }
           - { labels: '{alertname="QuorateStandbyDiffers", job="stuck"}', value: 1 }
           - { labels: '{alertname="QuorateSwitchUnfinished", job="stuck"}', value: 1 }
 

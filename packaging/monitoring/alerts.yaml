@@ -239,6 +239,12 @@ groups:
         annotations:
           summary: "{{ $value }} keys of the standby {{ $labels.job }} differ from its source."
           description: Do not rely on the standby or its backups. The log of `kv-cli migrate mirror` names keys.
+      - alert: QuorateStandbyMoreOpen
+        expr: kv_standby_more_open == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} admits callers that the source of its standby rejects."
+          description: The log of `kv-cli migrate mirror` names the listener and what it lacks.
       - alert: QuorateStandbyNotCompared
         expr: |
           max by (job) (kv_standby_phase{phase="mirroring"} and ignoring (phase) kv_raft_has_leader == 1)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kv_proto::admin::Health;
 use kv_proto::audit::{AuditFilter, AuditPage, AuditQuery};
 use kv_proto::auth::{AuthCall, AuthReply};
+use kv_proto::standby::{Notes, StandbyNode};
 use kv_proto::{
     AdminCall, AdminReply, Difference, DigestsReply, ExitCode, Header, Member, NodeStatus, Rpc,
     RpcReply, StatusReply, Welcome,
@@ -22,7 +23,7 @@ use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, waiting_reason, with_hint};
 use crate::pin::{ClusterPin, Mismatch};
-use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
+use crate::version::{HEALTH_SINCE_VERSION, NOTES_SINCE_VERSION, USERS_SINCE_VERSION};
 
 /// A node that is silent for this long counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -226,6 +227,31 @@ impl Client {
         self.at_node(address, NODE_TIMEOUT, |node, deadline| {
             match admin(node, AdminCall::SyncTime { index }, deadline)? {
                 (_, AdminReply::SyncTime { micros }) => Ok(micros.map(Duration::from_micros)),
+                _ => Err(wrong_reply()),
+            }
+        })
+    }
+
+    /// Adds `notes` to those of the node at `address`, and returns them with its listeners. The
+    /// default notes change nothing. Returns `None` for a node of version 0.4.0 or earlier.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`status`](Self::status).
+    pub fn standby_node(
+        &self,
+        address: &str,
+        notes: Notes,
+    ) -> Result<Option<Answer<StandbyNode>>, Error> {
+        self.at_node(address, Duration::MAX, |node, deadline| {
+            if node.welcome().version < NOTES_SINCE_VERSION {
+                return Ok(None);
+            }
+
+            match admin(node, AdminCall::StandbyNode(notes), deadline)? {
+                (header, AdminReply::StandbyNode(report)) => {
+                    Ok(Some(Answer { header, reply: *report }))
+                }
                 _ => Err(wrong_reply()),
             }
         })

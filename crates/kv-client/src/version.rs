@@ -23,6 +23,9 @@ pub(crate) const USERS_SINCE_VERSION: u16 = 6;
 /// The first protocol version with the list of issued certificates, and reads of the log.
 const CERTIFICATES_SINCE_VERSION: u16 = 7;
 
+/// The first protocol version with [`AdminCall::StandbyNode`].
+pub(crate) const NOTES_SINCE_VERSION: u16 = 10;
+
 /// Fails with the missing feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcError> {
     let missing = match call {
@@ -41,6 +44,7 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
             Feature::Other
         }
         _ if version < STANDBY_SINCE_VERSION && concerns_standby(call) => Feature::Other,
+        Rpc::Admin(AdminCall::StandbyNode(_)) if version < NOTES_SINCE_VERSION => Feature::Other,
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
 
         // The remaining cases are for a server without the full API.

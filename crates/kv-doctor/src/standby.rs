@@ -50,6 +50,9 @@ pub struct StandbyReport {
     /// The name of a [`Problem`]. A newer node may have names that are unknown here.
     #[serde(skip)]
     cause: Option<String>,
+    /// The nodes that are more open than the source.
+    #[serde(skip)]
+    exposed_nodes: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -66,6 +69,10 @@ impl StandbyReport {
         let all = details.iter().filter_map(|node| node.metrics.as_ref());
         let metrics = all.max_by_key(|metrics| whole(metrics, "kv_raft_applied_index"))?;
 
+        let is_exposed = |node: &&Details| {
+            node.metrics.as_ref().is_some_and(|it| whole(it, "kv_standby_more_open") == Some(1))
+        };
+
         let phase = metrics.label("kv_standby_phase", "phase");
         Some(Self {
             phase: phase.filter(|phase| *phase != Phase::Open.name())?.to_owned(),
@@ -74,6 +81,7 @@ impl StandbyReport {
             comparison: Comparison::of(metrics),
             silence_seconds: whole(metrics, "kv_standby_silence_seconds")?,
             cause: metrics.label("kv_standby_problem", "cause").map(str::to_owned),
+            exposed_nodes: details.iter().filter(is_exposed).map(|node| node.id).collect(),
         })
     }
 
@@ -95,7 +103,16 @@ impl StandbyReport {
             )
         });
 
-        [progress, copy, difference].into_iter().flatten()
+        let exposures = self.exposed_nodes.iter().map(|id| {
+            Finding::new(
+                Some(*id),
+                "the node admits callers that the standby's source rejects",
+                "protect the listener that the mirror's log names, or start the mirror with \
+                 --allow-more-open",
+            )
+        });
+
+        [progress, copy, difference].into_iter().flatten().chain(exposures)
     }
 
     fn unfinished_switch(&self) -> Option<Finding> {

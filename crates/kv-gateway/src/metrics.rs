@@ -14,7 +14,7 @@ use kv_limits::Limit;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
-use kv_proto::standby::StandbyStatus;
+use kv_proto::standby::{Exposure, StandbyStatus};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, prometheus_text,
@@ -107,7 +107,7 @@ impl Collector for Numbers {
         page.joins(&self.report)?;
         page.ports(&self.report.ports)?;
         page.backup(&self.report)?;
-        page.standby(&self.report.standby)?;
+        page.standby(&self.report.standby, self.report.exposure)?;
         page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
@@ -522,7 +522,7 @@ impl Page<'_> {
 
     /// The node computes the ages, so they keep growing when the mirror has died. The addresses of
     /// the source stay out, because metrics need no login.
-    fn standby(&mut self, status: &StandbyStatus) -> fmt::Result {
+    fn standby(&mut self, status: &StandbyStatus, exposure: Option<Exposure>) -> fmt::Result {
         let Some(standby) = &status.standby else { return Ok(()) };
         let seconds_since = |unix_millis| status.unix_millis.saturating_sub(unix_millis) / 1000;
 
@@ -540,6 +540,9 @@ impl Page<'_> {
         let help = "The time since a mirror or a switch last wrote to the standby";
         let silence = seconds_since(standby.written_unix_millis);
         self.gauge(&["kv_standby_silence_seconds"], help, silence)?;
+        let help = "Whether the mirror has found a listener that is more open than the source";
+        let is_more_open = exposure == Some(Exposure::MoreOpen);
+        self.gauge(&["kv_standby_more_open"], help, is_more_open.into())?;
 
         if standby.is_following() {
             let help = "For how long the source may have had changes that the standby lacks";

@@ -9,7 +9,7 @@ use kv_node::operation_counts::OperationCounts;
 use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
-use kv_proto::standby::StandbyStatus;
+use kv_proto::standby::{Exposure, StandbyStatus};
 use kv_proto::{Alarms, MemberProfiles, MemberRecords};
 
 /// The numbers of a node at one moment. Counters begin at zero with the process.
@@ -62,6 +62,8 @@ pub struct Report {
     /// `None` if the cluster has no continuous backup.
     pub backup: Option<BackupHealth>,
     pub standby: StandbyStatus,
+    /// What the mirror of a standby has found about this node's listeners.
+    pub exposure: Option<Exposure>,
 }
 
 impl Report {

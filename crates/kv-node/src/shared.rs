@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kv_proto::standby::{Notes, StandbyNode};
 use kv_proto::{MemberRecords, Principal, Setting};
 use kv_store::SharedAuth;
 
@@ -33,6 +34,7 @@ pub struct SharedState {
     pub activity: Activity,
     pub running: RunningMembers,
     pub member_records: SharedMemberRecords,
+    pub standby_node: SharedStandbyNode,
 }
 
 impl SharedState {
@@ -51,6 +53,7 @@ impl SharedState {
             tokens: Tokens::default(),
             running: RunningMembers::default(),
             member_records: SharedMemberRecords::default(),
+            standby_node: SharedStandbyNode::default(),
         }
     }
 
@@ -72,5 +75,23 @@ impl SharedMemberRecords {
 
     pub(crate) fn set(&self, records: Arc<MemberRecords>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = records;
+    }
+}
+
+/// The node's listeners, and what the mirror of a standby has told it.
+#[derive(Clone, Debug, Default)]
+pub struct SharedStandbyNode(Arc<Mutex<StandbyNode>>);
+
+impl SharedStandbyNode {
+    pub fn new(report: StandbyNode) -> Self {
+        Self(Arc::new(Mutex::new(report)))
+    }
+
+    pub fn get(&self) -> StandbyNode {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn add_notes(&self, notes: Notes) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).notes.merge(notes);
     }
 }

@@ -1,6 +1,7 @@
 //! [`StateMachine`]: the store of a node, with what must follow each of its entries.
 
 use kv_proto::admin::ReportTopic;
+use kv_proto::standby::Notes;
 use kv_proto::{
     AdminCall, Difference, DigestsReply, Header, LeaseCommand, Limits, LogCommand, Principal,
     Query, Revision, RpcError, RpcReply, Write,
@@ -167,6 +168,7 @@ impl StateMachine {
             Q::Denied(Denied::Read(key, range_end)) => Need::Read(key, range_end),
             Q::Lease(query, _) => Need::Lease(query),
             Q::Auth(call) => Need::Auth(call),
+            Q::Admin(AdminCall::StandbyNode(notes)) if *notes != Notes::default() => Need::Root,
             Q::Time
             | Q::Denied(Denied::AnyUser)
             | Q::Status(_)
@@ -175,6 +177,7 @@ impl StateMachine {
                 AdminCall::Membership
                 | AdminCall::Settings
                 | AdminCall::Standby
+                | AdminCall::StandbyNode(_)
                 | AdminCall::Health
                 | AdminCall::RevisionAgo { .. }
                 | AdminCall::RevisionAge { .. }

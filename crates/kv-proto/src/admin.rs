@@ -10,7 +10,7 @@ use crate::auth::AuthReply;
 use crate::ids::Revision;
 use crate::members::MemberRecords;
 use crate::settings::ClusterSettings;
-use crate::standby::StandbyStatus;
+use crate::standby::{Notes, StandbyNode, StandbyStatus};
 
 /// An administrative request. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,9 @@ pub enum AdminCall {
     Report(ReportTopic),
     /// Requests the current state of a standby. Since protocol version 9.
     Standby,
+    /// Adds to a node's notes, and requests its [`StandbyNode`]. Any but the default notes require
+    /// the role `root`. Since protocol version 10.
+    StandbyNode(Notes),
 }
 
 /// What a node can report. The order of the variants and fields is the wire format.
@@ -119,6 +122,8 @@ pub enum AdminReply {
     },
     /// The state of a standby.
     Standby(Box<StandbyStatus>),
+    /// The listeners and the notes of a node.
+    StandbyNode(Box<StandbyNode>),
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,

@@ -26,9 +26,10 @@ use crate::limits::Limits;
 /// | 7 | listing and revoking certificates, reads of the log, and reports of activity and trends |
 /// | 8 | frames above the limits of the handshake, and the problems of an archiver |
 /// | 9 | the state, the commands and the errors of a standby |
+/// | 10 | a node's listeners, and the notes of a mirror |
 ///
 /// A client never receives a response that its version does not define.
-pub const PROTOCOL_VERSION: u16 = 9;
+pub const PROTOCOL_VERSION: u16 = 10;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;

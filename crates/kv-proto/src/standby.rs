@@ -285,7 +285,7 @@ impl Problem {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// The revision at which both stores were read.
+    /// Every key was compared at this revision, or at a later one.
     pub revision: Revision,
     /// The number of keys that differ.
     pub differences: u64,
@@ -301,4 +301,84 @@ pub struct StandbyStatus {
     pub standby: Option<Standby>,
     /// The node's clock, in milliseconds since 1970.
     pub unix_millis: u64,
+}
+
+/// What mirrors have told one node. The order of the fields is the wire format.
+///
+/// Notes are not replicated, so they need no feature level. A node forgets them when it restarts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Notes {
+    /// The size of the source's largest key that no cluster can store, or 0.
+    pub oversized_key_bytes: u32,
+    /// The size of the source's largest value that no cluster can store, or 0.
+    pub oversized_value_bytes: u32,
+    /// How the node's listeners compare with the source's.
+    pub exposure: Option<Exposure>,
+}
+
+impl Notes {
+    /// Keeps the larger sizes, and the newer exposure. The default notes change nothing.
+    pub fn merge(&mut self, newer: Self) {
+        self.oversized_key_bytes = self.oversized_key_bytes.max(newer.oversized_key_bytes);
+        self.oversized_value_bytes = self.oversized_value_bytes.max(newer.oversized_value_bytes);
+        self.exposure = newer.exposure.or(self.exposure);
+    }
+}
+
+/// Whether a node admits callers that the source rejects. The order of the variants is the wire
+/// format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Exposure {
+    /// The node is as closed as the source.
+    Closed,
+    /// A listener of the node requires less than the source does.
+    MoreOpen,
+    /// The operator has told the mirror not to check.
+    Allowed,
+}
+
+/// A node's listeners and notes. The order of the fields is the wire format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StandbyNode {
+    /// Every socket at which a client can get keys, whether it is advertised or not.
+    pub client_listeners: Vec<Listener>,
+    /// The socket at which a server can get all data, by acting as a member.
+    pub raft_listener: Listener,
+    /// The node takes the Common Name of a client's certificate for a user.
+    pub has_certificate_logins: bool,
+    /// What mirrors have told the node since its start.
+    pub notes: Notes,
+}
+
+/// A listening socket. The order of the fields is the wire format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Listener {
+    /// As `HOST:PORT` or `unix:PATH`.
+    pub address: String,
+    /// What a caller needs there, apart from a login.
+    pub protection: Protection,
+}
+
+impl Listener {
+    /// Describes a socket.
+    pub const fn new(address: String, protection: Protection) -> Self {
+        Self { address, protection }
+    }
+}
+
+/// What a listener requires, from the weakest to the strongest. The order is the wire format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Protection {
+    /// Nothing.
+    #[default]
+    Plaintext,
+    /// TLS.
+    Tls,
+    /// TLS, with a certificate of the caller.
+    Certificate,
 }

@@ -77,7 +77,7 @@ fn commands() {
 fn handshakes() {
     let mut frame = Vec::new();
     ClientHello::default().write(&mut frame).expect("a hello is short");
-    expect(&frame[HEADER_BYTES..], "6b762d70726f746f01000900");
+    expect(&frame[HEADER_BYTES..], "6b762d70726f746f01000a00");
 
     let welcome = ServerHello::Welcome(Welcome {
         version: 1,

@@ -175,6 +175,31 @@ fn the_health_of_a_node_has_the_documented_bytes() {
 }
 
 #[test]
+fn the_listeners_and_notes_of_a_node_have_the_documented_bytes() {
+    use kv_proto::standby::{Exposure, Listener, Protection, StandbyNode};
+
+    let mut node = StandbyNode::default();
+    node.client_listeners = vec![Listener::new("a".into(), Protection::Tls)];
+    node.raft_listener = Listener::new("b".into(), Protection::Certificate);
+    node.has_certificate_logins = true;
+    node.notes.oversized_key_bytes = 7;
+    node.notes.exposure = Some(Exposure::MoreOpen);
+
+    let reply = AnyReply::Admin(AdminReply::StandbyNode(node.into()).into());
+    let response = AnyResponse::done(7, HEADER, reply);
+    let body = body_of(&response);
+
+    let documented: [&[u8]; 4] = [
+        b"\x0c\0\0\0\x01\0\0\0\0\0\0\0",
+        b"\x01\0\0\0\0\0\0\0a\x01\0\0\0",
+        b"\x01\0\0\0\0\0\0\0b\x02\0\0\0",
+        b"\x01\x07\0\0\0\0\0\0\0\x01\x01\0\0\0",
+    ];
+    assert!(body.ends_with(&documented.concat()), "{body:?}");
+    assert_eq!(AnyResponse::decode(&body), Ok(response));
+}
+
+#[test]
 fn events_with_encoded_metadata_give_the_same_frame_or_the_same_error() {
     let put = Event::new(EventKind::Put, key_value(2), Some(key_value(1)));
     let deletion = Event::new(EventKind::Delete, KeyValue { lease: None, ..key_value(0) }, None);

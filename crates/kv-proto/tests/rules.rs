@@ -108,7 +108,7 @@ fn a_stranger_and_a_newer_client_are_told_why() {
 
     let mut newer = ClientHello::default();
     newer.min_version = PROTOCOL_VERSION + 1;
-    newer.max_version = 9;
+    newer.max_version = PROTOCOL_VERSION + 1;
     assert!(matches!(newer.negotiate(), Err(Error::UnsupportedVersion { .. })));
     newer.min_version = PROTOCOL_VERSION;
     assert_eq!(newer.negotiate(), Ok(PROTOCOL_VERSION), "the newest that both know");

@@ -294,6 +294,7 @@ fn access(operation: &Operation<'_>) -> Access {
             | AdminCall::RevisionAgo { .. }
             | AdminCall::RevisionAge { .. }
             | AdminCall::Standby
+            | AdminCall::StandbyNode(_)
             | AdminCall::Report(_),
         ) => Access::Monitor,
         Rpc::Backup(_) | Rpc::Log(_) | Rpc::Admin(AdminCall::TransferLeadership { .. }) => {
@@ -407,6 +408,7 @@ fn route(
             | AdminCall::RevisionAgo { .. }
             | AdminCall::RevisionAge { .. }
             | AdminCall::Standby
+            | AdminCall::StandbyNode(_)
             | AdminCall::Report(_)),
         ) => Query::Admin(call).into_call(),
         Rpc::Watch(watch) => {

@@ -261,6 +261,10 @@ impl<H: Host> Applier<H> {
                 status.unix_millis = self.shared.clock.unix_millis();
                 AdminReply::Standby(Box::new(status))
             }
+            AdminCall::StandbyNode(notes) => {
+                self.shared.standby_node.add_notes(notes);
+                AdminReply::StandbyNode(Box::new(self.shared.standby_node.get()))
+            }
             AdminCall::SyncTime { index } => {
                 let took = self.host.sync_time(Index::new(index));
                 AdminReply::SyncTime { micros: took.and_then(|it| it.as_micros().try_into().ok()) }

@@ -149,6 +149,7 @@ impl Query {
                     | AdminCall::SyncTime { .. }
                     | AdminCall::RevisionAgo { .. }
                     | AdminCall::RevisionAge { .. }
+                    | AdminCall::StandbyNode(_)
                     | AdminCall::Report(_)
             ),
             Self::Auth(call) => matches!(

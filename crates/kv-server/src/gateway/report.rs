@@ -12,6 +12,7 @@ use kv_gateway::{
 use kv_native::{Bounds, ClientCounters};
 use kv_node::replica::Inspection;
 use kv_node::request_memory::RequestMemory;
+use kv_node::shared::SharedStandbyNode;
 use kv_node::watches::Watches;
 use kv_proto::Setting;
 use kv_store::LeaseCounts;
@@ -44,6 +45,7 @@ pub(crate) struct Reporter {
     pub(crate) joins: Arc<JoinGuard>,
     pub(crate) capped_flags: Vec<Setting>,
     pub(crate) safety_options: Vec<(&'static str, bool)>,
+    pub(crate) standby_node: SharedStandbyNode,
     pub(crate) request_memory: RequestMemory,
     pub(crate) recent: Arc<Recent>,
 }
@@ -81,6 +83,7 @@ impl Reporter {
             ports: self.ports.report(),
             port_expiries: self.ports.expiries(),
             recent: self.recent.report(),
+            exposure: self.standby_node.get().notes.exposure,
             has_unprotected_joins: self.joins.is_unprotected(),
             ..Report::default()
         }

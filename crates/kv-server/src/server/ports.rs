@@ -4,8 +4,10 @@ use std::net::TcpListener;
 
 use kv_gateway::Connections;
 use kv_native::{ClientPortTls, Listener};
+use kv_proto::standby::{self, Protection, StandbyNode};
 use kv_store::Store;
 use log::warn;
+use wire_tls::{ServerTls, Step};
 
 use crate::config::{ClientBind, Settings};
 use crate::secure::Agent;
@@ -28,6 +30,31 @@ impl Listeners {
 
 fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
     bind.listen().map_err(|cause| StartError::ClientPort { address: bind.to_string(), cause })
+}
+
+/// Describes every listener that can reveal keys. The console is served on the client listeners.
+pub(super) fn describe(settings: &Settings, tls: Option<&ClientPortTls>) -> StandbyNode {
+    let mut report = StandbyNode::default();
+    report.has_certificate_logins = tls.is_some_and(|tls| tls.names_users);
+
+    for bind in &settings.client_binds {
+        let required = tls.filter(|tls| !tls.accepts_plaintext && !bind.accepts_plaintext);
+        let protection = protection(required.map(|tls| &tls.server));
+        report.client_listeners.push(standby::Listener::new(bind.to_string(), protection));
+    }
+
+    let required = settings.tls.peers.as_ref().filter(|_| settings.tls.step == Step::Require);
+    let protection = protection(required.map(wire_tls::PeerTls::server));
+    report.raft_listener = standby::Listener::new(settings.raft_bind.to_string(), protection);
+    report
+}
+
+fn protection(required: Option<&ServerTls>) -> Protection {
+    match required {
+        None => Protection::Plaintext,
+        Some(tls) if tls.requires_certificates() => Protection::Certificate,
+        Some(_) => Protection::Tls,
+    }
 }
 
 /// The ports that serve only metrics and health probes.

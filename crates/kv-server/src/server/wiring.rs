@@ -20,7 +20,7 @@ use kv_node::peers::Peers;
 use kv_node::replica::{Event, KvApplication, Notice, RequestId};
 use kv_node::reply::{Replies, Reply};
 use kv_node::settings::SettingsInForce;
-use kv_node::shared::SharedState;
+use kv_node::shared::{SharedStandbyNode, SharedState};
 use kv_node::watches::Watches;
 use kv_proto::{
     Caller, Consistency, Difference, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError,
@@ -138,6 +138,7 @@ impl<'a> Wiring<'a> {
         let clock = Arc::new(SystemClock(node.clock));
         let shared = SharedState {
             tokens: Tokens::with_max_age(settings.token_max_age),
+            standby_node: SharedStandbyNode::new(super::ports::describe(settings, tls)),
             ..SharedState::new(clock, in_force, http.response_memory().clone())
         };
 
@@ -317,6 +318,7 @@ impl<'a> Wiring<'a> {
             joins: Arc::clone(&self.joins),
             capped_flags: self.settings.announcement.capped_flags.clone(),
             safety_options,
+            standby_node: self.shared.standby_node.clone(),
             request_memory: self.shared.request_memory.clone(),
             recent: Arc::new(Recent::new(Arc::clone(&core.engine.meters().log_syncs))),
         })
