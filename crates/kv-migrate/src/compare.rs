@@ -2,22 +2,53 @@
 //!
 //! Both sides are read in key order and merged, so the comparison holds only a page of each.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
+use etcd_messages::RangeRequest;
 use kv_client::kv_proto::{KeyValue, LeaseId, Range, Revision, RpcError};
 use kv_client::{Client, Pages};
 
 use crate::error::{Error, Result};
-use crate::source::{Pair, Scan, Selection, Source};
+use crate::etcd::Etcd;
+use crate::pages::{MAX_PAGE_VALUES, NO_END, PAGE_BYTES};
+use crate::source::{Pair, Scan, Selection, Source, TakePair};
 
 /// The number of keys that a report names.
 pub(crate) const MAX_EXAMPLES: usize = 10;
 
+/// How long a page waits for a standby that lags, or is copying.
+const MAX_WAIT: Duration = Duration::from_mins(1);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often in a row the standby may compact the revision of a page.
+const MAX_ATTEMPTS: usize = 10;
+
 /// The result of a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
+    /// Every key was compared at this revision, or at a later one.
     pub revision: u64,
     pub count: u64,
     /// The first keys, each with how it differs.
     pub examples: Vec<(Vec<u8>, &'static str)>,
+}
+
+impl Differences {
+    fn add(&mut self, joined: Joined) {
+        let example = match joined {
+            Joined::Both { ours, theirs } if ours == theirs => return,
+            Joined::Both { ours, .. } => (ours.key, "its value or its metadata differs"),
+            Joined::Ours(pair) => (pair.key, "present only in the new store"),
+            Joined::Theirs(pair) => (pair.key, "missing from the new store"),
+        };
+
+        self.count += 1;
+        if self.examples.len() < MAX_EXAMPLES {
+            self.examples.push(example);
+        }
+    }
 }
 
 /// Compares both stores at `revision`. Returns `None` if either has compacted that revision.
@@ -27,28 +58,120 @@ pub fn differences(
     revision: u64,
 ) -> Result<Option<Differences>> {
     let mut found = Differences { revision, ..Differences::default() };
-    let scan = join(client, revision, source, revision, &mut |joined| {
-        let example = match joined {
-            Joined::Both { ours, theirs } if ours == theirs => return Ok(()),
-            Joined::Both { ours, .. } => (ours.key, "its value or its metadata differs"),
-            Joined::Ours(pair) => (pair.key, "present only in the new store"),
-            Joined::Theirs(pair) => (pair.key, "missing from the new store"),
-        };
+    let selected = Selection { at: revision, since: 0, keys_only: false };
+    let ours = Pairs::new(client, Range::prefix(b""), revision);
 
-        found.count += 1;
-        if found.examples.len() < MAX_EXAMPLES {
-            found.examples.push(example);
-        }
+    let scan = join(ours, |take| source.pairs(selected, take), &mut |joined| {
+        found.add(joined);
         Ok(())
     });
+    Ok((unless_compacted(scan)? == Some(Scan::Complete)).then_some(found))
+}
 
-    match scan {
+/// Compares a standby with its source while a mirror feeds it, and leaves the source idle for half
+/// of the time.
+///
+/// The source reads each page at its current revision, which no compaction can take away. The
+/// standby's history then supplies the same keys at that same revision, so that concurrent writes
+/// neither cause a difference nor hide one.
+pub(crate) fn while_following(client: &mut Client, source: &mut Etcd) -> Result<Differences> {
+    let revision = wait_for_revision(client, 0)?;
+    let found = Differences { revision, ..Differences::default() };
+    let mut walk = Walk { client, source, found, next_key: Some(vec![0]), page_bytes: PAGE_BYTES };
+
+    let mut attempts = 0;
+    while let Some(key) = walk.next_key.clone() {
+        attempts =
+            if unless_compacted(walk.compare_page(key))?.is_some() { 0 } else { attempts + 1 };
+        if attempts == MAX_ATTEMPTS {
+            let why =
+                "the standby compacts faster than it can be compared: keep more history in it";
+            return Err(Error::other(why));
+        }
+    }
+    Ok(walk.found)
+}
+
+/// The state of [`while_following`].
+struct Walk<'a> {
+    client: &'a mut Client,
+    source: &'a mut Etcd,
+    found: Differences,
+    /// The start of the next page, unless all keys have been compared.
+    next_key: Option<Vec<u8>>,
+    /// Falls when the source rejects a page.
+    page_bytes: usize,
+}
+
+impl Walk<'_> {
+    /// Changes nothing if it fails.
+    fn compare_page(&mut self, key: Vec<u8>) -> Result<()> {
+        // The standby limits a page by bytes. The same range has about that size in the source.
+        let mut range = Range::new(key.clone(), NO_END.to_vec());
+        range.options.max_bytes = self.page_bytes.try_into().ok();
+        let ours = self.client.range(&range)?.reply;
+        let end = ours.next_key.map(|key| key.to_vec());
+        let limit = ours.kvs.len() + MAX_PAGE_VALUES;
+        drop(ours.kvs);
+
+        let request = RangeRequest {
+            key: key.clone().into(),
+            range_end: end.as_deref().unwrap_or(NO_END).to_vec().into(),
+            ..RangeRequest::default()
+        };
+        let started = Instant::now();
+        let Some(page) = self.source.page(&request, limit)? else {
+            return Err(Error::other("etcd cannot read its current revision"));
+        };
+        let busy_time = started.elapsed();
+        let end = page.next_key().or(end);
+        let page_bytes = page.next_target(self.page_bytes);
+
+        wait_for_revision(self.client, page.revision)?;
+        let range = Range::new(key, end.as_deref().unwrap_or(NO_END).to_vec());
+        let ours = Pairs::new(self.client, range, page.revision);
+        let feed = |take: &mut TakePair<'_>| {
+            page.pairs.into_iter().try_for_each(take).map(|()| Scan::Complete)
+        };
+        let mut found = self.found.clone();
+        join(ours, feed, &mut |joined| {
+            found.add(joined);
+            Ok(())
+        })?;
+
+        self.found = found;
+        self.next_key = end;
+        self.page_bytes = page_bytes;
+        thread::sleep(busy_time);
+        Ok(())
+    }
+}
+
+/// Waits until the standby has completed `revision`, and returns its own. A copy that begins later
+/// compacts that revision, so no read of it can see an incomplete state.
+fn wait_for_revision(client: &mut Client, revision: u64) -> Result<u64> {
+    let started = Instant::now();
+    while started.elapsed() < MAX_WAIT {
+        let answer = client.standby()?;
+        let is_copying = answer.reply.standby.is_some_and(|state| state.is_copying);
+        let reached = answer.header.revision.get();
+        if reached >= revision && !is_copying {
+            return Ok(reached);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Err(Error::other("the standby lags too far behind etcd for a comparison"))
+}
+
+/// Returns `None` if the cluster has compacted the revision that was read.
+fn unless_compacted<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
         Err(Error::Standby(error))
             if matches!(error.rpc_error(), Some(RpcError::Compacted { .. })) =>
         {
             Ok(None)
         }
-        scan => Ok((scan? == Scan::Complete).then_some(found)),
+        result => result.map(Some),
     }
 }
 
@@ -59,18 +182,13 @@ pub(crate) enum Joined {
     Theirs(Pair),
 }
 
-/// Calls `take` for every key that either store has at its revision.
+/// Calls `take` for every key that either store has. `feed` supplies the source's pairs.
 pub(crate) fn join(
-    client: &mut Client,
-    our_revision: u64,
-    source: &mut dyn Source,
-    their_revision: u64,
+    mut our_pairs: Pairs<'_>,
+    feed: impl FnOnce(&mut TakePair<'_>) -> Result<Scan>,
     take: &mut dyn FnMut(Joined) -> Result<()>,
 ) -> Result<Scan> {
-    let selected = Selection { at: their_revision, since: 0, keys_only: false };
-    let mut our_pairs = Pairs::new(client, our_revision);
-
-    let scan = source.pairs(selected, &mut |theirs| {
+    let scan = feed(&mut |theirs| {
         while let Some(ours) = our_pairs.next_up_to(&theirs.key)? {
             if ours.key == theirs.key {
                 return take(Joined::Both { ours, theirs });
@@ -104,7 +222,7 @@ impl From<KeyValue> for Pair {
 }
 
 /// The pairs of the cluster, in key order.
-struct Pairs<'a> {
+pub(crate) struct Pairs<'a> {
     pages: Pages<'a>,
     page: std::vec::IntoIter<KeyValue>,
     /// A pair that [`next_up_to`](Self::next_up_to) has read ahead.
@@ -112,8 +230,7 @@ struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    fn new(client: &'a mut Client, revision: u64) -> Self {
-        let mut range = Range::prefix(b"");
+    pub(crate) fn new(client: &'a mut Client, mut range: Range, revision: u64) -> Self {
         range.options.revision = Some(Revision::new(revision));
         Self { pages: client.pages(range), page: Vec::new().into_iter(), next: None }
     }

@@ -27,6 +27,11 @@ impl Error {
         Self::Source(Problem::Other, message.into())
     }
 
+    #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+    pub(crate) fn temporary_file(why: std::io::Error) -> Self {
+        Self::other(format!("cannot use a temporary file ({why}); TMPDIR chooses the disk"))
+    }
+
     /// Creates the error for a source that lacks changes of the standby.
     pub fn went_back(evidence: &str) -> Self {
         let problem = Problem::WentBack;

@@ -3,8 +3,7 @@
 use std::fmt;
 use std::io::{self, Seek, Write};
 use std::path::PathBuf;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use addresses::Address;
 use etcd_file::{Auth, Reader};
@@ -21,15 +20,12 @@ use prost::Message;
 
 use crate::error::{Error, Result};
 use crate::grpc::{Channel, Status, Stream};
+use crate::pages::{PAGE_BYTES, Page, Pager};
 use crate::source::{Lease, Pair, Scan, Selection, Source, TakePair};
 use crate::spans::ChangedSpans;
 
-/// The target size of a page of pairs.
-const PAGE_BYTES: i64 = 4 << 20;
-
-/// The number of pairs in the first page, and the maximum in later ones.
-const FIRST_PAGE_PAIRS: i64 = 100;
-const MAX_PAGE_PAIRS: i64 = 10_000;
+/// The rest of a larger response is discarded, and requested again.
+const MAX_KEPT_PAGE_BYTES: usize = 2 * PAGE_BYTES;
 
 /// The longest silence within a large read. Filtering millions of keys takes etcd seconds.
 const BULK_TIMEOUT: Duration = Duration::from_mins(1);
@@ -96,7 +92,6 @@ pub struct Etcd {
     /// The longest silence within a small call.
     timeout: Duration,
     cluster_id: Option<u64>,
-    is_paced: bool,
     /// The index of the endpoint that was tried last.
     current: usize,
     /// The number of attempts to connect.
@@ -129,7 +124,6 @@ impl Etcd {
             access: access.clone(),
             timeout: BULK_TIMEOUT,
             cluster_id: None,
-            is_paced: false,
             current: 0,
             connections: 0,
             session: None,
@@ -161,12 +155,6 @@ impl Etcd {
     /// Sets how long a member may take for a small call before the next member is tried.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
-    }
-
-    /// Makes a read of many pages leave the source idle for half of the time. For each page, etcd
-    /// counts all remaining keys under a lock that its writes need.
-    pub(crate) fn pace_reads(&mut self) {
-        self.is_paced = true;
     }
 
     /// Makes later connections fail unless they reach this cluster.
@@ -398,52 +386,64 @@ impl Etcd {
     }
 
     /// Reads the range of `request` page by page.
-    fn read_pages(&mut self, mut request: RangeRequest, take: &mut TakePair<'_>) -> Result<Scan> {
+    fn read_pages(&mut self, request: RangeRequest, take: &mut TakePair<'_>) -> Result<Scan> {
+        let mut pager = Pager::new(request);
         loop {
-            let started = Instant::now();
-            let has_more = match self.retry(|etcd| etcd.read_page(&mut request, take)) {
-                Ok(taken) => taken?,
-                Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(Scan::Compacted),
-                Err(status) => return Err(self.failed(&status)),
+            let Some(page) = self.page(&pager.request, pager.limit)? else {
+                return Ok(Scan::Compacted);
             };
+
+            let has_more = pager.advance(&page);
+            page.pairs.into_iter().try_for_each(&mut *take)?;
             if !has_more {
                 return Ok(Scan::Complete);
-            }
-
-            if self.is_paced {
-                thread::sleep(started.elapsed());
             }
         }
     }
 
-    /// Reads one page, and returns whether more follow. Moves `request` past the pairs that were
-    /// taken, so that a retry omits them. The inner error comes from `take`.
-    fn read_page(
-        &mut self,
-        request: &mut RangeRequest,
-        take: &mut TakePair<'_>,
-    ) -> Result<Result<bool>, Status> {
-        let mut stream = self.begin("KV/Range", request)?.half_close();
-        let first_key = request.key.clone();
-
-        let mut has_more = false;
-        let mut bytes = 1;
-        while let Some(part) = stream.next_part(BULK_TIMEOUT)? {
-            bytes += (part.len() as u64).cast_signed();
-            let RangeResponse { kvs, more, .. } = Message::decode(part).map_err(Status::broken)?;
-            has_more |= more;
-
-            if let Some(last) = kvs.last() {
-                request.key = [&last.key[..], &b"\0"[..]].concat().into();
+    /// Reads up to `limit` pairs, or fewer if the source or a proxy rejects the response as too
+    /// large. Returns `None` if the requested revision has been compacted.
+    pub(crate) fn page(&mut self, request: &RangeRequest, limit: usize) -> Result<Option<Page>> {
+        let mut lowered = limit;
+        let page = self.retry(|etcd| {
+            loop {
+                match etcd.receive_page(request, lowered) {
+                    Err(Status { code: Status::RESOURCE_EXHAUSTED, .. }) if lowered > 1 => {
+                        lowered /= 2
+                    }
+                    page => return page,
+                }
             }
-            if let Err(error) = kvs.into_iter().try_for_each(|pair| take(pair.into())) {
-                return Ok(Err(error));
+        });
+
+        match page {
+            Ok(page) => Ok(Some(Page { was_rejected: lowered < limit, ..page })),
+            Err(Status { code: Status::OUT_OF_RANGE, .. }) => Ok(None),
+            Err(status) => Err(self.failed(&status)),
+        }
+    }
+
+    fn receive_page(&mut self, request: &RangeRequest, limit: usize) -> Result<Page, Status> {
+        let request = RangeRequest { limit: (limit as u64).cast_signed(), ..request.clone() };
+        let mut stream = self.begin("KV/Range", &request)?.half_close();
+
+        let mut page = Page::default();
+        while let Some(part) = stream.next_part(BULK_TIMEOUT)? {
+            page.bytes += part.len();
+            let RangeResponse { header, kvs, more, count } =
+                Message::decode(part).map_err(Status::broken)?;
+
+            page.revision = header.map_or(page.revision, |it| it.revision.cast_unsigned());
+            page.pairs.extend(kvs.into_iter().map(Pair::from));
+            page.count = page.count.max(count.try_into().unwrap_or_default());
+            page.has_more |= more;
+
+            if page.bytes > MAX_KEPT_PAGE_BYTES {
+                page.has_more = true;
+                break;
             }
         }
-
-        // The limit counts pairs, so it is scaled to bring the next page near the target size.
-        request.limit = (request.limit * PAGE_BYTES / bytes).clamp(1, MAX_PAGE_PAIRS);
-        Ok(Ok(has_more && request.key != first_key))
+        Ok(page)
     }
 
     /// Downloads a snapshot for its users and roles: no other method returns the password hashes.
@@ -493,7 +493,7 @@ impl Source for Etcd {
     }
 
     fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan> {
-        let request = range_request(FIRST_PAGE_PAIRS, selected);
+        let request = range_request(selected);
         if selected.since <= Revision::FRESH.get() {
             return self.read_pages(request, take);
         }
@@ -556,12 +556,11 @@ impl Source for Etcd {
     }
 }
 
-/// Returns a request for the whole key space, without a revision filter. A `limit` of 0 means none.
-fn range_request(limit: i64, selected: Selection) -> RangeRequest {
+/// Returns a request for the whole key space, without a revision filter.
+fn range_request(selected: Selection) -> RangeRequest {
     RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
-        limit,
         revision: selected.at.cast_signed(),
         keys_only: selected.keys_only,
         ..RangeRequest::default()

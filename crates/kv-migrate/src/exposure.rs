@@ -1,29 +1,220 @@
-//! Checks that a standby admits no client that its source rejects.
+//! Checks that a standby admits no caller that its source rejects.
 //!
-//! Users are mirrored, but TLS is a matter of each node's flags. So both sides are probed as a
-//! client without a certificate would see them. A member that is down passes until the next check,
-//! and firewalls and the choice of CAs are not examined.
+//! Users are mirrored, but TLS is a matter of each node's flags. There are two kinds of evidence:
+//!
+//! 1. *Probes* show the advertised client addresses as a client without a certificate sees them.
+//!    What they find stops any mirror.
+//! 2. The nodes report all their *listeners*. Version 0.4.0 has made standbys without looking at
+//!    those, so what they reveal stops only the mirror of a new standby, and is otherwise an alert.
+//!
+//! A member that is down passes until the next check, and so do the listeners of a node of version
+//! 0.4.0. Firewalls and the choice of CAs are not examined.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_messages::RangeResponse;
-use kv_client::kv_proto::standby::Problem;
+use kv_client::kv_proto::standby::{Exposure, Listener, Notes, Problem, Protection};
 use kv_client::tls::{ClientTls, Options};
 use kv_client::{Client, Config};
 
 use crate::error::{Error, Result};
 use crate::etcd::{self, Etcd};
 use crate::grpc::{Channel, Status};
+use crate::http2;
+use crate::nodes::{self, Node};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) fn check(source: &mut Etcd, standby: &mut Client) -> Result<()> {
-    if source.endpoints().iter().any(|endpoint| endpoint.tls.is_none()) {
+const CLIENT_REMEDY: &str = "on every client listener of every node";
+const RAFT_REMEDY: &str = "with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
+
+/// Returns a sentence for each listener of the standby that is more open than the source, unless
+/// the standby's mirror runs with `--allow-more-open`. Changes nothing.
+pub fn find(source: &mut Etcd, standby: &mut Client) -> Result<Vec<String>> {
+    let nodes = nodes::ask(standby, Notes::default())?;
+    if nodes.iter().any(|node| node.report.notes.exposure == Some(Exposure::Allowed)) {
+        return Ok(Vec::new());
+    }
+    find_all(source, standby, &nodes)
+}
+
+fn find_all(source: &mut Etcd, standby: &mut Client, nodes: &[Node]) -> Result<Vec<String>> {
+    let mut found = probe(source, standby)?;
+    let required = Required::of(source, standby, nodes)?;
+
+    // A probe and a report can show the same listener, in the same words.
+    for sentence in nodes.iter().flat_map(|node| required.exposures(node)) {
+        if !found.contains(&sentence) {
+            found.push(sentence);
+        }
+    }
+    Ok(found)
+}
+
+/// Fails if a cluster is too open to become a standby.
+pub(crate) fn check_new(source: &mut Etcd, standby: &mut Client) -> Result<()> {
+    let nodes = nodes::ask(standby, Notes::default())?;
+    expect_none(&find_all(source, standby, &nodes)?)
+}
+
+/// Fails if a standby is too open for its mirror to go on.
+pub(crate) fn check_running(source: &mut Etcd, standby: &mut Client) -> Result<()> {
+    expect_none(&probe(source, standby)?)
+}
+
+fn expect_none(found: &[String]) -> Result<()> {
+    if found.is_empty() {
         return Ok(());
     }
+    Err(Error::Source(Problem::MoreOpen, found.join("; ")))
+}
 
-    // A login that only the standby has is as good a barrier as a certificate.
+/// The result of [`inspect`].
+pub(crate) struct Inspection {
+    pub(crate) exposures: Vec<String>,
+    /// What the mirror or any node knows about the source's changes.
+    pub(crate) notes: Notes,
+}
+
+/// Tells each node whether it is exposed, and what it has missed or forgotten of all notes.
+pub(crate) fn inspect(
+    source: &mut Etcd,
+    standby: &mut Client,
+    notes: Notes,
+    is_allowed: bool,
+) -> Result<Inspection> {
+    let nodes = nodes::ask(standby, notes)?;
+    let required = if is_allowed { None } else { Some(Required::of(source, standby, &nodes)?) };
+
+    let mut inspection = Inspection { exposures: Vec::new(), notes: nodes::merged_notes(&nodes) };
+    for node in &nodes {
+        let exposures = required.map(|required| required.exposures(node));
+        let mut notes = inspection.notes;
+        notes.exposure = Some(match exposures.as_deref() {
+            None => Exposure::Allowed,
+            Some([]) => Exposure::Closed,
+            Some(_) => Exposure::MoreOpen,
+        });
+
+        if notes != node.report.notes {
+            standby.standby_node(&node.address, notes)?;
+        }
+        inspection.exposures.extend(exposures.into_iter().flatten());
+    }
+    Ok(inspection)
+}
+
+/// What the standby's listeners must require.
+#[derive(Clone, Copy, Default)]
+struct Required {
+    clients: Protection,
+    raft: Protection,
+}
+
+impl Required {
+    /// etcd logs each probe that it rejects, so there is none that these nodes do not call for.
+    fn of(source: &mut Etcd, standby: &mut Client, nodes: &[Node]) -> Result<Self> {
+        let reports = nodes.iter().map(|node| &node.report);
+        let client_listeners = reports.clone().flat_map(|report| &report.client_listeners);
+        let weakest_client = weakest(client_listeners);
+        let weakest_raft = weakest(reports.map(|report| &report.raft_listener));
+
+        let mut peers = Protection::Plaintext;
+        if weakest_raft < Protection::Certificate {
+            peers = peer_protection(source)?;
+        }
+
+        // A login that only the standby has is as good a barrier as a certificate.
+        let has_login = source.auth_version()?.is_enabled;
+        let has_own_login = !has_login && standby.auth_status()?.is_enabled;
+        let is_client_in_doubt = weakest_client < Protection::Certificate && !has_own_login;
+
+        let mut clients = Protection::Tls;
+        if has_plaintext_clients(source)? {
+            clients = Protection::Plaintext;
+        } else if (is_client_in_doubt || weakest_raft < peers) && requires_certificate(source)? {
+            clients = Protection::Certificate;
+        }
+
+        // The Raft port reveals all data without a login. That matters only as far as both of the
+        // source's ports keep a stranger out.
+        let raft = if has_login { peers } else { peers.min(clients) };
+        let clients = if has_own_login { clients.min(Protection::Tls) } else { clients };
+        Ok(Self { clients, raft })
+    }
+
+    fn exposures(self, node: &Node) -> Vec<String> {
+        let mut found = Vec::new();
+        for Listener { address, protection, .. } in &node.report.client_listeners {
+            if *protection < self.clients {
+                let place = if *address == node.address {
+                    format!("the node at {address}")
+                } else {
+                    format!("the listener {address} of node {}", node.id)
+                };
+                found.push(sentence(*protection, &place, CLIENT_REMEDY));
+            }
+        }
+
+        let Listener { address, protection, .. } = &node.report.raft_listener;
+        if *protection < self.raft {
+            let place = format!("the Raft port {address} of node {}", node.id);
+            found.push(sentence(*protection, &place, RAFT_REMEDY));
+        }
+        found
+    }
+}
+
+fn weakest<'a>(listeners: impl Iterator<Item = &'a Listener>) -> Protection {
+    listeners.map(|listener| listener.protection).min().unwrap_or(Protection::Certificate)
+}
+
+fn sentence(found: Protection, place: &str, remedy: &str) -> String {
+    let lack = if found == Protection::Plaintext { "TLS" } else { "a client certificate" };
+    format!(
+        "etcd requires {lack}, but {place} does not, so the standby exposes etcd's data: require \
+         {lack} {remedy}, or start the mirror with --allow-more-open"
+    )
+}
+
+fn has_plaintext_clients(source: &mut Etcd) -> Result<bool> {
+    let members = source.cluster()?.members;
+    let mut advertised = members.iter().flat_map(|member| &member.client_urls);
+    Ok(advertised.any(|url| url.starts_with("http://")) || has_plaintext_endpoint(source))
+}
+
+fn has_plaintext_endpoint(source: &Etcd) -> bool {
+    source.endpoints().iter().any(|endpoint| endpoint.tls.is_none())
+}
+
+/// Returns what the source's weakest peer port requires. One that cannot be reached counts as
+/// requiring a certificate.
+fn peer_protection(source: &mut Etcd) -> Result<Protection> {
+    let urls = source.peer_urls()?;
+    let addresses = urls.iter().map(|(_, url)| url.strip_prefix("https://"));
+    let Some(addresses) = addresses.collect::<Option<Vec<_>>>() else {
+        return Ok(Protection::Plaintext);
+    };
+
+    // With TLS 1.3, only a response shows that the handshake has succeeded.
+    let tls = anonymous_tls(&[])?;
+    let responds = |address: &str| {
+        let transport = http2::dial(address.trim_end_matches('/'), Some(&tls), PROBE_TIMEOUT)?;
+        transport.socket().set_read_timeout(Some(PROBE_TIMEOUT))?;
+        transport.send(b"GET /version HTTP/1.0\r\n\r\n")?;
+        transport.receive(&mut [0]).map(|count| count > 0)
+    };
+    let is_open = addresses.into_iter().any(|address| responds(address).unwrap_or(false));
+    Ok(if is_open { Protection::Tls } else { Protection::Certificate })
+}
+
+/// Connects to the standby's client addresses without a certificate.
+fn probe(source: &mut Etcd, standby: &mut Client) -> Result<Vec<String>> {
+    if has_plaintext_endpoint(source) {
+        return Ok(Vec::new());
+    }
+
     let has_own_login = !source.auth_version()?.is_enabled && standby.auth_status()?.is_enabled;
     let needs_certificate = !has_own_login && requires_certificate(source)?;
 
@@ -31,22 +222,18 @@ pub(crate) fn check(source: &mut Etcd, standby: &mut Client) -> Result<()> {
     let mut addresses: BTreeSet<_> = members.filter_map(|row| row.member.client_address).collect();
     addresses.extend(standby.endpoints().all().iter().cloned());
 
+    let mut found = Vec::new();
     for address in &addresses {
-        let lack = if admits(address, None)? {
-            "TLS"
+        let protection = if admits(address, None)? {
+            Protection::Plaintext
         } else if needs_certificate && admits(address, Some(anonymous_tls(&[])?))? {
-            "a client certificate"
+            Protection::Tls
         } else {
             continue;
         };
-
-        let message = format!(
-            "etcd requires {lack}, but the node at {address} does not, so the standby would expose \
-             etcd's data: require {lack} on every node, or add --allow-more-open"
-        );
-        return Err(Error::Source(Problem::MoreOpen, message));
+        found.push(sentence(protection, &format!("the node at {address}"), CLIENT_REMEDY));
     }
-    Ok(())
+    Ok(found)
 }
 
 /// Returns whether this connected client must have presented a certificate.

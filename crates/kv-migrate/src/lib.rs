@@ -7,18 +7,22 @@
 //! 2. [`compare`] walks both stores in key order, and [`survey`] checks what would fit.
 //! 3. [`Writer`] sends the steps of [`kv_client::kv_proto::standby`]. [`Follower`] derives those
 //!    steps from the source, and [`mirror`] keeps a follower running.
+//!    [`exposure`] and [`misfits`] find what a standby must not have, and cannot have.
 //! 4. [`checks`] says whether the standby can replace the source, and [`switch`] opens it.
 
 pub mod checks;
 pub mod compare;
 mod error;
 pub mod etcd;
-mod exposure;
+pub mod exposure;
 mod follower;
 pub mod grpc;
 pub mod http2;
 mod members;
 pub mod mirror;
+pub mod misfits;
+mod nodes;
+mod pages;
 mod probe;
 pub mod source;
 mod spans;

@@ -3,20 +3,22 @@
 //! A mirror works in *sessions*. Each starts from what the standby has stored, and lasts until
 //! something fails. So a retry, a restart and a takeover from another mirror are the same thing.
 //!
-//! One thread writes. Other threads read comparisons and snapshots, on their own connections.
+//! One thread writes. Other threads compare the stores and inspect the nodes, on their own
+//! connections.
 
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use kv_client::Client;
 use kv_client::kv_proto::admin::Alarm;
-use kv_client::kv_proto::standby::{Phase, Problem, SourceCluster, Step};
+use kv_client::kv_proto::standby::{Notes, Phase, Problem, SourceCluster, Step};
 use kv_client::kv_proto::{Revision, RpcError};
 
 use crate::compare::{self, Differences};
 use crate::error::{Error, Result};
+use crate::exposure::{self, Inspection};
 use crate::follower::{Follower, Users};
-use crate::{exposure, writer};
+use crate::{nodes, writer};
 
 /// How long a member of the source may take to respond before the next one is tried.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +27,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The interval at which the leases, the members and the version of the users are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The longest interval at which the nodes' listeners are checked, and their notes are renewed.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long another mirror must have been silent before this one takes over.
 const TAKEOVER_MILLIS: u64 = 3000;
@@ -53,6 +58,10 @@ pub enum Event<'a> {
     Following(u64),
     UsersCopied,
     Compared(&'a Differences),
+    /// The source has made a change that no cluster can store.
+    Misfit(&'a str),
+    /// A listener of the running standby is more open than the source.
+    Exposed(&'a str),
     Retrying(&'a Error),
     WaitingForSwitch,
     /// The source has accepted writes after its drain, so the mirror has cancelled the switch.
@@ -69,7 +78,8 @@ pub fn run(follower: Follower, options: Options, report: &mut dyn FnMut(Event<'_
         is_exposure_checked: options.allows_more_open,
         comparison: None,
         next_comparison: Timer::due(),
-        download: None,
+        inspection: None,
+        next_inspection: Timer::due(),
         backoff: RETRY_PAUSE,
     };
     mirror.follower.source.set_timeout(SOURCE_TIMEOUT);
@@ -95,9 +105,10 @@ struct Mirror<'a> {
     options: Options,
     report: &'a mut dyn FnMut(Event<'_>),
     is_exposure_checked: bool,
-    comparison: Option<Task<Option<Differences>>>,
+    comparison: Option<Task<Differences>>,
     next_comparison: Timer,
-    download: Option<Task<Users>>,
+    inspection: Option<Task<Inspection>>,
+    next_inspection: Timer,
     backoff: Duration,
 }
 
@@ -121,7 +132,11 @@ impl Mirror<'_> {
             return Err(Error::Usage(why.into()));
         }
 
-        self.check_exposure()?;
+        if !self.is_exposure_checked {
+            let mut client = writer::duplicate(standby.client())?;
+            exposure::check_new(source, &mut client)?;
+            self.is_exposure_checked = true;
+        }
         self.check_login()?;
         (self.report)(Event::ReadingUsers);
         let users = Users::read(&mut self.follower.source)?;
@@ -138,7 +153,7 @@ impl Mirror<'_> {
     fn check_exposure(&mut self) -> Result<()> {
         if !self.is_exposure_checked {
             let mut client = writer::duplicate(self.follower.standby.client())?;
-            exposure::check(&mut self.follower.source, &mut client)?;
+            exposure::check_running(&mut self.follower.source, &mut client)?;
             self.is_exposure_checked = true;
         }
         Ok(())
@@ -154,14 +169,24 @@ impl Mirror<'_> {
         }
 
         // Otherwise the mirror's certificate must serve as its login.
-        if standby.call(Client::auth_status)?.is_enabled
-            || exposure::has_certificate(standby.client())?
-        {
+        if standby.call(Client::auth_status)?.is_enabled {
             return Ok(());
         }
-        let why = "the standby will require a login, as etcd does: add --etcd-user root, or \
-                   connect to the standby with root's client certificate";
-        Err(Error::Usage(why.into()))
+        if !exposure::has_certificate(standby.client())? {
+            let why = "the standby will require a login, as etcd does: add --etcd-user root, or \
+                       connect to the standby with root's client certificate";
+            return Err(Error::Usage(why.into()));
+        }
+
+        let nodes = nodes::ask(&mut writer::duplicate(standby.client())?, Notes::default())?;
+        match nodes.iter().find(|node| !node.report.has_certificate_logins) {
+            Some(node) => Err(Error::Usage(format!(
+                "the standby will require a login, as etcd does, but the node at {} does not take \
+                 a client certificate for one: start every node with --client-cert-auth",
+                node.address
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Runs a session if no other process is writing. Otherwise returns the standby's phase.
@@ -218,8 +243,6 @@ impl Mirror<'_> {
 
     /// Returns only with an error.
     fn session(&mut self, mut cluster: SourceCluster) -> Result<()> {
-        // Another writer may have copied newer users meanwhile.
-        self.download = None;
         self.follower.sample()?;
         self.check_exposure()?;
 
@@ -247,7 +270,11 @@ impl Mirror<'_> {
                 has_caught_up = false;
             }
             let reached = self.follower.standby.revision();
-            self.follower.step(u64::MAX)?;
+            let stepped = self.follower.step(u64::MAX);
+            if let Some(misfit) = self.follower.misfits.unlogged.take() {
+                (self.report)(Event::Misfit(&misfit));
+            }
+            stepped?;
             if copies {
                 (self.report)(Event::Copied(self.follower.standby.revision()));
                 // The source has moved on during the copy, and may soon compact its revision.
@@ -273,7 +300,7 @@ impl Mirror<'_> {
                 has_caught_up = true;
             }
 
-            self.finish_download()?;
+            self.inspect()?;
             self.finish_comparison()?;
             if is_current && self.comparison.is_none() && self.next_comparison.is_due() {
                 self.start_comparison()?;
@@ -290,18 +317,9 @@ impl Mirror<'_> {
         }
 
         let version = self.follower.source.auth_version()?;
-        let mirrored = self.follower.users_version();
-        if version.is_enabled && !mirrored.is_enabled {
-            // No further key may arrive before the standby requires a login too.
-            self.download = None;
-            self.is_exposure_checked = self.options.allows_more_open;
-            self.check_exposure()?;
-            self.check_login()?;
-            self.follower.sync_users()?;
-            (self.report)(Event::UsersCopied);
-        } else if version != mirrored && self.download.is_none() {
-            self.start_download()?;
-        } else if version == mirrored && self.follower.is_current() {
+        if version != self.follower.users_version() {
+            self.copy_users(version.is_enabled)?;
+        } else if self.follower.is_current() {
             self.backoff = RETRY_PAUSE;
         }
 
@@ -313,26 +331,46 @@ impl Mirror<'_> {
         Ok(Timer::after((started.elapsed() * 10).clamp(POLL_INTERVAL, 5 * POLL_INTERVAL)))
     }
 
-    fn start_download(&mut self) -> Result<()> {
-        let mut client = writer::duplicate(self.follower.standby.client())?;
-        let mut source = self.follower.source.another();
-        let checks_exposure = !self.options.allows_more_open;
+    /// Blocks the keys meanwhile, because the standby still admits whom the source has locked out.
+    fn copy_users(&mut self, is_auth_enabled: bool) -> Result<()> {
+        if is_auth_enabled && !self.follower.users_version().is_enabled {
+            self.check_login()?;
+        }
 
-        self.download = Some(spawn("users", move || {
-            let users = Users::read(&mut source)?;
-            // The source may have enabled authentication since the last poll.
-            if checks_exposure {
-                exposure::check(&mut source, &mut client)?;
-            }
-            Ok(users)
-        })?);
-        Ok(())
+        // Once the source has a login, the standby's no longer stands in for a certificate.
+        self.is_exposure_checked = self.options.allows_more_open;
+        self.follower.sync_users()?;
+        (self.report)(Event::UsersCopied);
+        self.check_exposure()
     }
 
-    fn finish_download(&mut self) -> Result<()> {
-        if let Some(users) = take_result(&mut self.download) {
-            self.follower.write_users(users?)?;
-            (self.report)(Event::UsersCopied);
+    /// Reports the result of the last inspection, or starts the next one if it is due.
+    fn inspect(&mut self) -> Result<()> {
+        if let Some(result) = take_result(&mut self.inspection) {
+            let mut pause = INSPECTION_INTERVAL.min(self.options.compare_every);
+            match result {
+                Ok(Inspection { exposures, notes }) => {
+                    self.follower.misfits.notes.merge(notes);
+                    for exposure in &exposures {
+                        (self.report)(Event::Exposed(exposure));
+                    }
+                }
+                Err(error) => {
+                    pause = POLL_INTERVAL;
+                    (self.report)(Event::Retrying(&error));
+                }
+            }
+            self.next_inspection = Timer::after(pause);
+        }
+
+        if self.inspection.is_none() && self.next_inspection.is_due() {
+            let mut client = writer::duplicate(self.follower.standby.client())?;
+            let mut source = self.follower.source.another();
+            let notes = self.follower.misfits.notes;
+            let is_allowed = self.options.allows_more_open;
+            self.inspection = Some(spawn("inspection", move || {
+                exposure::inspect(&mut source, &mut client, notes, is_allowed)
+            })?);
         }
         Ok(())
     }
@@ -340,16 +378,14 @@ impl Mirror<'_> {
     fn start_comparison(&mut self) -> Result<()> {
         let mut client = writer::duplicate(self.follower.standby.client())?;
         let mut source = self.follower.source.another();
-        let revision = self.follower.standby.revision();
         let checks_exposure = !self.options.allows_more_open;
 
         self.next_comparison = Timer::due();
         self.comparison = Some(spawn("comparison", move || {
             if checks_exposure {
-                exposure::check(&mut source, &mut client)?;
+                exposure::check_running(&mut source, &mut client)?;
             }
-            source.pace_reads();
-            compare::differences(&mut client, &mut source, revision)
+            compare::while_following(&mut client, &mut source)
         })?);
         Ok(())
     }
@@ -362,15 +398,10 @@ impl Mirror<'_> {
         self.next_comparison = Timer::after(retry_pause.min(self.options.compare_every));
 
         match result {
-            Ok(Some(found)) => {
+            Ok(found) => {
                 self.follower.record(&found)?;
                 self.next_comparison = Timer::after(self.options.compare_every);
                 (self.report)(Event::Compared(&found));
-            }
-            Ok(None) => {
-                let why = "a compaction has overtaken the comparison (if this repeats, keep more \
-                           history in both stores)";
-                (self.report)(Event::Retrying(&Error::other(why)));
             }
             Err(error @ Error::Source(Problem::MoreOpen, _)) => return Err(error),
             Err(error) => (self.report)(Event::Retrying(&error)),

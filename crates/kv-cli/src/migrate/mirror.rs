@@ -59,6 +59,10 @@ fn describe(event: &Event<'_>) -> String {
             }
             text
         }
+        Event::Misfit(what) => {
+            format!("warning: {what}; the standby cannot store that, before or after a switch")
+        }
+        Event::Exposed(sentence) => format!("warning: {sentence}"),
         Event::Retrying(error) => format!("warning: {error}; retrying"),
         Event::WaitingForSwitch => "a switch is in progress; waiting for its result".into(),
         Event::Thawed => {

@@ -1,21 +1,27 @@
 //! Brings a standby to a revision of the source without the history in between.
 //!
+//! A source may compact a revision faster than all keys can be read. So each page is read at the
+//! source's current revision, while a watch that was opened before collects every change. The
+//! newest version of each key, from a page or from the watch, is its state at the end of the read.
+//! The same watch then supplies the later revisions.
+//!
 //! All differences are read and checked before the first is written. They are applied in the order
 //! of their revisions, so a standby always has every current pair that is older than its revision.
 //! That lets an interrupted copy resume, and exposes a source that has gone back.
 
-use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
-use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, Step};
+use kv_client::kv_proto::{Range, Revision};
 
-use super::batch::Batch;
-use super::sorter::Sorter;
-use super::{Follower, MAX_BACKLOG};
-use crate::compare::{self, Joined};
+use super::batch::{self, Batch};
+use super::sorter::{BY_KEY, BY_REVISION, Sorter};
+use super::watch::{History, Watch};
+use super::{BATCH_TIME, Follower, MAX_BACKLOG};
+use crate::compare::{self, Joined, Pairs};
 use crate::error::{Error, Result};
-use crate::source::{Pair, Scan};
+use crate::source::{Pair, Scan, Selection, Source, TakePair};
 use crate::{survey, writer};
 
 /// A new standby gets past revisions only from a database of up to this size. A few revisions can
@@ -28,8 +34,8 @@ const MAX_ATOMIC_BYTES: usize = 16 << 20;
 /// How much is sorted in memory.
 const RUN_BYTES: usize = 8 << 20;
 
-/// An attempt fails if the source compacts the revision that it reads.
-const MAX_ATTEMPTS: usize = 5;
+/// To a source, this revision means its current one.
+const CURRENT: u64 = 0;
 
 impl Follower {
     pub(super) fn copy(&mut self) -> Result<()> {
@@ -41,22 +47,27 @@ impl Follower {
         let is_new = self.standby.is_copying() && self.standby.revision() == Revision::FRESH.get();
         if is_new && self.source.status()?.db_size_in_use <= MAX_REPLAYED_BYTES {
             let oldest = self.oldest_revision()?;
-            match self.copy_at(oldest) {
-                Ok(Scan::Complete) => return Ok(()),
+            match self.read_pairs(oldest)?.map(|pairs| self.apply(oldest, pairs)) {
                 // The key that does not fit may have been deleted since.
-                Ok(Scan::Compacted) | Err(Error::Source(Problem::DoesNotFit, _)) => {}
-                Err(error) => return Err(error),
+                None | Some(Err(Error::Source(Problem::DoesNotFit, _))) => {}
+                Some(result) => return result,
             }
         }
 
-        for _ in 0..MAX_ATTEMPTS {
-            let current = self.sample()?;
-            self.check_not_restored(current)?;
-            if self.copy_at(current)? == Scan::Complete {
-                return Ok(());
-            }
+        let start = self.sample()?;
+        self.check_not_restored(start)?;
+        self.watch = Some(Watch::open(&mut self.source, start + 1)?);
+        self.store_changes()?;
+
+        let Some(mut versions) = self.read_pairs(CURRENT)? else {
+            return Err(Error::other("etcd cannot read its current revision"));
+        };
+        let end = self.sample()?;
+        self.check_not_restored(end)?;
+        if let History::Lost = self.add_changes(start, end, &mut versions)? {
+            return Err(Error::other("etcd has ended the watch during the copy"));
         }
-        Err(Error::other("etcd compacts faster than its keys can be read: compact it less often"))
+        self.apply(end, versions)
     }
 
     /// Bisects the revisions, because etcd has no cheap call that names the compacted one.
@@ -74,30 +85,78 @@ impl Follower {
         Ok(oldest)
     }
 
-    fn copy_at(&mut self, revision: u64) -> Result<Scan> {
-        let mut sorter = Sorter::new(RUN_BYTES).map_err(|why| cannot_sort(&why))?;
-        if self.collect_differences(revision, &mut sorter)? == Scan::Compacted {
-            return Ok(Scan::Compacted);
+    /// Reads all pairs of the source. Returns `None` if their revision has been compacted.
+    fn read_pairs(&mut self, at: u64) -> Result<Option<Sorter>> {
+        let mut pairs = Sorter::new(BY_KEY, RUN_BYTES).map_err(Error::temporary_file)?;
+        let mut source = self.source.another();
+        let mut misfits = self.misfits.clone();
+
+        let scan = self.while_keeping_turn(|is_cancelled| {
+            source.pairs(Selection { at, since: 0, keys_only: false }, &mut |pair| {
+                if is_cancelled.load(Ordering::Relaxed) {
+                    return Err(Error::Moved);
+                }
+                misfits.check(&pair);
+                pairs.push(pair).map_err(Error::temporary_file)
+            })
+        });
+
+        self.misfits = misfits;
+        Ok((scan? == Scan::Complete).then_some(pairs))
+    }
+
+    /// Adds the changes after revision `start`, up to and including `end`.
+    fn add_changes(&mut self, start: u64, end: u64, versions: &mut Sorter) -> Result<History> {
+        let mut last = start;
+        loop {
+            self.keep_turn()?;
+            self.store_changes()?;
+            let Some(watch) = &mut self.watch else { return Ok(History::Lost) };
+
+            let started = Instant::now();
+            while started.elapsed() < BATCH_TIME {
+                let deadline = if last >= end { started } else { started + BATCH_TIME };
+                let next = watch.peek(deadline).map_err(|status| self.source.failed(&status))?;
+                if next.map_or(last >= end, |revision| revision > end) {
+                    return Ok(History::Available);
+                }
+
+                let Some(change) = watch.pop() else {
+                    watch.check_alive(true).map_err(|status| self.source.failed(&status))?;
+                    break;
+                };
+                last = change.modified;
+                self.misfits.check(&change);
+                versions.push(change).map_err(Error::temporary_file)?;
+            }
         }
+    }
+
+    /// Brings the standby to `revision`, whose pairs are the newest of these `versions`.
+    fn apply(&mut self, revision: u64, versions: Sorter) -> Result<()> {
+        self.misfits.send(self.standby.client())?;
+        let mut sorter = self.collect_differences(revision, versions)?;
 
         let is_atomic = !self.standby.is_copying() && sorter.total_bytes <= MAX_ATOMIC_BYTES;
-        let mut changes = sorter.sorted().map_err(|why| cannot_sort(&why))?;
+        let mut changes = sorter.sorted().map_err(Error::temporary_file)?;
         let mut batch = Batch::default();
-        while let Some(change) = changes.next().map_err(|why| cannot_sort(&why))? {
+        while let Some(change) = changes.next().map_err(Error::temporary_file)? {
             self.add(&mut batch, &change)?;
             if batch.is_full() && !is_atomic {
                 let revision = Revision::new(batch.revision());
                 self.commit(&mut batch, |part| Step::Copy { part, revision, is_last: false })?;
+                self.store_changes()?;
             }
         }
 
         let last = |part| Step::Copy { part, revision: Revision::new(revision), is_last: true };
         self.commit(&mut batch, last)?;
         self.copied_revision = Some(revision);
-        Ok(Scan::Complete)
+        Ok(())
     }
 
-    fn collect_differences(&mut self, revision: u64, sorter: &mut Sorter) -> Result<Scan> {
+    fn collect_differences(&mut self, revision: u64, mut versions: Sorter) -> Result<Sorter> {
+        let mut sorter = Sorter::new(BY_REVISION, RUN_BYTES).map_err(Error::temporary_file)?;
         let reached = self.standby.revision();
         let is_copying = self.standby.is_copying();
         // An interrupted copy may have left its last revision incomplete.
@@ -125,25 +184,36 @@ impl Follower {
                 return Err(Error::Source(Problem::DoesNotFit, message));
             }
 
-            sorter.push(change).map_err(|why| cannot_sort(&why))
+            sorter.push(change).map_err(Error::temporary_file)
         };
 
         let mut client = writer::duplicate(self.standby.client())?;
-        let mut source = self.source.another();
         self.while_keeping_turn(|is_cancelled| {
-            compare::join(&mut client, reached, &mut source, revision, &mut |joined| {
+            let ours = Pairs::new(&mut client, Range::prefix(b""), reached);
+            compare::join(ours, |take| feed_newest(&mut versions, take), &mut |joined| {
                 if is_cancelled.load(Ordering::Relaxed) {
                     Err(Error::Moved)
                 } else {
                     collect(joined)
                 }
             })
-        })
+        })?;
+        Ok(sorter)
     }
 }
 
-fn cannot_sort(why: &io::Error) -> Error {
-    Error::other(format!(
-        "cannot sort the keys in a temporary file ({why}); TMPDIR chooses the disk"
-    ))
+/// Passes on the newest version of each key, unless that is a deletion.
+fn feed_newest(versions: &mut Sorter, take: &mut TakePair<'_>) -> Result<Scan> {
+    let mut versions = versions.sorted().map_err(Error::temporary_file)?;
+    let mut next = versions.next().map_err(Error::temporary_file)?;
+
+    // The version of a page comes first, and then all changes since before that page, in order.
+    while let Some(version) = next {
+        next = versions.next().map_err(Error::temporary_file)?;
+        let is_newest = next.as_ref().is_none_or(|next| next.key != version.key);
+        if is_newest && !batch::is_deletion(&version) {
+            take(version)?;
+        }
+    }
+    Ok(Scan::Complete)
 }

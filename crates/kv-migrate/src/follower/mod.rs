@@ -5,6 +5,7 @@
 //!
 //! 1. A watch starts at the standby's revision, not after it. Some releases of etcd omit the
 //!    deletions of the compacted revision, and the overlap shows whether the histories still agree.
+//!    Only a copy, or a source whose history begins after that revision, does without it.
 //! 2. A watch shares its connection with the linearizable reads that measure the lag. So a member
 //!    that has lost its quorum loses the watch too.
 //!
@@ -15,6 +16,7 @@ mod copy;
 mod leases;
 mod restores;
 mod sorter;
+mod spool;
 mod users;
 mod watch;
 
@@ -31,11 +33,12 @@ use self::batch::Batch;
 use self::leases::Leases;
 use self::restores::LogPosition;
 pub(crate) use self::users::Users;
-use self::watch::Watch;
+use self::watch::{History, Watch};
 use crate::compare::{self, Differences};
 use crate::error::{Error, Result};
 use crate::etcd::Etcd;
 use crate::grpc::Status;
+use crate::misfits::Misfits;
 use crate::source::{Pair, Source};
 use crate::writer::{self, Writer};
 
@@ -49,12 +52,16 @@ const BATCH_TIME: Duration = Duration::from_millis(50);
 /// A busy follower writes at least this often, so that no other mirror takes over.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 
+/// How often the watch is emptied during a long read.
+const STORE_INTERVAL: Duration = Duration::from_millis(20);
+
 const MAX_SAMPLES: usize = 1000;
 
 #[derive(Debug)]
 pub struct Follower {
     pub source: Etcd,
     pub standby: Writer,
+    pub(crate) misfits: Misfits,
     watch: Option<Watch>,
     is_history_lost: bool,
     leases: Leases,
@@ -70,17 +77,12 @@ pub struct Follower {
     current_at: Option<Instant>,
 }
 
-/// Whether a watch could supply the next revisions.
-enum History {
-    Available,
-    Lost,
-}
-
 impl Follower {
     pub fn new(source: Etcd, standby: Writer) -> Self {
         Self {
             source,
             standby,
+            misfits: Misfits::default(),
             watch: None,
             is_history_lost: false,
             leases: Leases::default(),
@@ -171,8 +173,18 @@ impl Follower {
         self.assert_turn()
     }
 
-    /// Runs a long read on another thread, and keeps the turn meanwhile. If that fails, the read
-    /// sees its flag set, and should stop.
+    /// Keeps the watch from falling behind in the source while its changes cannot be applied.
+    fn store_changes(&mut self) -> Result<()> {
+        if let Some(mut watch) = self.watch.take()
+            && let History::Available = watch.store(&mut self.source)?
+        {
+            self.watch = Some(watch);
+        }
+        Ok(())
+    }
+
+    /// Runs a long read on another thread, and keeps the turn and the watch meanwhile. If that
+    /// fails, the read sees its flag set, and should stop.
     fn while_keeping_turn<T: Send>(
         &mut self,
         read: impl FnOnce(&AtomicBool) -> Result<T> + Send,
@@ -183,8 +195,10 @@ impl Follower {
         thread::scope(|scope| {
             scope.spawn(move || sender.send(read(is_cancelled)).is_ok());
             loop {
-                self.keep_turn().inspect_err(|_| is_cancelled.store(true, Ordering::Relaxed))?;
-                match receiver.recv_timeout(MAX_SILENCE) {
+                let kept = self.keep_turn().and_then(|()| self.store_changes());
+                kept.inspect_err(|_| is_cancelled.store(true, Ordering::Relaxed))?;
+
+                match receiver.recv_timeout(STORE_INTERVAL) {
                     Ok(result) => return result,
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => {
@@ -227,8 +241,14 @@ impl Follower {
             return self.copy();
         }
 
+        // The source may compact new changes before the stored ones have been applied.
+        if self.watch.as_ref().is_some_and(Watch::has_stored_changes) {
+            self.store_changes()?;
+        }
+
         // A failure drops the watch, because it may be ahead of the standby.
         let mut watch = match self.watch.take() {
+            Some(watch) if watch.has_stored_changes() => watch,
             Some(watch) if watch.connection_number == self.source.connection_number() => watch,
             _ => {
                 // The read also renews an expired login.
@@ -261,6 +281,15 @@ impl Follower {
             let deadline = if last >= target { started } else { started + BATCH_TIME };
             let next = match watch.peek(deadline) {
                 Ok(next) => next,
+                // A promoted or restored Quorate can read its first revision, but not watch it.
+                Err(Status { code: Status::OUT_OF_RANGE, .. })
+                    if watch.first_revision == reached
+                        && batch.is_empty()
+                        && self.source.is_readable(reached)? =>
+                {
+                    *watch = Watch::open(&mut self.source, reached + 1)?;
+                    continue;
+                }
                 // gRPC cannot send a response of more than 2 GiB.
                 Err(Status { code: Status::OUT_OF_RANGE | Status::RESOURCE_EXHAUSTED, .. }) => {
                     return Ok(History::Lost);
@@ -274,7 +303,9 @@ impl Follower {
             }
             match watch.pop() {
                 Some(change) if change.modified <= reached => overlap = Some(change),
-                Some(change) => self.add(&mut batch, &change)?,
+                Some(change) if self.misfits.check(&change) => self.add(&mut batch, &change)?,
+                // The copy skips a key that has been deleted again.
+                Some(_) => return Ok(History::Lost),
                 None => break,
             }
         }
@@ -288,7 +319,7 @@ impl Follower {
         }
 
         match self.commit(&mut batch, |part| Step::Follow { part }) {
-            // The copy skips a key that has been deleted again, and explains any other cause.
+            // The copy skips a revision that changes a key twice, and explains any other cause.
             Err(Error::Standby(error)) if is_rejected_change(&error) => Ok(History::Lost),
             result => result.map(|()| History::Available),
         }

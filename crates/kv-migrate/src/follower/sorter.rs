@@ -1,4 +1,4 @@
-//! [`Sorter`]: an external merge sort of changes by revision, in an anonymous temporary file.
+//! [`Sorter`]: an external merge sort of changes, in an anonymous temporary file.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -8,8 +8,15 @@ use std::os::unix::fs::FileExt;
 
 use crate::source::Pair;
 
+/// Returns the bytes by which a change is sorted.
+pub(super) type Order = fn(&Pair) -> Vec<u8>;
+
+pub(super) const BY_KEY: Order = |change| change.key.clone();
+pub(super) const BY_REVISION: Order = |change| change.modified.to_be_bytes().into();
+
 /// The sort is stable. It holds one run in memory, and then a read buffer for each run.
 pub(super) struct Sorter {
+    order: Order,
     file: BufWriter<File>,
     /// The offset and the number of changes of each run in the file.
     runs: Vec<(u64, usize)>,
@@ -20,9 +27,10 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    pub(super) fn new(run_bytes: usize) -> io::Result<Self> {
+    pub(super) fn new(order: Order, run_bytes: usize) -> io::Result<Self> {
         let file = BufWriter::new(tempfile::tempfile()?);
         Ok(Self {
+            order,
             file,
             runs: Vec::new(),
             unsorted: Vec::new(),
@@ -43,16 +51,16 @@ impl Sorter {
 
     fn spill(&mut self) -> io::Result<()> {
         self.runs.push((self.file.stream_position()?, self.unsorted.len()));
-        self.unsorted.sort_by_key(|change| change.modified);
+        self.unsorted.sort_by_cached_key(self.order);
         self.unsorted_bytes = 0;
 
-        for Pair { key, value, created, modified, version, lease } in self.unsorted.drain(..) {
-            for number in [modified, created, version, lease] {
-                self.file.write_all(&number.to_ne_bytes())?;
-            }
-            for bytes in [key, value] {
+        for change in self.unsorted.drain(..) {
+            for bytes in [&(self.order)(&change), &change.key, &change.value] {
                 self.file.write_all(&bytes.len().to_ne_bytes())?;
-                self.file.write_all(&bytes)?;
+                self.file.write_all(bytes)?;
+            }
+            for number in [change.modified, change.created, change.version, change.lease] {
+                self.file.write_all(&number.to_ne_bytes())?;
             }
         }
         self.file.flush()
@@ -60,6 +68,7 @@ impl Sorter {
 
     pub(super) fn sorted(&mut self) -> io::Result<Merge<'_>> {
         self.spill()?;
+        self.unsorted = Vec::new();
 
         let mut merge = Merge { runs: Vec::new(), heads: BinaryHeap::new() };
         for (index, &(offset, count)) in self.runs.iter().enumerate() {
@@ -74,20 +83,21 @@ impl Sorter {
 pub(super) struct Merge<'a> {
     /// Each run with the number of its unread changes.
     runs: Vec<(BufReader<Cursor<'a>>, usize)>,
-    /// The next revision of each run, with the index of the run.
-    heads: BinaryHeap<Reverse<(u64, usize)>>,
+    /// The position of each run's next change in the order, with the index of the run.
+    heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
 }
 
 impl Merge<'_> {
     pub(super) fn next(&mut self) -> io::Result<Option<Pair>> {
-        let Some(Reverse((modified, index))) = self.heads.pop() else { return Ok(None) };
+        let Some(Reverse((_, index))) = self.heads.pop() else { return Ok(None) };
 
         let (reader, _) = &mut self.runs[index];
+        let key = read_bytes(reader)?;
+        let value = read_bytes(reader)?;
+        let modified = read_number(reader)?;
         let created = read_number(reader)?;
         let version = read_number(reader)?;
         let lease = read_number(reader)?;
-        let key = read_bytes(reader)?;
-        let value = read_bytes(reader)?;
 
         self.read_head(index)?;
         Ok(Some(Pair { key, value, created, modified, version, lease }))
@@ -96,7 +106,7 @@ impl Merge<'_> {
     fn read_head(&mut self, index: usize) -> io::Result<()> {
         if let (reader, unread @ 1..) = &mut self.runs[index] {
             *unread -= 1;
-            self.heads.push(Reverse((read_number(reader)?, index)));
+            self.heads.push(Reverse((read_bytes(reader)?, index)));
         }
         Ok(())
     }
@@ -149,7 +159,7 @@ mod tests {
         expected.sort_by_key(|change| change.modified);
 
         for run_bytes in [1, 3000, usize::MAX] {
-            let mut sorter = Sorter::new(run_bytes).unwrap();
+            let mut sorter = Sorter::new(BY_REVISION, run_bytes).unwrap();
             for number in 0..200 {
                 sorter.push(change(number)).unwrap();
                 assert!(sorter.unsorted_bytes < run_bytes);

@@ -56,6 +56,21 @@ impl Files {
         flags.into_iter().chain(["--client-cert-auth=true".into()]).collect()
     }
 
+    fn flags_without(&self, prefixes: &[&str]) -> Vec<String> {
+        let is_kept = |flag: &String| !prefixes.iter().any(|prefix| flag.starts_with(prefix));
+        self.flags().into_iter().filter(is_kept).collect()
+    }
+
+    /// Returns a mirror that presents bob's certificate to both sides.
+    fn mirror(&self, source: &Cluster, standby: &Cluster) -> Command {
+        let mut command = programs::cli(&standby.endpoints());
+        let tls = [("cacert", "ca.crt"), ("cert", "bob.crt"), ("key", "bob.key")];
+        command.args(tls.map(|(flag, file)| self.flag(flag, file)));
+        command.args(["migrate", "mirror", "--from-etcd", &source.client_address(1)]);
+        command.args(tls.map(|(flag, file)| self.flag(&format!("etcd-{flag}"), file)));
+        command
+    }
+
     fn start(&self, size: usize, more: &[&str]) -> Cluster {
         let flags = self.flags();
         let flags: Vec<_> = flags.iter().map(String::as_str).chain(more.iter().copied()).collect();
@@ -592,6 +607,109 @@ fn a_standby_is_not_more_open_than_its_source_without_a_flag() {
     }
 }
 
+fn start_node(flags: &[String]) -> Cluster {
+    let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+    let mut cluster = Cluster::unstarted(1).with_flags(&flags);
+    cluster.start_all();
+    cluster
+}
+
+#[test]
+fn no_listener_of_a_new_standby_is_more_open_than_its_source() {
+    let files = Files::new();
+    let source = files.start(1, &[]);
+    let without_peer_tls = files.flags_without(&["--peer-"]);
+    let with = |flags: &[String], flag: &str| [flags, &[flag.into()]].concat();
+    let extra = free_address();
+
+    for (flags, finding) in [
+        (without_peer_tls.clone(), "TLS, but the Raft port".into()),
+        (with(&without_peer_tls, "--peer-auto-tls"), "certificate, but the Raft port".into()),
+        (
+            with(&files.flags(), &format!("--client-bind=http://{extra}")),
+            format!("TLS, but the listener {extra}"),
+        ),
+    ] {
+        let standby = start_node(&flags);
+        let mut mirror = Process::spawn(&mut files.mirror(&source, &standby));
+        assert_eq!(mirror.wait_for_exit().code(), Some(2));
+        assert!(mirror.log().contains(&finding), "{}", mirror.log());
+
+        let mut bob = Client::with_config(standby.endpoints(), files.config("bob")).unwrap();
+        assert_eq!(bob.standby().unwrap().reply.standby, None);
+    }
+}
+
+#[test]
+fn a_raft_port_may_be_as_open_as_the_peer_port_of_the_source() {
+    let files = Files::new();
+    let [source, standby] = [(); 2].map(|()| start_node(&files.flags_without(&["--peer-"])));
+    Process::spawn(&mut files.mirror(&source, &standby)).wait_for_log("both stores are equal");
+}
+
+#[test]
+fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirror() {
+    let files = Files::new();
+    let source = files.start(1, &[]);
+    let mut standby = files.start(1, &[]);
+    let mut command = files.mirror(&source, &standby);
+    let mut mirror = Process::spawn(command.arg("--compare-every=100ms"));
+    mirror.wait_for_log("both stores are equal");
+
+    let mut bob = Client::with_config(standby.endpoints(), files.config("bob")).unwrap();
+    let access = kv_migrate::Access {
+        ca_file: Some(files.pki.path("ca.crt")),
+        cert_file: Some(files.pki.path("bob.crt")),
+        key_file: Some(files.pki.path("bob.key")),
+        login: None,
+    };
+    let mut etcd = kv_migrate::Etcd::new(&source.endpoints(), &access).unwrap();
+    let mut exposures = || kv_migrate::exposure::find(&mut etcd, &mut bob).unwrap();
+    assert!(exposures().is_empty());
+
+    let extra = free_address();
+    standby.stop(1);
+    standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
+    mirror.wait_for_log(&format!("warning: etcd requires TLS, but the listener {extra}"));
+    assert!(matches!(&exposures()[..], [sentence] if sentence.contains(&extra)));
+    assert!(get(&extra, "/metrics").1.contains("kv_standby_more_open 1"));
+
+    let mut doctor = programs::cli(&standby.endpoints());
+    let tls = [("cacert", "ca.crt"), ("cert", "bob.crt"), ("key", "bob.key")];
+    let (_, out, _) =
+        run(doctor.args(tls.map(|(flag, file)| files.flag(flag, file))).arg("doctor"));
+    assert!(out.contains("admits callers that the standby's source rejects"), "{out}");
+
+    let [at_source, at_standby] =
+        [&source, &standby].map(|it| Kv::with_config(it.endpoints(), files.config("bob")).unwrap());
+    at_source.put("later", "1").unwrap();
+    wait_until("the key", || at_standby.get("later").is_ok_and(|pair| pair.is_some()));
+
+    mirror.kill();
+    let _mirror = Process::spawn(command.arg("--allow-more-open"));
+    wait_until("the waiver", || get(&extra, "/metrics").1.contains("kv_standby_more_open 0"));
+    assert!(exposures().is_empty());
+}
+
+#[test]
+fn a_mirror_does_not_lock_itself_out_of_a_standby_without_certificate_logins() {
+    let files = Files::new();
+    let source = files.start(1, &[]);
+    let mut bob = Client::with_config(source.endpoints(), files.config("bob")).unwrap();
+    bob.add_user("bob", None).unwrap();
+    grant_root(&mut bob, "bob");
+    enable_authentication(&mut bob);
+
+    let standby = start_node(&files.flags_without(&["--client-cert-auth"]));
+    let (code, _, said) = run(&mut files.mirror(&source, &standby));
+    assert!(code == Some(2) && said.contains("with --client-cert-auth"), "{said}");
+    let mut bob = Client::with_config(standby.endpoints(), files.config("bob")).unwrap();
+    assert!(!bob.auth_status().unwrap().is_enabled);
+
+    let standby = files.start(1, &[]);
+    Process::spawn(&mut files.mirror(&source, &standby)).wait_for_log("both stores are equal");
+}
+
 #[test]
 fn a_mirror_stops_when_its_source_requires_a_login_in_addition_to_a_certificate() {
     let files = Files::new();
@@ -599,8 +717,8 @@ fn a_mirror_stops_when_its_source_requires_a_login_in_addition_to_a_certificate(
     let mut standby = Cluster::start(1);
     kv_testkit::users::enable_auth(&standby);
     standby.stop(1);
-    let server = [files.flag("cert-file", "server.crt"), files.flag("key-file", "server.key")];
-    let mut standby = standby.with_flags(&[&server[0], &server[1]]);
+    let flags = files.flags_without(&["--trusted-ca", "--client-c"]);
+    let mut standby = standby.with_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     standby.restart(1);
 
     let mut command = programs::cli(&standby.endpoints());

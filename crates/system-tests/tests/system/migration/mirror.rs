@@ -17,22 +17,22 @@ use serde_json::Value;
 
 use super::scripted_mirror::ScriptedMirror;
 
-const EQUAL: &str = "both stores are equal";
+pub(super) const EQUAL: &str = "both stores are equal";
 
-struct Stores {
-    source: Cluster,
-    standby: Cluster,
+pub(super) struct Stores {
+    pub(super) source: Cluster,
+    pub(super) standby: Cluster,
 }
 
 impl Stores {
-    fn start() -> Self {
+    pub(super) fn start() -> Self {
         let stores = Self { source: Cluster::start(1), standby: Cluster::start(1) };
         stores.source.wait_for_features();
         stores.standby.wait_for_features();
         stores
     }
 
-    fn command(&self) -> Command {
+    pub(super) fn command(&self) -> Command {
         let mut command = programs::cli(&self.standby.endpoints());
         command.args(["migrate", "mirror"]);
         command.env("KV_MIGRATE_FROM_ETCD", self.source.client_address(1));
@@ -40,13 +40,13 @@ impl Stores {
     }
 
     /// Starts a mirror, and waits for its first comparison.
-    fn mirror(&self) -> Process {
+    pub(super) fn mirror(&self) -> Process {
         let mirror = Process::spawn(&mut self.command());
         mirror.wait_for_log(EQUAL);
         mirror
     }
 
-    fn put(&self, key: &str, value: &str) -> Revision {
+    pub(super) fn put(&self, key: &str, value: &str) -> Revision {
         self.source.client().put(key.as_bytes(), value.as_bytes()).unwrap().header.revision
     }
 
@@ -54,7 +54,7 @@ impl Stores {
         self.source.client().compact(Compact::Revision(revision)).unwrap();
     }
 
-    fn state(&self) -> Standby {
+    pub(super) fn state(&self) -> Standby {
         self.standby.client().standby().unwrap().reply.standby.unwrap()
     }
 
@@ -64,13 +64,13 @@ impl Stores {
     }
 
     #[track_caller]
-    fn assert_equal_at(&self, revision: Revision) {
+    pub(super) fn assert_equal_at(&self, revision: Revision) {
         let mirrored = wait_for_ok("the revision", || pairs(&self.standby, revision));
         assert!(mirrored == pairs(&self.source, revision).unwrap(), "at revision {revision}");
     }
 
     /// Writes the first version of a key to the standby, as a mirror would.
-    fn inject(&self, step: &Step, revision: Revision, key: &str, value: &str) {
+    pub(super) fn inject(&self, step: &Step, revision: Revision, key: &str, value: &str) {
         let put = ImportedPut::new(revision, 1, None, value.as_bytes());
         let mut changes = Vec::new();
         ImportedChange::new(revision, 0, key.as_bytes(), Some(put)).encode(&mut changes);

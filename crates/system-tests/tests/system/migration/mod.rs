@@ -12,6 +12,8 @@ mod native_restore;
 mod released;
 pub(crate) mod scripted_mirror;
 mod site;
+mod source_proxy;
+mod sources;
 mod standby_reports;
 mod switch;
 mod switch_checks;
