@@ -11,6 +11,7 @@ use kv_proto::{Caller, Rpc, RpcError, RpcRequest, RpcResponse, RpcResult};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
+use crate::lane::{Lane, Lanes};
 use crate::node::Node;
 
 /// The maximum number of threads. Long before it, the thread that applies entries is the limit.
@@ -18,6 +19,12 @@ pub const MAX_THREADS: usize = 32;
 
 /// The maximum number of requests in flight at the node, of all threads. Further ones wait.
 const MAX_REQUESTS: usize = 16 << 10;
+
+/// The same for commands that renew leases.
+const MAX_RENEWALS: usize = 4 << 10;
+
+/// The permits keep every slot below this. It is a power of two, so that IDs can wrap around.
+const MAX_SLOTS: usize = (MAX_REQUESTS + MAX_RENEWALS).next_power_of_two();
 
 /// Returns the thread that has submitted a request.
 #[expect(clippy::cast_possible_truncation, reason = "only the lowest bits count")]
@@ -43,12 +50,12 @@ pub(crate) struct Dispatcher<N: Node> {
     thread: usize,
     state: Mutex<InFlight<N::Request>>,
     has_queued: Notify,
-    permits: Arc<Semaphore>,
+    permits: Arc<Lanes<Semaphore>>,
 }
 
 struct InFlight<R> {
     /// The requests in flight with their IDs, each of which names its slot.
-    slots: Vec<Option<(u64, Waiter)>>,
+    slots: Vec<Option<(u64, Lane, Waiter)>>,
     free_slots: Vec<usize>,
     /// The number of all requests so far. It makes IDs unique.
     count: u64,
@@ -76,14 +83,16 @@ impl<N: Node> Drop for Closer<'_, N> {
 impl<N: Node> Dispatcher<N> {
     /// Creates the dispatcher of the first thread.
     pub(crate) fn new(node: Arc<N>) -> Self {
-        Self::with_permits(node, 0, Arc::new(Semaphore::new(MAX_REQUESTS)))
+        let ordinary = Semaphore::new(MAX_REQUESTS);
+        let renewals = Semaphore::new(MAX_RENEWALS);
+        Self::with_permits(node, 0, Arc::new(Lanes { ordinary, renewals }))
     }
 
     pub(crate) fn for_thread(&self, thread: usize) -> Self {
         Self::with_permits(Arc::clone(&self.node), thread, Arc::clone(&self.permits))
     }
 
-    fn with_permits(node: Arc<N>, thread: usize, permits: Arc<Semaphore>) -> Self {
+    fn with_permits(node: Arc<N>, thread: usize, permits: Arc<Lanes<Semaphore>>) -> Self {
         let state =
             InFlight { slots: Vec::new(), free_slots: Vec::new(), count: 0, queued: Vec::new() };
         Self { node, thread, state: Mutex::new(state), has_queued: Notify::new(), permits }
@@ -91,9 +100,10 @@ impl<N: Node> Dispatcher<N> {
 
     /// Sends one request to this node.
     pub(crate) async fn send(&self, caller: Caller, call: Rpc<'_>, timeout: Duration) -> RpcResult {
-        let permit = self.permits.acquire().await.map_err(|_| RpcError::ShuttingDown)?;
+        let lane = Lane::of(&call);
+        let permit = self.permits.get(lane).acquire().await.map_err(|_| RpcError::ShuttingDown)?;
         let (sender, result) = oneshot::channel();
-        self.queue(permit, caller, call, timeout, || Waiter::Task(sender))?;
+        self.queue((lane, permit), caller, call, timeout, || Waiter::Task(sender))?;
         result.await.unwrap_or(Err(RpcError::ShuttingDown))
     }
 
@@ -106,13 +116,14 @@ impl<N: Node> Dispatcher<N> {
         timeout: Duration,
         callback: impl FnOnce() -> Callback,
     ) -> Option<()> {
-        let permit = self.permits.try_acquire().ok()?;
-        self.queue(permit, caller, call, timeout, || Waiter::Callback(callback())).ok()
+        let lane = Lane::of(&call);
+        let permit = self.permits.get(lane).try_acquire().ok()?;
+        self.queue((lane, permit), caller, call, timeout, || Waiter::Callback(callback())).ok()
     }
 
     fn queue(
         &self,
-        permit: SemaphorePermit<'_>,
+        (lane, permit): (Lane, SemaphorePermit<'_>),
         caller: Caller,
         call: Rpc<'_>,
         timeout: Duration,
@@ -121,11 +132,10 @@ impl<N: Node> Dispatcher<N> {
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let mut state = self.state();
 
-        // From its highest bits to its lowest, an ID has the count, the slot and the thread. The
-        // permits keep the slot below `MAX_REQUESTS`.
+        // From its highest bits to its lowest, an ID has the count, the slot and the thread.
         let slot = state.free_slots.last().copied().unwrap_or(state.slots.len());
         let low_bits = slot * MAX_THREADS + self.thread;
-        let id = state.count.wrapping_mul((MAX_REQUESTS * MAX_THREADS) as u64) + low_bits as u64;
+        let id = state.count.wrapping_mul((MAX_SLOTS * MAX_THREADS) as u64) + low_bits as u64;
         let request = self.node.admit(caller, RpcRequest::new(id, timeout_millis, call))?;
 
         // The response returns the permit: the node executes the request even if its client
@@ -134,7 +144,7 @@ impl<N: Node> Dispatcher<N> {
         if state.free_slots.pop().is_none() {
             state.slots.push(None);
         }
-        state.slots[slot] = Some((id, waiter()));
+        state.slots[slot] = Some((id, lane, waiter()));
         state.count += 1;
 
         state.queued.push(request);
@@ -164,28 +174,35 @@ impl<N: Node> Dispatcher<N> {
         while let Some(Responses { responses, held }) = batches.recv().await {
             let mut ended = 0;
             for response in responses {
-                match response.id().and_then(|id| self.take_waiter(id)) {
+                let Some((lane, waiter)) = response.id().and_then(|id| self.take_waiter(id)) else {
+                    continue;
+                };
+                match waiter {
                     // The client may have disconnected.
-                    Some(Waiter::Task(task)) => _ = task.send(response.into_result()),
-                    Some(Waiter::Callback(callback)) => callback(response.into_result()),
-                    None => continue,
+                    Waiter::Task(task) => _ = task.send(response.into_result()),
+                    Waiter::Callback(callback) => callback(response.into_result()),
                 }
-                ended += 1;
+
+                match lane {
+                    // Returning permits takes a lock, which the frequent requests share.
+                    Lane::Ordinary => ended += 1,
+                    Lane::Renewals => self.permits.renewals.add_permits(1),
+                }
             }
 
-            self.permits.add_permits(ended);
+            self.permits.ordinary.add_permits(ended);
             // The reservation is released in a new task. That runs after the tasks that were just
             // woken, which charge their large responses to the memory limit again.
             tokio::spawn(async move { drop(held) });
         }
     }
 
-    fn take_waiter(&self, id: u64) -> Option<Waiter> {
-        let slot = usize::try_from(id / MAX_THREADS as u64 % MAX_REQUESTS as u64).ok()?;
+    fn take_waiter(&self, id: u64) -> Option<(Lane, Waiter)> {
+        let slot = usize::try_from(id / MAX_THREADS as u64 % MAX_SLOTS as u64).ok()?;
         let mut state = self.state();
-        let (_, waiter) = state.slots.get_mut(slot)?.take_if(|(own, _)| *own == id)?;
+        let (_, lane, waiter) = state.slots.get_mut(slot)?.take_if(|(own, ..)| *own == id)?;
         state.free_slots.push(slot);
-        Some(waiter)
+        Some((lane, waiter))
     }
 
     fn state(&self) -> MutexGuard<'_, InFlight<N::Request>> {

@@ -15,7 +15,8 @@
 //!
 //! The gateway reaches the node through [`Node`], which responds asynchronously from any thread.
 //! `calls` submits etcd requests to it in batches, and `leader` forwards those that only the leader
-//! can execute. The node's other threads forward theirs through a [`Relay`].
+//! can execute. The node's other threads forward theirs through a [`Relay`]. Lease renewals
+//! have a `lane` of their own in all three.
 //!
 //! Until the node has started, [`Waiting`] responds in its place. Until the node has caught up, the
 //! [`Gate`] keeps etcd's clients away.
@@ -40,6 +41,7 @@ mod head_timer;
 mod health;
 mod http2;
 mod incoming;
+mod lane;
 mod leader;
 mod limits;
 mod message_limit;

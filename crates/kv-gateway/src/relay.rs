@@ -10,10 +10,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::calls::Calls;
+use crate::lane::{Lane, Lanes};
 use crate::node::Node;
 
 /// The maximum memory of all requests in flight. Further ones are rejected as busy.
 const MAX_BYTES: usize = 64 << 20;
+
+/// The same for lease renewals.
+const MAX_RENEWAL_BYTES: usize = 8 << 20;
 
 /// The memory of a request besides its body: an estimate.
 const REQUEST_BYTES: usize = 2 << 10;
@@ -23,7 +27,7 @@ const REQUEST_BYTES: usize = 2 << 10;
 pub struct Relay {
     // The queue needs no bound: its requests hold permits.
     queue: UnboundedSender<Relayed>,
-    memory: Arc<Semaphore>,
+    memory: Lanes<Arc<Semaphore>>,
 }
 
 /// A request on its way to the gateway.
@@ -38,7 +42,9 @@ pub(crate) struct Relayed {
 impl Relay {
     pub(crate) fn new() -> (Self, UnboundedReceiver<Relayed>) {
         let (queue, requests) = unbounded_channel();
-        (Self { queue, memory: Arc::new(Semaphore::new(MAX_BYTES)) }, requests)
+        let ordinary = Arc::new(Semaphore::new(MAX_BYTES));
+        let renewals = Arc::new(Semaphore::new(MAX_RENEWAL_BYTES));
+        (Self { queue, memory: Lanes { ordinary, renewals } }, requests)
     }
 
     /// Makes one attempt with the request in `body`; retries are up to the caller. `respond` gets
@@ -50,8 +56,9 @@ impl Relay {
         timeout: Duration,
         respond: impl FnOnce(RpcResult) + Send + 'static,
     ) {
+        let lane = RpcRequest::decode(&body).map_or(Lane::Ordinary, |it| Lane::of(&it.call));
         let bytes = u32::try_from(body.len() + REQUEST_BYTES).unwrap_or(u32::MAX);
-        let Ok(memory) = Arc::clone(&self.memory).try_acquire_many_owned(bytes) else {
+        let Ok(memory) = Arc::clone(self.memory.get(lane)).try_acquire_many_owned(bytes) else {
             return respond(Err(RpcError::Busy));
         };
 
@@ -80,5 +87,32 @@ pub(crate) async fn serve<N: Node>(mut requests: UnboundedReceiver<Relayed>, cal
 impl fmt::Debug for Relayed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Relayed").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::{HEADER_BYTES, LeaseCommand, Rpc, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_renewal_is_accepted_while_other_requests_have_all_memory() {
+        let (relay, queue) = Relay::new();
+        let is_accepted = |call: Rpc<'_>| {
+            let mut frame = Vec::new();
+            RpcRequest::new(0, 0, call).write(&mut frame).unwrap();
+            let before = queue.len();
+            relay.send(Caller::Local, frame.split_off(HEADER_BYTES), Duration::ZERO, drop);
+            queue.len() > before
+        };
+        while is_accepted(Rpc::Time) {}
+
+        let mut renewal = Vec::new();
+        Write::Lease(LeaseCommand::Renew { ids: Vec::new() }).encode(&mut renewal).unwrap();
+        assert!(is_accepted(Rpc::Write(&renewal)));
+
+        // Their own memory is limited too.
+        assert!((0..MAX_BYTES).any(|_| !is_accepted(Rpc::Write(&renewal))));
     }
 }

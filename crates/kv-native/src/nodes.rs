@@ -22,7 +22,8 @@ const LOG_TARGET: &str = "kv_server::clients::nodes";
 /// The maximum number of connections of all joining nodes together.
 const MAX_CONNECTIONS: usize = 16;
 
-/// The connection limit for one member, whose gateway has a connection for each of its threads.
+/// The connection limit for one member, whose gateway has a connection for each of its threads,
+/// and one for renewals.
 const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + kv_gateway::MAX_THREADS;
 
 /// The maximum number of connections that wait for a thread.

@@ -11,6 +11,7 @@ use kv_proto::{Header, Range, Rpc, RpcError, RpcRequest, RpcResult, Write, Write
 use tokio::time::Instant;
 
 use super::{Calls, MAX_DIRECT_WRITE_BYTES, raise};
+use crate::lane::Lane;
 use crate::leader::{Callback, Target, Waiter, timed_out};
 use crate::node::Node;
 
@@ -140,7 +141,7 @@ impl<N: Node> Calls<N> {
         let call = Rpc::WriteOnce(write_id, bytes);
         self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone())).ok()?;
 
-        let backlog = self.backlog_for(&leader);
+        let backlog = self.backlog_for(&leader, Lane::Ordinary);
         let waiter = || {
             let continuation = callback();
             Waiter::Callback(Box::new(Forwarded { began, timeout, write_id, leader, continuation }))

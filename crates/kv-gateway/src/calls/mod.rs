@@ -9,6 +9,10 @@
 //!
 //! Each thread is a client of its own, with its own write IDs and connection to the leader. But a
 //! program may write on one connection and read on another, so all threads share the [`Revisions`].
+//! They also share one more connection to the leader, for the [`Lane`] of renewals.
+//!
+//! An operation that reaches its deadline has timed out. Its error blames the leader only if this
+//! node knows none.
 //!
 //! Unlike `kv-client`, the gateway cannot move to another node. So it returns "busy" and "disk
 //! full" to its client, unless the write is in doubt. A read or a write that merely lacks memory
@@ -40,7 +44,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use self::first_attempt::{Continuation, FirstAttempt};
 use crate::dispatch::Dispatcher;
-use crate::leader::{Backlog, Leader, Target};
+use crate::lane::{Lane, Lanes};
+use crate::leader::{Backlog, Leader, Target, timed_out};
 use crate::message_limit::MessageLimit;
 use crate::node::{Audited, Node, Responder};
 use crate::wait_limit::WaitLimit;
@@ -84,7 +89,7 @@ pub(crate) struct Calls<N: Node> {
 /// What the calls of all callers on one thread share.
 struct PerThread<N: Node> {
     dispatcher: Dispatcher<N>,
-    leader: Leader,
+    leader: Lanes<Arc<Leader>>,
     request_memory: RequestMemory,
     timeout: Duration,
     started_at: Instant,
@@ -187,20 +192,27 @@ impl<N: Node> Drop for AllocatedId<'_, N> {
 impl<N: Node> Calls<N> {
     /// Creates the calls of the node itself, on the first thread.
     pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
-        Self::with_parts(Dispatcher::new(node), timeout, Arc::default())
+        let renewals = Arc::new(Leader::new(timeout));
+        Self::with_parts(Dispatcher::new(node), timeout, Arc::default(), renewals)
     }
 
     /// Returns the calls of the node itself on another thread.
     pub(crate) fn for_thread(&self, thread: usize) -> Self {
-        let PerThread { dispatcher, timeout, revisions, .. } = &*self.shared;
-        Self::with_parts(dispatcher.for_thread(thread), *timeout, Arc::clone(revisions))
+        let PerThread { dispatcher, timeout, revisions, leader, .. } = &*self.shared;
+        let renewals = Arc::clone(&leader.renewals);
+        Self::with_parts(dispatcher.for_thread(thread), *timeout, Arc::clone(revisions), renewals)
     }
 
-    fn with_parts(dispatcher: Dispatcher<N>, timeout: Duration, revisions: Arc<Revisions>) -> Self {
+    fn with_parts(
+        dispatcher: Dispatcher<N>,
+        timeout: Duration,
+        revisions: Arc<Revisions>,
+        renewals: Arc<Leader>,
+    ) -> Self {
         let shared = PerThread {
             request_memory: dispatcher.node.request_memory(),
             dispatcher,
-            leader: Leader::default(),
+            leader: Lanes { ordinary: Arc::new(Leader::new(timeout)), renewals },
             timeout,
             started_at: Instant::now(),
             state: Mutex::new(ClientState {
@@ -378,7 +390,8 @@ impl<N: Node> Calls<N> {
     /// needs a new ID.
     async fn execute(&self, call: &Rpc<'_>, deadline: Instant) -> Option<RpcResult> {
         let mut retry = Retry::new(call, CAN_FAIL_OVER);
-        loop {
+        let mut has_lost_leader = false;
+        let error = loop {
             let now = Instant::now();
             let left = deadline.saturating_duration_since(now);
             let half_time = self.half_time(now, left);
@@ -395,6 +408,8 @@ impl<N: Node> Calls<N> {
                     _ => self.attempt(call, retry, left, Abandon::OnSuccessor).await,
                 };
 
+                has_lost_leader |= result.as_ref().is_err_and(blames_leader);
+
                 let attempt = Attempt::Response(result.as_ref().map(|(_, reply)| reply));
                 let pause = match retry.after(attempt) {
                     Decision::Return if must_requeue(call, &result, half_time) => {
@@ -403,25 +418,41 @@ impl<N: Node> Calls<N> {
                     }
                     Decision::Return => return Some(result),
                     Decision::NewId => return None,
-                    Decision::Unknown => break,
+                    // Clients of etcd know this error as "may have been applied".
+                    Decision::Unknown => return Some(Err(RpcError::LeadershipLost)),
                     Decision::Retry => {
                         retry.next_pause(self.shared.started_at.elapsed().subsec_micros())
                     }
                 };
 
-                let reports_doubt =
-                    matches!(result, Err(RpcError::Timeout { outcome: Outcome::Unknown, .. }));
-                match pause {
-                    pause if Instant::now() + pause < deadline => pause,
-                    _ if retry.is_in_doubt() && !reports_doubt => break,
-                    _ => return Some(result),
+                match result {
+                    Err(error) if Instant::now() + pause >= deadline => break error,
+                    _ => pause,
                 }
             };
             sleep(pause).await;
-        }
+        };
 
-        // Clients of etcd know this error as "may have been applied".
-        Some(Err(RpcError::LeadershipLost))
+        // Finding the leader takes a request for the status, which must not start another one.
+        let is_leaderless = has_lost_leader
+            && (matches!(call, Rpc::Status) || Box::pin(self.known_leader()).await.is_none());
+        Some(Err(self.explain_deadline(error, retry, is_leaderless)))
+    }
+
+    /// Returns the error of an operation that has no time for another attempt after `last`.
+    fn explain_deadline(&self, last: RpcError, retry: Retry, is_leaderless: bool) -> RpcError {
+        let timeout = self.shared.timeout;
+        match last {
+            RpcError::Timeout { outcome: Outcome::Unknown, .. } => last,
+            _ if retry.is_in_doubt() && is_leaderless => RpcError::LeadershipLost,
+            _ if retry.is_in_doubt() => timed_out(timeout),
+            // The leader was too slow to accept a connection, or has been replaced.
+            _ if blames_leader(&last) && !is_leaderless => {
+                let waited_millis = timeout.as_millis().try_into().unwrap_or(u64::MAX);
+                RpcError::Timeout { waited_millis, outcome: last.outcome() }
+            }
+            _ => last,
+        }
     }
 
     pub(crate) fn request_memory(&self) -> &RequestMemory {
@@ -508,9 +539,9 @@ impl<N: Node> Calls<N> {
         };
 
         let ask = |call| {
+            let backlog = self.backlog_for(&leader, Lane::of(&call));
             let request = (self.caller, call);
             let timeout = deadline.saturating_duration_since(Instant::now());
-            let backlog = self.backlog_for(&leader);
             let superseded = &superseded;
             async move { backlog.ask(request, timeout, superseded()).await }
         };
@@ -528,9 +559,9 @@ impl<N: Node> Calls<N> {
         Ok((header, reply))
     }
 
-    fn backlog_for(&self, leader: &Target) -> Arc<Backlog> {
+    fn backlog_for(&self, leader: &Target, lane: Lane) -> Arc<Backlog> {
         let supervise = |backlog| self.as_node().supervise(leader.id, backlog);
-        self.shared.leader.connect(self.node(), leader, supervise)
+        self.shared.leader.get(lane).connect(self.node(), leader, supervise)
     }
 
     /// Watches for a successor of the leader with this id, on behalf of all writes without a task.
@@ -652,6 +683,10 @@ impl<N: Node> Calls<N> {
 fn must_requeue(call: &Rpc<'_>, result: &RpcResult, half_time: Instant) -> bool {
     let is_write = matches!(call, Rpc::Write(_) | Rpc::WriteOnce(..));
     is_write && matches!(result, Err(RpcError::Busy)) && Instant::now() < half_time
+}
+
+fn blames_leader(error: &RpcError) -> bool {
+    matches!(error, RpcError::NoLeader | RpcError::NotLeader { .. } | RpcError::LeadershipLost)
 }
 
 /// Returns whether a call can be sent to the next leader without a response from the last one.

@@ -48,6 +48,7 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
     for (errors, timeout, right) in [
         (vec![timed_out(Outcome::Unknown)], short, timed_out(Outcome::Unknown)),
         (vec![LeadershipLost, timed_out(Outcome::NotApplied)], short, LeadershipLost),
+        (vec![timed_out(Outcome::Unknown), Busy], short, timed_out(Outcome::Unknown)),
         (vec![Busy], short, Busy),
         (vec![Busy, Busy, KeyNotFound], long, KeyNotFound),
         (vec![LeadershipLost, Busy], short, LeadershipLost),
@@ -58,7 +59,11 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
         let calls = Calls::new(Arc::new(Failing(Mutex::new(errors))), timeout);
         calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
         let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
-        assert_eq!(calls.write(&put).await.unwrap_err(), right);
+        let error = match calls.write(&put).await.unwrap_err() {
+            RpcError::Timeout { outcome, .. } => timed_out(outcome),
+            error => error,
+        };
+        assert_eq!(error, right);
     }
 }
 
@@ -82,7 +87,8 @@ async fn a_write_that_the_leader_has_shed_is_not_queued_again() {
 
 const HEADER: Header = Header { cluster_id: 7, node_id: 1, revision: Revision::FRESH, term: 1 };
 
-/// The id and the address of a leader. After the id has become 0, the follower knows none.
+/// The id and the address of a leader. After the id has become 0, the follower knows none. Without
+/// an address, no connection succeeds.
 type Led = Arc<Mutex<(u64, String)>>;
 
 /// A node that names a leader for every write. Its store stays at the time 0.
@@ -122,6 +128,9 @@ impl Node for Follower {
     fn connect(&self, id: u64, _: Option<String>, responder: Responder<MemberConnection>) {
         let (node_id, address) = self.1.lock().unwrap().clone();
         assert_eq!(id, node_id);
+        if address.is_empty() {
+            return;
+        }
 
         let welcome = Welcome {
             version: PROTOCOL_VERSION,
@@ -174,11 +183,12 @@ fn assert_has_whole_timeout(timeout_millis: u32) {
 
 /// Starts a leader, and returns its address. `None` stands for no response.
 fn start_leader(
-    mut script: impl FnMut(Rpc<'_>) -> Option<Result<RpcReply, RpcError>> + Send + 'static,
+    script: impl FnMut(Rpc<'_>) -> Option<Result<RpcReply, RpcError>> + Send + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
 
+    let script = Arc::new(Mutex::new(script));
     let serve = move |mut socket: TcpStream| {
         let mut frames = FrameReader::new(1024);
         let mut out = Vec::new();
@@ -188,7 +198,7 @@ fn start_leader(
                 assert_has_whole_timeout(timeout_millis);
                 let Rpc::Forward(forward) = call else { panic!("{call:?} has no caller") };
                 let call = RpcRequest::decode(forward.request).unwrap().call;
-                let Some(result) = script(call) else { continue };
+                let Some(result) = script.lock().unwrap()(call) else { continue };
                 let response = RpcResponse::new(id, result.map(|reply| (HEADER, reply)));
                 response.write(&mut out).unwrap();
             }
@@ -196,7 +206,12 @@ fn start_leader(
         }
     };
 
-    std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
+    std::thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let serve = serve.clone();
+            std::thread::spawn(move || serve(socket));
+        }
+    });
     address
 }
 
@@ -214,14 +229,12 @@ fn led_by_silent_leader(next: String) -> Led {
 
 #[tokio::test]
 async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer() {
-    let renewed = || RpcReply::Lease(LeaseReply::Renewed { ttl_millis: Vec::new() });
     let timed_out = RpcError::Timeout { waited_millis: 1, outcome: Outcome::Unknown };
     let mut errors = vec![RpcError::LeadershipLost, timed_out, RpcError::LeadershipLost];
     let next = start_leader(move |_| Some(errors.pop().map_or_else(|| Ok(renewed()), Err)));
     let led = led_by_silent_leader(next);
 
-    let renew = Write::Lease(LeaseCommand::Renew { ids: Vec::new() });
-    assert_eq!(write_at_follower(led, &renew).await, Ok(renewed()));
+    assert_eq!(write_at_follower(led, &renewal()).await, Ok(renewed()));
 }
 
 #[tokio::test]
@@ -391,6 +404,14 @@ fn stored() -> RpcReply {
     RpcReply::Put(PutReply::default())
 }
 
+fn renewal() -> Write<'static> {
+    Write::Lease(LeaseCommand::Renew { ids: Vec::new() })
+}
+
+fn renewed() -> RpcReply {
+    RpcReply::Lease(LeaseReply::Renewed { ttl_millis: Vec::new() })
+}
+
 fn led_by(address: String) -> Led {
     Arc::new(Mutex::new((LEADER.id, address)))
 }
@@ -467,10 +488,10 @@ async fn a_write_without_a_task_follows_no_redirect_of_another_node() {
 
     let test = async |calls: &Calls<Follower>| {
         let first = begin_put(calls, None).unwrap().await.unwrap();
-        let backlog = calls.backlog_for(&LEADER);
+        let backlog = calls.backlog_for(&LEADER, Lane::Ordinary);
 
         assert_eq!(calls.after(first).write(&put()).await, Ok((HEADER, stored())));
-        assert!(Arc::ptr_eq(&backlog, &calls.backlog_for(&LEADER)));
+        assert!(Arc::ptr_eq(&backlog, &calls.backlog_for(&LEADER, Lane::Ordinary)));
     };
     at_node(|it| Follower(it, led), test).await;
 }
@@ -508,4 +529,62 @@ fn one_write_renews_the_name_of_the_leader_before_it_expires() {
         let is_forwarded = ages.map(|age| state.route_write(named_at + age).is_some());
         assert_eq!(is_forwarded, [true, false, true, false]);
     }
+}
+
+#[tokio::test]
+async fn a_call_that_cannot_reach_a_living_leader_times_out() {
+    let test = async |calls: &Calls<Follower>| {
+        let deadline = Instant::now() + 4 * POLL_INTERVAL;
+        calls.execute(&Rpc::Range(nothing()), deadline).await.unwrap()
+    };
+
+    let result = at_node(|it| Follower(it, led_by(String::new())), test).await;
+
+    assert!(matches!(result, Err(RpcError::Timeout { .. })), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_renewal_passes_the_writes_that_fill_the_connection_to_the_leader() {
+    let leader = start_leader(|call| matches!(call, Rpc::Write(_)).then(|| Ok(renewed())));
+    let test = async |calls: &Calls<Follower>| {
+        let count = Limits::default().max_in_flight;
+        let _backlog: Vec<_> = (0..count).map(|_| begin_put(calls, None).unwrap()).collect();
+        sleep(POLL_INTERVAL).await;
+        calls.write(&renewal()).await
+    };
+
+    assert_eq!(at_node(|it| Follower(it, led_by(leader)), test).await, Ok((HEADER, renewed())));
+}
+
+/// A node that responds to nothing but renewals.
+struct Congested(Connections);
+
+impl Node for Congested {
+    type Request = Option<RpcResponse>;
+
+    fn admit(&self, _: Caller, request: RpcRequest<'_>) -> Result<Self::Request, RpcError> {
+        let is_renewal = matches!(request.call, Rpc::Write(_));
+        Ok(is_renewal.then(|| RpcResponse::new(request.id, Ok((HEADER, renewed())))))
+    }
+
+    fn submit(&self, responses: Vec<Self::Request>) {
+        self.0.respond(responses.into_iter().flatten(), ());
+    }
+
+    stub_other_methods!();
+}
+
+#[tokio::test]
+async fn renewals_pass_the_requests_that_fill_their_node() {
+    let test = async |calls: &Calls<Congested>| {
+        let begin_read = || calls.begin_read(nothing(), None, || oneshot::channel().0);
+        while begin_read().is_some() {}
+
+        // More than may be in flight, so that each must return its permit.
+        for _ in 0..5000 {
+            assert_eq!(calls.write(&renewal()).await, Ok((HEADER, renewed())));
+        }
+        assert!(begin_read().is_none());
+    };
+    at_node(Congested, test).await;
 }

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::grpc::CallLimits;
 use super::server::{Etcd, QUORUM_CHECK_INTERVAL, has_lost_quorum};
-use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, Status};
-use crate::node::Node;
+use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, Status, TIMED_OUT};
+use crate::node::{Node, QueryError};
 use crate::report::Report;
 
 /// A stream that needs a leader looks for one once in an election timeout, but no more often than
@@ -45,7 +45,7 @@ impl<N: Node> Etcd<N> {
         let patience = self.leader_check_interval().saturating_mul(LEADER_CHECKS);
 
         loop {
-            let report = node.report().await.map_err(|_| NO_LEADER)?;
+            let report = node.report().await.map_err(unreported)?;
             if report.raft.leader.is_some() {
                 return Ok(());
             }
@@ -82,6 +82,15 @@ impl<N: Node> Etcd<N> {
     }
 }
 
+/// Returns the status of a call whose node has not said whether it has a leader.
+fn unreported(error: QueryError) -> Status {
+    match error {
+        // The node is overloaded.
+        QueryError::TimedOut => TIMED_OUT,
+        QueryError::Rejected => NO_LEADER,
+    }
+}
+
 /// Returns whether the node is probably between two leaders.
 fn expects_leader(report: &Report, patience: Duration) -> bool {
     let is_recent = report.raft.leaderless_for.is_some_and(|time| time < patience);
@@ -98,8 +107,50 @@ fn has_lost_leader(report: &Report) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use kv_node::admission::Action;
+    use kv_proto::{RpcError, RpcRequest};
+
     use super::*;
     use crate::report::PeerReport;
+    use crate::{Responder, Settings, WatchCall};
+
+    /// A node that never gets around to a report.
+    #[derive(Default)]
+    struct Overloaded(Mutex<Vec<Responder<Report>>>);
+
+    impl Node for Overloaded {
+        type Request = ();
+
+        fn report(&self, _: Caller, responder: Responder<Report>) {
+            self.0.lock().unwrap().push(responder);
+        }
+
+        fn admit(&self, _: Caller, _: RpcRequest<'_>) -> std::result::Result<(), RpcError> {
+            Ok(())
+        }
+
+        fn admit_action(&self, _: Caller, _: Action) -> std::result::Result<(), RpcError> {
+            Ok(())
+        }
+
+        fn watch(&self, _: Caller, _: u64, _: WatchCall) -> std::result::Result<(), RpcError> {
+            Ok(())
+        }
+
+        fn submit(&self, _: Vec<()>) {}
+        fn confirm_read(&self, _: Caller, _: Responder<()>) {}
+    }
+
+    #[tokio::test]
+    async fn a_call_at_an_overloaded_node_times_out() {
+        let response_timeout = Duration::from_millis(1);
+        let settings = Settings { response_timeout, ..Settings::without_timeouts() };
+        let etcd = Etcd::new(Arc::new(Overloaded::default()), settings);
+
+        assert_eq!(etcd.elected().await, Err(TIMED_OUT));
+    }
 
     #[test]
     fn a_follower_that_has_missed_its_removal_reports_no_lost_leader() {

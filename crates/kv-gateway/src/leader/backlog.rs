@@ -2,7 +2,7 @@
 //!
 //! A request is first queued, and then written. Invariants:
 //!
-//! 1. Only a request that was never written fails with `NoLeader`, which means "not applied".
+//! 1. Only a request that was never written fails as "not applied", as `NoLeader` does.
 //! 2. A written request keeps its entry until the response, because the leader counts it that long.
 //! 3. Each callback is called once, outside the lock, unless its thread stops.
 //!
@@ -17,10 +17,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kv_node::replica::{FlowKind, RequestId, flow};
+use kv_node::replica::{RequestId, flow};
 use kv_proto::{
-    Caller, Forward, HEADER_BYTES, LeaseCommand, Origin, Outcome, Rpc, RpcError, RpcRequest,
-    RpcResult, Welcome, Write,
+    Caller, Forward, HEADER_BYTES, Origin, Outcome, Rpc, RpcError, RpcRequest, RpcResult, Welcome,
 };
 use pacing::FairQueue;
 use tokio::sync::{Notify, oneshot};
@@ -162,8 +161,7 @@ impl Backlog {
         waiter: impl FnOnce() -> Waiter,
     ) -> Result<(), RpcError> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        let kind = if is_renewal(&call) { FlowKind::Renewals } else { FlowKind::Ordinary };
-        let flow = flow(caller.source(), RequestId::GATEWAY, kind);
+        let flow = flow(caller.source(), RequestId::GATEWAY);
         // The leader adds the time, so that all times are of one clock.
         // The time is 0, for unknown, until the leader accepts the request.
         let origin = Origin::new(caller.principal(), caller.source(), 0);
@@ -280,6 +278,16 @@ impl Backlog {
         self.fail_if(|_| true);
     }
 
+    /// As [`close`](Self::close), for a leader that has been silent for `timeout`. It may still
+    /// lead, so the errors do not blame it.
+    pub(super) fn time_out(&self, timeout: Duration) {
+        let waited_millis = millis(timeout).into();
+        let unsent = RpcError::Timeout { waited_millis, outcome: Outcome::NotApplied };
+
+        self.state().stage = Stage::Closed;
+        self.fail_with(&timed_out(timeout), &unsent, |_| true);
+    }
+
     /// Drops all waiters without a result, and rejects further requests.
     pub(super) fn discard(&self) {
         let closed = Requests { stage: Stage::Closed, ..Requests::default() };
@@ -304,11 +312,24 @@ impl Backlog {
         self.state().written.values().flat_map(|it| &it.waiter).any(|it| it.is_waiting(now))
     }
 
+    pub(super) fn has_written(&self) -> bool {
+        !self.state().written.is_empty()
+    }
+
     pub(super) fn has_response_due_before(&self, time: Instant) -> bool {
         self.state().written.values().any(|written| written.deadline < time)
     }
 
     fn fail_if(&self, is_failed: impl Fn(&Waiter) -> bool) {
+        self.fail_with(&RpcError::LeadershipLost, &RpcError::NoLeader, is_failed);
+    }
+
+    fn fail_with(
+        &self,
+        if_sent: &RpcError,
+        if_unsent: &RpcError,
+        is_failed: impl Fn(&Waiter) -> bool,
+    ) {
         let mut state = self.state();
         let unsent = state.queued.take_if(|queued| is_failed(&queued.waiter));
         let written = state.written.values_mut();
@@ -317,10 +338,10 @@ impl Backlog {
         self.has_changed.notify_waiters();
 
         for waiter in sent {
-            waiter.finish(Err(RpcError::LeadershipLost));
+            waiter.finish(Err(if_sent.clone()));
         }
         for Queued { waiter, .. } in unsent {
-            waiter.finish(Err(RpcError::NoLeader));
+            waiter.finish(Err(if_unsent.clone()));
         }
     }
 
@@ -346,11 +367,4 @@ pub(crate) fn timed_out(timeout: Duration) -> RpcError {
 
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
-fn is_renewal(call: &Rpc<'_>) -> bool {
-    let Rpc::Write(bytes) = call else { return false };
-    // Large writes are not decoded once more: a renewal that large can take its turn with them.
-    bytes.len() < 1 << 16
-        && matches!(Write::decode(bytes), Ok(Write::Lease(LeaseCommand::Renew { .. })))
 }

@@ -3,6 +3,9 @@
 //!
 //! One task serves the connection. The runtime polls that task after those that were ready before
 //! it, so the requests that they have added to the [`Backlog`] leave in one write.
+//!
+//! A slow leader keeps its connection: Raft decides whether it is alive, and a new connection would
+//! only add the retries to its load. Only [`silence`] for longer than a request may take closes it.
 
 mod backlog;
 #[cfg(test)]
@@ -25,8 +28,12 @@ pub(crate) use self::backlog::{Backlog, Callback, Waiter, timed_out};
 use crate::node::{MemberConnection, Node, Responder};
 use crate::socket::Socket;
 
-/// How long a connection may be silent while a response is overdue. It must exceed a round trip.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// How often a connection is checked for silence within the timeout of a request.
+const CHECKS_PER_TIMEOUT: u32 = 8;
+
+/// The silent checks that close a connection. The first may follow a request immediately, and one
+/// more leaves time for a response that the leader sends at the deadline.
+const MAX_SILENT_CHECKS: u32 = CHECKS_PER_TIMEOUT + 2;
 
 /// Another node that leads.
 #[derive(Clone, Debug)]
@@ -37,8 +44,11 @@ pub(crate) struct Target {
 }
 
 /// The connection to the leader. It is opened when it is needed.
-#[derive(Default)]
-pub(crate) struct Leader(Mutex<Option<Link>>);
+pub(crate) struct Leader {
+    link: Mutex<Option<Link>>,
+    /// The node's timeout for requests, which follows its timing.
+    timeout: Duration,
+}
 
 struct Link {
     leader: u64,
@@ -55,6 +65,10 @@ impl Drop for Closer {
 }
 
 impl Leader {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self { link: Mutex::default(), timeout }
+    }
+
     /// Returns the backlog of the connection to `leader`. A new connection runs the future from
     /// `supervise` for as long as it is open.
     pub(crate) fn connect<F: Future<Output = ()> + Send + 'static>(
@@ -63,7 +77,7 @@ impl Leader {
         leader: &Target,
         supervise: impl FnOnce(Arc<Backlog>) -> F,
     ) -> Arc<Backlog> {
-        let mut link = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(old) = link.take_if(|it| it.leader != leader.id || !it.backlog.is_open()) {
             old.backlog.mark_replaced();
         }
@@ -72,7 +86,7 @@ impl Leader {
             let backlog = Arc::default();
             let closer = Closer(Arc::clone(&backlog));
             let supervisor = supervise(Arc::clone(&backlog));
-            tokio::spawn(serve(Arc::clone(node), leader.clone(), closer, supervisor));
+            tokio::spawn(serve(Arc::clone(node), leader.clone(), self.timeout, closer, supervisor));
             Link { leader: leader.id, backlog }
         });
         Arc::clone(&link.backlog)
@@ -82,23 +96,24 @@ impl Leader {
 async fn serve(
     node: Arc<impl Node>,
     leader: Target,
+    timeout: Duration,
     closer: Closer,
     supervisor: impl Future<Output = ()>,
 ) {
     let backlog = &closer.0;
-    tokio::select! {
     // The exchange is polled first: if it writes a task's request immediately, the sweep finds
     // nothing queued, and starts no timer.
-            biased;
-            () = exchange(node, leader, backlog) => {}
-            () = backlog.sweep() => {}
-            () = supervisor => {}
-        }
+    tokio::select! {
+        biased;
+        () = exchange(node, leader, timeout, backlog) => {}
+        () = backlog.sweep() => {}
+        () = supervisor => {}
+    }
     backlog.close();
 }
 
 /// Opens the connection, and moves requests and responses until it closes.
-async fn exchange(node: Arc<impl Node>, leader: Target, backlog: &Backlog) {
+async fn exchange(node: Arc<impl Node>, leader: Target, timeout: Duration, backlog: &Backlog) {
     let Target { id, client_address } = leader;
     let client_address = client_address.as_deref().map(str::to_owned);
     let connection = Responder::ask(|responder| node.connect(id, client_address, responder)).await;
@@ -112,20 +127,27 @@ async fn exchange(node: Arc<impl Node>, leader: Target, backlog: &Backlog) {
     let ended = tokio::select! {
         ended = read(reader, frames, backlog, &has_received) => ended,
         ended = write(writer, &welcome, backlog) => ended,
-        () = silence(backlog, &has_received) => Err(io::ErrorKind::TimedOut.into()),
+        () = silence(backlog, &has_received, timeout) => {
+            backlog.time_out(timeout);
+            Err(io::ErrorKind::TimedOut.into())
+        }
     };
     debug!("the connection to the leader, node {id}, was closed: {ended:?}");
 }
 
-/// Waits until a response is overdue, and nothing else arrives either. The leader responds to every
-/// request by its deadline, but on a thin link that response may be behind others.
-async fn silence(backlog: &Backlog, has_received: &AtomicBool) {
+/// Waits until a response is overdue, and nothing has arrived for longer than `timeout`. The leader
+/// responds to every request by its deadline, but on a thin link that response may be behind
+/// others.
+async fn silence(backlog: &Backlog, has_received: &AtomicBool, timeout: Duration) {
+    // Counting checks instead of time keeps a pause of this node from passing for silence.
+    let mut silent_checks = 0_u32;
     loop {
         let before = Instant::now();
-        sleep(MAX_SILENCE).await;
+        sleep(timeout / CHECKS_PER_TIMEOUT).await;
 
-        let is_silent = !has_received.swap(false, Ordering::Relaxed);
-        if is_silent && backlog.has_response_due_before(before) {
+        let is_silent = !has_received.swap(false, Ordering::Relaxed) && backlog.has_written();
+        silent_checks = if is_silent { silent_checks.saturating_add(1) } else { 0 };
+        if silent_checks >= MAX_SILENT_CHECKS && backlog.has_response_due_before(before) {
             return;
         }
     }

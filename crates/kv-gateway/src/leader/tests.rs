@@ -1,6 +1,6 @@
 //! The backlog and the timers of a connection, without its socket.
 
-use kv_proto::{Caller, Limits, Principal, Rpc, RpcRequest};
+use kv_proto::{Caller, Limits, Outcome, Principal, Rpc, RpcRequest};
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
 use super::*;
@@ -47,11 +47,18 @@ fn next_batch(backlog: &Backlog, max_in_flight: u32) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn an_overdue_response_closes_only_a_silent_connection() {
+async fn an_overdue_response_closes_only_a_connection_that_is_silent_for_a_whole_timeout() {
+    const SHORT: Duration = Duration::from_millis(16);
     let backlog = Backlog::default();
     let has_received = AtomicBool::new(false);
+    let stays_open = async |timeout, time| {
+        tokio::time::timeout(time, silence(&backlog, &has_received, timeout)).await.is_err()
+    };
+    assert!(stays_open(SHORT, 5 * SHORT).await, "the connection is idle");
+
     let _result = push(&backlog, 1, 10);
     next_batch(&backlog, 1);
+    assert!(stays_open(10 * SHORT, 5 * SHORT).await, "the leader is slow");
 
     let receiving = poll_fn(|_| {
         has_received.store(true, Ordering::Relaxed);
@@ -60,13 +67,23 @@ async fn an_overdue_response_closes_only_a_silent_connection() {
     tokio::select! {
         biased;
         () = receiving => {}
-        () = silence(&backlog, &has_received) => panic!("the connection makes progress"),
-        () = sleep(MAX_SILENCE * 3 / 2) => {}
+        is_open = stays_open(SHORT, 5 * SHORT) => assert!(is_open, "the connection makes progress"),
     }
 
-    has_received.store(false, Ordering::Relaxed);
-    let silent = silence(&backlog, &has_received);
-    tokio::time::timeout(60 * MAX_SILENCE, silent).await.expect("it is silent");
+    assert!(!stays_open(SHORT, Duration::from_mins(1)).await);
+}
+
+#[test]
+fn the_requests_of_a_silent_connection_time_out() {
+    let backlog = Backlog::default();
+    let mut results = [push(&backlog, 1, 10), push(&backlog, 1, 10)];
+    assert_eq!(next_batch(&backlog, 1), [1]);
+
+    backlog.time_out(Duration::from_secs(7));
+
+    let timed_out = |outcome| Ok(Err(RpcError::Timeout { waited_millis: 7000, outcome }));
+    let expected = [Outcome::Unknown, Outcome::NotApplied].map(timed_out);
+    assert_eq!(results.each_mut().map(Receiver::try_recv), expected);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //!
 //! Flows belong to connections, so a client with many connections gets many shares. Each connection
 //! has a second flow for its lease renewals, so a renewal can overtake the grant of its lease,
-//! unless the client waits for the grant's response. A follower shares its connection to the leader
-//! by the same flows.
+//! unless the client waits for the grant's response. A follower shares its connections to the
+//! leader by the same flows.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -13,15 +13,19 @@ use super::RequestId;
 
 /// The two flows of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FlowKind {
+enum FlowKind {
     /// Lease renewals are small, so in a flow of their own they overtake every backlog. A flood of
     /// them still gets only one share.
     Renewals,
     Ordinary,
 }
 
-/// Returns the id of a flow of a client's connection.
-pub fn flow(source: Source, connection: u64, kind: FlowKind) -> u64 {
+/// Returns the id of the ordinary flow of a client's connection.
+pub fn flow(source: Source, connection: u64) -> u64 {
+    flow_of_kind(source, connection, FlowKind::Ordinary)
+}
+
+fn flow_of_kind(source: Source, connection: u64, kind: FlowKind) -> u64 {
     let mut hasher = DefaultHasher::new();
     (source, connection, kind == FlowKind::Renewals).hash(&mut hasher);
     hasher.finish()
@@ -31,7 +35,7 @@ pub fn flow(source: Source, connection: u64, kind: FlowKind) -> u64 {
 pub(super) fn of_write(waiter: &RequestId, command: &[u8]) -> Option<u64> {
     let is_plain = LogCommand::feature_level(command) == 0 || LogCommand::is_plain(command);
     if is_plain {
-        return Some(flow(waiter.source, waiter.connection, FlowKind::Ordinary));
+        return Some(flow(waiter.source, waiter.connection));
     }
 
     let is_renewal = match LogCommand::decode(command) {
@@ -42,5 +46,5 @@ pub(super) fn of_write(waiter: &RequestId, command: &[u8]) -> Option<u64> {
         _ => false,
     };
     let kind = if is_renewal { FlowKind::Renewals } else { FlowKind::Ordinary };
-    Some(flow(waiter.source, waiter.connection, kind))
+    Some(flow_of_kind(waiter.source, waiter.connection, kind))
 }

@@ -52,7 +52,7 @@ use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 pub use cluster_commands::ClusterCommands;
 use corrupt_alarm::CorruptAlarm;
 use divergence::Divergence;
-pub use flows::{FlowKind, flow};
+pub use flows::flow;
 use lease_commands::LeaseCommands;
 pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
