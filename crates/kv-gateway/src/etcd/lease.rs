@@ -81,10 +81,27 @@ impl<N: Node> Etcd<N> {
 
     /// Renews leases, and responds in the order of the requests. A client renews many leases on one
     /// stream, so that they must not wait for each other.
+    ///
+    /// Renewals continue while the connection is busy with other content, such as watch events.
+    /// Their responses then leave together, instead of waiting for a turn each.
     pub(super) async fn lease_keep_alive(
+        &self,
+        requests: Requests,
+        responder: &Responder,
+    ) -> Result<()> {
+        let mut unsent = Vec::new();
+        let result = self.renew_all(requests, responder, &mut unsent).await;
+
+        responder.send_all(&unsent).await?;
+        result
+    }
+
+    /// Serves a stream until it ends, and leaves its last responses in `unsent`.
+    async fn renew_all(
         &self,
         mut requests: Requests,
         responder: &Responder,
+        unsent: &mut Vec<LeaseKeepAliveResponse>,
     ) -> Result<()> {
         let mut waiting = VecDeque::new();
         let mut is_open = true;
@@ -93,7 +110,8 @@ impl<N: Node> Etcd<N> {
         let mut drain = pin!(self.drain.begun());
 
         loop {
-            let may_receive = is_open && !is_draining && waiting.len() < MAX_RENEWALS;
+            let has_space = waiting.len() + unsent.len() < MAX_RENEWALS;
+            let may_receive = is_open && !is_draining && has_space;
             tokio::select! {
                 // In a drain, the renewals that have arrived are completed first.
                 biased;
@@ -114,8 +132,11 @@ impl<N: Node> Etcd<N> {
                     has_renewed = true;
 
                     let header = Some(self.header(&header));
-                    let response = LeaseKeepAliveResponse { header, id, ttl: seconds(ttl_millis) };
-                    responder.send(&response).await?;
+                    unsent.push(LeaseKeepAliveResponse { header, id, ttl: seconds(ttl_millis) });
+                }
+                drained = responder.drained(), if !unsent.is_empty() => {
+                    drained?;
+                    responder.send_all(&std::mem::take(unsent)).await?;
                 }
                 () = &mut drain, if is_open && !is_draining => is_draining = true,
                 else => return if is_open { Err(STOPPED) } else { Ok(()) },

@@ -62,6 +62,10 @@ impl<N: Node> Etcd<N> {
         }
 
         if is_stream(path) {
+            if path == KEEP_ALIVE {
+                call.stream().mark_urgent();
+            }
+
             let create = if path == WATCH { Responder::for_watches } else { Responder::new };
             let (responder, body) = create(Format::Grpc, self.meters(), &metered);
             let requests = Requests::grpc(path, call.messages, self.meters(), &metered);

@@ -154,6 +154,17 @@ impl Responder {
         self.send_encoded(self.encode(message)).await
     }
 
+    /// Sends small messages as one piece, which takes one turn on the connection.
+    pub(super) async fn send_all(&self, messages: &[impl Message]) -> Result<()> {
+        if messages.is_empty() {
+            return Ok(());
+        }
+
+        self.sent_messages.inc_by(messages.len() as u64);
+        let encoded: Vec<_> = messages.iter().map(|message| self.encode(message)).collect();
+        self.send_encoded(encoded.concat().into()).await
+    }
+
     /// Releases the head of a JSON response, which otherwise [waits](Body::begin) for a message.
     pub(super) async fn begin(&self) -> Result<()> {
         self.queue(Streamed::Parts(Vec::new())).await

@@ -16,8 +16,8 @@
 //! stalls in the handshake. Headers that are merely too large fail only their request. Responses
 //! are never compressed.
 //!
-//! Not here: server push, priorities, `CONNECT`, and the upgrade from HTTP/1.1. Trailers of
-//! requests are dropped.
+//! Not here: server push, a client's priorities, `CONNECT`, and the upgrade from HTTP/1.1.
+//! Trailers of requests are dropped.
 
 mod frame;
 mod head;
@@ -351,6 +351,11 @@ impl StreamHandle {
         // In a box, so that a long stream does not keep the memory of its beginning.
         let send = self.clone().send(Box::pin(response));
         self.session.lock().start(self.id, || tokio::spawn(send).abort_handle());
+    }
+
+    /// Lets the content of the response overtake that of the connection's other streams.
+    pub(crate) fn mark_urgent(&self) {
+        self.session.lock().mark_urgent(self.id);
     }
 
     /// Returns whether the stream can still take a response.

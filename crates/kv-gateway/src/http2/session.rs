@@ -176,6 +176,8 @@ struct Stream {
     /// The bytes that the client still takes. Its settings can make this negative.
     window_bytes: i64,
     is_in_sendable: bool,
+    /// The stream does not wait for the turns of the others.
+    is_urgent: bool,
     writer: Option<Waker>,
     response_bytes: usize,
 }
@@ -811,6 +813,12 @@ impl Session {
         self.streams.contains_key(&id)
     }
 
+    pub(super) fn mark_urgent(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.is_urgent = true;
+        }
+    }
+
     /// Sends all of a successful response of gRPC. Returns false, and sends nothing, if its message
     /// would have to wait.
     pub(super) fn send_message(&mut self, id: StreamId, message: &[u8]) -> bool {
@@ -939,6 +947,7 @@ impl Session {
     }
 
     /// Moves content to the output: one frame of each stream in turn, so that none starves.
+    /// Urgent streams come first, and have only a few bytes for each request of their client.
     fn send_waiting(&mut self) {
         while let available_bytes @ 1.. = self.available_bytes()
             && let Some(id) = self.sendable.pop_front()
@@ -982,7 +991,7 @@ impl Stream {
     fn queue(&mut self, id: StreamId, sendable: &mut VecDeque<StreamId>) {
         if !self.is_in_sendable && !self.unsent.is_empty() && self.window_bytes > 0 {
             self.is_in_sendable = true;
-            sendable.push_back(id);
+            if self.is_urgent { sendable.push_front(id) } else { sendable.push_back(id) }
         }
     }
 }

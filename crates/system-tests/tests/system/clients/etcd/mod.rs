@@ -6,6 +6,7 @@ mod failover;
 mod many_keys;
 mod members;
 mod memory;
+mod renewals;
 mod require_leader;
 mod starting;
 mod stopping;
