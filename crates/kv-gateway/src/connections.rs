@@ -1,6 +1,7 @@
 //! [`Connections`]: takes over connections from the thread that accepts them, and takes the
 //! responses of the node. It passes both to the right thread of the gateway.
 
+use std::any::Any;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -72,11 +73,14 @@ pub(crate) struct Accepted {
 
 /// Counts a connection as open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Arc<AtomicUsize>);
+pub(crate) struct Counted {
+    open: Arc<AtomicUsize>,
+    _permit: Box<dyn Any + Send + Sync>,
+}
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -123,21 +127,23 @@ impl Connections {
     /// Serves a connection, of which `first_bytes` were already read. Closes it if the gateway
     /// stops.
     pub fn accept(&self, stream: TcpStream, version: HttpVersion, first_bytes: Vec<u8>) {
-        self.accept_transport(Arc::new(stream), None, version, first_bytes);
+        self.accept_transport(Arc::new(stream), None, version, first_bytes, ());
     }
 
     /// Like [`accept`](Self::accept), for a connection that may have completed a TLS handshake.
+    /// `permit` is dropped when the connection closes.
     pub fn accept_transport(
         &self,
         stream: Arc<dyn Transport>,
         certified: Option<Arc<CertifiedUser>>,
         version: HttpVersion,
         first_bytes: Vec<u8>,
+        permit: impl Any + Send + Sync,
     ) {
         // A connection stays with its thread, so its requests and responses keep their order.
         let Some(thread) = self.threads.iter().min_by_key(|thread| thread.open()) else { return };
         thread.open.fetch_add(1, Ordering::Relaxed);
-        let counted = Counted(Arc::clone(&thread.open));
+        let counted = Counted { open: Arc::clone(&thread.open), _permit: Box::new(permit) };
         thread.send(Event::Accepted(Accepted { stream, certified, version, first_bytes, counted }));
     }
 

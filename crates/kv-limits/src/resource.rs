@@ -81,7 +81,7 @@ impl Resource {
             Self::Descriptors => "raise the node's open file limit, and restart it",
             Self::Connections => {
                 "look for a client that leaks connections, spread the clients over more nodes, or \
-                 raise the node's open file limit if it is low"
+                 raise the node's open file limit and --max-connections"
             }
             Self::Watches => {
                 "look for a client that leaks watches, or run 'kv-cli config set max-watches N'"

@@ -14,7 +14,9 @@ pub const MIN_CLIENTS: usize = 16;
 pub struct Bounds {
     /// The maximum number of concurrent clients. An idle client takes a few KiB.
     pub max_connections: usize,
-    /// A client is refused if its connection gets this file descriptor or a higher one.
+    /// The number of further connections for operators and probes. Each takes two descriptors.
+    pub reserved_connections: usize,
+    /// A connection that gets this file descriptor or a higher one counts as beyond the limit.
     pub first_reserved_descriptor: RawFd,
     /// The memory of the responses to one client: those that it has not read, plus the largest
     /// possible ones to its requests in flight. At this limit its connection is not read, so the
@@ -31,6 +33,7 @@ impl Default for Bounds {
     fn default() -> Self {
         Self {
             max_connections: 16 << 10,
+            reserved_connections: 0,
             first_reserved_descriptor: RawFd::MAX,
             max_owed_bytes: 64 << 20,
             slow_after: Duration::MAX,

@@ -466,7 +466,7 @@ impl Connection {
     fn open(&mut self, version: u16, welcome: &Welcome, configured: &Limits) {
         self.stage = Stage::Open;
         if let Some(permit) = &mut self.permit {
-            permit.mark_native();
+            permit.mark_known();
         }
         self.version = version;
 

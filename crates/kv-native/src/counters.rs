@@ -93,7 +93,7 @@ impl ClientCounters {
         }
     }
 
-    /// Returns the number of accepted connections that the gateway does not count.
+    /// Returns the number of accepted connections of all protocols, including the reserve.
     pub fn permits_taken(&self) -> usize {
         self.permits.taken()
     }

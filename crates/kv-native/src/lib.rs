@@ -14,7 +14,8 @@
 //! loop in batches. Responses return through `mailboxes`. Each limit has its consequence:
 //!
 //! - Connections ([`Bounds::max_connections`]): one more is told "busy" and is closed. So is one
-//!   that would take a [reserved descriptor](Bounds::first_reserved_descriptor).
+//!   that would take a [reserved descriptor](Bounds::first_reserved_descriptor). Operators and
+//!   probes get a place in the `reserve` instead.
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its responses
 //!   that are expected or unread ([`Bounds::max_owed_bytes`]): the thread stops reading the
 //!   connection until there is space, so the client's sends block.
@@ -47,6 +48,7 @@ mod nodes;
 mod oversized;
 mod permits;
 mod renewals;
+mod reserve;
 mod slow_requests;
 mod socket_options;
 mod submission;
@@ -93,6 +95,7 @@ pub use tls::{ClientPortTls, ReadCertificate};
 use mailboxes::Mailboxes;
 use nodes::{Entrance, NodeConnections};
 use permits::Permit;
+use reserve::Reserve;
 use thread::{Acceptor, ClientThread, CommonParts, LISTENER, ThreadParts, WAKER};
 use unread::Unread;
 
@@ -217,7 +220,8 @@ impl Clients {
 
         let (to_threads, accepted): (Vec<_>, Vec<_>) = (0..count).map(|_| unbounded()).unzip();
         let permits = Arc::clone(&common.counters.permits);
-        let mut acceptor = Acceptor::new(listeners, to_threads, permits);
+        let reserve = Reserve::new(common.bounds.reserved_connections);
+        let mut acceptor = Acceptor::new(listeners, to_threads, permits, reserve);
         let mut entrance = Entrance::default();
 
         let mut threads = Vec::new();

@@ -32,8 +32,9 @@ use crate::connection::{Connection, HELLO_TIMEOUT, Incoming, Reading};
 use crate::handshakes::{self, Handshakes, Opened};
 use crate::mailboxes::{Mailboxes, ReplyQueue};
 use crate::nodes::NodeConnections;
-use crate::permits::Permits;
+use crate::permits::{Permit, Permits};
 use crate::renewals::Renewals;
+use crate::reserve::Reserve;
 use crate::unread::Unread;
 use crate::{
     Accepted, ClientCounters, Closing, FIRST_BYTES_TIMEOUT, Listener, Services, WARNING_PAUSE,
@@ -93,6 +94,7 @@ pub(crate) struct Acceptor {
     to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
     next_thread: usize,
     permits: Arc<Permits>,
+    reserve: Reserve,
 }
 
 impl Acceptor {
@@ -100,8 +102,9 @@ impl Acceptor {
         listeners: Vec<Listener>,
         to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
         permits: Arc<Permits>,
+        reserve: Reserve,
     ) -> Self {
-        Self { listeners, to_threads, next_thread: 0, permits }
+        Self { listeners, to_threads, next_thread: 0, permits, reserve }
     }
 }
 
@@ -443,17 +446,8 @@ impl ClientThread {
 
     /// Gives a new connection to the next thread, unless there are too many.
     fn distribute(&mut self, socket: TcpStream, peer: SocketAddr, accepts_plaintext: bool) {
-        // In this order, a connection that moves to the gateway is counted at least once.
-        let count = self.acceptor.permits.taken() + self.services.http.open();
-        if count >= self.bounds.max_connections {
-            return self.refuse(&socket, peer, &format_args!("{count} are already connected"));
-        }
-        if count >= MIN_CLIENTS && socket.as_raw_fd() >= self.bounds.first_reserved_descriptor {
-            let why = "the node needs the remaining file descriptors; raise the open file limit";
-            return self.refuse(&socket, peer, &why);
-        }
+        let Some(permit) = self.admit(&socket, peer) else { return };
 
-        let permit = self.acceptor.permits.take();
         let thread = self.acceptor.next_thread;
         self.acceptor.next_thread = (thread + 1) % self.acceptor.to_threads.len();
 
@@ -461,6 +455,29 @@ impl ClientThread {
         let accepted = Accepted { socket, peer, accepts_plaintext, permit };
         let _ = self.acceptor.to_threads[thread].send(accepted);
         self.mailboxes.wake(thread);
+    }
+
+    /// Returns the permit of a new connection, or refuses it.
+    fn admit(&mut self, socket: &TcpStream, peer: SocketAddr) -> Option<Permit> {
+        let Acceptor { permits, reserve, .. } = &mut self.acceptor;
+        let count = permits.ordinary();
+        let why = if count >= self.bounds.max_connections {
+            format!("{count} are already connected")
+        } else if count >= MIN_CLIENTS
+            && socket.as_raw_fd() >= self.bounds.first_reserved_descriptor
+        {
+            "the node needs the remaining file descriptors; raise the open file limit".to_owned()
+        } else {
+            return Some(permits.take(peer.ip()));
+        };
+
+        let permit = permits.take_reserved(peer.ip(), socket, reserve);
+        if permit.is_some() {
+            self.warn(&format_args!("client {peer} uses the reserve for operators: {why}"));
+        } else {
+            self.refuse(socket, peer, &why);
+        }
+        permit
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {
@@ -585,11 +602,12 @@ impl ClientThread {
         let Some(mut connection) = self.remove(id) else { return };
         let user = connection.certified.clone();
 
-        // The permit is held until the gateway counts the connection.
-        let _permit = connection.permit.take();
+        // A drain waits for new connections, so this one stays new until the gateway has it.
+        let mut permit = connection.permit.take();
+        let _new = permit.as_mut().and_then(Permit::mark_known);
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => {
-                self.services.http.accept_transport(stream, user, version, first_bytes);
+                self.services.http.accept_transport(stream, user, version, first_bytes, permit);
             }
             Err(error) => debug!(target: LOG_TARGET, "closing an HTTP connection: {error}"),
         }

@@ -87,6 +87,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "N", value_parser = whole(1..=kv_gateway::MAX_THREADS))]
     pub client_threads: Option<usize>,
 
+    /// Maximum number of client connections, as far as the open file limit allows. Operators and
+    /// probes have a reserve beyond it [default: one for each 512KiB of memory, and at least 16384]
+    #[arg(long, value_name = "N", value_parser = whole(kv_native::MIN_CLIENTS..=100_000_000))]
+    pub max_connections: Option<usize>,
+
     /// The memory that this node may use, such as 2GiB. Defaults follow it, and writes that add
     /// data are rejected before the keys outgrow it [default: that of the machine or container]
     #[arg(long, value_name = "SIZE", value_parser = memory_size)]

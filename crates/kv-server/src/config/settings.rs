@@ -89,6 +89,8 @@ pub struct Settings {
     pub allowed_origins: Vec<String>,
     /// The number of threads that serve HTTP.
     pub(crate) client_threads: usize,
+    /// `None` if the limit follows the memory.
+    pub(crate) max_connections: Option<usize>,
     /// The memory that the node may use at its start, if it is known.
     pub(crate) memory_bytes: Option<u64>,
     /// Empty if `--memory` fixes the amount.
@@ -323,6 +325,7 @@ impl Settings {
             tls: options.tls.load(options.production).map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
+            max_connections: options.max_connections,
             token_max_age: options.auth_token_max_age,
             wait_for_leader: options.wait_for_leader,
             memory_bytes: options.memory.or_else(|| memory_sources.bytes()),

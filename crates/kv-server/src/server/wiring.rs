@@ -129,6 +129,7 @@ impl<'a> Wiring<'a> {
         let in_force = SettingsInForce::with_memory(&flags, node_memory(settings.memory_bytes));
         let bounds = Bounds {
             max_connections: open_files.clients,
+            reserved_connections: open_files.operators,
             first_reserved_descriptor: open_files.first_reserved,
             slow_after: settings.timing.election_timeout_max,
             settings: in_force.clone(),

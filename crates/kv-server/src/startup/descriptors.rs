@@ -6,13 +6,14 @@
 //! The process may also have descriptors that the node does not know of, such as those of a program
 //! that embeds it. So clients are kept off the highest descriptors too. The system always assigns
 //! the lowest free one: a client that gets a high one shows that all lower ones are in use.
+//! Only the reserve for operators and probes may take half of those.
 //!
 //! If descriptors run out all the same, the log and the state
 //! [wait](raft_storage::FileDisk::wait_for_descriptors).
 
 use std::os::fd::RawFd;
 
-use kv_native::{Bounds, MIN_CLIENTS};
+use kv_native::MIN_CLIENTS;
 use log::warn;
 use platform::{open_file_limit, raise_open_file_limit};
 
@@ -34,13 +35,22 @@ const MIN_SEGMENTS: usize = 16;
 /// Segments get half of the descriptors above the usual limit, until they have this many.
 const AMPLE_SEGMENTS: usize = 1024;
 
-/// The number of highest descriptors that no client gets.
+/// The number of highest descriptors that no ordinary client gets.
 const HEADROOM: usize = 64;
+
+/// By default, a node accepts one connection for this much memory. An idle one takes a few KiB, but
+/// one that waits holds up to 128 KiB outside every budget: at worst, a quarter of the memory.
+const MEMORY_PER_CLIENT_BYTES: u64 = 512 << 10;
+
+/// The fixed limit of version 0.4.0. An upgrade must not lower it, however small the node is.
+const MIN_DEFAULT_CLIENTS: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Shares {
     /// The maximum number of client connections.
     pub(crate) clients: usize,
+    /// The number of further connections for operators and probes.
+    pub(crate) operators: usize,
     /// The number of the state's segments that may stay open.
     segments: usize,
     /// The lowest descriptor that is kept for the node itself.
@@ -54,27 +64,44 @@ impl Shares {
         let limit = if settings.halt.has_host() { open_file_limit() } else { raise_limit() };
         let limit = limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
 
-        let shares = Self::of(limit, settings.client_threads);
+        let wanted = settings.max_connections.unwrap_or_else(|| affordable(settings.memory_bytes));
+        let shares = Self::of(limit, settings.client_threads, wanted);
+        if settings.max_connections.is_some() && shares.clients < wanted {
+            warn!(
+                "--max-connections is {wanted}, but the open file limit of {limit} allows only {}: \
+                 raise that limit",
+                shares.clients
+            );
+        }
+
         kv_store::limit_open_segments(shares.segments);
         shares
     }
 
-    fn of(limit: usize, threads: usize) -> Self {
+    fn of(limit: usize, threads: usize, max_clients: usize) -> Self {
         let reserved = RESERVED + RESERVED_PER_THREAD * threads.saturating_sub(INCLUDED_THREADS);
         let shared = limit.saturating_sub(reserved);
 
         let surplus = limit.saturating_sub(USUAL_LIMIT);
         let for_segments = (surplus / 2).clamp(MIN_SEGMENTS, AMPLE_SEGMENTS);
-        let max_clients = Bounds::default().max_connections;
-        let clients = shared.saturating_sub(for_segments).clamp(MIN_CLIENTS, max_clients);
+        let clients = shared.saturating_sub(for_segments).min(max_clients).max(MIN_CLIENTS);
 
-        let first_reserved = limit - HEADROOM.min(limit / 4);
+        let headroom = HEADROOM.min(limit / 4);
+        let first_reserved = limit - headroom;
         Self {
             clients,
+            // A connection in the reserve takes two descriptors.
+            operators: headroom / 4,
             segments: shared.saturating_sub(clients),
             first_reserved: first_reserved.try_into().unwrap_or(RawFd::MAX),
         }
     }
+}
+
+/// Returns the default number of connections for a node with this much memory.
+fn affordable(memory_bytes: Option<u64>) -> usize {
+    let clients = memory_bytes.unwrap_or(0) / MEMORY_PER_CLIENT_BYTES;
+    usize::try_from(clients).unwrap_or(usize::MAX).max(MIN_DEFAULT_CLIENTS)
 }
 
 /// Raises the limit as far as the system allows, and returns it. `None` means no limit.
@@ -100,8 +127,22 @@ mod tests {
             (4096, 4, 2896, 1024),
             (65_536, 4, 16_384, 48_976),
         ] {
-            let shares = Shares::of(limit, threads);
+            let shares = Shares::of(limit, threads, affordable(None));
             assert_eq!((shares.clients, shares.segments), (clients, segments), "{limit}");
+        }
+    }
+
+    #[test]
+    fn the_scarcer_of_memory_and_descriptors_limits_the_clients() {
+        for (limit, gibibytes, clients) in [
+            (1 << 20, 1, 16_384),
+            (1 << 20, 8, 16_384),
+            (1 << 20, 64, 131_072),
+            (65_536, 64, 64_336),
+            (1024, 64, 832),
+        ] {
+            let shares = Shares::of(limit, 4, affordable(Some(gibibytes << 30)));
+            assert_eq!((shares.clients, shares.operators), (clients, 16), "{limit}, {gibibytes}");
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod configuration;
+mod connections;
 mod console;
 mod demo;
 mod failed_starts;

@@ -1,0 +1,74 @@
+//! The connection limit, and the reserve for operators and probes beyond it.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+
+use kv_gateway::etcd::messages::PutResponse;
+use kv_testkit::etcd::{PUT, put};
+use kv_testkit::http::get;
+use kv_testkit::{Cluster, TIMEOUT, grpc, programs, run, wait_for, wait_until};
+
+const LIMIT: &str = "kv_client_connections_limit";
+
+fn start_with_open_files(limit: u32, flags: &[&str]) -> Cluster {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")]);
+
+    let mut cluster = Cluster::unstarted(1).with_flags(flags);
+    cluster.restart_as(1, programs::wrap(shell, &cluster.command(1)));
+    cluster.wait_for_features();
+    cluster
+}
+
+/// Requests a page, and returns whether the node has served it.
+fn is_served(mut stream: &TcpStream, path: &str) -> bool {
+    // One read takes the whole response, which has no body.
+    let request = format!("HEAD {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let mut response = [0; 1024];
+    stream.write_all(request.as_bytes()).and_then(|()| stream.read(&mut response)).is_ok()
+        && response.starts_with(b"HTTP/1.1 200")
+}
+
+fn connect(address: &str, path: &str) -> Option<TcpStream> {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    is_served(&stream, path).then_some(stream)
+}
+
+#[test]
+fn operators_and_probes_are_served_while_applications_hold_every_connection() {
+    const ORDINARY: usize = 108;
+    let cluster = start_with_open_files(300, &[]);
+    let address = cluster.client_address(1);
+    let open = || wait_for("a connection", || connect(&address, "/version"));
+
+    // The applications take the reserve too. An earlier connection of the test may still have been
+    // open while the last ordinary ones arrived.
+    let held: Vec<_> = (0..ORDINARY + 16).map(|_| open()).collect();
+    let kept = &held[..ORDINARY - 8];
+
+    wait_until("a probe", || connect(&address, "/health").is_some());
+    wait_until("a call of etcd's API", || {
+        let call = |mut it: grpc::Client| it.call::<PutResponse>(PUT, &put("key", "")).is_ok();
+        grpc::Client::connect(&address).is_ok_and(call)
+    });
+    wait_until("the doctor's finding", || {
+        let printed = run(programs::cli(&cluster.endpoints()).arg("doctor")).1;
+        printed.contains(&ORDINARY.to_string()) && printed.contains("--max-connections")
+    });
+
+    assert!(kept.iter().all(|stream| is_served(stream, "/version")));
+    assert!(!held.iter().all(|stream| is_served(stream, "/version")), "the reserve is bounded");
+}
+
+#[test]
+fn the_option_sets_the_limit_as_far_as_the_descriptors_allow() {
+    for (option, limit) in [("--max-connections=20", 20), ("--max-connections=5000", 108)] {
+        let cluster = start_with_open_files(300, &[option]);
+
+        let page = get(&cluster.client_address(1), "/metrics").1;
+        assert!(page.contains(&format!("\n{LIMIT} {limit}\n")), "{option}");
+        assert_eq!(cluster.log(1).contains("allows only 108"), limit == 108, "{option}");
+    }
+}
