@@ -53,6 +53,8 @@ enum Bench {
     Scale(cluster::scale::Options),
     /// Benchmark three nodes with a large state: starts, reads, backups, and the use of the disk
     State(cluster::state::Options),
+    /// Measure what 99 tenants notice of one that floods, grows or churns (needs Go)
+    Tenants(cluster::tenants::Options),
     /// Benchmark three nodes with ten thousand watchers, half of which never read
     Watches,
 }
@@ -73,6 +75,7 @@ fn main() -> ExitCode {
         Some(Bench::BadDays(options)) => cluster::bad_days::run(&options),
         Some(Bench::Scale(options)) => cluster::scale::run(&options),
         Some(Bench::State(options)) => cluster::state::run(&options),
+        Some(Bench::Tenants(options)) => cluster::tenants::run(&options),
         Some(Bench::Watches) => cluster::watches::run(),
     })
 }

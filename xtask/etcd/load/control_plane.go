@@ -11,8 +11,6 @@ import (
 	"io"
 	"log"
 	"os"
-	"runtime"
-	"runtime/debug"
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -37,10 +35,7 @@ type controlPlane struct {
 }
 
 func serveCommands(members []string) {
-	// The generator shares the cores with the servers. Idle Go threads spin in search of work, and
-	// a small heap is collected many times a second.
-	runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
-	debug.SetGCPercent(800)
+	shareCores()
 
 	plane := newControlPlane(members)
 	input := json.NewDecoder(os.Stdin)

@@ -1,7 +1,8 @@
 // Command load puts load on etcd's API with etcd's own client, for `cargo xtask bench --client go`.
 //
 // Its flags, workloads and output are those of the lean generator in xtask/peers/etcd, which
-// explains them. Only this generator has TLS, and the workloads quiet, fill and control-plane.
+// explains them. Only this generator has TLS, and the workloads quiet, fill, control-plane,
+// tenants and noisy-tenant.
 package main
 
 import (
@@ -16,6 +17,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -31,7 +34,10 @@ import (
 var (
 	endpoints = flag.String("endpoints", "", "the members, HOST:PORT, separated by commas")
 	workload  = flag.String("workload", "",
-		"put, get, get-stale, update, create, list, list-paged, quiet, fill or control-plane")
+		"put, get, get-stale, update, create, list, list-paged, quiet, fill, control-plane, "+
+			"tenants or noisy-tenant")
+	habit = flag.String("habit", "", "of the workload noisy-tenant: "+
+		"small-writes, large-writes, lists, watches, new-keys, enlargements or churn")
 	connections = flag.Int("connections", 100, "number of connections")
 	inFlight    = flag.Int("in-flight", 10, "number of pending requests on each connection")
 	total       = flag.Int64("total", 0, "number of requests to measure, instead of --seconds")
@@ -60,8 +66,13 @@ func main() {
 	log.SetPrefix("load: ")
 
 	members := strings.Split(*endpoints, ",")
-	if *workload == "control-plane" {
+	switch *workload {
+	case "control-plane":
 		serveCommands(members)
+		return
+	case "noisy-tenant":
+		// Authentication is enabled by now, so finding the leader would need a login.
+		runNoisyTenant(members)
 		return
 	}
 
@@ -81,9 +92,18 @@ func main() {
 		measure([]worker{quietWriter(members)})
 	case "fill":
 		fillWithKeys(members[0])
+	case "tenants":
+		runTenants(members)
 	default:
 		log.Fatalf("there is no workload %q: see --help", *workload)
 	}
+}
+
+func shareCores() {
+	// The generator shares the cores with the servers. Idle Go threads spin in search of work, and
+	// a small heap is collected many times a second.
+	runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
+	debug.SetGCPercent(800)
 }
 
 func must[T any](value T, err error) T {
@@ -94,12 +114,17 @@ func must[T any](value T, err error) T {
 }
 
 func connect(members ...string) *clientv3.Client {
+	return connectWithToken("", members...)
+}
+
+func connectWithToken(token string, members ...string) *clientv3.Client {
 	// gRPC's default backoff grows to minutes, which would count towards a member's restart.
 	reconnect := grpc.WithConnectParams(grpc.ConnectParams{
 		Backoff:           backoff.Config{BaseDelay: retryPause, Multiplier: 1, MaxDelay: retryPause},
 		MinConnectTimeout: timeout,
 	})
 	config := clientv3.Config{Logger: zap.NewNop(), DialOptions: []grpc.DialOption{reconnect}}
+	config.Token = token
 
 	scheme := ""
 	if *caFile != "" {

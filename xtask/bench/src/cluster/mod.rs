@@ -12,6 +12,7 @@ pub(crate) mod memory;
 pub(crate) mod quiet;
 pub(crate) mod scale;
 pub(crate) mod state;
+pub(crate) mod tenants;
 pub(crate) mod throughput;
 pub(crate) mod watches;
 
@@ -26,6 +27,7 @@ mod server;
 // Generating load.
 mod client;
 mod etcd_load;
+mod generator;
 mod shape;
 mod site;
 mod system;

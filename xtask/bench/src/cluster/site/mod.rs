@@ -3,7 +3,6 @@
 //! A benchmark is a sequence of [`Step`]s. Whenever a step waits, the [`Site`] samples the members,
 //! and fails if one has exited or if the disk is nearly full.
 
-mod generator;
 mod memory_limit;
 mod meter;
 mod traffic;
@@ -22,12 +21,12 @@ use serde_json::{Value, json};
 use xtask::failure::{Context, Failure};
 use xtask::workspace;
 
-use self::generator::Generator;
 use self::memory_limit::MemoryLimit;
 use self::meter::{Cost, Meter};
 pub(super) use self::traffic::{Outcome, Schedule};
 use super::certificates::Certificates;
 use super::etcd_load::{EtcdClient, EtcdLoad};
+use super::generator::Generator;
 use super::server::{Server, ServerOptions};
 use super::{program, run_dir, usage};
 
@@ -164,7 +163,10 @@ impl<'a> Site<'a> {
             }
         }
 
-        let generator = Generator::start(load, &cluster.endpoints(), &certificates)?;
+        let mut command = load.command();
+        command.args(["--workload=control-plane", "--endpoints", &cluster.endpoints().join(",")]);
+        certificates.add_client_flags(&mut command);
+        let generator = Generator::start(&mut command)?;
         let meter = Meter::default();
         let mut site = Self { options, server, certificates, generator, cluster, limits, meter };
         for node in site.cluster.numbers() {

@@ -1,6 +1,7 @@
 //! The process of the Go generator, which responds to each line of JSON with one line.
 
 use std::io::{self, BufRead, BufReader, PipeWriter, Write};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -8,9 +9,6 @@ use std::time::Duration;
 use kv_testkit::Process;
 use serde_json::Value;
 use xtask::failure::{Context, Failure};
-
-use crate::cluster::certificates::Certificates;
-use crate::cluster::etcd_load::EtcdLoad;
 
 const EXITED: &str = "the load generator has exited";
 
@@ -21,19 +19,13 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    pub(super) fn start(
-        load: &EtcdLoad,
-        endpoints: &[String],
-        certificates: &Certificates,
-    ) -> Result<Self, Failure> {
-        let mut command = load.command();
-        command.args(["--workload=control-plane", "--endpoints", &endpoints.join(",")]);
-        certificates.add_client_flags(&mut command);
-
+    pub(super) fn start(command: &mut Command) -> Result<Self, Failure> {
         let failed = || "cannot start the load generator".to_owned();
         let (stdin, commands) = io::pipe().context(failed)?;
         let (output, stdout) = io::pipe().context(failed)?;
         let child = command.stdin(stdin).stdout(stdout).spawn().context(failed)?;
+        // The command's ends of the pipes would hide that the process has exited.
+        command.stdin(Stdio::null()).stdout(Stdio::null());
 
         let (sender, responses) = mpsc::channel();
         let mut lines = BufReader::new(output).lines().map_while(Result::ok);
