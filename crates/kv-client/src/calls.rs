@@ -1,6 +1,7 @@
 //! The typed calls of a [`Client`].
 
 use kv_proto::admin::{Membership, Trace};
+use kv_proto::quota::{QuotaCommand, QuotaReport};
 use kv_proto::standby::{StandbyCommand, StandbyStatus};
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, CompactReply, Delete,
@@ -193,6 +194,29 @@ impl Client {
     /// whether the step has been applied so far.
     pub fn change_standby(&mut self, command: StandbyCommand) -> Result<Answer<()>, Error> {
         self.change_cluster(&ClusterCommand::Standby(Box::new(command)))
+    }
+
+    /// Returns the quotas of the prefixes that the user may read, with their usage. The prefixes
+    /// are those of the cluster, whatever the client's namespace is.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`Error`] if a request fails, or if the node's release has no quotas by prefix.
+    pub fn quotas(&mut self) -> Result<Answer<QuotaReport>, Error> {
+        self.call(&Rpc::Admin(AdminCall::Quotas), |reply| match admin(reply)? {
+            AdminReply::Quotas(report) => Some(report),
+            _ => None,
+        })
+    }
+
+    /// Sets or removes the quota of a prefix. Requires the role `root`. The first rule raises the
+    /// cluster to feature level 9, which cannot be undone.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`put`](Self::put).
+    pub fn change_quota(&mut self, command: QuotaCommand) -> Result<Answer<()>, Error> {
+        self.change_cluster(&ClusterCommand::Quota(Box::new(command)))
     }
 
     /// Returns the members' roles, as known to the responding node. Does not need a quorum.

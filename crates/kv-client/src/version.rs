@@ -2,9 +2,9 @@
 //! connection, so the client rejects them in its place.
 
 use kv_proto::auth::AuthCall;
-use kv_proto::hello::STANDBY_SINCE_VERSION;
+use kv_proto::hello::{QUOTAS_SINCE_VERSION, STANDBY_SINCE_VERSION};
 use kv_proto::keyring::KeyringCall;
-use kv_proto::levels::{PROOF_LEVEL, STANDBY_LEVEL};
+use kv_proto::levels::{PROOF_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL};
 use kv_proto::log_feed::PROBLEM_SINCE_VERSION;
 use kv_proto::{AdminCall, ClusterCommand, Feature, LeaseQuery, LogCommand, Rpc, RpcError, Write};
 
@@ -45,6 +45,7 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
         }
         _ if version < STANDBY_SINCE_VERSION && concerns_standby(call) => Feature::Other,
         Rpc::Admin(AdminCall::StandbyNode(_)) if version < NOTES_SINCE_VERSION => Feature::Other,
+        _ if version < QUOTAS_SINCE_VERSION && concerns_quotas(call) => Feature::Other,
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
 
         // The remaining cases are for a server without the full API.
@@ -83,6 +84,13 @@ fn concerns_standby(call: &Rpc<'_>) -> bool {
     match call {
         Rpc::Write(bytes) => LogCommand::feature_level(bytes) >= STANDBY_LEVEL,
         _ => matches!(call, Rpc::Admin(AdminCall::Standby)),
+    }
+}
+
+fn concerns_quotas(call: &Rpc<'_>) -> bool {
+    match call {
+        Rpc::Write(bytes) => LogCommand::feature_level(bytes) >= QUOTA_LEVEL,
+        _ => matches!(call, Rpc::Admin(AdminCall::Quotas)),
     }
 }
 

@@ -323,6 +323,7 @@ fn cluster_label(command: &ClusterCommand) -> &'static str {
         ClusterCommand::Auth(_) => "users",
         ClusterCommand::Standby(_) => "standby",
         ClusterCommand::Alarm(_) => "alarm",
+        ClusterCommand::Quota(_) | ClusterCommand::PrefixStates(_) => "quota",
     }
 }
 

@@ -60,5 +60,7 @@ pub mod snapshots;
 mod state_machine;
 pub mod watches;
 
+pub use kv_store::QuotaSummary;
+
 /// The version of the product, which a node reports.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -178,6 +178,7 @@ impl StateMachine {
                 | AdminCall::Settings
                 | AdminCall::Standby
                 | AdminCall::StandbyNode(_)
+                | AdminCall::Quotas
                 | AdminCall::Health
                 | AdminCall::RevisionAgo { .. }
                 | AdminCall::RevisionAge { .. }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::auth::AuthReply;
 use crate::ids::Revision;
 use crate::members::MemberRecords;
+use crate::quota::QuotaReport;
 use crate::settings::ClusterSettings;
 use crate::standby::{Notes, StandbyNode, StandbyStatus};
 
@@ -52,6 +53,8 @@ pub enum AdminCall {
     /// Adds to a node's notes, and requests its [`StandbyNode`]. Any but the default notes require
     /// the role `root`. Since protocol version 10.
     StandbyNode(Notes),
+    /// Requests the quotas by prefix, with their usage. Since protocol version 10.
+    Quotas,
 }
 
 /// What a node can report. The order of the variants and fields is the wire format.
@@ -124,6 +127,8 @@ pub enum AdminReply {
     Standby(Box<StandbyStatus>),
     /// The listeners and the notes of a node.
     StandbyNode(Box<StandbyNode>),
+    /// The quotas by prefix.
+    Quotas(QuotaReport),
 }
 
 /// What a node reports in addition to its [status](crate::NodeStatus): which cluster it belongs to,

@@ -9,6 +9,7 @@ use crate::admin::Alarm;
 use crate::auth::AuthError;
 pub use crate::compat::error::Error;
 use crate::ids::{LeaseId, Revision};
+use crate::quota::FullPrefix;
 
 /// The reason why a request failed.
 ///
@@ -82,6 +83,8 @@ pub enum RpcError {
     Standby,
     /// A command of a standby names an outdated position, or the cluster is open.
     StandbyMoved,
+    /// The write would add data to a prefix that has reached its quota.
+    QuotaExceeded(Box<FullPrefix>),
 }
 
 /// The effect of a failed write.
@@ -332,6 +335,7 @@ impl fmt::Display for RpcError {
             Self::Alarm(Alarm::Corrupt) => f.write_str(CORRUPT),
             Self::Standby => f.write_str(STANDBY),
             Self::StandbyMoved => f.write_str(STANDBY_MOVED),
+            Self::QuotaExceeded(full) => full.fmt(f),
         }
     }
 }

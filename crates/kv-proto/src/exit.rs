@@ -35,7 +35,10 @@ impl ExitCode {
         match RpcError::from(error.clone()) {
             error if error.outcome() == Outcome::Unknown => Self::Unknown,
             error if error.is_temporary() => Self::Unavailable,
-            RpcError::LevelMissing(_) | RpcError::Alarm(_) | RpcError::Standby => Self::Unavailable,
+            RpcError::LevelMissing(_)
+            | RpcError::Alarm(_)
+            | RpcError::Standby
+            | RpcError::QuotaExceeded(_) => Self::Unavailable,
             RpcError::KeyNotFound
             | RpcError::LeaseNotFound { .. }
             | RpcError::Auth(AuthError::UserNotFound | AuthError::RoleNotFound) => Self::NotFound,

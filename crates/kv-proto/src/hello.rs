@@ -26,7 +26,7 @@ use crate::limits::Limits;
 /// | 7 | listing and revoking certificates, reads of the log, and reports of activity and trends |
 /// | 8 | frames above the limits of the handshake, and the problems of an archiver |
 /// | 9 | the state, the commands and the errors of a standby |
-/// | 10 | a node's listeners, and the notes of a mirror |
+/// | 10 | a node's listeners, the notes of a mirror, and quotas by prefix |
 ///
 /// A client never receives a response that its version does not define.
 pub const PROTOCOL_VERSION: u16 = 10;
@@ -46,6 +46,9 @@ pub const ACTIVITY_SINCE_VERSION: u16 = 7;
 
 /// The first protocol version with [standbys](crate::standby).
 pub const STANDBY_SINCE_VERSION: u16 = 9;
+
+/// The first protocol version with [quotas by prefix](crate::quota).
+pub const QUOTAS_SINCE_VERSION: u16 = 10;
 
 /// The first protocol version in which the sizes of frames do not depend on the handshake.
 const LARGE_FRAMES_SINCE_VERSION: u16 = 8;

@@ -10,11 +10,11 @@ use crate::settings::ClusterSettings;
 /// The newest feature level that this release supports.
 ///
 /// `docs/internals/formats/commands.md` lists what each level introduces.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// The level that every cluster reaches once all members support it. A higher level rules out a
-/// rollback to 0.2.0, so a cluster takes that step only for a setting that needs it, or to become
-/// a standby.
+/// rollback to 0.2.0, so a cluster takes that step only for a setting that needs it, to become a
+/// standby, or for a quota by prefix.
 pub const DEFAULT_LEVEL: u32 = 6;
 
 /// Returns the level to which a leader raises a cluster with these settings.
@@ -88,3 +88,8 @@ pub const LARGE_REQUESTS_LEVEL: u32 = 7;
 
 /// A cluster can be a [standby](crate::standby).
 pub const STANDBY_LEVEL: u32 = 8;
+
+// Level 9
+
+/// [Quotas by prefix](crate::quota).
+pub const QUOTA_LEVEL: u32 = 9;

@@ -8,7 +8,7 @@
 //! | [`command`], [`transaction`], [`lease`], [`import`] | writes; [`mod@write`] is any of them |
 //! | [`range`], [`span`], [`watch`] | reads and watches, and the keys that they select |
 //! | [`write_id`], [`retry`] | exactly-once writes, and the retry policy of every client |
-//! | [`admin`], [`members`], [`settings`] | cluster administration |
+//! | [`admin`], [`members`], [`settings`], [`quota`] | cluster administration |
 //! | [`auth`], [`keyring`] | users, roles and permissions; certificate authorities |
 //! | [`log_command`] | what the Raft log holds; `levels` has the table of feature levels |
 //! | [`ids`], [`limits`], [`exit`] | revisions and lease IDs, size limits, exit codes |
@@ -46,6 +46,7 @@ pub mod log_command;
 pub mod log_feed;
 pub mod members;
 pub mod profile;
+pub mod quota;
 pub mod range;
 pub mod reply;
 pub mod request;

@@ -30,12 +30,13 @@ use crate::error::Error;
 use crate::ids::Revision;
 use crate::keyring::KeyringCommand;
 use crate::levels::{
-    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PROOF_LEVEL,
+    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PROOF_LEVEL, QUOTA_LEVEL,
     SETTINGS_LEVEL, STANDBY_LEVEL, WRITE_ID_LEVEL,
 };
 pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
 use crate::members::MemberCommand;
 use crate::profile::MemberProfile;
+use crate::quota::{PrefixState, QuotaCommand};
 use crate::settings::SettingsChange;
 use crate::standby::{StandbyCommand, Step};
 use crate::write::Write;
@@ -122,6 +123,10 @@ pub enum ClusterCommand {
     },
     /// A step of a mirror, a switch or a promotion.
     Standby(Box<StandbyCommand>),
+    /// A change of the quotas by prefix, issued by an operator.
+    Quota(Box<QuotaCommand>),
+    /// Sets the states of limited prefixes, as the leader's count of their usage calls for.
+    PrefixStates(Vec<(Vec<u8>, PrefixState)>),
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the wire format.
@@ -161,6 +166,8 @@ enum Kind {
     },
     /// The encoded changes follow.
     Standby(Box<StandbyCommand>),
+    Quota(Box<QuotaCommand>),
+    PrefixStates(Vec<(Vec<u8>, PrefixState)>),
 }
 
 /// The reason why a log command cannot be applied.
@@ -261,6 +268,10 @@ impl<'a> LogCommand<'a> {
             (Kind::Standby(mut command), changes) if level >= STANDBY_LEVEL => {
                 command.changes = changes.to_vec();
                 ClusterCommand::Standby(command)
+            }
+            (Kind::Quota(command), []) if level >= QUOTA_LEVEL => ClusterCommand::Quota(command),
+            (Kind::PrefixStates(states), []) if level >= QUOTA_LEVEL => {
+                ClusterCommand::PrefixStates(states)
             }
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
@@ -393,6 +404,10 @@ impl ClusterCommand {
             Self::FreezeLeases | Self::ThawLeases => FREEZE_LEVEL,
             Self::LimitMemory { .. } => MEMORY_LEVEL,
             Self::Standby(command) => standby_level(&command.step),
+            Self::Quota(command) => match **command {
+                QuotaCommand::Set(_) | QuotaCommand::Remove(_) => QUOTA_LEVEL,
+            },
+            Self::PrefixStates(_) => QUOTA_LEVEL,
         }
     }
 
@@ -416,6 +431,8 @@ impl ClusterCommand {
             Self::ThawLeases => Kind::ThawLeases,
             Self::LimitMemory { member, bytes } => Kind::LimitMemory { member, bytes },
             Self::Standby(command) => Kind::Standby(command),
+            Self::Quota(command) => Kind::Quota(command),
+            Self::PrefixStates(states) => Kind::PrefixStates(states),
         };
         put_envelope(self.feature_level(), &kind, out)?;
 

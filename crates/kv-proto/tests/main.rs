@@ -8,6 +8,7 @@ mod fuzz;
 mod golden;
 mod imports;
 mod leases_and_watches;
+mod quotas;
 mod retries;
 mod round_trips;
 mod rules;

@@ -49,9 +49,20 @@ impl Store {
             new_bytes: version.live().map(|(_, live)| live.value_bytes),
         });
 
+        if self.has_quota_rules() {
+            self.note_usage(id, record.key, &version);
+        }
+
         self.index.set_latest(id, record.key, version, &mut self.links);
         self.values.add(self.next_seq, record);
         self.next_seq += 1;
+    }
+
+    #[inline(never)]
+    fn note_usage(&mut self, id: KeyId, key: &[u8], version: &Version) {
+        let old_bytes = self.index.history(id).live().map(|(_, live)| live.value_bytes);
+        let new_bytes = version.live().map(|(_, live)| live.value_bytes);
+        self.local.usage.note(&self.replicated.quotas, key, old_bytes, new_bytes);
     }
 
     /// Returns whether a large deletion enters the digest by the number of its keys. To hash a

@@ -35,6 +35,7 @@
 //! * `apply`: what each command does. `changes`: what a change of a key does. `sweep`: the same
 //!   for large deletions, in the background.
 //! * `auth`: users and roles, and the function that permits or denies an operation.
+//! * `quotas`: limits by prefix, and the usage of each prefix.
 //! * `feed`: the changes in order, for watches. `change_search`: those of certain keys.
 //! * `read`: ranges, and the [`PendingRange`] whose values are still to be read from the disk.
 //!   A [`Scan`] finds the pairs of a long read in slices.
@@ -110,6 +111,7 @@ mod feed;
 mod invariants;
 mod mvcc;
 mod observer;
+mod quotas;
 mod read;
 mod redaction;
 pub mod released;
@@ -129,6 +131,7 @@ pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Lookup, Previous,
 pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
 pub use observer::SizeChange;
+pub use quotas::QuotaSummary;
 pub use read::Pinning;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;

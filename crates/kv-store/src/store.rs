@@ -32,6 +32,7 @@ use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::retention::Retention;
 use crate::observer::Observer;
+use crate::quotas::{QuotaTable, Usage};
 use crate::read::counts::Counts;
 use crate::released;
 use crate::snapshot::{Snapshot, Snapshots};
@@ -41,8 +42,8 @@ use crate::tables::cluster::Timeline;
 use crate::tables::journal::Journal;
 use crate::tables::timed::{TableChange, TimedTables};
 use crate::tables::{
-    ALARMS, CLUSTER, INCOMPLETE_REVISION, MEMBER_RECORDS, MEMBERS, SETTINGS, STANDBY, TableId,
-    Tables,
+    ALARMS, CLUSTER, INCOMPLETE_REVISION, MEMBER_RECORDS, MEMBERS, QUOTAS, SETTINGS, STANDBY,
+    TableId, Tables,
 };
 use crate::value_log::values::Values;
 use crate::value_log::{
@@ -98,6 +99,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) alarms: Alarms,
     pub(crate) member_records: Arc<MemberRecords>,
     pub(crate) standby: Option<Standby>,
+    pub(crate) quotas: QuotaTable,
 }
 
 impl ReplicatedState {
@@ -114,6 +116,7 @@ impl ReplicatedState {
             alarms: Alarms::default(),
             member_records: Arc::default(),
             standby: None,
+            quotas: QuotaTable::default(),
         }
     }
 }
@@ -145,6 +148,7 @@ pub(crate) struct LocalState {
     // What the store reports to the rest of the node.
     pub(crate) changed_keys: ChangedKeys,
     pub(crate) observer: Observer,
+    pub(crate) usage: Usage,
     /// The current users and roles, for watches.
     pub(crate) shared_auth: SharedAuth,
 
@@ -178,6 +182,7 @@ impl LocalState {
             memory_limit_member: 0,
             changed_keys: ChangedKeys::default(),
             observer: Observer::default(),
+            usage: Usage::default(),
             shared_auth: SharedAuth::default(),
             lease_counts: LeaseCounts::default(),
             first_seq: 0,
@@ -411,6 +416,10 @@ impl Store {
         if self.replicated.standby.is_none() && !self.tables.get(STANDBY).is_empty() {
             return Err(file.damaged("its standby table is invalid"));
         }
+
+        let quotas = QuotaTable::decode(self.tables.get(QUOTAS));
+        self.replicated.quotas = quotas.ok_or_else(|| file.damaged("its quotas are invalid"))?;
+        self.local.usage.follow_rules(&self.replicated.quotas);
 
         let alarms = Alarms::decode(self.tables.get(ALARMS));
         self.replicated.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
@@ -861,15 +870,33 @@ impl Store {
             retention.history_bytes = Retention::BY_LOG.history_bytes;
         }
         if retention.history_bytes < u64::MAX {
-            let reachable = self.links.size_bytes().saturating_add(self.free_bytes());
-            // A compaction is irreversible and affects all nodes, so the share has a minimum.
-            let disk_share = (reachable / 2).max(retention.history_bytes / 64);
-            let pressure = self.pressure(self.size_in_use(), quota_bytes);
-            let quota_share = history_share(quota_bytes, self.index.live_bytes(), pressure);
-            retention.history_bytes = retention.history_bytes.min(disk_share).min(quota_share);
+            let share = self.history_space(quota_bytes, retention.history_bytes);
+            retention.history_bytes = retention.history_bytes.min(share);
         }
 
         self.links.excess(retention, self.history_memory_limit(), self.replicated.revision)
+    }
+
+    /// As [`excess`](Self::excess), but only for a history that takes more than its half of the
+    /// space, even if no setting limits it. Returns `None` without quotas by prefix: with them, a
+    /// client that rewrites its keys must not take the space of the others.
+    pub fn excess_under_quotas(&self, quota_bytes: u64) -> Option<Revision> {
+        if !self.has_quota_rules() || self.index.is_sweeping() {
+            return None;
+        }
+
+        let history_bytes = self.history_space(quota_bytes, Retention::BY_LOG.history_bytes);
+        let retention = Retention { history_bytes, ..Retention::ALL };
+        self.links.excess(retention, self.history_memory_share(), self.replicated.revision)
+    }
+
+    /// Returns the history's share of the disk and of the quota, if `wanted_bytes` are asked for.
+    fn history_space(&self, quota_bytes: u64, wanted_bytes: u64) -> u64 {
+        let reachable = self.links.size_bytes().saturating_add(self.free_bytes());
+        // A compaction is irreversible and affects all nodes, so the share has a minimum.
+        let disk_share = (reachable / 2).max(wanted_bytes / 64);
+        let pressure = self.pressure(self.size_in_use(), quota_bytes);
+        disk_share.min(history_share(quota_bytes, self.index.live_bytes(), pressure))
     }
 
     /// The applied index, and a digest of everything that was applied up to it. Two replicas at the

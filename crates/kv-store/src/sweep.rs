@@ -28,7 +28,7 @@ use crate::changes::{DIGESTED_CHANGES, digest_record};
 use crate::error::StoreError;
 use crate::mvcc::sweeps::{DeletionTarget, Swept};
 use crate::observer::SizeChange;
-use crate::store::Store;
+use crate::store::{LocalState, Store};
 use crate::value_log::Record;
 use crate::value_log::values::Values;
 
@@ -142,8 +142,8 @@ impl Store {
 
     /// Makes up to `keys` records of the oldest deletion.
     fn sweep_keys(&mut self, keys: usize) {
-        let Self { index, links, values, leased_keys, next_seq, local, .. } = self;
-        let observer = &mut local.observer;
+        let Self { index, links, values, leased_keys, next_seq, local, replicated, .. } = self;
+        let LocalState { observer, usage, .. } = local;
         let Some(mut seq) = index.next_to_sweep() else { return };
         // A store in memory has no records of deletions.
         let mut disk = if let Values::Disk(disk) = values { Some(disk) } else { None };
@@ -157,6 +157,9 @@ impl Store {
                 index.sweep(links, |Swept { record, superseded, old_bytes, left_lease }| {
                     let number = seq - 1;
                     let key = record.key;
+                    if replicated.quotas.has_rules() {
+                        usage.note(&replicated.quotas, key, old_bytes, None);
+                    }
                     observer.notify(|| SizeChange { number, key, old_bytes, new_bytes: None });
                     leased_keys.reattach(record.key, left_lease, None);
                     if let Some(disk) = &mut disk {

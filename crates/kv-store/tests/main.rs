@@ -24,6 +24,7 @@ mod no_room;
 mod pages;
 mod pending_ranges;
 mod pins;
+mod prefix_quotas;
 mod quota;
 mod rejections;
 mod released;

@@ -229,6 +229,10 @@ impl From<RpcError> for Status {
             RpcError::Auth(error) => error.into(),
             // With this code, a client keeps its lease, and retries.
             RpcError::Standby => Self::with_text(Code::Unavailable, format!("etcdserver: {error}")),
+            // No client retries this code. The text of `NO_SPACE` would blame the whole cluster.
+            RpcError::QuotaExceeded(_) => {
+                Self::with_text(Code::ResourceExhausted, format!("etcdserver: {error}"))
+            }
             RpcError::InvalidArgument { .. }
             | RpcError::LimitExceeded { .. }
             | RpcError::Importing

@@ -24,6 +24,7 @@ use std::time::Duration;
 use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::levels::DEFAULT_LEVEL;
+use kv_proto::quota::QuotaCommand;
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Consistency, Forward, Limits, LogCommand,
     MemberCommand, Origin, Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Transaction,
@@ -293,6 +294,7 @@ fn access(operation: &Operation<'_>) -> Access {
             | AdminCall::SyncTime { .. }
             | AdminCall::RevisionAgo { .. }
             | AdminCall::RevisionAge { .. }
+            | AdminCall::Quotas
             | AdminCall::Standby
             | AdminCall::StandbyNode(_)
             | AdminCall::Report(_),
@@ -304,10 +306,10 @@ fn access(operation: &Operation<'_>) -> Access {
     }
 }
 
-/// Decodes a change of the members, settings, users, alarms or standby. Only a leader may propose
-/// the other cluster commands: from a caller, they fail to decode as a [`Write`].
+/// Decodes a change of the members, settings, users, alarms, quotas or standby. Only a leader may
+/// propose the other cluster commands: from a caller, they fail to decode as a [`Write`].
 pub fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
-    use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Settings, Standby};
+    use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Quota, Settings, Standby};
 
     // Ordinary writes have no envelope, and need not be decoded twice.
     if LogCommand::feature_level(bytes) == 0 {
@@ -322,6 +324,7 @@ pub fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
             | Describe(..)
             | Alarm(_)
             | Standby(_)
+            | Quota(_)
             | LimitMemory { .. }),
         ) => Some(command),
         _ => None,
@@ -407,6 +410,7 @@ fn route(
             | AdminCall::SyncTime { .. }
             | AdminCall::RevisionAgo { .. }
             | AdminCall::RevisionAge { .. }
+            | AdminCall::Quotas
             | AdminCall::Standby
             | AdminCall::StandbyNode(_)
             | AdminCall::Report(_)),
@@ -546,6 +550,13 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
     if let ClusterCommand::Standby(command) = &mut command {
         // Nodes compute the lag from this time, so it must not come from the mirror's clock.
         command.unix_millis = (context.unix_millis)();
+    }
+
+    // The feature level rises for good, so an invalid rule must not cause that.
+    if let ClusterCommand::Quota(change) = &command
+        && let QuotaCommand::Set(rule) = &**change
+    {
+        rule.validate()?;
     }
 
     if let ClusterCommand::Auth(change) = &command {

@@ -266,6 +266,10 @@ impl<H: Host> Applier<H> {
     pub fn check(&mut self) -> Result<(), StoreError> {
         let now = self.shared.clock.now();
         self.check_state(now)?;
+        // No entry may follow the sweep or the count that changes the usage.
+        if self.store().has_quota_rules() {
+            self.report_prefixes(Reporting::OnChange);
+        }
         self.note_revision(now);
         self.work(now)
     }
@@ -538,6 +542,29 @@ impl<H: Host> Applier<H> {
         {
             self.notices.send(notice);
         }
+
+        // The removal of the last rule may leave a command with the event loop. That is harmless,
+        // because the store ignores the states of prefixes without a limit.
+        if self.store().has_quota_rules() {
+            self.report_prefixes(reporting);
+        }
+    }
+
+    /// Advances the count of the limited prefixes, and reports what their usage calls for.
+    #[inline(never)]
+    fn report_prefixes(&mut self, reporting: Reporting) {
+        self.state.store_mut().count_usage(self.thresholds.swept_keys);
+        if !self.completeness.is_complete() {
+            return;
+        }
+
+        let store = self.state.store();
+        if let Some(notice) = self.upkeep.due_prefix_states(store, reporting) {
+            self.notices.send(notice);
+        }
+        if let Some(oldest) = self.upkeep.urgent_compaction(store) {
+            self.notices.send(Notice::ExcessHistory(Some(oldest)));
+        }
     }
 
     /// Tells the event loop how far the state is, if no commit is about to tell it.
@@ -595,7 +622,8 @@ impl<H: Host> Applier<H> {
 
     /// Returns when [`work`](Self::work) is needed, if it is.
     fn work_due_in(&self) -> Option<Duration> {
-        if self.store().has_sweeping() { Some(Duration::ZERO) } else { self.reads.due_in() }
+        let has_work = self.store().has_sweeping() || self.store().is_counting_usage();
+        if has_work { Some(Duration::ZERO) } else { self.reads.due_in() }
     }
 
     fn wake_watches(&self) {

@@ -265,6 +265,9 @@ impl<H: Host> Applier<H> {
                 self.shared.standby_node.add_notes(notes);
                 AdminReply::StandbyNode(Box::new(self.shared.standby_node.get()))
             }
+            AdminCall::Quotas => {
+                AdminReply::Quotas(self.store().quota_report(request_id.principal))
+            }
             AdminCall::SyncTime { index } => {
                 let took = self.host.sync_time(Index::new(index));
                 AdminReply::SyncTime { micros: took.and_then(|it| it.as_micros().try_into().ok()) }

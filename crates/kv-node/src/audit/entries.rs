@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kv_proto::audit::AuditRecord;
 use kv_proto::auth::{AuthCommand, Right};
 use kv_proto::keyring::KeyringCommand;
+use kv_proto::quota::QuotaCommand;
 use kv_proto::standby::{SourceCluster, Step};
 use kv_proto::{
     AlarmCommand, ClusterCommand, Command, LeaseCommand, LogCommand, MemberCommand, Origin,
@@ -287,6 +288,7 @@ fn describe_cluster_command(command: &ClusterCommand) -> Option<(&'static str, S
         ClusterCommand::Standby(command) => describe_standby(&command.step),
         ClusterCommand::Members(command) => Some(describe_members(command)),
         ClusterCommand::Alarm(command) => Some(("alarm", describe_alarm(*command))),
+        ClusterCommand::Quota(command) => Some(describe_quota(command)),
         // Nodes issue these by themselves.
         ClusterCommand::RaiseFeatureLevel(_)
         | ClusterCommand::BeginTimeline { .. }
@@ -295,6 +297,7 @@ fn describe_cluster_command(command: &ClusterCommand) -> Option<(&'static str, S
         | ClusterCommand::FreezeLeases
         | ClusterCommand::ThawLeases
         | ClusterCommand::Describe(..)
+        | ClusterCommand::PrefixStates(_)
         | ClusterCommand::LimitMemory { .. } => None,
     }
 }
@@ -318,6 +321,19 @@ fn describe_alarm(command: AlarmCommand) -> String {
         AlarmCommand::Disarm { kind, member } => ("disarm", kind, member),
     };
     format!("{verb} {} for node {member}", kind.name())
+}
+
+fn describe_quota(command: &QuotaCommand) -> (&'static str, String) {
+    match command {
+        QuotaCommand::Set(rule) => {
+            let limits = [(rule.max_bytes, "bytes"), (rule.max_keys, "keys")].into_iter();
+            let limits = limits.filter_map(|(limit, unit)| Some(format!("{} {unit}", limit?)));
+            let limits = limits.collect::<Vec<_>>().join(" and ");
+            let each = if rule.is_per_child { "each child of " } else { "" };
+            ("quota-set", format!("{limits} for {each}\"{}\"", rule.prefix.escape_ascii()))
+        }
+        QuotaCommand::Remove(prefix) => ("quota-remove", format!("\"{}\"", prefix.escape_ascii())),
+    }
 }
 
 fn describe_standby(step: &Step) -> Option<(&'static str, String)> {

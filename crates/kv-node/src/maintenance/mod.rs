@@ -1,5 +1,5 @@
-//! What a node does without a request: `Upkeep` asks for compactions and alarms, and [`compare`]
-//! judges the state digests that the nodes exchange (`digest_history`).
+//! What a node does without a request: `Upkeep` asks for compactions, alarms and the states of
+//! prefixes, and [`compare`] judges the state digests that the nodes exchange (`digest_history`).
 
 mod compare;
 mod digest_history;
@@ -11,7 +11,7 @@ mod running_members;
 use std::time::Duration;
 
 use kv_proto::auth::AUTH_LEVEL;
-use kv_proto::{AlarmCommand, Revision, Setting};
+use kv_proto::{AlarmCommand, ClusterCommand, Revision, Setting};
 use kv_store::{AlarmClearing, Store};
 use log::warn;
 use raft_core::Time;
@@ -59,6 +59,10 @@ pub(crate) struct Upkeep {
     excess_reported_at: Time,
     /// The change of the alarms that the event loop was last asked for.
     due_alarm: Option<AlarmCommand>,
+    /// The same for the states of the limited prefixes.
+    due_prefix_states: Option<ClusterCommand>,
+    /// The revision of the last compaction that was asked for between two rounds.
+    urgent_compaction: Revision,
     ages: RevisionAges,
     reach: HistoryReach,
 }
@@ -71,6 +75,8 @@ impl Upkeep {
             round_at: now,
             excess_reported_at: now,
             due_alarm: None,
+            due_prefix_states: None,
+            urgent_compaction: Revision::ZERO,
             ages: RevisionAges::default(),
             reach: HistoryReach::default(),
         }
@@ -95,14 +101,45 @@ impl Upkeep {
         // Under an alarm, writes may be waiting for the compaction, so the interval does not apply.
         let is_due = now.since(self.excess_reported_at) >= self.policy.compaction_interval
             || !store.alarms().is_empty();
-        let excess = store.excess(self.settings.get(Setting::Quota)).filter(|_| is_due);
+        let quota_bytes = self.settings.get(Setting::Quota);
+        let excess = store.excess(quota_bytes).filter(|_| is_due);
         if excess.is_some() {
             self.excess_reported_at = now;
         }
 
         let keep = Duration::from_millis(self.settings.get(Setting::KeepTime));
         let expired = self.ages.note(now, current, keep);
-        excess.max(expired.filter(|oldest| *oldest > compacted.max(Revision::FRESH)))
+        let expired = expired.filter(|oldest| *oldest > compacted.max(Revision::FRESH));
+        excess.max(expired).max(store.excess_under_quotas(quota_bytes))
+    }
+
+    /// Returns the revision to compact to if the history has outgrown the quota since the last
+    /// round. With quotas by prefix, no alarm stops the writes that cause this.
+    pub(crate) fn urgent_compaction(&mut self, store: &Store) -> Option<Revision> {
+        let quota_bytes = self.settings.get(Setting::Quota);
+        // If the last request was lost, the next round makes up for it.
+        if self.urgent_compaction > store.compacted_revision() || !store.is_above(quota_bytes) {
+            return None;
+        }
+
+        self.urgent_compaction = store.excess_under_quotas(quota_bytes)?;
+        Some(self.urgent_compaction)
+    }
+
+    /// Returns a notice if a limited prefix has crossed a limit, in either direction.
+    pub(crate) fn due_prefix_states(
+        &mut self,
+        store: &Store,
+        reporting: Reporting,
+    ) -> Option<Notice> {
+        let due = store.due_prefix_states();
+        let repeats = reporting == Reporting::Repeat && due.is_some();
+        if due == self.due_prefix_states && !repeats {
+            return None;
+        }
+
+        self.due_prefix_states.clone_from(&due);
+        Some(Notice::PrefixStates(due))
     }
 
     /// Returns a notice if the store has crossed a limit, in either direction.

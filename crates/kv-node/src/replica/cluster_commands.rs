@@ -15,7 +15,8 @@
 //! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that, and only after a
 //!    client has asked for it, a member's flags have changed, or this node has bootstrapped the
 //!    cluster. A member with an older release cancels that permission, so an upgrade alone never
-//!    rules out a rollback. The command that creates a standby counts as such a setting.
+//!    rules out a rollback. The commands that create a standby or set a quota count as such a
+//!    setting.
 //!
 //! Levels exist because a node that skipped an unknown command would have a different state from
 //! then on. A stored limit does not raise the level by itself, because the limit may come from a
@@ -47,6 +48,9 @@ pub struct ClusterCommands {
     /// The highest level that rule 5 permits. A restart forgets it, and the next request that needs
     /// the level restores it.
     permitted_level: u32,
+    /// The level that a client's command is waiting for. It is all or nothing: a lower level would
+    /// rule out a rollback, and not serve that command.
+    requested_level: Option<u32>,
     /// A raised limit in a member's flags may be from before an upgrade: this node has such flags
     /// too, or has met a release that ignores them.
     may_flags_be_old: bool,
@@ -88,6 +92,7 @@ impl ClusterCommands {
             own_level: FEATURE_LEVEL,
             wanted_level: DEFAULT_LEVEL,
             permitted_level: DEFAULT_LEVEL,
+            requested_level: None,
             may_flags_be_old: false,
             feature_level: cluster.feature_level,
             levels: BTreeMap::new(),
@@ -113,6 +118,7 @@ impl ClusterCommands {
     pub(crate) fn learn_level(&mut self, peer: NodeId, feature_level: u32) {
         self.levels.insert(peer, feature_level);
         self.permitted_level = feature_level.clamp(DEFAULT_LEVEL, self.permitted_level);
+        self.requested_level = self.requested_level.filter(|level| *level <= feature_level);
         self.may_flags_be_old |= feature_level <= DEFAULT_LEVEL;
         self.confirmed.clear();
     }
@@ -135,9 +141,10 @@ impl ClusterCommands {
 
     /// Notes that a client's command needs this level, whatever the settings are.
     pub(crate) fn request_level(&mut self, level: u32, members: &ClusterConfig) {
-        if !self.is_held_below(level, members) {
-            self.permit_level(level, members);
-            self.want_level(level);
+        let is_supported = level <= self.own_level && !self.is_held_below(level, members);
+        if is_supported && Some(level) > self.requested_level {
+            self.requested_level = Some(level);
+            self.confirmed.clear();
         }
     }
 
@@ -156,7 +163,7 @@ impl ClusterCommands {
 
     /// Returns the level at which the rise stops.
     fn target_level(&self) -> u32 {
-        self.wanted_level.min(self.permitted_level)
+        self.wanted_level.min(self.permitted_level).max(self.requested_level.unwrap_or(0))
     }
 
     /// Notes that a peer is running, with the level that it sent last.
@@ -193,6 +200,7 @@ impl ClusterCommands {
         self.is_founder = std::mem::take(&mut self.founds_next);
         self.proposed_at = None;
         self.rising_to = None;
+        self.requested_level = None;
         self.confirmed.clear();
     }
 
@@ -419,6 +427,25 @@ mod tests {
         commands.confirm(node(2));
         let raise = ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL);
         assert_eq!(due(&mut commands, 0, &members), [raise]);
+    }
+
+    #[test]
+    fn a_request_that_an_older_member_prevents_does_not_raise_the_level_part_of_the_way() {
+        let members = ClusterConfig::of_voters([1, 2].map(node));
+        let mut commands = commands(ClusterState::default());
+        commands.learn_version(ClusterVersion { feature_level: DEFAULT_LEVEL, timeline: Some(7) });
+        let mut start = |level, is_requested| {
+            if is_requested {
+                commands.request_level(FEATURE_LEVEL, &members);
+            }
+            commands.learn_level(node(2), level);
+            commands.confirm(node(2));
+            due(&mut commands, 0, &members)
+        };
+
+        assert_eq!(start(FEATURE_LEVEL - 1, true), []);
+        assert_eq!(start(FEATURE_LEVEL, false), [], "the request came before the upgrade");
+        assert_eq!(start(FEATURE_LEVEL, true), [ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL)]);
     }
 
     #[test]

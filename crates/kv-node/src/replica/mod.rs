@@ -32,8 +32,9 @@ use std::time::Duration;
 use kv_proto::admin::Alarm;
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
 use kv_proto::levels::{
-    DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL, STANDBY_LEVEL,
+    DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL,
 };
+use kv_proto::quota::QuotaCommand;
 use kv_proto::standby::Step;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
@@ -106,6 +107,8 @@ pub struct KvApplication {
     token_key: Option<Secret>,
     /// The change of the alarms that the quota calls for.
     alarm: Option<AlarmCommand>,
+    /// The command that opens and closes prefixes as their usage calls for.
+    prefix_states: Option<ClusterCommand>,
     corrupt_alarm: CorruptAlarm,
     next_transfer_at: Time,
     /// The latest request for a leadership transfer was one for this node's removal.
@@ -138,6 +141,8 @@ pub enum Notice {
     TokenKey(Option<Secret>),
     /// The change of the alarms that the quota calls for, if any. The leader proposes it.
     Alarm(Option<AlarmCommand>),
+    /// The command that the usage of limited prefixes calls for, if any. The leader proposes it.
+    PrefixStates(Option<ClusterCommand>),
     /// The `CORRUPT` alarm has changed in the state, which includes the log up to `applied`.
     CorruptAlarm { is_raised: bool, applied: Index },
     /// How much of the log stays for nodes that are behind.
@@ -168,6 +173,7 @@ impl KvApplication {
             excess: None,
             token_key: None,
             alarm: None,
+            prefix_states: None,
             corrupt_alarm: CorruptAlarm::default(),
             next_transfer_at: Time::ZERO,
             transfers_to_leave: false,
@@ -334,7 +340,9 @@ impl KvApplication {
     fn take_requested_command(&mut self) -> Option<ClusterCommand> {
         match self.token_key.take() {
             Some(key) => Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(key))),
-            None => self.alarm.take().map(ClusterCommand::Alarm),
+            None => {
+                self.alarm.take().map(ClusterCommand::Alarm).or_else(|| self.prefix_states.take())
+            }
         }
     }
 
@@ -440,6 +448,12 @@ impl KvApplication {
                 self.prepare_standby_step(&command.step, status);
                 Feature::Other
             }
+            Ok(LogCommand::Cluster(ClusterCommand::Quota(command))) => {
+                if let QuotaCommand::Set(_) = *command {
+                    self.request_quota_level(&status().raft);
+                }
+                Feature::Other
+            }
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };
@@ -473,6 +487,16 @@ impl KvApplication {
             // The opening renews all leases, so the time before it must not count against them.
             Step::Open | Step::Promote { .. } => self.ticks.note_lease(),
             _ => {}
+        }
+    }
+
+    fn request_quota_level(&mut self, raft: &raft_core::Status) {
+        // While a member is down, the rule is rejected. The level must not rise later without it.
+        if raft.role == RoleKind::Leader
+            && raft.cluster.members().all(|id| !is_silent(id, raft))
+            && let Some(commands) = &mut self.commands
+        {
+            commands.request_level(QUOTA_LEVEL, &raft.cluster);
         }
     }
 
@@ -688,6 +712,7 @@ impl Application for KvApplication {
             Notice::ExcessHistory(oldest) => self.excess = oldest,
             Notice::TokenKey(key) => self.token_key = key,
             Notice::Alarm(command) => self.alarm = command,
+            Notice::PrefixStates(command) => self.prefix_states = command,
             Notice::CorruptAlarm { is_raised, applied } => {
                 self.corrupt_alarm.learn(is_raised, applied);
             }

@@ -28,6 +28,10 @@ pub fn reply_bytes(result: &RpcResult) -> usize {
         Ok((_, RpcReply::Lease(lease))) => lease_bytes(lease),
         Ok((_, RpcReply::Admin(reply))) => match &**reply {
             kv_proto::AdminReply::Report { text, .. } => text.len(),
+            kv_proto::AdminReply::Quotas(report) => {
+                let prefixes = report.prefixes.iter();
+                prefixes.map(|it| size_of_val(it) + it.prefix.len() + it.rule.prefix.len()).sum()
+            }
             _ => 0,
         },
         _ => 0,
@@ -93,7 +97,9 @@ pub(crate) fn of_call(call: &Rpc<'_>, limits: &Limits) -> usize {
         Rpc::Log(call) if call.after.is_some() => max.whole_page(),
         Rpc::Outcome(_) => KEPT_REPLY_BYTES,
         // A piece is much smaller than the largest page: see `kv_store::snapshot`.
-        Rpc::Backup(_) | Rpc::Lease(_) | Rpc::Admin(kv_proto::AdminCall::Report(_)) => {
+        Rpc::Backup(_)
+        | Rpc::Lease(_)
+        | Rpc::Admin(kv_proto::AdminCall::Report(_) | kv_proto::AdminCall::Quotas) => {
             max.whole_page()
         }
         _ => 0,

@@ -7,7 +7,7 @@ use wire::codec::CodecError;
 
 use super::sentences::{LEVEL_MISSING, recognize, sentence};
 use crate::error::{Feature, Outcome, Part, RpcError};
-use crate::hello::{STANDBY_SINCE_VERSION, TYPED_ERRORS_SINCE_VERSION};
+use crate::hello::{QUOTAS_SINCE_VERSION, STANDBY_SINCE_VERSION, TYPED_ERRORS_SINCE_VERSION};
 use crate::ids::{LeaseId, Revision};
 
 /// An [`RpcError`] in its released form. The variants mean the same, but all the newer ones appear
@@ -111,6 +111,9 @@ impl RpcError {
     pub fn for_version(self, version: u16) -> Self {
         match self {
             Self::Standby | Self::StandbyMoved if version < STANDBY_SINCE_VERSION => {
+                Self::InvalidArgument { reason: sentence(&self) }
+            }
+            Self::QuotaExceeded(_) if version < QUOTAS_SINCE_VERSION => {
                 Self::InvalidArgument { reason: sentence(&self) }
             }
             _ if version >= TYPED_ERRORS_SINCE_VERSION => self,

@@ -10,6 +10,7 @@ use crate::admin::Alarm;
 use crate::auth::AuthError;
 use crate::error::{Feature, LimitKind, RpcError};
 use crate::limits::Limits;
+use crate::quota::FullPrefix;
 
 pub(super) const LEVEL_MISSING: &str =
     " yet: a node that is down, or of an earlier release, is a member";
@@ -168,7 +169,8 @@ pub(super) fn recognize(text: &str) -> Option<RpcError> {
         .chain(PLAIN_ERRORS)
         .chain(quoted_key.map(|(key, _)| RpcError::DuplicateKey { key: key.into() }))
         .chain(AuthError::ALL.iter().copied().map(RpcError::Auth))
-        .chain([Alarm::NoSpace, Alarm::Corrupt].map(RpcError::Alarm));
+        .chain([Alarm::NoSpace, Alarm::Corrupt].map(RpcError::Alarm))
+        .chain(FullPrefix::recognize(text).map(|full| RpcError::QuotaExceeded(full.into())));
     if let Some(error) = candidates.find(|error| sentence(error) == text) {
         return Some(error);
     }

@@ -38,6 +38,7 @@ pub(super) fn is_of_client(command: &[u8], settings: &Settings) -> bool {
         | ClusterCommand::FreezeLeases
         | ClusterCommand::ThawLeases
         | ClusterCommand::LimitMemory { .. }
+        | ClusterCommand::PrefixStates(_)
         | ClusterCommand::Members(MemberCommand::Move { .. })
         | ClusterCommand::Auth(AuthCommand::Keyring(
             KeyringCommand::Publish { .. } | KeyringCommand::Confirm { .. },

@@ -48,9 +48,10 @@ impl Store {
         member: u64,
         clearing: AlarmClearing,
     ) -> Option<AlarmCommand> {
-        // The first size is an upper bound, and costs nothing.
+        // With quotas by prefix, a compaction makes space first, so only current keys count.
+        let history_gives_way = self.has_quota_rules();
         let exceeds = |bytes| {
-            self.index.live_bytes() + self.links.size_bytes() > bytes && self.size_in_use() > bytes
+            if history_gives_way { self.index.live_bytes() > bytes } else { self.is_above(bytes) }
         };
 
         let kind = Alarm::NoSpace;
@@ -60,7 +61,8 @@ impl Store {
         }
 
         // The keys of a compacted deletion count until they are swept.
-        let shrinks = self.index.oldest_unswept().is_some_and(|at| at <= self.links.compacted());
+        let is_freed = |deleted_at| history_gives_way || deleted_at <= self.links.compacted();
+        let shrinks = self.index.oldest_unswept().is_some_and(is_freed);
         if !shrinks && exceeds(quota_bytes) {
             let clears_itself = clearing == AlarmClearing::Automatic;
             return Some(AlarmCommand::Raise { kind, member, clears_itself });
@@ -71,7 +73,15 @@ impl Store {
             member: self.local.memory_limit_member,
             clears_itself: true,
         };
-        (self.memory_bytes() > self.local.memory_limit_bytes).then_some(raise)
+        let memory_bytes =
+            if history_gives_way { self.current_memory_bytes() } else { self.memory_bytes() };
+        (memory_bytes > self.local.memory_limit_bytes).then_some(raise)
+    }
+
+    /// Returns whether the [size in use](Self::size_in_use) exceeds `bytes`.
+    pub fn is_above(&self, bytes: u64) -> bool {
+        // The first size is an upper bound, and costs nothing.
+        self.index.live_bytes() + self.links.size_bytes() > bytes && self.size_in_use() > bytes
     }
 
     pub(crate) fn pressure(&self, bytes: u64, limit_bytes: u64) -> Pressure {
@@ -104,7 +114,7 @@ impl Store {
 }
 
 /// Returns the size up to which an alarm for this limit clears itself.
-pub(super) fn less_margin(limit_bytes: u64) -> u64 {
+pub(crate) fn less_margin(limit_bytes: u64) -> u64 {
     limit_bytes - limit_bytes / MARGIN_DIVISOR
 }
 

@@ -58,6 +58,8 @@ impl Store {
             ClusterCommand::ThawLeases => self.thaw_leases(),
             ClusterCommand::LimitMemory { member, bytes } => self.note_memory_limit(member, bytes),
             ClusterCommand::Standby(command) => self.command_standby(&command)?,
+            ClusterCommand::Quota(command) => self.change_quota(&command)?,
+            ClusterCommand::PrefixStates(states) => self.change_prefix_states(&states),
             // The timeline was named before.
             ClusterCommand::BeginTimeline { .. } | ClusterCommand::NameTimeline { .. } => {}
         }

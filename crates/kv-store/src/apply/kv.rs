@@ -37,9 +37,15 @@ impl Store {
     }
 
     /// Returns the id of the key of a put. Inserts a new key only if the put cannot be rejected for
-    /// a missing key any more: a rejected put must leave nothing in the index.
+    /// any reason any more: a rejected put must leave nothing in the index.
     fn key_id_for(&mut self, put: &Put<'_>, hint: Option<KeyHint>) -> Result<KeyId, RpcError> {
         self.check_lease(put.lease)?;
+        if self.replicated.quotas.has_closed()
+            && let Some(value) = put.value
+        {
+            self.check_quota(put.key, value.len())?;
+        }
+
         if put.value.is_none() || put.lease == LeaseChange::Keep {
             return self.index.find(put.key).ok_or(RpcError::KeyNotFound);
         }

@@ -21,7 +21,7 @@ impl Store {
         self.current_memory_bytes() + self.links.memory_bytes()
     }
 
-    fn current_memory_bytes(&self) -> u64 {
+    pub(super) fn current_memory_bytes(&self) -> u64 {
         self.index.memory_bytes() + LEASE_BYTES * self.replicated.timed.leases.len() as u64
     }
 
@@ -61,7 +61,13 @@ impl Store {
             return given;
         }
 
-        given.min(history_share(limit, current, pressure))
+        given.min(self.history_memory_share())
+    }
+
+    /// Returns the history's share of the memory limit.
+    pub(crate) fn history_memory_share(&self) -> u64 {
+        let limit = self.local.memory_limit_bytes;
+        history_share(limit, self.current_memory_bytes(), self.pressure(self.memory_bytes(), limit))
     }
 
     /// The limits that members have announced, by their ids.

@@ -2,9 +2,9 @@
 //!
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
 //! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`,
-//! `auth`, `keyring`, `alarms`, `memory` and `standby` have the other commands. `lease` has the
-//! leases, and the ticks that expire them; `identified` applies a write once, however often it is
-//! retried.
+//! `auth`, `keyring`, `alarms`, `memory`, `quota` and `standby` have the other commands. `lease`
+//! has the leases, and the ticks that expire them; `identified` applies a write once, however often
+//! it is retried.
 //! Every change of a key goes through `Store::change`, and every change of the clock, the leases
 //! and the outcomes through `Store::change_table`.
 
@@ -19,6 +19,7 @@ mod kv;
 mod lease;
 mod memory;
 mod overlay;
+mod quota;
 mod standby;
 mod transaction;
 
@@ -32,7 +33,7 @@ use crate::error::{Failure, StoreError};
 use crate::store::Store;
 
 pub use alarms::AlarmClearing;
-pub(crate) use alarms::history_share;
+pub(crate) use alarms::{history_share, less_margin};
 pub use lease::LeaseCounts;
 pub(crate) use transaction::first_key_of_transaction;
 

@@ -68,6 +68,12 @@ impl Store {
         let reply = plan.run(transaction)?;
 
         let Plan { changes, large, next_sub, .. } = plan;
+        if self.replicated.quotas.has_closed() {
+            for (key, put) in changes.iter().filter_map(|(key, it)| Some((key, it.put.as_ref()?))) {
+                self.check_quota(key.as_slice(), put.value.len())?;
+            }
+        }
+
         let mut large = large.into_iter().peekable();
         let mut changes = Vec::from_iter(changes);
         changes.sort_unstable_by_key(|(_, change)| change.sub);

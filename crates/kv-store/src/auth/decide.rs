@@ -67,6 +67,8 @@ impl Auth {
                 ClusterCommand::Members(_)
                 | ClusterCommand::Settings(_)
                 | ClusterCommand::Alarm(_)
+                | ClusterCommand::Quota(_)
+                | ClusterCommand::PrefixStates(_)
                 | ClusterCommand::RaiseFeatureLevel(_)
                 | ClusterCommand::BeginTimeline { .. }
                 | ClusterCommand::NameTimeline { .. }
@@ -182,6 +184,7 @@ fn is_open_to_all(need: Need<'_>) -> bool {
                 ClusterCommand::Tick { .. }
                     | ClusterCommand::FreezeLeases
                     | ClusterCommand::ThawLeases
+                    | ClusterCommand::PrefixStates(_)
                     | ClusterCommand::RaiseFeatureLevel(_)
                     | ClusterCommand::BeginTimeline { .. }
                     | ClusterCommand::NameTimeline { .. }

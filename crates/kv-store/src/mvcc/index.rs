@@ -331,8 +331,13 @@ pub(super) fn merged<'a, T>(
 fn sizes(key: &[u8], version: &Version) -> (u64, u64) {
     let Some((_, live)) = version.live() else { return (0, 0) };
     let leased_bytes = live.lease.map_or(0, |_| LEASED_BYTES + Key::heap_bytes(key));
-    let bytes = (key.len() + version.value_bytes()) as u64 + OVERHEAD_BYTES;
-    (bytes, Key::memory_bytes(key) + leased_bytes)
+    (pair_size_bytes(key, version.value_bytes()), Key::memory_bytes(key) + leased_bytes)
+}
+
+/// Returns what a key with a value of this length counts for in a quota.
+#[inline]
+pub(crate) fn pair_size_bytes(key: &[u8], value_bytes: usize) -> u64 {
+    (key.len() + value_bytes) as u64 + OVERHEAD_BYTES
 }
 
 fn add_history(histories: &mut Vec<History>) -> KeyId {

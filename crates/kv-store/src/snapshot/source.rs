@@ -15,7 +15,7 @@ use crate::codec::put_number;
 use crate::error::StoreError;
 use crate::redaction;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{AUTH, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE};
+use crate::tables::{AUTH, MEMBERS, QUOTAS, REVISION_TIME, SNAPSHOT_SIZE};
 use crate::value_log::{JournalPlace, Position, Run, Sources, StateRow, View, scan};
 
 /// Takes snapshots of a store on any thread, without delaying the store.
@@ -185,6 +185,16 @@ impl Snapshot {
         table.lock().map_err(|why| self.damaged(&why.to_string()))?;
         self.state.tables.set(AUTH, table.encode());
         Ok(())
+    }
+
+    /// Returns true if any prefix is limited.
+    pub fn has_quotas(&self) -> bool {
+        !self.state.tables.get(QUOTAS).is_empty()
+    }
+
+    /// Removes all quotas by prefix. Call this before the first piece is made.
+    pub fn remove_quotas(&mut self) {
+        self.state.tables.set(QUOTAS, Vec::new());
     }
 
     /// The progress, as the part that is done and the total. Only for people: the unit has no

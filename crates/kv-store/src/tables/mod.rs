@@ -22,6 +22,7 @@
 //! | 11 | issued certificates: see `auth` | 6; in backups 5 |
 //! | 12 | `kv_proto::standby::Standby` | 8 |
 //! | 13 | the names of the users and roles that a standby has mirrored | 8 |
+//! | 14 | [quotas by prefix](crate::quotas): rules, and the states of prefixes | 9 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //! | 65 | the size of a snapshot for another node; not replicated | 1 |
 //! | 66 | in a backup, the ids of the authorities; not replicated | 5 |
@@ -86,6 +87,8 @@ pub(crate) const CERTIFICATES: TableId = TableId(11);
 pub(crate) const STANDBY: TableId = TableId(12);
 
 pub(crate) const MIRRORED_NAMES: TableId = TableId(13);
+
+pub(crate) const QUOTAS: TableId = TableId(14);
 
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 

@@ -1,0 +1,110 @@
+//! The commands of [quotas by prefix](crate::quotas), and what a full prefix rejects.
+
+use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaCommand, QuotaUnit};
+use kv_proto::span::Span;
+use kv_proto::{RpcError, prefix_end};
+
+use crate::mvcc::index::pair_size_bytes;
+use crate::mvcc::live_key::LiveKey;
+use crate::quotas::Scope;
+use crate::store::Store;
+use crate::tables::QUOTAS;
+
+/// How much one put may enlarge a value in an overfull prefix. Kubernetes adds about a hundred
+/// bytes to an object when it begins to delete it.
+const SMALL_STEP_BYTES: u64 = 512;
+
+/// The last step of a pair in a sealed prefix is at most this fraction of its size. So the prefix
+/// stays within twice its limit, however small its pairs are.
+const LAST_STEP_DIVISOR: u64 = 3;
+
+impl Store {
+    pub(super) fn change_quota(&mut self, command: &QuotaCommand) -> Result<(), RpcError> {
+        self.replicated.quotas.change_rule(command)?;
+        self.save_quotas();
+        self.local.usage.follow_rules(&self.replicated.quotas);
+        Ok(())
+    }
+
+    pub(super) fn change_prefix_states(&mut self, states: &[(Vec<u8>, PrefixState)]) {
+        let had_space = self.replicated.quotas.has_space();
+        for (prefix, state) in states {
+            self.replicated.quotas.set_state(prefix, *state, self.replicated.revision);
+        }
+        self.save_quotas();
+
+        // Whether the table has space decides for all other prefixes whether they can close.
+        let table = &self.replicated.quotas;
+        if table.has_space() != had_space {
+            self.local.usage.review_all(table);
+        }
+        for scope in states.iter().filter_map(|(prefix, _)| table.scope(prefix)) {
+            self.local.usage.review(table, scope);
+        }
+    }
+
+    fn save_quotas(&mut self) {
+        let bytes = self.replicated.quotas.encode();
+        self.replicated.digest.bytes(&bytes);
+        self.set_table(QUOTAS, bytes);
+    }
+
+    /// Rejects a put of a value with this length if the state of its prefix forbids it.
+    #[inline(never)]
+    pub(super) fn check_quota(&self, key: &[u8], value_bytes: usize) -> Result<(), RpcError> {
+        let Some(scope) = self.replicated.quotas.scope(key) else { return Ok(()) };
+
+        match self.index.find(key).and_then(|id| self.index.found(key, id)) {
+            Some(old) => self.check_growth(scope, old, value_bytes),
+            None => self.check_new_key(scope),
+        }
+    }
+
+    fn check_new_key(&self, scope: Scope<'_>) -> Result<(), RpcError> {
+        let Scope { prefix, rule } = scope;
+        let table = &self.replicated.quotas;
+        let state = table.state(prefix);
+
+        // The rule may have lost a limit since the state was set.
+        if let Some(limit) = rule.max_bytes.filter(|_| state.fullness > Fullness::Open) {
+            return Err(QuotaUnit::Bytes.reached(prefix, limit));
+        }
+        if let Some(limit) = rule.max_keys.filter(|_| state.has_max_keys) {
+            return Err(QuotaUnit::Keys.reached(prefix, limit));
+        }
+
+        if scope.is_child()
+            && table.state(&rule.prefix).has_max_children
+            && self.index.count(Span::parse(prefix, &prefix_end(prefix))?) == 0
+        {
+            return Err(QuotaUnit::Children.reached(&rule.prefix, MAX_CHILDREN));
+        }
+        Ok(())
+    }
+
+    fn check_growth(
+        &self,
+        scope: Scope<'_>,
+        old: LiveKey<'_>,
+        value_bytes: usize,
+    ) -> Result<(), RpcError> {
+        let table = &self.replicated.quotas;
+        let Some(limit) = scope.rule.max_bytes else { return Ok(()) };
+        let old_bytes = old.live.value_bytes as usize;
+
+        let allowed_bytes = match table.state(scope.prefix).fullness {
+            Fullness::Open | Fullness::Full => return Ok(()),
+            Fullness::Overfull => SMALL_STEP_BYTES,
+            // A limit that is set far below the usage must not keep Kubernetes from deleting.
+            Fullness::Sealed if Some(old.modified) <= table.since(scope.prefix) => {
+                SMALL_STEP_BYTES.min(pair_size_bytes(old.key, old_bytes) / LAST_STEP_DIVISOR)
+            }
+            Fullness::Sealed => 0,
+        };
+
+        if value_bytes.saturating_sub(old_bytes) as u64 > allowed_bytes {
+            return Err(QuotaUnit::Bytes.reached(scope.prefix, limit));
+        }
+        Ok(())
+    }
+}

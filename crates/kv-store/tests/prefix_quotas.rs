@@ -1,0 +1,377 @@
+//! Quotas by prefix: what is counted, when a prefix closes and opens, and what it rejects then.
+
+use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaCommand, QuotaRule, QuotaUnit};
+use kv_proto::{
+    ClusterCommand, Command, Compact, Compare, Delete, FEATURE_LEVEL, Import, ImportedChange,
+    ImportedPut, LeaseChange, LeaseCommand, LeaseId, Principal, Put, Range, Revision, RpcError,
+    Transaction, Write, WriteId,
+};
+use kv_store::{AlarmClearing, Options, Store};
+use proptest::prelude::*;
+
+use crate::support::{Fed, enclose, text};
+
+/// What a pair counts for besides its key and its value.
+const OVERHEAD_BYTES: usize = 48;
+
+fn limited(rules: impl IntoIterator<Item = QuotaRule>) -> Fed {
+    let mut fed = Fed::new();
+    fed.raise_feature_level(FEATURE_LEVEL);
+    for rule in rules {
+        change(&mut fed, QuotaCommand::Set(rule));
+    }
+    settle(&mut fed);
+    fed
+}
+
+fn issue(fed: &mut Fed, command: &ClusterCommand) {
+    let mut bytes = Vec::new();
+    command.encode(&mut bytes).unwrap();
+    fed.apply_bytes(&bytes).result.unwrap();
+}
+
+fn change(fed: &mut Fed, command: QuotaCommand) {
+    issue(fed, &ClusterCommand::Quota(command.into()));
+}
+
+/// Does the work of a leader, and returns the number of commands that it took.
+fn settle(fed: &mut Fed) -> usize {
+    while fed.store.is_deleting() || fed.store.is_counting_usage() {
+        fed.store.sweep(usize::MAX).unwrap();
+        fed.store.count_usage(usize::MAX);
+    }
+
+    let mut commands = 0;
+    while let Some(command) = fed.store.due_prefix_states() {
+        issue(fed, &command);
+        commands += 1;
+        assert!(commands < 100, "the states do not settle: {command:?}");
+    }
+    commands
+}
+
+/// Puts a pair that counts for `size_bytes`.
+fn put(fed: &mut Fed, key: &str, size_bytes: usize) -> Result<(), RpcError> {
+    let value = vec![0; size_bytes - key.len() - OVERHEAD_BYTES];
+    fed.try_put(Put::new(key.as_bytes(), &value)).map(drop)
+}
+
+fn write(fed: &mut Fed, write: &Write<'_>, id: Option<WriteId>) -> Result<(), RpcError> {
+    fed.apply_bytes(&enclose(write, id)).result.map(drop)
+}
+
+fn state(fed: &Fed, prefix: &str) -> PrefixState {
+    fed.store.quota_of(Principal::Node, prefix.as_bytes()).unwrap().state
+}
+
+#[test]
+fn a_prefix_closes_in_steps_and_affects_no_other() {
+    let mut fed = limited([QuotaRule::new("/", Some(10_000), None).per_child()]);
+    let full = Err(QuotaUnit::Bytes.reached(b"/a/", 10_000));
+    put(&mut fed, "/a/small", 300).unwrap();
+    put(&mut fed, "/a/medium", 3000).unwrap();
+    put(&mut fed, "/a/large", 6699).unwrap();
+    assert_eq!(settle(&mut fed), 0);
+
+    put(&mut fed, "/a/large", 6700).unwrap();
+    assert_eq!(settle(&mut fed), 1);
+    assert_eq!(put(&mut fed, "/a/new", 100), full);
+    assert_eq!(fed.store.stats().live_keys, 3, "the rejected key is not in the index");
+    put(&mut fed, "/a/large", 9200).unwrap();
+
+    settle(&mut fed);
+    assert_eq!(state(&fed, "/a/").fullness, Fullness::Overfull);
+    assert_eq!(put(&mut fed, "/a/large", 9713), full);
+    for step in 1..=5 {
+        put(&mut fed, "/a/large", 9200 + 512 * step).unwrap();
+    }
+
+    // Each pair may take one last step, which is at most a third of its size.
+    settle(&mut fed);
+    assert_eq!(state(&fed, "/a/").fullness, Fullness::Sealed);
+    assert_eq!(put(&mut fed, "/a/medium", 3513), full);
+    assert_eq!(put(&mut fed, "/a/small", 401), full);
+    put(&mut fed, "/a/small", 400).unwrap();
+    assert_eq!(put(&mut fed, "/a/small", 401), full);
+    put(&mut fed, "/a/small", 400).unwrap();
+    put(&mut fed, "/a/small", 399).unwrap();
+
+    for key in ["/b/new", "/new", "new"] {
+        put(&mut fed, key, 100).unwrap();
+    }
+    assert!(fed.store.alarms().is_empty());
+}
+
+#[test]
+fn a_prefix_opens_only_below_a_margin() {
+    let mut fed = limited([QuotaRule::new("a", None, Some(40))]);
+    for number in 0..40 {
+        put(&mut fed, &format!("a{number}"), 100).unwrap();
+    }
+    settle(&mut fed);
+    assert_eq!(put(&mut fed, "a", 100), Err(QuotaUnit::Keys.reached(b"a", 40)));
+    put(&mut fed, "a0", 100_000).unwrap();
+
+    let commands = ["a0", "a1", "a2"].map(|key| {
+        fed.delete(key, "");
+        settle(&mut fed)
+    });
+    assert_eq!(commands, [0, 0, 1]);
+    put(&mut fed, "a", 100).unwrap();
+}
+
+#[test]
+fn a_transaction_is_judged_by_its_branch_and_a_retry_keeps_the_rejection() {
+    let mut fed = limited([QuotaRule::new("a/", None, Some(1))]);
+    fed.put("a/1", "");
+    settle(&mut fed);
+    let revision = fed.revision();
+
+    let creates = |guard| {
+        let then = [Put::new(b"b", b"").into(), Put::new(b"a/2", b"").into()];
+        let transaction = Transaction::new([Compare::missing(guard)], then);
+        Write::Transaction(transaction.or_else([Delete::key(b"a/1").into()]))
+    };
+    let id = Some(WriteId::new(1, 1, 1, 1000));
+    let full = Err(QuotaUnit::Keys.reached(b"a/", 1));
+    assert_eq!(write(&mut fed, &creates(b"a/2"), id), full);
+    assert_eq!((fed.revision(), fed.get("b")), (revision, None));
+
+    write(&mut fed, &creates(b"a/1"), None).unwrap();
+    settle(&mut fed);
+    assert_eq!(write(&mut fed, &creates(b"a/2"), id), full);
+    write(&mut fed, &creates(b"a/2"), None).unwrap();
+}
+
+#[test]
+fn a_state_outlives_a_new_limit_but_not_its_rule() {
+    let mut fed = limited([QuotaRule::new("/", None, Some(1)).per_child()]);
+    fed.put("/a/1", "");
+    let closing = fed.store.due_prefix_states().unwrap();
+    settle(&mut fed);
+
+    change(&mut fed, QuotaCommand::Set(QuotaRule::new("/", None, Some(9)).per_child()));
+    assert!(!state(&fed, "/a/").is_open());
+    assert_eq!(settle(&mut fed), 1);
+    assert!(state(&fed, "/a/").is_open());
+
+    // The leader may have proposed a state before it has applied the change of the rule.
+    issue(&mut fed, &closing);
+    change(&mut fed, QuotaCommand::Remove(b"/".into()));
+    issue(&mut fed, &closing);
+    change(&mut fed, QuotaCommand::Set(QuotaRule::new("/", None, Some(9)).per_child()));
+    fed.put("/a/2", "");
+}
+
+#[test]
+fn a_full_prefix_stays_closed_while_it_is_counted_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Fed { store: Store::open(dir.path(), &Options::default()).unwrap() };
+    let mut fed = open();
+    fed.raise_feature_level(FEATURE_LEVEL);
+    change(&mut fed, QuotaCommand::Set(QuotaRule::new("", None, Some(3))));
+    for key in ["a", "b", "c"] {
+        fed.put(key, "");
+    }
+    settle(&mut fed);
+    let report = fed.store.quota_report(Principal::Node);
+    fed.store.flush().unwrap();
+    drop(fed);
+
+    let mut fed = open();
+    for _ in 0..3 {
+        assert!(fed.store.is_counting_usage());
+        assert_eq!(put(&mut fed, "d", 100), Err(QuotaUnit::Keys.reached(b"", 3)));
+        fed.store.count_usage(1);
+        assert_eq!(fed.store.due_prefix_states(), None);
+    }
+    assert_eq!(fed.store.quota_report(Principal::Node), report);
+}
+
+#[test]
+fn an_import_bypasses_a_full_prefix() {
+    let mut fed = limited([QuotaRule::new("", None, Some(1))]);
+    for (revision, key) in [(5, b"a"), (6, b"b")] {
+        let revision = Revision::new(revision);
+        let put = Some(ImportedPut::new(revision, 1, None, b""));
+        let import = Import::new(vec![ImportedChange::new(revision, 0, key, put)], revision);
+
+        write(&mut fed, &Write::Import(import), None).unwrap();
+        settle(&mut fed);
+        assert!(state(&fed, "").has_max_keys);
+    }
+}
+
+#[test]
+fn children_are_bounded_and_those_beyond_the_counters_are_found_again() {
+    let mut fed = limited([QuotaRule::new("/", Some(1000), None).per_child()]);
+    let child = |number: u64| format!("/{number:05}/");
+    let last = 2 * MAX_CHILDREN;
+    for number in 0..=last {
+        fed.put(&child(number), "");
+    }
+    put(&mut fed, &child(last), 1000).unwrap();
+    settle(&mut fed);
+
+    assert_eq!(fed.store.quota_summary().most_children, Some(2 * MAX_CHILDREN));
+    assert_eq!(put(&mut fed, "/new/", 100), Err(QuotaUnit::Children.reached(b"/", MAX_CHILDREN)));
+    put(&mut fed, "/00007/new", 100).unwrap();
+    let report = fed.store.quota_report(Principal::Node);
+    assert_eq!(report.prefixes.len() as u64 + report.omitted, last + 1);
+    assert!(report.omitted > 0 && report.prefixes.iter().any(|it| it.prefix == b"/00007/"));
+
+    fed.delete(&child(0), &child(last));
+    settle(&mut fed);
+    assert_eq!(state(&fed, &child(last)).fullness, Fullness::Full);
+    put(&mut fed, "/new/", 100).unwrap();
+}
+
+#[test]
+fn prefixes_beyond_the_table_close_when_others_have_opened() {
+    let mut fed = limited([QuotaRule::new("/", None, Some(1)).per_child()]);
+    for number in 0..2010 {
+        fed.put(&format!("/{number:04}/"), "");
+    }
+    settle(&mut fed);
+    assert_eq!(fed.store.quota_summary().full_prefixes, 2000);
+
+    fed.delete("/0000/", "/0010/");
+    settle(&mut fed);
+    assert!(state(&fed, "/2009/").has_max_keys);
+}
+
+#[test]
+fn with_a_rule_the_history_gives_way_before_the_alarm() {
+    const QUOTA_BYTES: u64 = 100_000;
+    let due_alarm = |fed: &Fed| fed.store.due_alarm(QUOTA_BYTES, 1, AlarmClearing::Manual);
+    let mut fed = limited([]);
+    fed.store.keep_bytes(u64::MAX);
+    for _ in 0..200 {
+        put(&mut fed, "churn", 1000).unwrap();
+    }
+    assert!(due_alarm(&fed).is_some());
+    assert_eq!(fed.store.excess_under_quotas(QUOTA_BYTES), None);
+
+    change(&mut fed, QuotaCommand::Set(QuotaRule::new("other", None, Some(1))));
+    assert_eq!(due_alarm(&fed), None);
+    let oldest = fed.store.excess_under_quotas(QUOTA_BYTES).unwrap();
+    fed.apply(Command::Compact(Compact::Revision(oldest)));
+    assert!((QUOTA_BYTES * 4 / 10..QUOTA_BYTES * 6 / 10).contains(&fed.store.size_in_use()));
+
+    // The same holds for the memory that finds the old versions.
+    fed.store.limit_memory(1, fed.store.memory_bytes() - 1);
+    assert_eq!(due_alarm(&fed), None);
+    assert!(fed.store.excess_under_quotas(u64::MAX).is_some());
+
+    put(&mut fed, "current", 100_000).unwrap();
+    fed.store.limit_memory(1, u64::MAX);
+    assert!(due_alarm(&fed).is_some(), "no compaction frees current keys");
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Put { key: String, value_bytes: usize, is_leased: bool },
+    DeletePrefix(String),
+    Revoke,
+    Set(QuotaRule),
+    Remove(String),
+    Sweep,
+    Count,
+    Propose,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let rule = ("[a/]{0,2}", any::<bool>(), 100..600_u64).prop_map(|(prefix, each, limit)| {
+        let rule = QuotaRule::new(prefix, Some(limit), None);
+        if each { rule.per_child() } else { rule }
+    });
+
+    prop_oneof![
+        12 => ("[ab/]{1,4}", 0..50_usize, any::<bool>())
+            .prop_map(|(key, value_bytes, is_leased)| Step::Put { key, value_bytes, is_leased }),
+        1 => "[ab/]{1,2}".prop_map(Step::DeletePrefix),
+        1 => Just(Step::Revoke),
+        2 => rule.prop_map(Step::Set),
+        1 => "[a/]{0,2}".prop_map(Step::Remove),
+        3 => Just(Step::Sweep),
+        6 => Just(Step::Count),
+        2 => Just(Step::Propose),
+    ]
+}
+
+/// Takes a step on a leader that sweeps and counts slowly, and on a follower that never counts.
+fn take(step: &Step, leader: &mut Fed, follower: &mut Fed) {
+    let id = LeaseId::new(1);
+    let proposed = leader.store.due_prefix_states();
+
+    for fed in [&mut *leader, follower] {
+        let grant = Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis: 9000 });
+        write(fed, &grant, None).unwrap();
+
+        match step {
+            Step::Put { key, value_bytes, is_leased } => {
+                let lease = if *is_leased { LeaseChange::Attach(id) } else { LeaseChange::Detach };
+                let value = vec![0; *value_bytes];
+                _ = fed.try_put(Put { lease, ..Put::new(key.as_bytes(), &value) });
+            }
+            Step::DeletePrefix(prefix) => _ = fed.delete(prefix, &format!("{prefix}z")),
+            Step::Revoke => write(fed, &Write::Lease(LeaseCommand::Revoke { id }), None).unwrap(),
+            Step::Set(rule) => change(fed, QuotaCommand::Set(rule.clone())),
+            Step::Remove(prefix) => change(fed, QuotaCommand::Remove(prefix.clone().into())),
+            Step::Propose => proposed.iter().for_each(|command| issue(fed, command)),
+            Step::Sweep | Step::Count => {}
+        }
+    }
+
+    match step {
+        Step::Sweep => leader.store.sweep(2).unwrap(),
+        Step::Count => leader.store.count_usage(2),
+        _ => {}
+    }
+}
+
+/// Returns the limited prefix of a key, by trying every rule.
+fn limited_prefix(key: &str, rules: &[QuotaRule]) -> Option<String> {
+    let matching = rules.iter().filter(|rule| key.as_bytes().starts_with(&rule.prefix));
+    let rule = matching.max_by_key(|rule| rule.prefix.len())?;
+
+    let (prefix, rest) = key.split_at(rule.prefix.len());
+    let child =
+        rest.split_inclusive('/').next().filter(|it| rule.is_per_child && it.ends_with('/'));
+    Some(format!("{prefix}{}", child.unwrap_or_default()))
+}
+
+proptest! {
+    #[test]
+    fn the_counts_match_the_keys_and_no_result_depends_on_them(
+        steps in prop::collection::vec(step(), 0..120),
+    ) {
+        let mut leader = limited([]);
+        let mut follower = limited([]);
+        leader.store.defer_deletions(1);
+        for step in &steps {
+            take(step, &mut leader, &mut follower);
+        }
+        prop_assert_eq!(leader.store.digest(), follower.store.digest());
+
+        settle(&mut leader);
+        let prefixes = leader.store.quota_report(Principal::Node).prefixes;
+        let rules: Vec<_> = prefixes.iter().map(|usage| usage.rule.clone()).collect();
+        let pairs = leader.range(&Range::prefix(b"")).kvs;
+        let limited: Vec<_> = pairs
+            .iter()
+            .filter_map(|kv| Some((limited_prefix(&text(&kv.key), &rules)?, kv)))
+            .collect();
+
+        prop_assert_eq!(prefixes.iter().map(|usage| usage.keys).sum::<u64>(), limited.len() as u64);
+        for usage in &prefixes {
+            let own = limited.iter().filter(|(prefix, _)| prefix.as_bytes() == usage.prefix);
+            let sizes = own.map(|(_, kv)| kv.key.len() + kv.value.len() + OVERHEAD_BYTES);
+            prop_assert_eq!(usage.bytes, sizes.sum::<usize>() as u64);
+
+            let limit = usage.rule.max_bytes.unwrap();
+            let allowed = if usage.state.is_open() { 0..limit } else { limit * 19 / 20..u64::MAX };
+            prop_assert!(allowed.contains(&usage.bytes));
+        }
+    }
+}
