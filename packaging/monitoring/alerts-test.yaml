@@ -51,6 +51,8 @@ tests:
       - { series: 'kv_limit_expiry_timestamp_seconds{job="quorate", instance="good", resource="ca", port="client"}', values: 9000000+0x60 }
       - { series: 'kv_limit_expiry_timestamp_seconds{job="quorate", instance="bad", resource="ca", port="client"}', values: 500000+0x60 }
       - { series: 'kv_limit_near{job="quorate", instance="bad", resource="ca", port="client", remedy="renew it"}', values: 1+0x60 }
+      - { series: 'kv_quota_full_prefixes{job="quorate", instance="good"}', values: 0+0x60 }
+      - { series: 'kv_quota_full_prefixes{job="quorate", instance="bad"}', values: 1+0x60 }
       - { series: 'kv_alarm_nospace{job="quorate", instance="good"}', values: 0+0x60 }
       - { series: 'kv_alarm_nospace{job="quorate", instance="bad"}', values: 1+0x60 }
       - { series: 'kv_state_corrupt{job="quorate", instance="good"}', values: 0+0x60 }
@@ -75,6 +77,7 @@ tests:
           - { labels: '{alertname="QuorateDiskFull", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFillingUp", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateLimitNear", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuoratePrefixFull", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateNoSpaceAlarm", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateNodeRejoined", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateStateCorrupt", instance="bad"}', value: 1 }

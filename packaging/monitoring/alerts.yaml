@@ -178,6 +178,13 @@ groups:
         annotations:
           summary: "The certificate authority in the cluster of {{ $labels.instance }} is valid only until {{ $value | humanizeTimestamp }}."
           description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+      - alert: QuoratePrefixFull
+        expr: kv_quota_full_prefixes > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes to {{ $value }} prefixes that have reached their quota."
+          description: Run kv-cli quota list, and delete keys under the full prefixes or raise their limits.
       - alert: QuorateNoSpaceAlarm
         expr: kv_alarm_nospace == 1
         labels: { severity: critical }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_proto::quota::{Fullness, PrefixUsage};
 use kv_proto::{
     Compare, Consistency, Delete, KeyValue, Range, Revision, Rpc, RpcReply, Transaction, Write,
 };
@@ -48,24 +49,38 @@ pub(crate) struct Deletion {
     seen: Number,
 }
 
-/// Returns what the caller may do with the whole folder.
+/// Returns what the caller may do with the whole folder, and the quota that its keys count for.
 pub(crate) fn describe(node: &impl Node, Folder { prefix: Bytes(prefix) }: &Folder) -> Result {
     let principal = node.principal();
     let keys = Range::prefix(prefix);
-    let rights = node.inspect(move |store| {
+    let folder = prefix.clone();
+    let found = node.inspect(move |store| {
         let may_read = store.authorize(principal, Need::Read(&keys.key, &keys.range_end)).is_ok();
         let write = guarded_deletion(&keys, store.revision());
         let may_delete = store.authorize(principal, Need::Write(&write)).is_ok();
-        store.authorize(principal, Need::AnyUser).map(|()| (may_read, may_delete))
+        let quota = store.quota_of(principal, &folder);
+        store.authorize(principal, Need::AnyUser).map(|()| (may_read, may_delete, quota))
     });
-    let (may_read, may_delete) = rights??;
+    let (may_read, may_delete, quota) = found??;
 
     Ok(json!({
         "mayRead": may_read,
         "mayDelete": may_delete,
         "isKubernetes": kubernetes::is_object(prefix, &[]),
         "maxUndoKeys": local_history::MAX_KEYS,
+        "quota": quota.as_ref().map(describe_quota),
     }))
+}
+
+fn describe_quota(usage: &PrefixUsage) -> Value {
+    json!({
+        "prefix": base64(&usage.prefix),
+        "bytes": usage.bytes,
+        "maxBytes": usage.rule.max_bytes,
+        "keys": usage.keys,
+        "maxKeys": usage.rule.max_keys,
+        "isFull": usage.state.fullness > Fullness::Open || usage.state.has_max_keys,
+    })
 }
 
 /// Returns a page of the keys at any depth, with the TTLs of their leases.

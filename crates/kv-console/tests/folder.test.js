@@ -176,3 +176,14 @@ test("an undo sees a large deletion immediately, and names the command for it", 
   await node.cli(...words.split(" "));
   assert(await node.get("many/k10000"), error);
 });
+
+test("a folder shows the quota that its keys count for", async () => {
+  await node.cli("quota", "set", "tenants/", "--each-child", "--keys", "2");
+  await node.put("tenants/a/deep/1", "v");
+
+  await withPage(`${node.url}#keys/tenants/a/deep/`, async (page) => {
+    await sees(page, "The quota of tenants/a/: 1 of 2 keys.");
+    await node.put("tenants/a/2", "v");
+    await sees(page, "It is full, so new keys are rejected.");
+  });
+});

@@ -6,7 +6,7 @@
 import { Resource, Status, call, hasStatus, nameCluster } from "./api.js";
 import { toShell } from "./bytes.js";
 import { focus, h, redraw } from "./dom.js";
-import { count, counted } from "./format.js";
+import { count, counted, size } from "./format.js";
 import { kubernetesNotice } from "./kubernetes.js";
 import { Level, foldersOf, renderCells, rowUrl } from "./level.js";
 import { exportFolder, readPages } from "./pairs.js";
@@ -32,7 +32,9 @@ import {
  * @typedef {import("./level.js").Row} Row
  * @typedef {import("./pairs.js").Progress} Progress
  * @typedef {{ mayRead: boolean, mayDelete: boolean, isKubernetes: boolean,
- *   maxUndoKeys: number }} Rights
+ *   maxUndoKeys: number, quota: Quota | null }} Rights
+ * @typedef {{ prefix: string, bytes: number, maxBytes: number | null, keys: number,
+ *   maxKeys: number | null, isFull: boolean }} Quota
  * @typedef {{ seen: string, rows: Row[], leased: number, pager: Pager<number> }} Preview
  */
 
@@ -295,6 +297,22 @@ function renderBar(open, { standby }) {
   );
 }
 
+/** @param {Quota} quota */
+function renderQuota({ prefix, bytes, maxBytes, keys, maxKeys, isFull }) {
+  const uses = [
+    maxBytes !== null && `${size(bytes)} of ${size(maxBytes)}`,
+    maxKeys !== null && `${count(keys)} of ${counted(maxKeys, "key")}`,
+  ];
+  return h(
+    isFull ? "p.notice" : "p.notice.plain",
+    { "data-id": "quota" },
+    "The quota of ",
+    prefix === "" ? "all keys" : h("code", {}, visibleBytes(atob(prefix))),
+    `: ${uses.filter(Boolean).join(" and ")}.`,
+    isFull && " It is full, so new keys are rejected.",
+  );
+}
+
 /** @param {OpenFolder} open */
 function renderNotices(open) {
   const { rights, reading } = open;
@@ -306,6 +324,7 @@ function renderNotices(open) {
     open.level.rows.error === null && problem(rights.error),
     rights.value?.mayRead === false &&
       h("p.notice.plain", {}, "Your roles do not cover this whole folder, so keys may be hidden."),
+    rights.value?.quota && renderQuota(rights.value.quota),
     (rights.value?.isKubernetes || open.hasKubernetesObject) && kubernetesNotice(),
     reading &&
       h(

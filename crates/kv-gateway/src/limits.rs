@@ -3,13 +3,14 @@
 //! It is built only for the metrics, because counting the descriptors is too slow for each probe.
 
 use kv_limits::{Limit, Resource};
+use kv_proto::quota::MAX_CHILDREN;
 
 use crate::process::Process;
 use crate::report::Report;
 
 /// Omits what is unlimited, and what the system does not report.
 pub(crate) fn table(report: &Report, process: &Process) -> Vec<Limit> {
-    let Report { store, clients, leases, .. } = report;
+    let Report { store, clients, leases, quotas, .. } = report;
 
     // The open file limit may have been lowered since the node divided it.
     let max_descriptors = clients.max_descriptors.min(process.max_open_files.unwrap_or(u64::MAX));
@@ -17,6 +18,11 @@ pub(crate) fn table(report: &Report, process: &Process) -> Vec<Limit> {
     let rows = [
         Limit::usage(Resource::Memory, store.memory_bytes, store.memory_limit_bytes),
         store.quota_bytes.and_then(|max| Limit::usage(Resource::Quota, store.in_use_bytes, max)),
+        quotas.fullest_bytes.and_then(|(used, max)| Limit::usage(Resource::PrefixSize, used, max)),
+        quotas.fullest_keys.and_then(|(used, max)| Limit::usage(Resource::PrefixKeys, used, max)),
+        quotas
+            .most_children
+            .and_then(|it| Limit::usage(Resource::PrefixChildren, it, MAX_CHILDREN)),
         store.free_bytes.and_then(|it| Limit::disk(store.disk_used_bytes, it, store.size_bytes)),
         process.open_files.and_then(|it| Limit::usage(Resource::Descriptors, it, max_descriptors)),
         Limit::usage(Resource::Connections, clients.accepted_connections, clients.max_connections),

@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
 use kv_limits::Limit;
+use kv_node::QuotaSummary;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
@@ -111,6 +112,7 @@ impl Collector for Numbers {
         page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
+        page.quotas(&self.report.quotas)?;
         page.limits(&limits::table(&self.report, &self.process))?;
         page.recent(self.report.recent)?;
         page.process(&self.process)
@@ -518,6 +520,21 @@ impl Page<'_> {
         let Some(age) = backup.age else { return Ok(()) };
         let help = "The age of the newest restorable moment that a healthy kv-backup has reported";
         self.gauge(&["kv_backup_age_seconds"], help, age.as_secs())
+    }
+
+    /// No series names a prefix: metrics need no login, and clients choose how many there are.
+    fn quotas(&mut self, quotas: &QuotaSummary) -> fmt::Result {
+        if quotas.rules == 0 {
+            return Ok(());
+        }
+
+        self.gauge(&["kv_quota_rules"], "The quotas by prefix that are set", quotas.rules)?;
+        let help = "The prefixes that reject writes because they have reached their quota";
+        self.gauge(&["kv_quota_full_prefixes"], help, quotas.full_prefixes)?;
+        let help = "The sum of the size limits of all limited prefixes";
+        self.gauge(&["kv_quota_allotted_bytes"], help, quotas.allotted_bytes)?;
+        let help = "The sum of the key limits of all limited prefixes";
+        self.gauge(&["kv_quota_allotted_keys"], help, quotas.allotted_keys)
     }
 
     /// The node computes the ages, so they keep growing when the mirror has died. The addresses of

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_limits::Limit;
+use kv_node::QuotaSummary;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
@@ -64,6 +65,7 @@ pub struct Report {
     pub standby: StandbyStatus,
     /// What the mirror of a standby has found about this node's listeners.
     pub exposure: Option<Exposure>,
+    pub quotas: QuotaSummary,
 }
 
 impl Report {

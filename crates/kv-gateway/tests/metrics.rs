@@ -11,6 +11,7 @@ use kv_gateway::{
 };
 
 use kv_limits::{Limit, Resource};
+use kv_node::QuotaSummary;
 use kv_node::replica::BackupHealth;
 use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, ProblemCause};
 use kv_proto::standby::{Comparison, Problem};
@@ -44,6 +45,7 @@ fn report() -> Report {
 
     Report {
         raft,
+        quotas: QuotaSummary { rules: 1, ..QuotaSummary::default() },
         peers: vec![peer(2, 0), peer(17, 1000)],
         log: LogReport { size_bytes: 1 << 20, written_bytes: 1 << 10, syncs: durations() },
         store: StoreReport {

@@ -10,6 +10,12 @@ pub enum Resource {
     /// The memory for keys, leases and history.
     Memory,
     Quota,
+    /// The limited prefix that is closest to its size limit. Metrics must not name it.
+    PrefixSize,
+    /// The same for the limit of keys.
+    PrefixKeys,
+    /// The children of the quota that applies to the most.
+    PrefixChildren,
     Disk,
     Descriptors,
     Connections,
@@ -27,9 +33,12 @@ pub enum Resource {
 }
 
 impl Resource {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 15] = [
         Self::Memory,
         Self::Quota,
+        Self::PrefixSize,
+        Self::PrefixKeys,
+        Self::PrefixChildren,
         Self::Disk,
         Self::Descriptors,
         Self::Connections,
@@ -47,6 +56,9 @@ impl Resource {
         match self {
             Self::Memory => "memory",
             Self::Quota => "quota",
+            Self::PrefixSize => "prefix_size",
+            Self::PrefixKeys => "prefix_keys",
+            Self::PrefixChildren => "prefix_children",
             Self::Disk => "disk",
             Self::Descriptors => "descriptors",
             Self::Connections => "connections",
@@ -68,7 +80,14 @@ impl Resource {
     pub fn is_cluster_wide(self) -> bool {
         matches!(
             self,
-            Self::Memory | Self::Quota | Self::Leases | Self::ClusterCa | Self::UserCertificate
+            Self::Memory
+                | Self::Quota
+                | Self::PrefixSize
+                | Self::PrefixKeys
+                | Self::PrefixChildren
+                | Self::Leases
+                | Self::ClusterCa
+                | Self::UserCertificate
         )
     }
 
@@ -77,6 +96,14 @@ impl Resource {
         match self {
             Self::Memory => "delete keys and compact, or give the smallest voter more memory",
             Self::Quota => "delete keys and compact, or run 'kv-cli config set quota SIZE'",
+            Self::PrefixSize | Self::PrefixKeys => {
+                "find the prefix with 'kv-cli quota list', and delete keys under it or raise its \
+                 limit with 'kv-cli quota set'"
+            }
+            Self::PrefixChildren => {
+                "find the quota with 'kv-cli quota list', and delete children or limit its prefix \
+                 as a whole"
+            }
             Self::Disk => "delete keys and compact, free some disk space, or enlarge the disk",
             Self::Descriptors => "raise the node's open file limit, and restart it",
             Self::Connections => {

@@ -16,6 +16,7 @@ use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
 use crate::args::migrate::MigrateAction;
+use crate::args::quota::QuotaAction;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
 use crate::args::since::Since;
 
@@ -163,6 +164,12 @@ pub(crate) enum Action {
         /// The action.
         #[command(subcommand)]
         action: ConfigAction,
+    },
+    /// Limit the size and the number of keys under a prefix
+    Quota {
+        /// The action.
+        #[command(subcommand)]
+        action: QuotaAction,
     },
     /// Save and select named connections to clusters
     Context {

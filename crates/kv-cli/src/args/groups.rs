@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "member",
             "transfer-leader",
             "config",
+            "quota",
             "trace",
             "bench",
             "demo",

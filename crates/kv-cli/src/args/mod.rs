@@ -13,6 +13,7 @@ pub(crate) mod import;
 pub(crate) mod invocation;
 pub(crate) mod line;
 pub(crate) mod migrate;
+pub(crate) mod quota;
 pub(crate) mod selection;
 pub(crate) mod since;
 pub(crate) mod switch;

@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal, Write};
 
 use kv_client::Client;
 use kv_doctor::{
-    Availability, Finding, StandbyReport, Verdict, diagnose, inactive_limits, notes, warnings,
+    Availability, Finding, StandbyReport, Verdict, diagnose, inactive_limits, notes,
+    overcommitted_quotas, warnings,
 };
 use serde::Serialize;
 
@@ -27,6 +28,7 @@ pub(crate) fn run(
     let nodes = observation.cluster.nodes.len();
     let warnings = &mut warnings(&observation.details);
     warnings.extend(inactive_limits(&observation));
+    warnings.extend(overcommitted_quotas(&observation));
     let suggestions = &notes(&observation.details);
     print(&Report { nodes, health, standby, findings, warnings, notes: suggestions }, format, out)?;
 

@@ -9,6 +9,7 @@ pub(crate) mod health;
 pub(crate) mod keyring;
 pub(crate) mod leader;
 pub(crate) mod members;
+pub(crate) mod quota;
 pub(crate) mod refresh;
 pub(crate) mod settings;
 pub(crate) mod status;

@@ -4,7 +4,7 @@ pub(crate) mod lines;
 pub(crate) mod statements;
 pub(crate) mod words;
 
-use std::io::{self, Read};
+use std::io::{self, IsTerminal, Read, Write};
 
 use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
 
@@ -41,4 +41,24 @@ impl Input {
         io::stdin().lock().take(max_bytes).read_to_end(&mut value).map_err(Failure::Input)?;
         Ok(value)
     }
+}
+
+pub(crate) fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Asks the person at the terminal, if there is one.
+pub(crate) fn confirm(why: &str) -> bool {
+    if !can_ask() {
+        return false;
+    }
+    if write!(io::stderr(), "kv-cli: {why}\nContinue? [y/N] ").is_err() {
+        return false;
+    }
+
+    let mut reply = String::new();
+    if io::stdin().read_line(&mut reply).is_err() {
+        return false;
+    }
+    matches!(&*reply.trim().to_lowercase(), "y" | "yes")
 }

@@ -15,7 +15,7 @@
 //! equals its source. The JSON output has the fields `keys`, `revision` and `atomic`.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{
@@ -27,6 +27,7 @@ use serde_json::json;
 use crate::args::commands::CopyArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
+use crate::input::{can_ask, confirm};
 use crate::keys::batch;
 use crate::keys::preview::Preview;
 use crate::keys::receipt::Receipt;
@@ -462,24 +463,4 @@ impl Transfer<'_> {
 /// Returns the keys from `first` up to and including `last`.
 fn span(first: &[u8], last: &[u8]) -> Range {
     if first == last { Range::key(first) } else { Range::new(first.into(), [last, b"\0"].concat()) }
-}
-
-fn can_ask() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
-}
-
-/// Asks the person at the terminal, if there is one.
-fn confirm(why: &str) -> bool {
-    if !can_ask() {
-        return false;
-    }
-    if write!(io::stderr(), "kv-cli: {why}\nContinue? [y/N] ").is_err() {
-        return false;
-    }
-
-    let mut reply = String::new();
-    if io::stdin().read_line(&mut reply).is_err() {
-        return false;
-    }
-    matches!(&*reply.trim().to_lowercase(), "y" | "yes")
 }

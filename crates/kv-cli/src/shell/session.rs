@@ -19,8 +19,8 @@ use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    alarm, certificate, demo, doctor, endpoints_file, keyring, leader, members, refresh, settings,
-    status, top, trace,
+    alarm, certificate, demo, doctor, endpoints_file, keyring, leader, members, quota, refresh,
+    settings, status, top, trace,
 };
 use crate::console;
 use crate::coordination::{lease, lock, supervisor};
@@ -280,6 +280,7 @@ impl Session {
                 status::run(&mut self.client, self.format, out)
             }),
             Action::Config { action } => settings::run(&action, client, format, &mut out),
+            Action::Quota { action } => quota::run(&action, client, format, &mut out),
             Action::Context { action } => context::run(action, &self.connect, format, &mut out),
             Action::Trace { action } => trace::run(&action, client, format, &mut out),
             Action::TransferLeader { id } => leader::run(id, client, format, &mut out),

@@ -92,6 +92,9 @@ fn usage_text(resource: Resource, used: u64, max: u64, smallest_voter: Option<u6
             format!("the keys take {used_size} of memory, and {voter} allows {max_size}")
         }
         Resource::Quota => format!("the store takes {used_size}, and its quota is {max_size}"),
+        Resource::PrefixSize => format!("a prefix takes {used_size}, and its quota is {max_size}"),
+        Resource::PrefixKeys => format!("a prefix has {used} keys, and its quota is {max}"),
+        Resource::PrefixChildren => format!("a quota applies to {used} of at most {max} children"),
         Resource::Disk => format!(
             "{} of disk space is free for growth and for a second copy of the store",
             size_text(max.saturating_sub(used))

@@ -157,6 +157,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     report.backup = node.backup;
     report.standby.standby = store.standby().cloned();
     report.standby.unix_millis = unix_millis();
+    report.quotas = store.quota_summary();
     report.operations = node.operations;
     report.profiles = store.member_profiles();
     report.alarms.clone_from(store.alarms());

@@ -1,0 +1,43 @@
+//! Quotas by prefix that together allow more than the cluster can hold.
+
+use kv_limits::Resource;
+
+use crate::finding::Finding;
+use crate::limits::table_of;
+use crate::observation::Observation;
+use crate::units::size_text;
+
+/// The memory of a key, approximately.
+const KEY_MEMORY_BYTES: u64 = 100;
+
+/// Warns if the limited prefixes could raise the `NOSPACE` alarm. That is no failure, because most
+/// prefixes stay far below their limits.
+pub fn overcommitted_quotas(seen: &Observation) -> Vec<Finding> {
+    // A follower may lack the latest rule.
+    let metrics = || seen.details.iter().filter_map(|node| node.metrics.as_ref());
+    let allotted = |name| metrics().filter_map(|it| it.integer(name)).max().unwrap_or(0);
+    let limit = |resource| {
+        let rows = seen.details.iter().flat_map(|node| table_of(node, seen));
+        let rows = rows.filter(|row| row.resource == resource);
+        rows.filter_map(|row| row.used_and_max()).map(|(_, max)| max).min()
+    };
+
+    let bytes = allotted("kv_quota_allotted_bytes");
+    let size = limit(Resource::Quota).filter(|max| bytes > *max).map(|max| {
+        format!("{}, and the quota of the store is {}", size_text(bytes), size_text(max))
+    });
+
+    let keys = allotted("kv_quota_allotted_keys");
+    let max_keys = limit(Resource::Memory).map(|bytes| bytes / KEY_MEMORY_BYTES);
+    let memory = max_keys.filter(|max| keys > *max);
+    let memory = memory.map(|max| format!("{keys} keys, and the memory holds about {max}"));
+
+    let warn = |sum| {
+        Finding::new(
+            None,
+            format!("warning: the quotas of the prefixes add up to {sum}"),
+            "lower them or enlarge the cluster, unless the prefixes will not all fill up",
+        )
+    };
+    size.into_iter().chain(memory).map(warn).collect()
+}
