@@ -194,6 +194,10 @@ fn write(rebuilt: Rebuilt, args: &RestoreArgs, file: &File) -> io::Result<Option
     match args.format {
         FileFormat::Quorate => write_snapshot(rebuilt, file).map(|()| None),
         FileFormat::Etcd => fill(file, |out| {
+            if rebuilt.snapshot.has_quotas() {
+                warn!("etcd's format cannot hold the quotas by prefix: set them again in Quorate");
+            }
+
             let content = StoreContent::new(rebuilt.snapshot, || !signals::is_stopping())?;
             let checksum = Layout::of(&content)?.write(&content, &mut *out)?;
             out.write_all(&checksum).map(|()| None)

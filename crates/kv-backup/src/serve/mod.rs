@@ -121,6 +121,8 @@ fn private_directory(parent: &Path) -> Result<TempDir, Failure> {
 fn write_locked_snapshot(mut rebuilt: Rebuilt, dir: &Path) -> Result<PathBuf, Failure> {
     // `--secure` alone keeps the old passwords, and enables authentication only after the start.
     rebuilt.snapshot.lock_users().map_err(|error| replay::local(&error))?;
+    // A full prefix could keep a Kubernetes API server from starting on the copy.
+    rebuilt.snapshot.remove_quotas();
 
     let path = dir.join("snapshot");
     File::create_new(&path)
