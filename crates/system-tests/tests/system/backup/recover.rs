@@ -15,7 +15,7 @@ pub(crate) fn recover(dir: &Path, more: &[&str]) -> Command {
 }
 
 /// Starts the recovered node with the printed command.
-fn start(said: &str, client_address: &str) -> Process {
+pub(super) fn start(said: &str, client_address: &str) -> Process {
     let line = said.lines().find_map(|line| line.strip_prefix("start it with: kv-server "));
     let words = line.unwrap_or_else(|| panic!("it says how to start it: {said}")).split(' ');
     Process::start_server(server().args(words).args(["--client-bind", client_address]))

@@ -10,11 +10,12 @@ use kv_gateway::etcd::messages::{
     MemberPromoteRequest, MemberPromoteResponse, StatusRequest, StatusResponse,
 };
 use kv_proto::admin::Alarm;
+use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::{Compact, RpcError, Setting};
 use kv_testkit::grpc::Client;
 use kv_testkit::http::{get, post};
 use kv_testkit::programs::server;
-use kv_testkit::{Cluster, TIMEOUT, rejected, run, wait_for, wait_for_ok};
+use kv_testkit::{Cluster, TIMEOUT, rejected, run, wait_for, wait_for_ok, wait_until};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING};
 
@@ -298,6 +299,27 @@ fn the_version_and_the_native_options_are_printed_without_a_start() {
 fn fill(kv: &Kv) {
     let error = (0..1000).find_map(|_| kv.put("k", [0; 4096]).err()).expect("a rejection");
     assert_eq!(error.rpc_error(), Some(RpcError::Alarm(Alarm::NoSpace)));
+}
+
+#[test]
+fn with_a_quota_by_prefix_churn_shortens_the_history_and_raises_no_alarm() {
+    let mut etcd = AsEtcd::new();
+    let retention = ["--auto-compaction-mode=revision", "--auto-compaction-retention=100000"];
+    etcd.start("a", "a", &[&retention[..], &["--quota-backend-bytes=100000"]].concat());
+
+    let config = kv_client::Config::default().with_timeout(TIMEOUT);
+    let mut client = kv_client::Client::with_config([etcd.client_address('a')], config).unwrap();
+    let rule = QuotaRule::new("/", Some(10_000), None).per_child();
+    client.change_quota(QuotaCommand::Set(rule)).unwrap();
+
+    for _ in 0..200 {
+        client.put(b"/churn/key", &[0; 4096]).unwrap();
+    }
+    wait_until("the compaction", || {
+        let health = client.health(&etcd.client_address('a')).unwrap().reply.unwrap();
+        assert_eq!(health.alarms, []);
+        health.size_in_use <= 60_000
+    });
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod hosts;
 mod limits;
 mod logging;
 mod own_name;
+pub(crate) mod quotas;
 mod resources;
 mod service;
 mod stopping;

@@ -14,6 +14,7 @@ mod logins;
 mod memory;
 mod moments;
 mod pruning;
+mod quotas;
 mod readers;
 mod rivals;
 mod s3;

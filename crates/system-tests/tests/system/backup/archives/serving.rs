@@ -115,10 +115,10 @@ fn the_copy_of_a_full_store_accepts_writes() {
     let mut client = cluster.client();
     put(&mut client, "kept");
     let before_deletion = put(&mut client, "deleted");
-    for words in ["config set quota 1", "delete deleted"] {
+    for words in ["quota set s --keys 1", "put s full", "config set quota 1", "delete deleted"] {
         cli(["--endpoints", &cluster.client_address(1)], words);
     }
-    archive.wait_for(before_deletion + 1);
+    archive.wait_for(before_deletion + 2);
     archiver.stop();
 
     let mut served = Served::start(&mut archive.command("serve", &[]));
@@ -129,7 +129,7 @@ fn the_copy_of_a_full_store_accepts_writes() {
     write.arg("--credentials").arg(&served.credentials).args(["put", "scratch", "value"]);
     wait_until("a write", || run(&mut write).0 == Some(0));
 
-    assert_eq!(served.cli("list"), "kept scratch");
+    assert_eq!(served.cli("list"), "kept s scratch");
     served.process.stop();
 }
 

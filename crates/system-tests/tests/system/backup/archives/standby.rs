@@ -18,7 +18,7 @@ use crate::migration::scripted_mirror::{LEASE, ScriptedMirror};
 
 const DAY_MILLIS: u64 = 86_400_000;
 
-fn start_from(file: &Path) -> Cluster {
+pub(super) fn start_from(file: &Path) -> Cluster {
     let mut cluster = Cluster::unstarted(1);
     let (code, _, said) = restore(&cluster, 1, file);
     assert_eq!(code, Some(0), "{said}");
