@@ -83,6 +83,39 @@ fn a_mirror_that_loses_changes_is_noticed() {
     assert_eq!(violation.map(|it| it.rule), Some("a standby equals its source"));
 }
 
+fn with_quotas() -> impl Iterator<Item = Plan> {
+    (0..u64::MAX).map(Plan::draw).filter(|plan| plan.has_quotas)
+}
+
+#[test]
+fn a_prefix_exceeds_its_quota_only_by_the_writes_in_flight() {
+    let mut tally = Tally::default();
+    for plan in with_quotas().take(10) {
+        let report = run(&plan, false);
+        assert_eq!(report.result, Ok(()), "seed {}", plan.seed);
+        tally.add(&report.tally);
+    }
+
+    for path in [
+        "keys created beyond a quota",
+        "power losses",
+        "prefixes closed",
+        "prefixes opened",
+        "snapshots installed",
+        "writes rejected by a full prefix",
+        "writes rejected for their feature level",
+        "writes unknown: leadership lost",
+    ] {
+        assert!(tally.count(path) > 0, "never reached: {path}");
+    }
+}
+
+#[test]
+fn a_prefix_that_closes_late_is_noticed() {
+    let rule = rule_broken_by(DriverMutation::FullPrefixHeardLate, 10);
+    assert_eq!(rule, "a prefix exceeds its quota only by the writes in flight");
+}
+
 fn rule_broken_by(mutation: DriverMutation, seeds: u64) -> &'static str {
     found(Mistake::Driver(mutation), seeds)
 }

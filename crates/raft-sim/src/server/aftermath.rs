@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use kv_proto::Setting;
-use kv_proto::levels::{DEFAULT_LEVEL, STANDBY_LEVEL};
+use kv_proto::levels::{DEFAULT_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL};
 use kv_proto::write_id::MAX_VALID_MILLIS;
 
 use super::clients::Fate;
 use super::ledger::KEPT_MILLIS;
+use super::node::Node;
 use super::request::ClientRequest;
 use super::sessions::Sessions;
 use super::world::World;
@@ -39,7 +40,12 @@ impl World {
     fn check_upkeep(&mut self) -> Checked {
         let level = if self.plan.standby.is_some() { STANDBY_LEVEL } else { DEFAULT_LEVEL };
         self.wait_for("the feature level rises after an upgrade", MINUTE, |world| {
-            world.ledger.copy().cluster().feature_level == level
+            let reached = world.ledger.copy().cluster().feature_level;
+            reached == level || reached == QUOTA_LEVEL && world.plan.has_quotas
+        })?;
+        self.wait_for("a prefix is closed at its quota, and only there", MINUTE, |world| {
+            let mut serving = world.nodes.iter().filter(|it| it.is_used).filter_map(Node::serving);
+            serving.all(|process| world.ledger.quotas.is_settled(process.applier.store()))
         })?;
         self.wait_for("an enabled cluster has a key for tokens", MINUTE, |world| {
             let auth = world.ledger.copy().auth();
@@ -67,7 +73,11 @@ impl World {
             let store = leader.applier.store();
             let uses = [(store.size_in_use(), quota), (store.memory_bytes(), memory_limit)];
             if store.alarms().is_empty() {
-                return uses.iter().all(|(bytes, limit)| bytes <= limit);
+                // With quotas by prefix, the history keeps its minimum share above a limit.
+                let spare = |limit: u64| if store.has_quota_rules() { limit / 16 } else { 0 };
+                return uses
+                    .iter()
+                    .all(|(bytes, limit)| bytes.saturating_sub(spare(*limit)) <= *limit);
             }
             let is_near_limit = uses.iter().any(|(bytes, limit)| *bytes > limit / 10 * 9);
             is_near_limit || world.plan.policy.keeps_alarms

@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use kv_node::apply::version;
-use kv_node::replica::{ApplyWork, Event, Query};
+use kv_node::replica::{ApplyWork, Event, Notice, Query};
 use kv_node::reply::{Reply, ReplySink, reply_bytes};
 use kv_proto::{Header, PutReply, RpcReply};
+use kv_store::Position;
 use raft_storage::thread::LogRequest;
 
 use super::driver_mutations::DriverMutation;
@@ -110,6 +111,15 @@ impl World {
             events.push(Event::Stored(applied));
         }
 
+        // The event loop is about to hear what the usage calls for, so the overshoot ends here.
+        let store = process.applier.store();
+        let raft = process.replica.raft();
+        let term = raft.term().get();
+        if process.leads && store.position().term == term && !store.is_counting_usage() {
+            let last = Position { term, index: raft.status().last.index.get() };
+            self.ledger.quotas.note_leader(applied.get(), last);
+        }
+
         self.schedule_check(node_index);
         self.dispatch_queued(node_index, events)
     }
@@ -191,6 +201,9 @@ impl World {
                     self.tally.reach("state files without room");
                 }
             }
+        }
+        if self.plan.has(DriverMutation::FullPrefixHeardLate) && self.rng.chance(900) {
+            events.retain(|event| !matches!(event, Event::Notice(Notice::PrefixStates(_))));
         }
         if self.plan.has(DriverMutation::StateRoomUnheard) {
             events.retain(|event| !matches!(event, Event::StateRoom(false)));

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::{Mistake, Plan, Tally, run};
+use super::{DriverMutation, Mistake, Plan, Tally, run};
 use crate::campaign::for_each_seed;
 use crate::violation::Violation;
 
@@ -136,7 +136,9 @@ impl Campaign {
         let summary = Mutex::new(Summary::default());
 
         for_each_seed(seeds, self.time, self.jobs, |seed| {
-            let plan = Plan { mistake: self.mistake, ..Plan::draw(seed) };
+            let mut plan = Plan { mistake: self.mistake, ..Plan::draw(seed) };
+            // The hunt would otherwise run a thousand seeds before the first with quotas.
+            plan.has_quotas |= plan.has(DriverMutation::FullPrefixHeardLate);
             let report = run(&plan, false);
 
             let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);

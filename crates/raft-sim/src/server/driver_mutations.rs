@@ -18,6 +18,7 @@ driver_mutations! {
     CutUnsaved: "the log is cut where the state is applied and not saved yet",
     RoomUnheard: "that the log has room again is not heard",
     StateRoomUnheard: "that the state file has room again is not heard",
+    FullPrefixHeardLate: "that a prefix has reached its quota is heard only now and then",
     InstallForgotten: "a snapshot is told as installed, and the old state goes on",
     InstallUnsynced: "a snapshot takes its place in a directory that is not synced",
     StateUnsynced: "files are never synced",

@@ -18,7 +18,8 @@
 //! on all. Bits flip in the state of one node at a time (`damage`). Logs are compacted so early
 //! that nodes need snapshots. An operator adds, replaces and removes members, and upgrades nodes of
 //! an older release. An administrator changes permissions and passwords. From seed 1000 on, every
-//! fifth cluster begins as a standby with two competing mirrors.
+//! fifth cluster begins as a standby with two competing mirrors, and another fifth has quotas by
+//! prefix that keep changing.
 //!
 //! # What is checked
 //!
@@ -42,6 +43,7 @@
 //! 12. A standby equals its source at every complete revision. It accepts only its mirrors' steps
 //!     before it opens, and none afterwards (`ledger`). Rule 3 exempts an incomplete copy.
 //! 13. The watch hub, the outcomes and the value log keep their own invariants (`applying`).
+//! 14. A prefix exceeds its quota only by the writes in flight, and opens again (`ledger`).
 //!
 //! With 150 seeds or more, a path that was never reached fails the run.
 //!

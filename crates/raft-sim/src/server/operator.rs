@@ -1,5 +1,5 @@
-//! The simulated operator, who changes settings and members: new nodes join, take over the votes of
-//! others, and leave.
+//! The simulated operator, who changes settings, quotas and members: new nodes join, take over the
+//! votes of others, and leave.
 //!
 //! The operator requests one change after the other, and leaves their completion to the leaders.
 //! The member records in the ledger decide which nodes run.
@@ -49,6 +49,23 @@ impl World {
             (Setting::Quota, [8 << 10, 1 << 40]),
         ]);
         let what = ClientRequest::Set(setting, self.operator.pick(&values));
+        self.request_from(leader, what, TIMEOUT).map(drop)
+    }
+
+    /// Requests a change of a quota by prefix from the leader, and schedules the next one.
+    pub(super) fn change_quota(&mut self) -> Checked {
+        if self.recovery.is_some() {
+            return Ok(());
+        }
+        let pause = self.operator.around(Duration::from_millis(700));
+        self.schedule_after(pause, ScheduledEvent::ChangeQuota);
+
+        let Some(leader) = self.leader() else { return Ok(()) };
+        let what = ClientRequest::Quota {
+            key: self.operator.pick(&[None, None, None, Some(0), Some(1)]),
+            max_bytes: self.operator.pick(&[None, Some(150), Some(600)]),
+            max_keys: self.operator.pick(&[None, None, Some(2), Some(4)]),
+        };
         self.request_from(leader, what, TIMEOUT).map(drop)
     }
 

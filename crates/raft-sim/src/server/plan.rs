@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_node::apply::Thresholds;
 use kv_node::maintenance::Policy;
 use kv_node::reads::ReadLimits;
-use kv_proto::levels::STANDBY_LEVEL;
+use kv_proto::levels::{QUOTA_LEVEL, STANDBY_LEVEL};
 use kv_proto::{ClusterSettings, FEATURE_LEVEL, Setting};
 use raft_core::Limits;
 use raft_node::replica::{FullDiskBudget, LogRetention};
@@ -42,6 +42,8 @@ pub struct Plan {
     pub has_users: bool,
     /// Whether an operator keeps changing the limits of the history and the quota.
     pub changes_settings: bool,
+    /// Whether an operator keeps changing quotas by prefix.
+    pub has_quotas: bool,
     pub policy: Policy,
     /// The feature level of the release that each initial member begins with.
     pub levels: Vec<u32>,
@@ -117,9 +119,9 @@ pub struct Sizes {
 /// The size of the log's reserve, in bytes.
 const RESERVE: usize = 128 << 10;
 
-/// From this seed on, every fifth one runs a standby. The hunts for mistakes use the lower seeds,
-/// and need their clients' writes.
-const FIRST_STANDBY_SEED: u64 = 1000;
+/// From this seed on, every fifth one runs a standby, and the one after it has quotas by prefix.
+/// Most hunts for mistakes use the lower seeds, and need their clients' writes.
+const FIRST_SPECIAL_SEED: u64 = 1000;
 
 impl Plan {
     /// Draws a plan. The order of the draws defines what each seed means.
@@ -163,6 +165,7 @@ impl Plan {
             levels,
             slice_time: Duration::from_micros(rng.pick(&[300, 5_000, 40_000])),
             changes_settings: rng.chance(300),
+            has_quotas: seed >= FIRST_SPECIAL_SEED && seed % 5 == 1,
             policy: Policy {
                 keeps_alarms: rng.chance(200),
                 compaction_interval: Duration::from_secs(rng.pick(&[0, 0, 3])),
@@ -173,7 +176,7 @@ impl Plan {
             mistake: None,
         };
 
-        if seed >= FIRST_STANDBY_SEED && seed.is_multiple_of(5) {
+        if seed >= FIRST_SPECIAL_SEED && seed.is_multiple_of(5) {
             plan.standby = Some(StandbyPlan {
                 earlier_writes: rng.pick(&[0, 50]),
                 opens_after: plan.span * rng.pick(&[2, 3, 8]) / 4,
@@ -183,6 +186,12 @@ impl Plan {
             plan.has_long_silence = false;
             for level in &mut plan.levels {
                 *level = (*level).max(STANDBY_LEVEL - 1);
+            }
+        }
+
+        if plan.has_quotas {
+            for level in &mut plan.levels {
+                *level = (*level).max(QUOTA_LEVEL - 1);
             }
         }
 

@@ -188,7 +188,7 @@ impl World {
         if let Some(number) = recovery.pending {
             match self.clients.fate(number) {
                 Fate::Open => return Ok(false),
-                // Only an alarm makes the store reject a probe, and that also needs a commit.
+                // Only an alarm or a quota rejects a probe, and that also needs a commit.
                 Fate::Answered | Fate::Failed => {
                     recovery.pending = None;
                     return Ok(true);

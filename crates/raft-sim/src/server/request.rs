@@ -3,6 +3,7 @@
 use kv_node::admission::{Admitted, Operation, admit};
 use kv_node::replica::Call;
 use kv_proto::auth::{AuthCall, Credentials};
+use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::{
     Caller, ClusterCommand, Command, Compact, Compare, Consistency, Delete, LeaseChange,
     LeaseCommand, LeaseId, LeaseQuery, Limits, MemberCommand, NewMember, Operator, Put, Revision,
@@ -48,6 +49,12 @@ pub(super) enum ClientRequest {
     },
     Users(UserChange),
     Set(Setting, u64),
+    /// Limits one key or all keys. Without a limit, removes that rule.
+    Quota {
+        key: Option<u8>,
+        max_bytes: Option<u64>,
+        max_keys: Option<u64>,
+    },
     /// The command with this index in [`Mirrors::sent`].
     Standby(usize),
     Login {
@@ -191,6 +198,15 @@ impl ClientRequest {
             Self::Set(setting, value) => {
                 let change = [(setting, Some(value))].into_iter().collect();
                 cluster_write(&ClusterCommand::Settings(change))
+            }
+            Self::Quota { key, max_bytes, max_keys } => {
+                let command = match max_bytes.or(max_keys) {
+                    Some(_) => {
+                        QuotaCommand::Set(QuotaRule::new(key.as_slice(), max_bytes, max_keys))
+                    }
+                    None => QuotaCommand::Remove(key.as_slice().into()),
+                };
+                cluster_write(&ClusterCommand::Quota(command.into()))
             }
             Self::Standby(index) => {
                 cluster_write(&ClusterCommand::Standby(mirrors.sent[index].clone().into()))

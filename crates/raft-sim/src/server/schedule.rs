@@ -32,6 +32,8 @@ pub(super) enum ScheduledEvent {
     Operate,
     /// The operator changes a cluster setting.
     Configure,
+    /// The operator changes a quota by prefix.
+    ChangeQuota,
     /// The administrator changes the users.
     Administer,
     /// The next node gets the current release.

@@ -36,8 +36,10 @@ impl World {
 
         self.check_denial(asked, error)?;
         self.check_pin(asked, error)?;
-        if let RpcError::Alarm(_) = error {
-            self.tally.reach("writes rejected by an alarm");
+        match error {
+            RpcError::Alarm(_) => self.tally.reach("writes rejected by an alarm"),
+            RpcError::QuotaExceeded(_) => self.tally.reach("writes rejected by a full prefix"),
+            _ => {}
         }
 
         if self.ledger.allows(asked.number, response) {

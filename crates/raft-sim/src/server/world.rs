@@ -122,6 +122,9 @@ impl World {
         if self.plan.changes_settings {
             self.configure()?;
         }
+        if self.plan.has_quotas {
+            self.change_quota()?;
+        }
         if self.plan.has_users {
             self.administer()?;
         }
@@ -177,6 +180,7 @@ impl World {
             ScheduledEvent::Piece(transfer) => self.deliver_piece(transfer)?,
             ScheduledEvent::Operate => self.operate()?,
             ScheduledEvent::Configure => self.configure()?,
+            ScheduledEvent::ChangeQuota => self.change_quota()?,
             ScheduledEvent::Administer => self.administer()?,
             ScheduledEvent::Upgrade => self.upgrade_next()?,
             ScheduledEvent::Strike => self.inject_fault()?,

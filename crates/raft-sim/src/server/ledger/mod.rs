@@ -2,12 +2,13 @@
 //! committed log, and the *single copy*: a store that applies each entry exactly once.
 //!
 //! `requests` checks that responses are linearizable. The single copy is a real store, so `leases`,
-//! `outcomes`, `rights` and `standby` check its rules in turn, and `history` remembers what it has
-//! compacted.
+//! `outcomes`, `quotas`, `rights` and `standby` check its rules in turn, and `history` remembers
+//! what it has compacted.
 
 mod history;
 mod leases;
 mod outcomes;
+mod quotas;
 mod requests;
 mod rights;
 mod standby;
@@ -30,6 +31,7 @@ use self::history::History;
 use self::leases::Leases;
 pub(super) use self::outcomes::KEPT_MILLIS;
 use self::outcomes::Outcomes;
+use self::quotas::QuotaModel;
 use self::requests::{Origin, Requests, standby_command};
 pub(super) use self::rights::{ALL_KEYS, Needs, RightsHistory};
 use self::standby::StandbyModel;
@@ -54,6 +56,7 @@ pub(super) struct Ledger {
     history: History,
     leases: Leases,
     outcomes: Outcomes,
+    pub(super) quotas: QuotaModel,
     rights: RightsHistory,
     standby: StandbyModel,
     flags: ClusterSettings,
@@ -87,10 +90,13 @@ impl Ledger {
             history: History::default(),
             leases: Leases::default(),
             outcomes: Outcomes::default(),
+            quotas: QuotaModel::default(),
             rights: RightsHistory::default(),
             standby: StandbyModel::new(),
             flags: sizes.flags(),
-            bounds_history: plan.policy.memory_bytes.is_some() || plan.standby.is_some(),
+            bounds_history: plan.policy.memory_bytes.is_some()
+                || plan.standby.is_some()
+                || plan.has_quotas,
             settings: vec![sizes.flags()],
             rise: None,
             leaders: BTreeMap::new(),
@@ -181,6 +187,7 @@ impl Ledger {
         }
 
         self.check_alarm(had_alarm, before, tally)?;
+        self.quotas.observe(&self.copy, before, self.history.at(revision), tally)?;
         self.requests.observe(command, &response, &self.copy)?;
         if was_closed && let Some(early) = origin.filter(|it| it.what.needs_open_cluster()) {
             tally.reach("writes before the opening");

@@ -274,6 +274,7 @@ impl Needs {
             | ClientRequest::RemoveMember { .. }
             | ClientRequest::Users(_)
             | ClientRequest::Set(..)
+            | ClientRequest::Quota { .. }
             | ClientRequest::Digests => Self::Root,
             ClientRequest::SkipTime { .. } | ClientRequest::Login { .. } => return None,
         })
