@@ -8,6 +8,8 @@
 //! custom objects must return with the same contents, and survive the garbage collector. A claim
 //! must bind to its retained volume, and later writes elsewhere must be unchanged. The archived
 //! moment has webhooks and an aggregated API whose servers do not exist.
+//!
+//! `quota.sh` then uses the same control plane: a custom resource fills its quota by prefix.
 
 use std::env;
 use std::path::PathBuf;

@@ -184,6 +184,8 @@ check_mistakes() {
     [ "$(pgrep --count --exact 'kv-server|kube-apiserver')" = 2 ]
 }
 
+source "$fixtures/quota.sh"
+
 hash kube-apiserver kube-controller-manager kubectl jq openssl
 ip link set lo up
 mkdir tmp
@@ -199,3 +201,6 @@ echo "the objects are back and stay, and the later writes are unchanged"
 
 check_mistakes >> steps.log
 echo "mistakes are reported, and no file or process is left behind"
+
+check_quota >> steps.log
+echo "a custom resource has filled its quota, and stopped only itself: $(head -n 1 rejected.log)"
