@@ -44,10 +44,10 @@ const (
 )
 
 type tenant struct {
-	prefix string
-	client *clientv3.Client
-	tally  *tally
-	lease  clientv3.LeaseID
+	// The prefix of the objects, and the key that the lease holds.
+	prefix, lock string
+	client       *clientv3.Client
+	tally        *tally
 	// The client has given the lease up, because no renewal had a response within the TTL.
 	hasGivenUp atomic.Bool
 	// The revisions of the last acknowledged write, and of the last event.
@@ -150,7 +150,8 @@ func logIn(ctx context.Context, number int, member string) string {
 // Returns a tenant that has its objects, its watch and its lease.
 func newTenant(ctx context.Context, number int, member string, calls *tally) *tenant {
 	client := connectWithToken(logIn(ctx, number, member), member)
-	t := &tenant{prefix: tenantPrefix(number), client: client, tally: calls}
+	own := tenantPrefix(number)
+	t := &tenant{prefix: own + "objects/", lock: own + "lock", client: client, tally: calls}
 
 	var puts []clientv3.Op
 	for object := range objectCount {
@@ -159,17 +160,18 @@ func newTenant(ctx context.Context, number int, member string, calls *tally) *te
 	revision := must(client.Txn(ctx).Then(puts...).Commit()).Header.Revision
 	go t.follow(revision + 1)
 
-	t.lease = must(client.Grant(ctx, leaseSeconds)).ID
-	renewals := must(client.KeepAlive(context.Background(), t.lease))
+	lease := must(client.Grant(ctx, leaseSeconds)).ID
+	renewals := must(client.KeepAlive(context.Background(), lease))
 	go func() {
 		for range renewals {
 		}
 		t.hasGivenUp.Store(true)
 	}()
+	must(client.Put(ctx, t.lock, "", clientv3.WithLease(lease)))
 	return t
 }
 
-func (t *tenant) object(number int) string { return fmt.Sprintf("%sobjects/%d", t.prefix, number) }
+func (t *tenant) object(number int) string { return t.prefix + strconv.Itoa(number) }
 
 // Makes calls on a schedule that slow responses do not delay, and waits for the last of them.
 func (t *tenant) every(ctx context.Context, period time.Duration, kind string, call call) {
@@ -252,9 +254,9 @@ func (t *tenant) hasLostLease() bool {
 
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	response, err := t.client.TimeToLive(ctx, t.lease)
+	response, err := t.client.Get(ctx, t.lock)
 	if err != nil {
 		t.tally.fail("lease", err)
 	}
-	return err == nil && response.TTL < 0
+	return err == nil && len(response.Kvs) == 0
 }
