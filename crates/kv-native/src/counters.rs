@@ -93,9 +93,9 @@ impl ClientCounters {
         }
     }
 
-    /// Returns the number of accepted connections of all protocols, including the reserve.
+    /// Returns the number of accepted connections of all protocols, without the reserve.
     pub fn permits_taken(&self) -> usize {
-        self.permits.taken()
+        self.permits.ordinary()
     }
 
     /// Notes in requests when they have arrived.

@@ -21,8 +21,7 @@ pub(crate) struct Permits {
 #[derive(Debug, Default)]
 struct Counts {
     ordinary: usize,
-    reserved: usize,
-    /// The connections of both kinds, for each host that has any.
+    /// The connections including those in the reserve, for each host that has any.
     by_host: HashMap<IpAddr, usize>,
 }
 
@@ -56,7 +55,7 @@ impl Permits {
 
     fn issue(self: &Arc<Self>, host: IpAddr, place: Option<Arc<TcpStream>>) -> Permit {
         let mut counts = self.counts();
-        *counts.of_kind(place.is_some()) += 1;
+        counts.ordinary += usize::from(place.is_none());
         *counts.by_host.entry(host).or_default() += 1;
 
         Permit { permits: Arc::clone(self), host, place, new: Some(Arc::clone(&self.new)) }
@@ -67,11 +66,6 @@ impl Permits {
         self.counts().ordinary
     }
 
-    pub(crate) fn taken(&self) -> usize {
-        let counts = self.counts();
-        counts.ordinary + counts.reserved
-    }
-
     /// Returns whether any connection may still turn out to speak HTTP.
     pub(crate) fn are_any_new(&self) -> bool {
         Arc::strong_count(&self.new) > 1
@@ -79,12 +73,6 @@ impl Permits {
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Counts {
-    fn of_kind(&mut self, is_reserved: bool) -> &mut usize {
-        if is_reserved { &mut self.reserved } else { &mut self.ordinary }
     }
 }
 
@@ -98,7 +86,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.permits.counts();
-        *counts.of_kind(self.place.is_some()) -= 1;
+        counts.ordinary -= usize::from(self.place.is_none());
 
         match counts.by_host.get_mut(&self.host) {
             Some(count) if *count > 1 => *count -= 1,

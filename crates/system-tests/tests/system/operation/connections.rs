@@ -53,9 +53,13 @@ fn operators_and_probes_are_served_while_applications_hold_every_connection() {
         let call = |mut it: grpc::Client| it.call::<PutResponse>(PUT, &put("key", "")).is_ok();
         grpc::Client::connect(&address).is_ok_and(call)
     });
+    let mut latecomers = Vec::new();
     wait_until("the doctor's finding", || {
+        // These take the places that such earlier connections have left.
+        latecomers.push(open());
         let printed = run(programs::cli(&cluster.endpoints()).arg("doctor")).1;
-        printed.contains(&ORDINARY.to_string()) && printed.contains("--max-connections")
+        printed.contains(&format!("{ORDINARY} of at most {ORDINARY} connections"))
+            && printed.contains("--max-connections")
     });
 
     assert!(kept.iter().all(|stream| is_served(stream, "/version")));
