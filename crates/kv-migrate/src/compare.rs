@@ -57,6 +57,16 @@ pub fn differences(
     source: &mut dyn Source,
     revision: u64,
 ) -> Result<Option<Differences>> {
+    if let Some(source) = source.as_running() {
+        let mut walk = Walk::new(client, source, revision);
+        while let Some(key) = walk.next_key.clone() {
+            if with_compaction(walk.compare_page(key, Some(revision)))? == Scan::Compacted {
+                return Ok(None);
+            }
+        }
+        return Ok(Some(walk.found));
+    }
+
     let mut found = Differences { revision, ..Differences::default() };
     let selected = Selection { at: revision, since: 0, keys_only: false };
     let ours = Pairs::new(client, Range::prefix(b""), revision);
@@ -65,7 +75,7 @@ pub fn differences(
         found.add(joined);
         Ok(())
     });
-    Ok((unless_compacted(scan)? == Some(Scan::Complete)).then_some(found))
+    Ok((with_compaction(scan)? == Scan::Complete).then_some(found))
 }
 
 /// Compares a standby with its source while a mirror feeds it, and leaves the source idle for half
@@ -76,13 +86,16 @@ pub fn differences(
 /// neither cause a difference nor hide one.
 pub(crate) fn while_following(client: &mut Client, source: &mut Etcd) -> Result<Differences> {
     let revision = wait_for_revision(client, 0)?;
-    let found = Differences { revision, ..Differences::default() };
-    let mut walk = Walk { client, source, found, next_key: Some(vec![0]), page_bytes: PAGE_BYTES };
+    let mut walk = Walk::new(client, source, revision);
 
     let mut attempts = 0;
     while let Some(key) = walk.next_key.clone() {
-        attempts =
-            if unless_compacted(walk.compare_page(key))?.is_some() { 0 } else { attempts + 1 };
+        match with_compaction(walk.compare_page(key, None))? {
+            Scan::Complete => attempts = 0,
+            Scan::Compacted => attempts += 1,
+        }
+        thread::sleep(walk.source_time);
+
         if attempts == MAX_ATTEMPTS {
             let why =
                 "the standby compacts faster than it can be compared: keep more history in it";
@@ -92,7 +105,8 @@ pub(crate) fn while_following(client: &mut Client, source: &mut Etcd) -> Result<
     Ok(walk.found)
 }
 
-/// The state of [`while_following`].
+/// A comparison with a running source. The cluster knows the sizes of the values, so the pages can
+/// be much longer than those of a [`Pager`](crate::pages::Pager).
 struct Walk<'a> {
     client: &'a mut Client,
     source: &'a mut Etcd,
@@ -101,12 +115,26 @@ struct Walk<'a> {
     next_key: Option<Vec<u8>>,
     /// Falls when the source rejects a page.
     page_bytes: usize,
+    /// How long the source has worked on the last page.
+    source_time: Duration,
 }
 
-impl Walk<'_> {
-    /// Changes nothing if it fails.
-    fn compare_page(&mut self, key: Vec<u8>) -> Result<()> {
-        // The standby limits a page by bytes. The same range has about that size in the source.
+impl<'a> Walk<'a> {
+    fn new(client: &'a mut Client, source: &'a mut Etcd, revision: u64) -> Self {
+        Self {
+            client,
+            source,
+            found: Differences { revision, ..Differences::default() },
+            next_key: Some(vec![0]),
+            page_bytes: PAGE_BYTES,
+            source_time: Duration::ZERO,
+        }
+    }
+
+    /// Compares at the revision `at`, or else at the source's current one. Advances only if the
+    /// page is complete.
+    fn compare_page(&mut self, key: Vec<u8>, at: Option<u64>) -> Result<Scan> {
+        // The cluster limits a page by bytes. The same range has about that size in the source.
         let mut range = Range::new(key.clone(), NO_END.to_vec());
         range.options.max_bytes = self.page_bytes.try_into().ok();
         let ours = self.client.range(&range)?.reply;
@@ -117,19 +145,20 @@ impl Walk<'_> {
         let request = RangeRequest {
             key: key.clone().into(),
             range_end: end.as_deref().unwrap_or(NO_END).to_vec().into(),
+            revision: at.unwrap_or_default().cast_signed(),
             ..RangeRequest::default()
         };
         let started = Instant::now();
-        let Some(page) = self.source.page(&request, limit)? else {
-            return Err(Error::other("etcd cannot read its current revision"));
-        };
-        let busy_time = started.elapsed();
+        let Some(page) = self.source.page(&request, limit)? else { return Ok(Scan::Compacted) };
+        self.source_time = started.elapsed();
         let end = page.next_key().or(end);
         let page_bytes = page.next_target(self.page_bytes);
 
-        wait_for_revision(self.client, page.revision)?;
+        if at.is_none() {
+            wait_for_revision(self.client, page.revision)?;
+        }
         let range = Range::new(key, end.as_deref().unwrap_or(NO_END).to_vec());
-        let ours = Pairs::new(self.client, range, page.revision);
+        let ours = Pairs::new(self.client, range, at.unwrap_or(page.revision));
         let feed = |take: &mut TakePair<'_>| {
             page.pairs.into_iter().try_for_each(take).map(|()| Scan::Complete)
         };
@@ -142,8 +171,7 @@ impl Walk<'_> {
         self.found = found;
         self.next_key = end;
         self.page_bytes = page_bytes;
-        thread::sleep(busy_time);
-        Ok(())
+        Ok(Scan::Complete)
     }
 }
 
@@ -163,15 +191,15 @@ fn wait_for_revision(client: &mut Client, revision: u64) -> Result<u64> {
     Err(Error::other("the standby lags too far behind etcd for a comparison"))
 }
 
-/// Returns `None` if the cluster has compacted the revision that was read.
-fn unless_compacted<T>(result: Result<T>) -> Result<Option<T>> {
+/// Treats a compaction of the cluster like one of the source.
+fn with_compaction(result: Result<Scan>) -> Result<Scan> {
     match result {
         Err(Error::Standby(error))
             if matches!(error.rpc_error(), Some(RpcError::Compacted { .. })) =>
         {
-            Ok(None)
+            Ok(Scan::Compacted)
         }
-        result => result.map(Some),
+        result => result,
     }
 }
 

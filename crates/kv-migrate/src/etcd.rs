@@ -488,6 +488,10 @@ pub(crate) fn probe_request(revision: u64) -> RangeRequest {
 }
 
 impl Source for Etcd {
+    fn as_running(&mut self) -> Option<&mut Etcd> {
+        Some(self)
+    }
+
     fn revision(&mut self) -> Result<u64> {
         Ok(self.header()?.revision.cast_unsigned())
     }

@@ -4,6 +4,7 @@ use etcd_file::Auth;
 use kv_client::kv_proto::{ImportedPut, LeaseId, Revision};
 
 use crate::error::Result;
+use crate::etcd::Etcd;
 
 /// A key with its value and its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,4 +77,9 @@ pub trait Source {
 
     /// Returns the users and roles, with the password hashes.
     fn auth(&mut self) -> Result<Auth>;
+
+    /// Returns the client of a source that runs, and so can be read range by range.
+    fn as_running(&mut self) -> Option<&mut Etcd> {
+        None
+    }
 }
