@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use etcd_messages::RangeRequest;
-use kv_client::kv_proto::{KeyValue, LeaseId, Range, Revision, RpcError};
+use kv_client::kv_proto::{KeyValue, LeaseId, Limits, Range, Revision, RpcError, prefix_end};
 use kv_client::{Client, Pages};
 
 use crate::error::{Error, Result};
@@ -60,7 +60,7 @@ pub fn differences(
     if let Some(source) = source.as_running() {
         let mut walk = Walk::new(client, source, revision);
         while let Some(key) = walk.next_key.clone() {
-            if with_compaction(walk.compare_page(key, Some(revision)))? == Scan::Compacted {
+            if with_compaction(walk.compare_page(&key, Some(revision)))? == Scan::Compacted {
                 return Ok(None);
             }
         }
@@ -90,7 +90,7 @@ pub(crate) fn while_following(client: &mut Client, source: &mut Etcd) -> Result<
 
     let mut attempts = 0;
     while let Some(key) = walk.next_key.clone() {
-        match with_compaction(walk.compare_page(key, None))? {
+        match with_compaction(walk.compare_page(&key, None))? {
             Scan::Complete => attempts = 0,
             Scan::Compacted => attempts += 1,
         }
@@ -133,9 +133,9 @@ impl<'a> Walk<'a> {
 
     /// Compares at the revision `at`, or else at the source's current one. Advances only if the
     /// page is complete.
-    fn compare_page(&mut self, key: Vec<u8>, at: Option<u64>) -> Result<Scan> {
+    fn compare_page(&mut self, key: &[u8], at: Option<u64>) -> Result<Scan> {
         // The cluster limits a page by bytes. The same range has about that size in the source.
-        let mut range = Range::new(key.clone(), NO_END.to_vec());
+        let mut range = Range::new(storable(key), NO_END.to_vec());
         range.options.max_bytes = self.page_bytes.try_into().ok();
         let ours = self.client.range(&range)?.reply;
         let end = ours.next_key.map(|key| key.to_vec());
@@ -143,7 +143,7 @@ impl<'a> Walk<'a> {
         drop(ours.kvs);
 
         let request = RangeRequest {
-            key: key.clone().into(),
+            key: key.to_vec().into(),
             range_end: end.as_deref().unwrap_or(NO_END).to_vec().into(),
             revision: at.unwrap_or_default().cast_signed(),
             ..RangeRequest::default()
@@ -157,7 +157,7 @@ impl<'a> Walk<'a> {
         if at.is_none() {
             wait_for_revision(self.client, page.revision)?;
         }
-        let range = Range::new(key, end.as_deref().unwrap_or(NO_END).to_vec());
+        let range = Range::new(storable(key), storable(end.as_deref().unwrap_or(NO_END)));
         let ours = Pairs::new(self.client, range, at.unwrap_or(page.revision));
         let feed = |take: &mut TakePair<'_>| {
             page.pairs.into_iter().try_for_each(take).map(|()| Scan::Complete)
@@ -172,6 +172,14 @@ impl<'a> Walk<'a> {
         self.next_key = end;
         self.page_bytes = page_bytes;
         Ok(Scan::Complete)
+    }
+}
+
+/// Returns the first key from `key` on that is short enough for a cluster.
+fn storable(key: &[u8]) -> Vec<u8> {
+    match key.split_at_checked(Limits::highest().max_key_bytes as usize) {
+        Some((longest, [_, ..])) => prefix_end(longest),
+        _ => key.to_vec(),
     }
 }
 

@@ -409,7 +409,7 @@ impl Etcd {
             loop {
                 match etcd.receive_page(request, lowered) {
                     Err(Status { code: Status::RESOURCE_EXHAUSTED, .. }) if lowered > 1 => {
-                        lowered /= 2
+                        lowered /= 2;
                     }
                     page => return page,
                 }

@@ -81,24 +81,24 @@ pub(crate) struct Inspection {
 pub(crate) fn inspect(
     source: &mut Etcd,
     standby: &mut Client,
-    notes: Notes,
+    known: Notes,
     is_allowed: bool,
 ) -> Result<Inspection> {
-    let nodes = nodes::ask(standby, notes)?;
+    let nodes = nodes::ask(standby, known)?;
     let required = if is_allowed { None } else { Some(Required::of(source, standby, &nodes)?) };
 
     let mut inspection = Inspection { exposures: Vec::new(), notes: nodes::merged_notes(&nodes) };
     for node in &nodes {
         let exposures = required.map(|required| required.exposures(node));
-        let mut notes = inspection.notes;
-        notes.exposure = Some(match exposures.as_deref() {
+        let mut news = inspection.notes;
+        news.exposure = Some(match exposures.as_deref() {
             None => Exposure::Allowed,
             Some([]) => Exposure::Closed,
             Some(_) => Exposure::MoreOpen,
         });
 
-        if notes != node.report.notes {
-            standby.standby_node(&node.address, notes)?;
+        if news != node.report.notes {
+            standby.standby_node(&node.address, news)?;
         }
         inspection.exposures.extend(exposures.into_iter().flatten());
     }

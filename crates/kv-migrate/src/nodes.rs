@@ -16,9 +16,9 @@ pub(crate) struct Node {
     pub(crate) report: StandbyNode,
 }
 
-/// Adds `notes` to every node's, and returns their reports. Skips the nodes that do not respond,
+/// Adds `news` to every node's notes, and returns their reports. Skips the nodes that do not respond,
 /// and those of version 0.4.0.
-pub(crate) fn ask(standby: &mut Client, notes: Notes) -> Result<Vec<Node>> {
+pub(crate) fn ask(standby: &mut Client, news: Notes) -> Result<Vec<Node>> {
     // The client learns every advertised address, and may have others behind a port mapping.
     let rows = standby.cluster_status()?.nodes;
     let down = rows.into_iter().filter(|row| row.status.is_err());
@@ -26,7 +26,7 @@ pub(crate) fn ask(standby: &mut Client, notes: Notes) -> Result<Vec<Node>> {
 
     let mut nodes = Vec::new();
     for address in standby.endpoints().all().iter().filter(|address| !silent.contains(*address)) {
-        match standby.standby_node(address, notes) {
+        match standby.standby_node(address, news) {
             Ok(Some(answer)) => {
                 let id = answer.header.node_id;
                 nodes.push(Node { id, address: address.clone(), report: answer.reply });
@@ -43,12 +43,12 @@ pub(crate) fn ask(standby: &mut Client, notes: Notes) -> Result<Vec<Node>> {
 
 /// Returns what any of the nodes knows about the source's changes.
 pub(crate) fn merged_notes(nodes: &[Node]) -> Notes {
-    let mut notes = Notes::default();
+    let mut merged = Notes::default();
     for node in nodes {
-        notes.merge(node.report.notes);
+        merged.merge(node.report.notes);
     }
 
     // An exposure concerns only one node.
-    notes.exposure = None;
-    notes
+    merged.exposure = None;
+    merged
 }

@@ -126,7 +126,8 @@ fn a_copy_outlasts_the_connection_of_its_watch() {
 #[test]
 fn small_values_do_not_lead_to_a_huge_page_of_large_ones_and_a_rejected_page_shrinks() {
     let stores = Stores::start();
-    fill(&stores, "roles", KEYS, 10);
+    // These keys have the maximum length, so no valid key is the successor of a page's last one.
+    fill(&stores, &"r".repeat(4092), KEYS, 10);
     fill(&stores, "secrets", 100, 100_000);
     let proxy = SourceProxy::start(stores.source.client_address(1), drop);
     let check = || {
