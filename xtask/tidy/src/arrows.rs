@@ -65,10 +65,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-connect", &["kv-client", "addresses", "durable-fs", "flags"]),
-    (
-        "kv-migrate",
-        &["kv-client", "kv-doctor", "wire", "etcd-file", "etcd-messages", "addresses", "flags"],
-    ),
+    ("kv-migrate", &["kv-client", "kv-doctor", "wire", "etcd-file", "etcd-messages", "addresses"]),
     ("kv-undo", &["kv-proto", "flags"]),
     ("kv-limits", &["kv-proto"]),
     ("kv-doctor", &["kv-client", "kv-limits", "flags"]),

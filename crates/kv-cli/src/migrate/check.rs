@@ -38,6 +38,7 @@ struct Report<'a> {
     oldest_revision: Option<u64>,
     /// An upper bound for the busiest member.
     connections: Option<u64>,
+    quota_bytes: Option<u64>,
     concerns: Vec<Row<'a>>,
 }
 
@@ -67,6 +68,7 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
         certificate_names: view.certificate_names(),
         oldest_revision: view.oldest_revision(),
         connections: view.most_connections(),
+        quota_bytes: view.quota_bytes(),
         concerns: concerns::rows(&concerns),
     };
     let text = escape::visible(describe(&report, &settings).as_bytes());
@@ -116,6 +118,7 @@ fn describe(report: &Report<'_>, settings: &BTreeMap<Setting, u64>) -> String {
         format!("Leases:        {}{shortest}", report.leases),
         format!("Users:         {}, authentication is {auth}", report.users),
     ];
+    lines.extend(report.quota_bytes.map(|bytes| format!("Quota:         {}", output::size(bytes))));
     lines.extend(report.connections.map(|count| format!("Connections:   up to {count} a member")));
     if !report.certificate_names.is_empty() {
         let names: Vec<_> = report.certificate_names.iter().map(String::as_str).collect();

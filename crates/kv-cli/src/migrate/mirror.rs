@@ -66,7 +66,9 @@ fn describe(event: &Event<'_>) -> String {
         Event::Retrying(error) => format!("warning: {error}; retrying"),
         Event::WaitingForSwitch => "a switch is in progress; waiting for its result".into(),
         Event::Thawed => {
-            "warning: etcd's CORRUPT alarm was disarmed, so the switch is cancelled".into()
+            let text = "warning: etcd has changed since its drain, so the switch is cancelled; if \
+                        etcd is still frozen, run 'kv-cli migrate switch --cancel'";
+            text.into()
         }
         Event::WaitingForMirror => {
             "another process writes to the standby; waiting until it stops".into()

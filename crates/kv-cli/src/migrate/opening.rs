@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use kv_migrate::switch::OldAddress;
+use kv_migrate::switch::{Destination, OldAddress};
 use serde::Serialize;
 
 use super::concerns::Row;
@@ -24,14 +24,20 @@ pub(super) struct Outcome<'a> {
 #[derive(Serialize)]
 pub(super) struct AddressRow {
     url: String,
-    leads_to_standby: bool,
+    /// `None` if this process cannot tell.
+    leads_to_standby: Option<bool>,
     #[serde(skip)]
-    obstacle: Option<String>,
+    destination: Destination,
 }
 
 impl From<OldAddress> for AddressRow {
-    fn from(OldAddress { url, obstacle }: OldAddress) -> Self {
-        Self { url, leads_to_standby: obstacle.is_none(), obstacle }
+    fn from(OldAddress { url, destination }: OldAddress) -> Self {
+        let leads_to_standby = match destination {
+            Destination::Standby => Some(true),
+            Destination::Other(_) => Some(false),
+            Destination::Unknown(_) => None,
+        };
+        Self { url, leads_to_standby, destination }
     }
 }
 
@@ -43,23 +49,31 @@ impl Outcome<'_> {
         format: Format,
         out: &mut impl Write,
     ) -> Result<(), Failure> {
-        for AddressRow { url, obstacle, .. } in &self.old_addresses {
-            match obstacle {
-                None => output::note(&format!("{url} leads to this cluster")),
-                Some(why) => output::warn(&format!("{url} does not lead to this cluster: {why}")),
+        for AddressRow { url, destination, .. } in &self.old_addresses {
+            match destination {
+                Destination::Standby => output::note(&format!("{url} leads to this cluster")),
+                Destination::Other(why) => {
+                    output::warn(&format!("{url} does not lead to this cluster: {why}"));
+                }
+                Destination::Unknown(why) => {
+                    output::warn(&format!(
+                        "cannot tell whether {url} leads to this cluster: {why}"
+                    ));
+                }
             }
         }
 
         // For the clients of an address that leads nowhere, the pause has not ended.
-        let stranded = self.old_addresses.iter().filter(|it| !it.leads_to_standby).count();
-        let remark = match (stranded, since_freeze) {
-            (0, Some(pause)) => format!("; writes paused for {:.1} s", pause.as_secs_f64()),
-            (0, None) => String::new(),
-            _ => format!(
-                ", but {stranded} of {} old addresses do not lead to it: their clients need a \
-                 gateway or the new addresses",
-                self.old_addresses.len()
+        let all = self.old_addresses.len();
+        let moved =
+            self.old_addresses.iter().filter(|it| it.leads_to_standby == Some(true)).count();
+        let remark = match since_freeze {
+            _ if moved < all => format!(
+                ", but only {moved} of {all} old addresses are known to lead to it: the clients of \
+                 any other need a gateway or the new addresses"
             ),
+            Some(pause) => format!("; writes paused for {:.1} s", pause.as_secs_f64()),
+            None => String::new(),
         };
 
         let text = format!("the cluster is open at revision {}{remark}", self.revision);

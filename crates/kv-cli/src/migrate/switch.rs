@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use kv_client::Client;
 use kv_client::kv_proto::standby::{Phase, Problem};
 use kv_migrate::checks::{Check, Concern};
-use kv_migrate::switch::{Doubt, Loss, Survey, Switch, Thaw};
+use kv_migrate::switch::{Destination, Doubt, Loss, Survey, Switch, Thaw};
 
 use super::concerns;
 use super::opening::{AddressRow, Outcome};
@@ -62,6 +62,13 @@ pub(super) fn switch(
             format!("add {}", run.statement(&survey.doubts))
         };
         return Err(Failure::Source(explain(&survey.doubts, &remedy)));
+    }
+    if args.dry_run && phase != Phase::Mirroring {
+        output::warn(&format!(
+            "an unfinished switch may have left the source frozen: finish it with this command, \
+             without --dry-run, or run: {}",
+            run.command("switch --cancel")
+        ));
     }
     if args.dry_run {
         let reservation = if run.concerns.is_empty() { "" } else { ", apart from the warnings" };
@@ -398,7 +405,11 @@ impl<'a> Run<'a> {
 
     /// Returns the URLs of the source that lead to the standby.
     fn moved_urls(&self) -> Vec<String> {
-        let moved = self.switch.old_addresses().into_iter().filter(|it| it.obstacle.is_none());
+        let moved = self
+            .switch
+            .old_addresses()
+            .into_iter()
+            .filter(|it| it.destination == Destination::Standby);
         moved.map(|address| address.url).collect()
     }
 

@@ -7,20 +7,13 @@ use super::source::OPEN_FILES;
 use super::{Check, Concern, SourceView, StandbyView};
 
 pub(super) fn connections(source: &SourceView, standby: &StandbyView) -> Vec<Concern> {
-    if source.most_connections().is_none() {
-        return vec![Check::Connections.warning(
-            "etcd serves no metrics at its client URLs, so its connections, watches, quota and \
-             history were not compared with the standby's",
-        )];
-    }
-
     let mut concerns = Vec::new();
     for (what, metric, limit, remedy) in [
         (
             "connections",
             OPEN_FILES,
             standby.metric("kv_client_connections_limit").min(),
-            "raise the nodes' open file limit, or their connection limit",
+            "raise the nodes' open file limit, or --max-connections",
         ),
         (
             "watches",
@@ -50,7 +43,7 @@ fn share_of_a_node(counts: &[u64], nodes: usize) -> u64 {
 }
 
 pub(super) fn quota(source: &SourceView, standby: &StandbyView) -> Option<Concern> {
-    let of_source = source.metric("etcd_server_quota_backend_bytes").min()?;
+    let of_source = source.quota_bytes()?;
     let limit = standby.limit(Setting::Quota);
 
     (limit < of_source).then(|| {

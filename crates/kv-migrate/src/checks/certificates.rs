@@ -1,6 +1,8 @@
 //! Whether the clients of the source will accept the standby's certificates.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use addresses::Address;
@@ -9,7 +11,7 @@ use kv_client::tls::{ClientTls, KeyFiles, Options};
 use super::{Check, Concern, SourceView, StandbyView};
 use crate::etcd::{Endpoint, load_tls};
 use crate::members::{address_of, urls_of};
-use crate::probe::Sighting;
+use crate::probe::{Prober, Sighting};
 use crate::{Access, Error, Result, http2};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,25 +21,61 @@ pub(super) fn dial_as_clients(
     source: &SourceView,
     standby: &StandbyView,
 ) -> Result<Option<Concern>> {
-    let prober = &source.prober;
-    for url in urls_of(&source.cluster).collect::<BTreeSet<_>>() {
-        // No gateway forwards other kinds of URLs, such as those of Unix sockets.
-        let Ok(dialled) = prober.endpoint(url) else { continue };
-        let host = dialled.address.rsplit_once(':').map(|(host, _)| host);
-        let tls = dialled.tls.as_ref().map(|_| load_tls(&prober.access, host)).transpose()?;
+    let mut anonymous = source.prober.clone();
+    anonymous.access = Access { ca_file: anonymous.access.ca_file, ..Access::default() };
+    let has_certificate = source.prober.access.cert_file.is_some();
 
-        for node in standby.addresses() {
-            let sighting = prober.look_at(Endpoint { address: node.clone(), tls: tls.clone() });
-            if sighting != Sighting::Standby {
-                return Ok(Some(Check::Certificates.failure(format!(
-                    "a client that dials {url} could not use the standby's node at {node}: \
-                     {sighting}. Unless the clients get other addresses or certificates, each node \
-                     needs the same kind of TLS as the source, with a certificate for its hosts"
-                ))));
-            }
+    for url in urls_of(&source.cluster).collect::<BTreeSet<_>>() {
+        if let Some(obstacle) = first_obstacle(&source.prober, url, standby)? {
+            return Ok(Some(Check::Certificates.failure(format!(
+                "a client that dials {url} could not use {obstacle}. Unless the clients get other \
+                 addresses or certificates, each node needs the same kind of TLS as the source, \
+                 with a certificate for its hosts"
+            ))));
+        }
+
+        // The operator may have a certificate that the source demands of nobody.
+        if has_certificate
+            && let Some(obstacle) = first_obstacle(&anonymous, url, standby)?
+            && matches!(anonymous.probe(url).look(), Sighting::Source { .. })
+        {
+            return Ok(Some(Check::Certificates.failure(format!(
+                "etcd admits a client without a certificate at {url}, but such a client could not \
+                 use {obstacle}. Start the nodes without --trusted-ca-file and --client-cert-auth"
+            ))));
         }
     }
     Ok(None)
+}
+
+/// Describes the first node that a client of `url` could not use at any of its listeners.
+fn first_obstacle(prober: &Prober, url: &str, standby: &StandbyView) -> Result<Option<String>> {
+    // No gateway forwards other kinds of URLs, such as those of Unix sockets.
+    let Ok(dialled) = prober.endpoint(url) else { return Ok(None) };
+    let host = dialled.address.rsplit_once(':').map(|(host, _)| host);
+    let tls = dialled.tls.as_ref().map(|_| load_tls(&prober.access, host)).transpose()?;
+    let look_at = |address| prober.look_at(Endpoint { address, tls: tls.clone() });
+
+    for node in standby.addresses() {
+        let sighting = look_at(node.clone());
+        let mut others = other_listeners(node, standby).into_iter();
+        if sighting != Sighting::Standby && !others.any(|it| look_at(it) == Sighting::Standby) {
+            return Ok(Some(format!("the standby's node at {node}: {sighting}")));
+        }
+    }
+    Ok(None)
+}
+
+/// Like etcd, a node can have listeners with and without TLS.
+fn other_listeners(node: &String, standby: &StandbyView) -> Vec<String> {
+    let host = node.rsplit_once(':').map_or("", |(host, _)| host);
+    let reachable = |address: &String| match address.parse::<SocketAddr>() {
+        Ok(wildcard) if wildcard.ip().is_unspecified() => format!("{host}:{}", wildcard.port()),
+        _ => address.clone(),
+    };
+
+    let listeners = standby.report_of(node).into_iter().flat_map(|it| &it.client_listeners);
+    listeners.map(|listener| reachable(&listener.address)).filter(|it| it != node).collect()
 }
 
 /// A certificate names what clients may dial, such as a balancer or a Kubernetes Service.
@@ -84,14 +122,24 @@ fn lacking_names<'a>(
     }
 
     // A node logs the handshake of a client without a certificate as a failure.
-    let tls = standby.client.config().tls;
-    let Some(tls) = tls.or_else(|| probe_tls(&Access::default(), b"h2").ok()) else {
+    let own_tls = standby.client.config().tls;
+    let has_tls = own_tls.is_some();
+    let Some(tls) = own_tls.or_else(|| probe_tls(&Access::default(), b"h2").ok()) else {
         return Vec::new();
     };
 
     let mut nodes = Vec::new();
     for node in standby.addresses() {
-        let presented = presented_names(node, &tls).unwrap_or_default();
+        let mut addresses = vec![node.clone()];
+        addresses.extend(other_listeners(node, standby));
+
+        let presented = match addresses.iter().find_map(|it| presented_names(it, &tls).ok()) {
+            Some(presented) => presented,
+            None if !has_tls && http2::connect(node, TIMEOUT).is_ok() => Vec::new(),
+            // That says nothing about the names.
+            None => continue,
+        };
+
         let is_lacking = |name: &&str| !presented.iter().any(|pattern| covers(pattern, name));
         let lacking: Vec<_> = names.iter().map(String::as_str).filter(is_lacking).collect();
         if !lacking.is_empty() {
@@ -109,10 +157,10 @@ fn covers(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// Returns the names in the certificate of the server at `address`, if that completes a handshake.
-pub(super) fn presented_names(address: &str, tls: &ClientTls) -> Option<Vec<String>> {
-    let socket = http2::connect(address, TIMEOUT).ok()?;
-    Some(tls.connect(socket, address, TIMEOUT).ok()?.peer_hosts())
+/// Returns the names in the certificate of the server at `address`.
+pub(super) fn presented_names(address: &str, tls: &ClientTls) -> io::Result<Vec<String>> {
+    let socket = http2::connect(address, TIMEOUT)?;
+    Ok(tls.connect(socket, address, TIMEOUT)?.peer_hosts())
 }
 
 /// Returns TLS with the certificate of `access`. A probe sends no secret, so it need not verify the

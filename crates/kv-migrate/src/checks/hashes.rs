@@ -10,8 +10,17 @@ use super::{Check, Concern, SourceView};
 use crate::grpc::Status;
 use crate::{Error, Result};
 
-/// A compaction between two members' hashes makes them incomparable.
-const MAX_ATTEMPTS: usize = 3;
+/// A compaction between two members' hashes makes them incomparable, so there are several attempts.
+const ATTEMPTS: [Target; 3] = [Target::Agreed, Target::Latest, Target::Agreed];
+
+/// The revision that is hashed.
+#[derive(Clone, Copy)]
+enum Target {
+    Agreed,
+    /// For a quiet store. If that was compacted at its revision, a member responds to a request for
+    /// that number from a cache, with the compaction before, unless the member has restarted.
+    Latest,
+}
 
 enum Outcome {
     Equal,
@@ -43,8 +52,8 @@ fn compare_members(members: &mut [Member]) -> Option<Concern> {
         ))
     };
 
-    for _ in 0..MAX_ATTEMPTS {
-        match attempt(members) {
+    for target in ATTEMPTS {
+        match attempt(members, target) {
             Ok(Outcome::Equal) => return None,
             Ok(Outcome::Different(evidence)) => {
                 return Some(Check::Hashes.failure(format!(
@@ -59,7 +68,7 @@ fn compare_members(members: &mut [Member]) -> Option<Concern> {
     Some(unknown("their compactions keep interfering"))
 }
 
-fn attempt(members: &mut [Member]) -> Result<Outcome> {
+fn attempt(members: &mut [Member], target: Target) -> Result<Outcome> {
     let mut revision = 0;
     for member in &mut *members {
         revision = revision.max(member.etcd.header()?.revision);
@@ -76,17 +85,23 @@ fn attempt(members: &mut [Member]) -> Result<Outcome> {
         }
     }
 
+    let asked = match target {
+        Target::Agreed => revision,
+        Target::Latest => 0,
+    };
+
     // A member cannot commit to its database while it computes a hash, so they take turns.
     let mut hashes = Vec::new();
     for member in members {
-        let Some(response) = hash_of(member, revision)? else { return Ok(Outcome::Incomparable) };
-        hashes.push(Hash {
-            member: &member.name,
-            value: response.hash,
-            compacted_revision: response.compact_revision,
-        });
+        let Some(response) = hash_of(member, asked)? else { return Ok(Outcome::Incomparable) };
+        let revision = match target {
+            Target::Agreed => revision,
+            Target::Latest => response.header.unwrap_or_default().revision,
+        };
+        let span = (response.compact_revision, revision);
+        hashes.push(Hash { member: &member.name, value: response.hash, span });
     }
-    Ok(judge(&hashes, revision))
+    Ok(judge(&hashes))
 }
 
 /// Returns `None` if the revision has been compacted.
@@ -107,23 +122,24 @@ fn hash_of(member: &mut Member, revision: i64) -> Result<Option<HashKVResponse>>
 struct Hash<'a> {
     member: &'a str,
     value: u32,
-    /// etcd's hash covers the history since this revision.
-    compacted_revision: i64,
+    /// etcd's hash covers the history from the compacted revision to the hashed one.
+    span: (i64, i64),
 }
 
-fn judge(hashes: &[Hash<'_>], revision: i64) -> Outcome {
-    let pairs = || hashes.iter().flat_map(|one| hashes.iter().map(move |other| (one, other)));
-    let is_comparable =
-        |(one, other): &(&Hash<'_>, &Hash<'_>)| one.compacted_revision == other.compacted_revision;
-
-    if pairs().filter(is_comparable).any(|(one, other)| one.value != other.value) {
-        let list: Vec<_> =
-            hashes.iter().map(|it| format!("{} has {}", it.member, it.value)).collect();
-        let list = list.join(", ");
-        return Outcome::Different(format!("of the hashes at revision {revision}, {list}"));
+fn judge(hashes: &[Hash<'_>]) -> Outcome {
+    for hash in hashes {
+        let comparable = hashes.iter().filter(|other| other.span == hash.span);
+        if comparable.clone().any(|other| other.value != hash.value) {
+            let list: Vec<_> =
+                comparable.map(|it| format!("{} has {}", it.member, it.value)).collect();
+            let (_, revision) = hash.span;
+            let list = list.join(", ");
+            return Outcome::Different(format!("of the hashes at revision {revision}, {list}"));
+        }
     }
 
-    if pairs().all(|pair| is_comparable(&pair)) { Outcome::Equal } else { Outcome::Incomparable }
+    let is_complete = hashes.iter().all(|hash| hash.span == hashes[0].span);
+    if is_complete { Outcome::Equal } else { Outcome::Incomparable }
 }
 
 #[cfg(test)]
@@ -131,8 +147,8 @@ mod tests {
     use super::*;
 
     fn outcome(hashes: [(u32, i64); 3]) -> Outcome {
-        let hash = |(value, compacted_revision)| Hash { member: "m", value, compacted_revision };
-        judge(&hashes.map(hash), 9)
+        let hash = |(value, compacted)| Hash { member: "m", value, span: (compacted, 9) };
+        judge(&hashes.map(hash))
     }
 
     #[test]

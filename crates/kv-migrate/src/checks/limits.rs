@@ -4,13 +4,14 @@
 
 use etcd_messages::{RangeResponse, RequestOp, RequestOpRequest, TxnRequest, TxnResponse};
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
+use kv_client::kv_proto::standby::Standby;
 use kv_client::kv_proto::{ClusterSettings, Setting};
 use prost::Message;
 
 use super::{Check, Concern, SourceView, StandbyView};
 use crate::etcd::probe_request;
 use crate::grpc::Status;
-use crate::{Etcd, Result};
+use crate::{Etcd, Result, misfits};
 
 /// Both kinds of servers let a gRPC message exceed `max-request-bytes` by this much.
 const OVERHEAD_BYTES: u64 = 512 << 10;
@@ -26,6 +27,9 @@ struct Scale {
     exceed: fn(&mut Etcd, u64) -> Result<(), Status>,
     /// How the error for such a request reads.
     rejection: &'static str,
+    /// Returns the largest revision that the mirror has copied.
+    seen: fn(&Standby) -> u64,
+    unit: &'static str,
 }
 
 const SCALES: [Scale; 2] = [
@@ -35,6 +39,8 @@ const SCALES: [Scale; 2] = [
         highest: HIGHEST_REQUEST_BYTES as u64,
         exceed: send_bytes,
         rejection: "larger than max",
+        seen: |standby| standby.largest_write_bytes,
+        unit: "bytes",
     },
     Scale {
         setting: Setting::MaxTxnOps,
@@ -42,30 +48,24 @@ const SCALES: [Scale; 2] = [
         highest: HIGHEST_TXN_OPS as u64,
         exceed: send_operations,
         rejection: "too many operations",
+        seen: |standby| standby.most_puts,
+        unit: "keys",
     },
 ];
 
-/// Fails for each request that the mirror has seen, and that the standby would reject.
-#[expect(clippy::unnecessary_wraps)]
-pub(super) fn seen_requests(standby: &mut StandbyView) -> Result<Vec<Concern>> {
-    let mut concerns = Vec::new();
-    for (setting, seen, unit) in [
-        (Setting::MaxRequestBytes, standby.state.largest_write_bytes, "bytes"),
-        (Setting::MaxTxnOps, standby.state.most_puts, "keys"),
-    ] {
-        let limit = standby.limit(setting);
-        if seen > limit {
-            concerns.push(Check::Limits.failure(format!(
-                "an application has written {seen} {unit} in one request, and the standby allows \
-                 {limit}: raise the limit with 'kv-cli config set {}'",
-                setting.name()
-            )));
-        }
-    }
-    Ok(concerns)
+/// Fails for each change that the mirror has seen, and that no setting allows.
+pub(super) fn misfits(standby: &mut StandbyView) -> Result<Vec<Concern>> {
+    let texts = misfits::seen(&mut standby.client)?;
+    Ok(texts.into_iter().map(|text| Check::Limits.failure(text)).collect())
 }
 
-/// A higher limit is only a risk: no application may need it.
+/// Without the source, a large revision is only a risk: nested transactions can put more keys than
+/// `max-txn-ops`.
+pub(super) fn seen_requests(standby: &StandbyView) -> impl Iterator<Item = Concern> {
+    SCALES.iter().filter_map(|scale| Some(Check::Limits.warning(scale.seen_excess(standby)?)))
+}
+
+/// A higher limit in the source is a failure only once an application has needed it.
 pub(super) fn compare(source: &mut SourceView, standby: &StandbyView) -> Vec<Concern> {
     let mut concerns = Vec::new();
     for scale in &SCALES {
@@ -85,6 +85,8 @@ pub(super) fn compare(source: &mut SourceView, standby: &StandbyView) -> Vec<Con
             ),
             Err(error) => format!("cannot measure etcd's {name}: {error}"),
         };
+
+        concerns.extend(scale.seen_excess(standby).map(|text| Check::Limits.failure(text)));
         concerns.push(Check::Limits.warning(text));
     }
     concerns
@@ -101,6 +103,20 @@ pub(super) fn raised_in(source: &mut SourceView) -> Result<Vec<(Setting, u64)>> 
 }
 
 impl Scale {
+    fn seen_excess(&self, standby: &StandbyView) -> Option<String> {
+        let Self { setting, unit, .. } = self;
+        let seen = (self.seen)(&standby.state);
+        let limit = standby.limit(*setting);
+
+        (seen > limit).then(|| {
+            format!(
+                "an application has written {seen} {unit} in one request, and the standby allows \
+                 {limit}: raise the limit with 'kv-cli config set {}'",
+                setting.name()
+            )
+        })
+    }
+
     /// Returns the highest limit of any member, if that is above `limit`.
     fn value_above(&self, limit: u64, source: &mut SourceView) -> Result<Option<u64>> {
         // Behind a port mapping, only the given URLs lead to the source.

@@ -14,6 +14,9 @@ use crate::grpc::Channel;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+const NO_USER: &str = "the certificate of --etcd-cert names no user, so it cannot show whether \
+    logins by certificate keep working: repeat the checks with an application's certificate";
+
 /// Whom a server takes a client for that has only its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identity {
@@ -33,7 +36,7 @@ pub(super) fn required_login(standby: &StandbyView) -> Option<Concern> {
 /// Presents the certificate of `--etcd-cert` to both sides, without a password.
 pub(super) fn compare_identities(
     source: &SourceView,
-    standby: &StandbyView,
+    standby: &mut StandbyView,
 ) -> Result<Vec<Concern>> {
     let access = &source.prober.access;
     let Some(file) = access.cert_file.as_ref().filter(|_| standby.state.source_auth.is_enabled)
@@ -49,16 +52,28 @@ pub(super) fn compare_identities(
     };
 
     let summary = fs::read_to_string(file).ok().and_then(|pem| tls::summary(&pem));
-    let Some(name) = summary.and_then(|summary| summary.subject) else {
-        return Ok(vec![Check::Logins.warning(
-            "the certificate of --etcd-cert has no Common Name, so it cannot show whether logins \
-             by certificate keep working: repeat the checks with an application's certificate",
-        )]);
-    };
+    let name = summary.and_then(|summary| summary.subject).unwrap_or_default();
+    let is_user = standby.client.users()?.contains(&name);
 
-    // A node that rejects the handshake fails the check of the certificates.
-    let compare = |node: &String| difference(&name, expected, identity_at(node, &tls)?, node);
-    Ok(standby.addresses().filter_map(compare).collect())
+    let mut concerns = Vec::new();
+    for node in standby.addresses() {
+        let takes_logins = standby.report_of(node).map(|report| report.has_certificate_logins);
+        let found = match takes_logins {
+            // A node that rejects the handshake fails the check of the certificates.
+            _ if is_user => identity_at(node, &tls),
+            Some(true) if name.is_empty() => None,
+            Some(takes_logins) if !name.is_empty() => Some(stranger_in_etcd(takes_logins)),
+            _ => return Ok(vec![Check::Logins.warning(NO_USER)]),
+        };
+        concerns.extend(found.and_then(|found| difference(&name, expected, found, node)));
+    }
+    Ok(concerns)
+}
+
+/// Whom etcd takes a name that is no user's for. A node always says nobody, so asking it would not
+/// show its option.
+fn stranger_in_etcd(takes_logins: bool) -> Identity {
+    if takes_logins { Identity::User } else { Identity::Nobody }
 }
 
 fn difference(name: &str, expected: Identity, found: Identity, node: &str) -> Option<Concern> {

@@ -26,7 +26,7 @@ mod web;
 
 pub use self::source::SourceView;
 pub use self::standby::{Observe, StandbyView};
-use crate::Result;
+use crate::{Result, exposure};
 
 /// A check that the operator can waive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,18 +108,41 @@ pub fn of_source(source: &mut SourceView) -> Vec<Concern> {
 pub fn of_standby(standby: &mut StandbyView) -> Result<Vec<Concern>> {
     let mut concerns = certificates::advertised_names(standby);
     concerns.extend(logins::required_login(standby));
-    concerns.extend(limits::seen_requests(standby)?);
+    concerns.extend(standby.noted_exposures());
+    concerns.extend(limits::misfits(standby)?);
+    concerns.extend(limits::seen_requests(standby));
     concerns.extend(standby.health());
     Ok(concerns)
 }
 
-/// Runs one check of a switch.
-pub(crate) fn run(
-    check: Check,
+/// Runs the checks of a switch.
+pub(crate) fn of_both(
+    waived: &[Check],
     source: &mut SourceView,
     standby: &mut StandbyView,
 ) -> Result<Vec<Concern>> {
+    let mut concerns: Vec<Concern> = Vec::new();
+    for check in Check::ALL.into_iter().filter(|check| !waived.contains(check)) {
+        for concern in run(check, source, standby)? {
+            // Several checks need etcd's metrics.
+            if concerns.iter().all(|known| known.text != concern.text) {
+                concerns.push(concern);
+            }
+        }
+    }
+    Ok(concerns)
+}
+
+fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Result<Vec<Concern>> {
     let mut concerns = Vec::new();
+    let needs_metrics = matches!(check, Check::Connections | Check::Limits | Check::Retention);
+    if needs_metrics && source.most_connections().is_none() {
+        concerns.push(check.warning(
+            "etcd serves no metrics at its client URLs, so compare its connections, watches, quota \
+             and compaction with the standby's yourself",
+        ));
+    }
+
     match check {
         Check::ApiV2 => concerns.extend(web::keys_of_api_v2(source)),
         Check::Certificates => {
@@ -127,11 +150,14 @@ pub(crate) fn run(
             concerns.extend(certificates::unadvertised_names(source, standby));
         }
         Check::Connections => concerns.extend(capacity::connections(source, standby)),
-        Check::Exposure => {}
+        Check::Exposure => {
+            let found = exposure::find(&mut source.etcd, &mut standby.client)?;
+            concerns.extend(found.into_iter().map(|text| check.failure(text)));
+        }
         Check::Hashes => concerns.extend(hashes::compare(source)),
         Check::Health => concerns.extend(standby.health()),
         Check::Limits => {
-            concerns.extend(limits::seen_requests(standby)?);
+            concerns.extend(limits::misfits(standby)?);
             concerns.extend(limits::compare(source, standby));
             concerns.extend(capacity::quota(source, standby));
         }

@@ -2,8 +2,6 @@
 //!
 //! etcd does not report how it compacts, only how far.
 
-use std::time::Duration;
-
 use etcd_messages::{RangeRequest, RangeResponse};
 use kv_client::kv_proto::Setting;
 
@@ -14,28 +12,45 @@ use crate::Result;
 /// Kubernetes' API servers compact the store themselves, and coordinate that in this key.
 const KUBERNETES_KEY: &str = "compact_rev_key";
 
+/// The `keep-time` of a node without `--production` and without etcd's flags.
+const DEFAULT_KEEP_MILLIS: u64 = 24 * 3_600_000;
+
+/// etcd compacts in steps, so the same retention by time leaves it up to twice the history, and
+/// more after a busy period. By revisions, it leaves any amount more.
+const STEP_FACTOR: u64 = 4;
+
 pub(super) fn compare(source: &mut SourceView, standby: &StandbyView) -> Result<Vec<Concern>> {
-    // The check of the connections reports missing metrics.
     let Some(oldest) = source.oldest_revision() else { return Ok(Vec::new()) };
     let mut texts = Vec::new();
 
-    if let Some(kept) = standby.metric(OLDEST_REVISION).max().filter(|kept| *kept > oldest) {
+    let kept = standby.metric(OLDEST_REVISION).max().unwrap_or_default();
+    let gap = format!("etcd's history begins at revision {oldest}, and the standby's at {kept}");
+    let length_from = |start| standby.state.source_revision.get().saturating_sub(start);
+    if kept > oldest && kept <= standby.state.history_from.get() {
         texts.push(format!(
-            "etcd's history begins at revision {oldest}, and the standby's at {kept}: a watch \
-             whose last event is between those ends as compacted, so its client must list again"
+            "{gap}, where it was copied: a watch whose last event is between those ends as \
+             compacted, so its client must list again"
         ));
+    } else if length_from(oldest) / STEP_FACTOR > length_from(kept)
+        && is_unlimited(standby, Setting::KeepRevisions)
+    {
+        texts.push(format!("{gap}: to keep more, see the keep- settings in 'kv-cli config'"));
     }
 
+    // A retention that the operator has chosen may be etcd's, which has not elapsed yet.
+    let keep_time = standby.limit(Setting::KeepTime);
     let is_compacted = oldest > 1;
-    let retention = own_retention(standby);
-    if !is_compacted && let Some(retention) = &retention {
-        texts.push(format!(
-            "etcd keeps its whole history, but the standby keeps only {retention}, which can end \
-             a quiet watch as compacted: start the nodes with --production, or see 'kv-cli config'"
-        ));
+    if !is_compacted && keep_time == DEFAULT_KEEP_MILLIS {
+        texts.push(
+            "etcd has kept its whole history so far, but the standby keeps only 24h, which can end \
+             a quiet watch as compacted: start the nodes with --production, or set keep-time"
+                .into(),
+        );
     }
 
-    let keeps_everything = retention.is_none() && is_unlimited(standby, Setting::KeepSize);
+    let keeps_everything = (keep_time == 0 || is_unlimited(standby, Setting::KeepTime))
+        && is_unlimited(standby, Setting::KeepRevisions)
+        && is_unlimited(standby, Setting::KeepSize);
     if is_compacted && keeps_everything && !is_compacted_by_kubernetes(source)? {
         texts.push(
             "etcd is being compacted, but the standby will keep its whole history: give its nodes \
@@ -45,17 +60,6 @@ pub(super) fn compare(source: &mut SourceView, standby: &StandbyView) -> Result<
     }
 
     Ok(texts.into_iter().map(|text| Check::Retention.warning(text)).collect())
-}
-
-/// Describes the limit by which the standby compacts even a small history.
-fn own_retention(standby: &StandbyView) -> Option<String> {
-    let time = Duration::from_millis(standby.limit(Setting::KeepTime));
-    if !time.is_zero() && !is_unlimited(standby, Setting::KeepTime) {
-        return Some(flags::duration_text(time));
-    }
-
-    let revisions = standby.limit(Setting::KeepRevisions);
-    (!is_unlimited(standby, Setting::KeepRevisions)).then(|| format!("{revisions} revisions"))
 }
 
 fn is_unlimited(standby: &StandbyView, setting: Setting) -> bool {

@@ -8,7 +8,7 @@ use kv_doctor::Metrics;
 
 use super::{certificates, limits, web};
 use crate::etcd::Endpoint;
-use crate::members::{is_named, name_of, urls_of};
+use crate::members::{is_named, name_of, own_urls_of, urls_of};
 use crate::probe::Prober;
 use crate::{Etcd, Result};
 
@@ -41,7 +41,9 @@ impl SourceView {
     pub fn of(etcd: &mut Etcd) -> Result<Self> {
         let cluster = etcd.cluster()?;
         let access = etcd.access().clone();
-        let prober = Prober { access, source_id: cluster.cluster_id, standby_ids: Vec::new() };
+        // etcd's gRPC proxy lists the members without the cluster's ID.
+        let source_id = etcd.header()?.cluster_id;
+        let prober = Prober { access, source_id, standby_ids: Vec::new() };
         Ok(Self::new(etcd, cluster, prober, &[]))
     }
 
@@ -64,9 +66,13 @@ impl SourceView {
                 continue;
             }
 
-            let mut own_urls = responses.iter().filter(|(_, id)| *id == Some(listed.id));
+            // A URL that the member does not advertise alone may be that of a balancer.
+            let advertisers = |url| own_urls_of(&cluster).filter(|other| *other == url).count();
+            let mut urls: Vec<_> = responses.iter().filter(|it| it.1 == Some(listed.id)).collect();
+            urls.sort_by_key(|(url, _)| advertisers(url) != 1);
+
             let name = name_of(listed);
-            match own_urls.find_map(|(url, _)| prober.client(url)) {
+            match urls.iter().find_map(|(url, _)| prober.client(url)) {
                 Some(etcd) => {
                     let metrics = web::metrics(&etcd);
                     members.push(Member { id: listed.id, name, etcd, metrics });
@@ -81,7 +87,7 @@ impl SourceView {
     /// Returns the host names and IP addresses in the members' certificates.
     pub fn certificate_names(&self) -> BTreeSet<String> {
         let names_at = |endpoint: &Endpoint| {
-            certificates::presented_names(&endpoint.address, endpoint.tls.as_ref()?)
+            certificates::presented_names(&endpoint.address, endpoint.tls.as_ref()?).ok()
         };
         self.endpoints.iter().filter_map(names_at).flatten().collect()
     }
@@ -99,6 +105,11 @@ impl SourceView {
     /// Returns an upper bound on the connections of the busiest member.
     pub fn most_connections(&self) -> Option<u64> {
         self.metric(OPEN_FILES).max()
+    }
+
+    /// Returns the size at which the first member raises `NOSPACE`.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.metric("etcd_server_quota_backend_bytes").min()
     }
 
     /// Returns the value of a metric at each member that reports it.

@@ -23,17 +23,30 @@ pub(super) fn metrics(member: &Etcd) -> Metrics {
 }
 
 /// API v2 has its own keys, which neither a watch nor a snapshot of API v3 includes.
-pub(super) fn keys_of_api_v2(source: &SourceView) -> Option<Concern> {
+pub(super) fn keys_of_api_v2(source: &mut SourceView) -> Option<Concern> {
     // Each member has its own `--enable-v2`.
-    let has_keys = |endpoint: &&Endpoint| {
-        get(endpoint, &source.prober.access, "/v2/keys").is_ok_and(|it| may_have_keys(&it))
-    };
-    let url = source.endpoints.iter().find(has_keys)?.url();
+    let mut serves_http = false;
+    for endpoint in &source.endpoints {
+        let response = get(endpoint, &source.prober.access, "/v2/keys").unwrap_or_default();
+        serves_http |= response.starts_with("HTTP/");
+        if may_have_keys(&response) {
+            return Some(Check::ApiV2.warning(format!(
+                "etcd serves keys of its API v2 at {}/v2/keys, and a standby neither copies nor \
+                 serves those: move their applications to API v3 first",
+                endpoint.url()
+            )));
+        }
+    }
 
-    Some(Check::ApiV2.warning(format!(
-        "etcd serves keys of its API v2 at {url}/v2/keys, and a standby neither copies nor serves \
-         those: move their applications to API v3 first"
-    )))
+    // With `--listen-client-http-urls`, API v2 is at URLs that etcd does not advertise. Releases
+    // after 3.5 no longer serve it.
+    let may_serve_v2 = !serves_http && source.etcd.status().ok()?.version.starts_with("3.5.");
+    may_serve_v2.then(|| {
+        Check::ApiV2.warning(
+            "etcd serves no HTTP at its client URLs, so it may have keys of API v2 elsewhere, \
+             which a standby neither copies nor serves: check that no member has --enable-v2",
+        )
+    })
 }
 
 /// API v2 has its own users too, which may hide its keys.

@@ -47,8 +47,17 @@ pub struct Doubt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OldAddress {
     pub url: String,
-    /// What a client meets there, unless the address leads to the standby.
-    pub obstacle: Option<String>,
+    pub destination: Destination,
+}
+
+/// What a client meets at an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Destination {
+    Standby,
+    /// The source, or a closed port.
+    Other(String),
+    /// A timeout or a failed handshake, which may affect only this process.
+    Unknown(String),
 }
 
 /// Probes every address of the source, each in a thread that ends after this is dropped.
@@ -135,14 +144,19 @@ impl Fence {
 
     /// Returns whether the source is gone, and has no address left to start again on.
     pub(super) fn is_replaced(&self) -> bool {
-        self.is_closed() && self.old_addresses().iter().all(|it| it.obstacle.is_none())
+        self.is_closed() && self.addresses.values().all(|it| it.latest == Some(Sighting::Standby))
     }
 
     /// Returns where each address of the source leads now.
     pub(super) fn old_addresses(&self) -> Vec<OldAddress> {
         let describe = |(url, evidence): (&String, &Evidence)| {
-            let sighting = evidence.latest.as_ref().filter(|it| **it != Sighting::Standby);
-            OldAddress { url: url.clone(), obstacle: sighting.map(Sighting::to_string) }
+            let destination = match &evidence.latest {
+                Some(Sighting::Standby) => Destination::Standby,
+                Some(Sighting::Unclear(why)) => Destination::Unknown(why.clone()),
+                Some(sighting) => Destination::Other(sighting.to_string()),
+                None => Destination::Unknown("no response".into()),
+            };
+            OldAddress { url: url.clone(), destination }
         };
         self.addresses.iter().map(describe).collect()
     }

@@ -32,7 +32,7 @@ use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby, Step};
 
 use self::alarms::Alarms;
 use self::fence::Fence;
-pub use self::fence::{Doubt, OldAddress};
+pub use self::fence::{Destination, Doubt, OldAddress};
 use crate::checks::{self, Check, Concern, Observe, SourceView, StandbyView};
 use crate::members::{is_named, name_of, own_urls_of};
 use crate::probe::Prober;
@@ -158,11 +158,7 @@ impl Switch {
         let mut source =
             SourceView::new(&self.follower.source, cluster, self.prober.clone(), assumed_down);
 
-        let mut concerns = Vec::new();
-        for check in Check::ALL.into_iter().filter(|check| !waived.contains(check)) {
-            concerns.extend(checks::run(check, &mut source, &mut standby)?);
-        }
-        Ok(concerns)
+        checks::of_both(waived, &mut source, &mut standby)
     }
 
     fn wait_for_mirror(&mut self) -> Result<()> {

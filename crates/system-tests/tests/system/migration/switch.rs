@@ -336,6 +336,8 @@ fn a_retreat_that_the_standby_does_not_confirm_leaves_the_source_frozen_and_says
 fn a_cancellation_reaches_the_members_behind_an_empty_balancer() {
     let mut site = Site::new(1);
     site.drain().kill();
+    let (_, _, err) = run(&mut site.migrate(&["switch", "--dry-run"]));
+    assert!(err.contains("may have left the source frozen"), "{err}");
     succeeds(site.migrate(&["switch", "--cancel", "--from-etcd", &free_address()]));
     assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
 
@@ -373,7 +375,7 @@ fn a_switch_claims_the_end_of_the_pause_only_if_every_old_address_leads_to_the_s
 
     let (code, out, err) = run(&mut site.migrate(&["switch", "--stop-source", &stop]));
     assert_eq!(code, Some(0), "{err}");
-    assert!(out.contains("1 of 1 old addresses") && !out.contains("paused"), "{out}");
+    assert!(out.contains("only 0 of 1 old addresses") && !out.contains("paused"), "{out}");
     assert!(err.contains(&format!("{url} does not lead to this cluster")), "{err}");
 
     let _gateway = site.replace(1);
@@ -394,7 +396,7 @@ fn a_stop_command_that_hangs_does_not_delay_a_standby_that_has_all_addresses() {
 
     drop(keyboard);
     assert!(switch.wait_for_exit().success());
-    assert!(switch.log().contains("leads to this cluster"), "{}", switch.log());
+    assert!(switch.log().contains(" leads to this cluster\n"), "{}", switch.log());
 }
 
 #[test]

@@ -1,14 +1,17 @@
 //! What the checks of `kv-cli migrate` find before a switch. A cluster stands in for etcd.
 
+use std::ffi::OsStr;
 use std::net::TcpStream;
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 use kv_client::{Client, Compact, Config};
-use kv_gateway::etcd::messages::{HashKVRequest, HashKVResponse};
+use kv_gateway::etcd::messages::{
+    HashKVRequest, HashKVResponse, PutRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
+};
 use kv_proto::auth::{AuthCommand, ROOT};
-use kv_proto::standby::Phase;
+use kv_proto::standby::{Notes, Phase};
 use kv_proto::{Revision, Setting};
 use kv_testkit::faults::Relay;
 use kv_testkit::users::PASSWORD;
@@ -64,7 +67,7 @@ fn the_limits_of_the_source_are_measured_without_a_write() {
 
     // The large value is a certain failure, but nothing has needed more operations so far.
     let status = succeeds(site.migrate(&["status"]));
-    assert_has(&status, "Not ready:   an application has written 2097153 bytes");
+    assert_has(&status, "Warning:     an application has written 2097153 bytes");
     fails(site.migrate(&["switch", "--dry-run"]), "add --skip-check limits");
     site.standby.set(Setting::MaxRequestBytes, 3 << 20);
     assert_has(&site.warnings("limits"), "config set max-txn-ops 1000");
@@ -135,6 +138,8 @@ fn keys_of_api_v2_are_a_warning() {
 fn a_history_that_differs_from_the_sources_is_a_warning() {
     let site = Site::new(1);
     assert_has(&site.warnings("retention"), "the standby keeps only 24h");
+    site.standby.set(Setting::KeepTime, 3_600_000);
+    assert_eq!(site.warnings("retention"), "", "etcd may have the same retention");
     site.standby.set(Setting::KeepTime, 0);
     assert_eq!(site.warnings("retention"), "");
 
@@ -150,7 +155,10 @@ fn a_history_that_differs_from_the_sources_is_a_warning() {
     site.source.kv().put("compact_rev_key", "3").unwrap();
     assert_eq!(site.warnings("retention"), "");
 
-    site.standby.set(Setting::KeepRevisions, 1);
+    for _ in 0..10 {
+        site.source.kv().put("more", "").unwrap();
+    }
+    site.standby.set(Setting::KeepTime, 1000);
     wait_for_ok("a compaction of the standby", || {
         let text = site.warnings("retention");
         if text.contains("begins at revision 3, and the standby's at") { Ok(()) } else { Err(text) }
@@ -194,7 +202,7 @@ struct SecureSite {
 }
 
 impl SecureSite {
-    fn new() -> Self {
+    fn new(standby_size: usize) -> Self {
         let pki = Pki::new();
         let ca = pki.authority("ca", None);
         pki.issue(ROOT, &ca);
@@ -203,11 +211,11 @@ impl SecureSite {
             params.subject_alt_names.push(SanType::DnsName("etcd.example".try_into().unwrap()));
         });
 
-        let [source, standby] = ["source", "standby"].map(|name| {
+        let [source, standby] = [("source", 1), ("standby", standby_size)].map(|(name, size)| {
             let files = [("cert-file", "crt"), ("key-file", "key")];
             let flags = files.map(|(flag, end)| file_flag(&pki, flag, &format!("{name}.{end}")));
             let trust = file_flag(&pki, "trusted-ca-file", "ca.crt");
-            Cluster::unstarted(1).with_flags(&[&flags[0], &flags[1], &trust])
+            Cluster::unstarted(size).with_flags(&[&flags[0], &flags[1], &trust])
         });
         let mut site = Self { pki, ca, source, standby };
         site.source.restart_with(1, &["--client-cert-auth"]);
@@ -263,7 +271,7 @@ fn file_flag(pki: &Pki, flag: &str, file: &str) -> String {
 
 #[test]
 fn a_standby_that_ignores_the_users_of_certificates_is_not_ready() {
-    let mut site = SecureSite::new();
+    let mut site = SecureSite::new(1);
     let _mirror = site.mirror();
 
     let (code, _, err) = run(site.migrate("switch").arg("--dry-run"));
@@ -281,8 +289,86 @@ fn a_standby_that_ignores_the_users_of_certificates_is_not_ready() {
 }
 
 #[test]
+fn a_node_with_a_wrong_certificate_does_not_pass_for_a_minority_that_is_down() {
+    let mut site = SecureSite::new(3);
+    let _mirror = site.mirror();
+    let dry_run = |site: &SecureSite| {
+        let mut command = site.migrate("switch");
+        command.args(["--dry-run", "--skip-check=logins"]);
+        command
+    };
+    site.standby.stop(3);
+    succeeds(dry_run(&site));
+
+    site.pki.issue("stranger", &site.pki.authority("other-ca", None));
+    let cert = file_flag(&site.pki, "cert-file", "stranger.crt");
+    let key = file_flag(&site.pki, "key-file", "stranger.key");
+    let mut command = without(&site.standby.command(3), &["--cert-file", "--key-file"]);
+    command.args([cert, key]);
+    site.standby.restart_as(3, command);
+
+    let address = site.standby.client_address(3);
+    fails(dry_run(&site), &format!("could not use the standby's node at {address}"));
+}
+
+/// Returns the command of a server without these flags.
+fn without(server: &Command, flags: &[&str]) -> Command {
+    let is_kept = |word: &&OsStr| !flags.iter().any(|it| word.to_string_lossy().starts_with(it));
+    let mut command = programs::command(server.get_program());
+    command.args(server.get_args().filter(is_kept));
+    command
+}
+
+#[test]
+fn a_standby_that_demands_a_certificate_which_the_source_does_not_is_not_ready() {
+    let mut site = SecureSite::new(1);
+    site.source.stop(1);
+    site.source.restart_as(1, without(&site.source.command(1), &["--trusted-ca-file"]));
+    let _mirror = site.mirror();
+
+    let mut dry_run = site.migrate("switch");
+    dry_run.arg("--dry-run");
+    fails(dry_run, "etcd admits a client without a certificate");
+}
+
+#[test]
+fn a_key_that_no_standby_can_hold_stops_the_switch_even_after_its_deletion() {
+    let site = Site::new(1);
+    let mut notes = Notes::default();
+    notes.oversized_key_bytes = 5000;
+    site.standby.client().standby_node(&site.standby.client_address(1), notes).unwrap();
+
+    assert_has(
+        &succeeds(site.migrate(&["status"])),
+        "Not ready:   an application has written a key",
+    );
+    fails(site.migrate(&["switch"]), "allows more than 4096");
+    succeeds(site.migrate(&["switch", "--dry-run", "--skip-check=limits"]));
+}
+
+#[test]
+fn nested_transactions_that_both_sides_accept_do_not_stop_the_switch() {
+    let site = Site::new(1);
+    let nested = |group: u8| {
+        let put = |n: u8| PutRequest { key: vec![group, n].into(), ..PutRequest::default() };
+        let success = (0..50).map(|n| operation(RequestOpRequest::RequestPut(put(n)))).collect();
+        operation(RequestOpRequest::RequestTxn(TxnRequest { success, ..TxnRequest::default() }))
+    };
+    let request = TxnRequest { success: (1..=3).map(nested).collect(), ..TxnRequest::default() };
+
+    let mut client = grpc::Client::connect(&site.source.client_address(1)).unwrap();
+    client.call::<TxnResponse>("/etcdserverpb.KV/Txn", &request).unwrap();
+    site.wait_for_key("\x01\x01");
+    assert_eq!(site.warnings("limits"), "");
+}
+
+fn operation(request: RequestOpRequest) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+#[test]
 fn an_advertised_name_that_the_standby_lacks_is_a_failure_and_any_other_a_warning() {
-    let mut site = SecureSite::new();
+    let mut site = SecureSite::new(1);
     site.standby.stop(1);
     site.standby.restart_with(1, &["--client-cert-auth"]);
     let _mirror = site.mirror();
