@@ -69,8 +69,6 @@ func runDryRuns(t *trial, from *origin) {
 func (s standby) dryRun(context.Context) error {
 	// Only a certificate with a name shows whom each side takes it for.
 	command := s.migrate("switch", append(s.security.sourceFlags("root"), "--dry-run")...)
-	// With a password, kv-cli itself can use a node that ignores certificates.
-	command = append(command, "--user=root:"+s.security.password)
 
 	output, err := exec.CommandContext(s.ctx, command[0], command[1:]...).CombinedOutput()
 	if _, hasFailed := errors.AsType[*exec.ExitError](err); hasFailed {
