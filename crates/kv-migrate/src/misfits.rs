@@ -46,7 +46,7 @@ impl Misfits {
     pub(crate) fn check(&mut self, change: &Pair) -> bool {
         let Some(why) = survey::misfit(change) else { return true };
         let key = survey::key_text(&change.key);
-        self.unlogged = Some(format!("revision {} puts {key}: {why}", change.modified));
+        self.unlogged = Some(format!("revision {} has {key}: {why}", change.modified));
 
         let limits = Limits::highest();
         let above = |bytes: &[u8], limit| {
