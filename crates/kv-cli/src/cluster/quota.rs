@@ -4,6 +4,7 @@ use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Client;
+use kv_client::kv_proto::RpcError;
 use kv_client::kv_proto::levels::QUOTA_LEVEL;
 use kv_client::kv_proto::quota::{Fullness, PrefixUsage, QuotaCommand, QuotaRule};
 use kv_doctor::{Finding, overcommitted_quotas, size_text};
@@ -79,7 +80,13 @@ fn set(
     if client.quotas()?.reply.prefixes.is_empty() {
         announce_level(args.yes, client)?;
     }
-    client.change_quota(QuotaCommand::Set(rule.clone())).map_err(Failure::Write)?;
+    client.change_quota(QuotaCommand::Set(rule.clone())).map_err(|error| {
+        match error.rpc_error() {
+            Some(RpcError::LevelMissing(_)) => Failure::Write(error)
+                .with_advice("start and upgrade all members that 'kv-cli status' lists, and retry"),
+            _ => Failure::Write(error),
+        }
+    })?;
 
     // The rule is set, so a failure to examine the cluster is not one of this command.
     let findings = health::observe(client).map(|seen| overcommitted_quotas(&seen));
