@@ -179,3 +179,40 @@ impl Upkeep {
         self.reach.at(now, store.compacted_revision())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::quota::{QuotaCommand, QuotaRule};
+    use kv_proto::{Command, Compact, FEATURE_LEVEL, Limits, Put};
+    use kv_store::Position;
+
+    use super::*;
+
+    fn apply(store: &mut Store, encode: impl FnOnce(&mut Vec<u8>) -> Result<(), kv_proto::Error>) {
+        let mut command = Vec::new();
+        encode(&mut command).expect("it is short");
+        let at = Position { term: 1, index: store.applied_index() + 1 };
+        store.apply(at, &command).expect("it has no disk").result.expect("it is valid");
+    }
+
+    #[test]
+    fn with_a_quota_by_prefix_churn_is_compacted_without_waiting_for_a_round() {
+        const QUOTA_BYTES: u64 = 100_000;
+        let flags = [(Setting::Quota, QUOTA_BYTES)].into_iter().collect();
+        let mut upkeep = Upkeep::new(Policy::default(), SettingsInForce::new(&flags), Time::ZERO);
+
+        let mut store = Store::new(Limits::default());
+        let rule = QuotaCommand::Set(QuotaRule::new("", None, Some(9)));
+        apply(&mut store, |out| ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL).encode(out));
+        apply(&mut store, |out| ClusterCommand::Quota(rule.into()).encode(out));
+
+        for _ in 0..300 {
+            apply(&mut store, |out| Command::Put(Put::new(b"key", &[0; 1000])).encode(out));
+            if let Some(oldest) = upkeep.urgent_compaction(&store) {
+                assert_eq!(upkeep.urgent_compaction(&store), None, "one request is enough");
+                apply(&mut store, |out| Command::Compact(Compact::Revision(oldest)).encode(out));
+            }
+            assert!(store.size_in_use() <= QUOTA_BYTES);
+        }
+    }
+}
