@@ -17,6 +17,7 @@ use crate::rng::Rng;
 use crate::scenario::NetworkTraits;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "a seed draws each of them independently")]
 pub struct Plan {
     pub seed: u64,
     /// How many nodes there are; all of them vote.
