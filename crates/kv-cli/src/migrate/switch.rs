@@ -23,6 +23,10 @@ use crate::output::{self, Format};
 /// The minimum time between two reports of what a switch waits for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A standby remembers the URLs of its source, but neither certificates nor passwords.
+const SOURCE_ADVICE: &str = "check --from-etcd, repeat the mirror's --etcd-cacert and its other \
+                             --etcd-* flags";
+
 /// How long gateways get to start before their addresses are reported. The standby is open then.
 const GATEWAY_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -246,7 +250,7 @@ impl<'a> Run<'a> {
             (Phase::Mirroring, kv_migrate::Error::Source(Problem::Unreachable, _)) => {
                 let promote = self.command("promote");
                 Failure::from(error).with_advice(format!(
-                    "check --from-etcd. Only if the source is gone for good, run: {promote}"
+                    "{SOURCE_ADVICE}. Only if the source is gone for good, run: {promote}"
                 ))
             }
             (Phase::Mirroring, _) => error.into(),
@@ -336,7 +340,8 @@ impl<'a> Run<'a> {
             && self.frozen_at.is_some()
             && let Ok(thaw) = self.switch.retreat()
         {
-            return Failure::Source(text).with_advice(cancellation(thaw));
+            let advice = format!("{}; undo what the command has changed", cancellation(thaw));
+            return Failure::Source(text).with_advice(advice);
         }
         Failure::Source(format!(
             "{text}, and neither side accepts writes, because the source is still frozen;\n{}",
@@ -384,8 +389,8 @@ impl<'a> Run<'a> {
     fn cancel(&mut self) -> Result<Thaw, Failure> {
         self.switch.cancel().map_err(|error| match error {
             kv_migrate::Error::Source(..) => Failure::from(error).with_advice(format!(
-                "the source may still be frozen, so cancel again when it responds. If it is gone \
-                 for good, run: {}",
+                "the source may still be frozen: {SOURCE_ADVICE}, and cancel again. Only if the \
+                 source is gone for good, run: {}",
                 self.command("promote")
             )),
             _ => error.into(),

@@ -68,14 +68,23 @@ fn first_obstacle(prober: &Prober, url: &str, standby: &StandbyView) -> Result<O
 
 /// Like etcd, a node can have listeners with and without TLS.
 fn other_listeners(node: &String, standby: &StandbyView) -> Vec<String> {
-    let host = node.rsplit_once(':').map_or("", |(host, _)| host);
-    let reachable = |address: &String| match address.parse::<SocketAddr>() {
-        Ok(wildcard) if wildcard.ip().is_unspecified() => format!("{host}:{}", wildcard.port()),
-        _ => address.clone(),
-    };
-
     let listeners = standby.report_of(node).into_iter().flat_map(|it| &it.client_listeners);
-    listeners.map(|listener| reachable(&listener.address)).filter(|it| it != node).collect()
+    let addresses = listeners.filter_map(|listener| route_to(&listener.address, node));
+    addresses.filter(|address| address != node).collect()
+}
+
+/// Returns the address at which this process reaches a listener of the node at `advertised`.
+fn route_to(listener: &str, advertised: &str) -> Option<String> {
+    let listener: SocketAddr = listener.parse().ok()?;
+    let (host, _) = advertised.rsplit_once(':')?;
+    if listener.ip().is_unspecified() {
+        return Some(format!("{host}:{}", listener.port()));
+    }
+
+    // The loopback address of another machine would lead to a node on this one.
+    let is_local = host == "localhost"
+        || advertised.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+    (is_local || !listener.ip().is_loopback()).then(|| listener.to_string())
 }
 
 /// A certificate names what clients may dial, such as a balancer or a Kubernetes Service.
@@ -188,6 +197,19 @@ mod tests {
         assert!(!covers("*.etcd.svc", "etcd.svc"));
         assert!(!covers("*.svc", "m1.etcd.svc"));
         assert!(!covers("m1.etcd.svc", "*.etcd.svc"));
+    }
+
+    #[test]
+    fn a_listener_is_dialled_only_where_it_cannot_be_another_nodes() {
+        let route = |listener, advertised| route_to(listener, advertised).unwrap_or_default();
+
+        assert_eq!(route("0.0.0.0:2378", "db2:2379"), "db2:2378");
+        assert_eq!(route("10.0.1.2:2378", "10.0.0.2:2379"), "10.0.1.2:2378");
+        assert_eq!(route("127.0.0.1:2378", "127.0.0.1:2379"), "127.0.0.1:2378");
+
+        assert_eq!(route("127.0.0.1:2379", "10.0.0.2:2379"), "");
+        assert_eq!(route("[::1]:2379", "db2:2379"), "");
+        assert_eq!(route("unix:/run/kv", "db2:2379"), "");
     }
 
     #[test]

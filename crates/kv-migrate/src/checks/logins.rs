@@ -45,10 +45,11 @@ pub(super) fn compare_identities(
     };
 
     let tls = probe_tls(access, b"h2")?;
-    let with_tls = source.endpoints.iter().filter(|endpoint| endpoint.tls.is_some());
+    let with_tls: Vec<_> = source.endpoints.iter().filter(|it| it.tls.is_some()).collect();
     // Each member has its own flags, and applications can rely on the most generous one.
-    let Some(expected) = with_tls.filter_map(|it| identity_at(&it.address, &tls)).max() else {
-        return Ok(Vec::new());
+    let Some(expected) = with_tls.iter().filter_map(|it| identity_at(&it.address, &tls)).max()
+    else {
+        return Ok(with_tls.first().map(|_| no_response("etcd")).into_iter().collect());
     };
 
     let summary = fs::read_to_string(file).ok().and_then(|pem| tls::summary(&pem));
@@ -59,15 +60,25 @@ pub(super) fn compare_identities(
     for node in standby.addresses() {
         let takes_logins = standby.report_of(node).map(|report| report.has_certificate_logins);
         let found = match takes_logins {
-            // A node that rejects the handshake fails the check of the certificates.
             _ if is_user => identity_at(node, &tls),
-            Some(true) if name.is_empty() => None,
+            Some(true) if name.is_empty() => continue,
             Some(takes_logins) if !name.is_empty() => Some(stranger_in_etcd(takes_logins)),
             _ => return Ok(vec![Check::Logins.warning(NO_USER)]),
         };
-        concerns.extend(found.and_then(|found| difference(&name, expected, found, node)));
+
+        concerns.extend(match found {
+            Some(found) => difference(&name, expected, found, node),
+            None => Some(no_response(&format!("the standby's node at {node}"))),
+        });
     }
     Ok(concerns)
+}
+
+fn no_response(server: &str) -> Concern {
+    Check::Logins.warning(format!(
+        "{server} has not responded to the certificate of --etcd-cert, so logins by certificate \
+         were not compared"
+    ))
 }
 
 /// Whom etcd takes a name that is no user's for. A node always says nobody, so asking it would not
