@@ -23,8 +23,8 @@ const LOG_TARGET: &str = "kv_server::clients::nodes";
 const MAX_CONNECTIONS: usize = 16;
 
 /// The connection limit for one member, whose gateway has a connection for each of its threads,
-/// and one for renewals.
-const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + kv_gateway::MAX_THREADS;
+/// and one for renewals. Each thread may also have a silent one that it has replaced.
+const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + 2 * kv_gateway::MAX_THREADS;
 
 /// The maximum number of connections that wait for a thread.
 const MAX_ARRIVALS: usize = 4 * MAX_MEMBER_CONNECTIONS;

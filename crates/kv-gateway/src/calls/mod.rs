@@ -192,7 +192,7 @@ impl<N: Node> Drop for AllocatedId<'_, N> {
 impl<N: Node> Calls<N> {
     /// Creates the calls of the node itself, on the first thread.
     pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
-        let renewals = Arc::new(Leader::new(timeout));
+        let renewals = Arc::new(Leader::new(timeout, Lane::Renewals));
         Self::with_parts(Dispatcher::new(node), timeout, Arc::default(), renewals)
     }
 
@@ -212,7 +212,7 @@ impl<N: Node> Calls<N> {
         let shared = PerThread {
             request_memory: dispatcher.node.request_memory(),
             dispatcher,
-            leader: Lanes { ordinary: Arc::new(Leader::new(timeout)), renewals },
+            leader: Lanes { ordinary: Arc::new(Leader::new(timeout, Lane::Ordinary)), renewals },
             timeout,
             started_at: Instant::now(),
             state: Mutex::new(ClientState {

@@ -4,8 +4,10 @@
 //! One task serves the connection. The runtime polls that task after those that were ready before
 //! it, so the requests that they have added to the [`Backlog`] leave in one write.
 //!
-//! A slow leader keeps its connection: Raft decides whether it is alive, and a new connection would
-//! only add the retries to its load. Only [`silence`] for longer than a request may take closes it.
+//! A silent connection has either a slow leader or a dead path, and [`Patience`] serves both: new
+//! requests soon take a new connection, while those in flight keep the old one for as long as a
+//! request may take. Retrying them would only add to the load of a slow leader. They start over
+//! only if the leader responds on the new connection, which shows that the old path is dead.
 
 mod backlog;
 #[cfg(test)]
@@ -22,18 +24,19 @@ use std::time::Duration;
 use kv_proto::{FrameReader, RpcError, RpcResponse, RpcResult, Welcome};
 use log::debug;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::backlog::{Backlog, Callback, Waiter, timed_out};
+use crate::lane::Lane;
 use crate::node::{MemberConnection, Node, Responder};
 use crate::socket::Socket;
 
-/// How often a connection is checked for silence within the timeout of a request.
+/// How often a connection is checked for silence within the timeout of a request, at least.
 const CHECKS_PER_TIMEOUT: u32 = 8;
 
-/// The silent checks that close a connection. The first may follow a request immediately, and one
-/// more leaves time for a response that the leader sends at the deadline.
-const MAX_SILENT_CHECKS: u32 = CHECKS_PER_TIMEOUT + 2;
+/// Keeps a long timeout from delaying the replacement of a dead connection.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Another node that leads.
 #[derive(Clone, Debug)]
@@ -46,8 +49,18 @@ pub(crate) struct Target {
 /// The connection to the leader. It is opened when it is needed.
 pub(crate) struct Leader {
     link: Mutex<Option<Link>>,
+    patience: Arc<Patience>,
+}
+
+/// Decides what becomes of the silent connections of one [`Leader`].
+struct Patience {
     /// The node's timeout for requests, which follows its timing.
     timeout: Duration,
+    lane: Lane,
+    /// One silent connection may stay open beside its successor.
+    spare: Semaphore,
+    /// Set whenever any of the connections receives something.
+    has_any_received: AtomicBool,
 }
 
 struct Link {
@@ -65,8 +78,10 @@ impl Drop for Closer {
 }
 
 impl Leader {
-    pub(crate) fn new(timeout: Duration) -> Self {
-        Self { link: Mutex::default(), timeout }
+    pub(crate) fn new(timeout: Duration, lane: Lane) -> Self {
+        let spare = Semaphore::new(1);
+        let patience = Patience { timeout, lane, spare, has_any_received: AtomicBool::new(false) };
+        Self { link: Mutex::default(), patience: Arc::new(patience) }
     }
 
     /// Returns the backlog of the connection to `leader`. A new connection runs the future from
@@ -86,7 +101,8 @@ impl Leader {
             let backlog = Arc::default();
             let closer = Closer(Arc::clone(&backlog));
             let supervisor = supervise(Arc::clone(&backlog));
-            tokio::spawn(serve(Arc::clone(node), leader.clone(), self.timeout, closer, supervisor));
+            let patience = Arc::clone(&self.patience);
+            tokio::spawn(serve(Arc::clone(node), leader.clone(), patience, closer, supervisor));
             Link { leader: leader.id, backlog }
         });
         Arc::clone(&link.backlog)
@@ -96,7 +112,7 @@ impl Leader {
 async fn serve(
     node: Arc<impl Node>,
     leader: Target,
-    timeout: Duration,
+    patience: Arc<Patience>,
     closer: Closer,
     supervisor: impl Future<Output = ()>,
 ) {
@@ -105,7 +121,7 @@ async fn serve(
     // nothing queued, and starts no timer.
     tokio::select! {
         biased;
-        () = exchange(node, leader, timeout, backlog) => {}
+        () = exchange(node, leader, &patience, backlog) => {}
         () = backlog.sweep() => {}
         () = supervisor => {}
     }
@@ -113,7 +129,7 @@ async fn serve(
 }
 
 /// Opens the connection, and moves requests and responses until it closes.
-async fn exchange(node: Arc<impl Node>, leader: Target, timeout: Duration, backlog: &Backlog) {
+async fn exchange(node: Arc<impl Node>, leader: Target, patience: &Patience, backlog: &Backlog) {
     let Target { id, client_address } = leader;
     let client_address = client_address.as_deref().map(str::to_owned);
     let connection = Responder::ask(|responder| node.connect(id, client_address, responder)).await;
@@ -125,30 +141,53 @@ async fn exchange(node: Arc<impl Node>, leader: Target, timeout: Duration, backl
     let frames = FrameReader::new(welcome.max_response_frame_bytes());
     let has_received = AtomicBool::new(false);
     let ended = tokio::select! {
-        ended = read(reader, frames, backlog, &has_received) => ended,
+        ended = read(reader, frames, backlog, [&has_received, &patience.has_any_received]) => ended,
         ended = write(writer, &welcome, backlog) => ended,
-        () = silence(backlog, &has_received, timeout) => {
-            backlog.time_out(timeout);
-            Err(io::ErrorKind::TimedOut.into())
-        }
+        () = patience.run_out(backlog, &has_received) => Err(io::ErrorKind::TimedOut.into()),
     };
     debug!("the connection to the leader, node {id}, was closed: {ended:?}");
 }
 
-/// Waits until a response is overdue, and nothing has arrived for longer than `timeout`. The leader
-/// responds to every request by its deadline, but on a thin link that response may be behind
-/// others.
-async fn silence(backlog: &Backlog, has_received: &AtomicBool, timeout: Duration) {
-    // Counting checks instead of time keeps a pause of this node from passing for silence.
-    let mut silent_checks = 0_u32;
-    loop {
-        let before = Instant::now();
-        sleep(timeout / CHECKS_PER_TIMEOUT).await;
+impl Patience {
+    /// Watches a connection for silence while a response is overdue, and returns when it must
+    /// close. The leader responds to every request by its deadline, but on a thin link that
+    /// response may be behind others.
+    async fn run_out(&self, backlog: &Backlog, has_received: &AtomicBool) {
+        let interval = (self.timeout / CHECKS_PER_TIMEOUT).min(MAX_CHECK_INTERVAL);
+        // The first check may follow a request immediately, and one more leaves time for a
+        // response that the leader sends at the deadline.
+        let max_silence = self.timeout + 2 * interval;
 
-        let is_silent = !has_received.swap(false, Ordering::Relaxed) && backlog.has_written();
-        silent_checks = if is_silent { silent_checks.saturating_add(1) } else { 0 };
-        if silent_checks >= MAX_SILENT_CHECKS && backlog.has_response_due_before(before) {
-            return;
+        // Counting checks instead of time keeps a pause of this node from passing for silence.
+        let mut silence = Duration::ZERO;
+        let mut spare = None;
+        loop {
+            let before = Instant::now();
+            sleep(interval).await;
+
+            let is_silent = !has_received.swap(false, Ordering::Relaxed) && backlog.has_written();
+            silence = if is_silent { silence + interval } else { Duration::ZERO };
+            let has_other_path =
+                spare.is_some() && self.has_any_received.swap(false, Ordering::Relaxed);
+            if !is_silent || !backlog.has_response_due_before(before) {
+                continue;
+            }
+
+            // A renewal is cheap to repeat, and its lease may not outlast the wait.
+            if self.lane == Lane::Renewals || has_other_path {
+                return;
+            }
+            if silence >= max_silence {
+                return backlog.time_out(self.timeout);
+            }
+
+            if spare.is_none()
+                && let Ok(permit) = self.spare.try_acquire()
+            {
+                spare = Some(permit);
+                self.has_any_received.store(false, Ordering::Relaxed);
+                backlog.mark_replaced();
+            }
         }
     }
 }
@@ -157,7 +196,7 @@ async fn read(
     mut reader: ReadHalf<Socket>,
     mut frames: FrameReader,
     backlog: &Backlog,
-    has_received: &AtomicBool,
+    has_received: [&AtomicBool; 2],
 ) -> io::Result<()> {
     loop {
         while let Some(body) = frames.next_frame().map_err(io::Error::other)? {
@@ -169,7 +208,9 @@ async fn read(
         }
 
         fill(&mut frames, &mut reader).await?;
-        has_received.store(true, Ordering::Relaxed);
+        for flag in has_received {
+            flag.store(true, Ordering::Relaxed);
+        }
     }
 }
 

@@ -52,7 +52,8 @@ async fn an_overdue_response_closes_only_a_connection_that_is_silent_for_a_whole
     let backlog = Backlog::default();
     let has_received = AtomicBool::new(false);
     let stays_open = async |timeout, time| {
-        tokio::time::timeout(time, silence(&backlog, &has_received, timeout)).await.is_err()
+        let patience = Leader::new(timeout, Lane::Ordinary).patience;
+        tokio::time::timeout(time, patience.run_out(&backlog, &has_received)).await.is_err()
     };
     assert!(stays_open(SHORT, 5 * SHORT).await, "the connection is idle");
 
@@ -71,6 +72,40 @@ async fn an_overdue_response_closes_only_a_connection_that_is_silent_for_a_whole
     }
 
     assert!(!stays_open(SHORT, Duration::from_mins(1)).await);
+}
+
+/// Watches a silent connection with an overdue response until it must close. Returns whether it
+/// was replaced before that, and whether its request has timed out instead of starting over.
+async fn fall_silent(lane: Lane, does_successor_receive: bool) -> (bool, bool) {
+    let backlog = Backlog::default();
+    let mut result = push(&backlog, 1, 10);
+    next_batch(&backlog, 1);
+
+    let patience = Leader::new(Duration::from_millis(40), lane).patience;
+    let has_received = AtomicBool::new(false);
+    let mut was_replaced = false;
+    let successor = async {
+        was_replaced = !backlog.wait_for_batch(&welcome(1)).await;
+        patience.has_any_received.store(does_successor_receive, Ordering::Relaxed);
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = patience.run_out(&backlog, &has_received) => {}
+        () = successor => {}
+    }
+    (was_replaced, result.try_recv().is_ok())
+}
+
+#[tokio::test]
+async fn a_silent_connection_is_replaced_and_keeps_its_requests_unless_its_path_is_dead() {
+    assert_eq!(fall_silent(Lane::Ordinary, false).await, (true, true));
+    assert_eq!(fall_silent(Lane::Ordinary, true).await, (true, false));
+}
+
+#[tokio::test]
+async fn the_renewals_of_a_silent_connection_start_over() {
+    assert_eq!(fall_silent(Lane::Renewals, false).await, (false, false));
 }
 
 #[test]
