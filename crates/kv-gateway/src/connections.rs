@@ -5,6 +5,7 @@ use std::any::Any;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use kv_node::memory::ResponseMemory;
 use kv_proto::RpcResponse;
@@ -68,6 +69,8 @@ pub(crate) struct Accepted {
     pub(crate) certified: Option<Arc<CertifiedUser>>,
     pub(crate) version: HttpVersion,
     pub(crate) first_bytes: Vec<u8>,
+    /// When the client is asked to leave. Its calls in progress are completed.
+    pub(crate) stay: Option<Duration>,
     pub(crate) counted: Counted,
 }
 
@@ -127,24 +130,27 @@ impl Connections {
     /// Serves a connection, of which `first_bytes` were already read. Closes it if the gateway
     /// stops.
     pub fn accept(&self, stream: TcpStream, version: HttpVersion, first_bytes: Vec<u8>) {
-        self.accept_transport(Arc::new(stream), None, version, first_bytes, ());
+        self.accept_transport(Arc::new(stream), None, version, first_bytes, None, ());
     }
 
     /// Like [`accept`](Self::accept), for a connection that may have completed a TLS handshake.
-    /// `permit` is dropped when the connection closes.
+    /// With a `stay`, a client of HTTP/2 is asked to leave after that time, and one of HTTP/1 in
+    /// its first response. `permit` is dropped when the connection closes.
     pub fn accept_transport(
         &self,
         stream: Arc<dyn Transport>,
         certified: Option<Arc<CertifiedUser>>,
         version: HttpVersion,
         first_bytes: Vec<u8>,
+        stay: Option<Duration>,
         permit: impl Any + Send + Sync,
     ) {
         // A connection stays with its thread, so its requests and responses keep their order.
         let Some(thread) = self.threads.iter().min_by_key(|thread| thread.open()) else { return };
         thread.open.fetch_add(1, Ordering::Relaxed);
         let counted = Counted { open: Arc::clone(&thread.open), _permit: Box::new(permit) };
-        thread.send(Event::Accepted(Accepted { stream, certified, version, first_bytes, counted }));
+        let accepted = Accepted { stream, certified, version, first_bytes, stay, counted };
+        thread.send(Event::Accepted(accepted));
     }
 
     /// Serves only the metrics and the health checks on `listener`.

@@ -14,7 +14,7 @@ pub const MIN_CLIENTS: usize = 16;
 pub struct Bounds {
     /// The maximum number of concurrent clients. An idle client takes a few KiB.
     pub max_connections: usize,
-    /// The number of further connections for operators and probes. Each takes two descriptors.
+    /// The number of further connections for operators and probes.
     pub reserved_connections: usize,
     /// A connection that gets this file descriptor or a higher one counts as beyond the limit.
     pub first_reserved_descriptor: RawFd,

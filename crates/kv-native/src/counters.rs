@@ -93,9 +93,9 @@ impl ClientCounters {
         }
     }
 
-    /// Returns the number of accepted connections of all protocols, without the reserve.
+    /// Returns the number of accepted connections of all protocols, including the reserve.
     pub fn permits_taken(&self) -> usize {
-        self.permits.ordinary()
+        self.permits.taken()
     }
 
     /// Notes in requests when they have arrived.

@@ -95,7 +95,6 @@ pub use tls::{ClientPortTls, ReadCertificate};
 use mailboxes::Mailboxes;
 use nodes::{Entrance, NodeConnections};
 use permits::Permit;
-use reserve::Reserve;
 use thread::{Acceptor, ClientThread, CommonParts, LISTENER, ThreadParts, WAKER};
 use unread::Unread;
 
@@ -220,8 +219,7 @@ impl Clients {
 
         let (to_threads, accepted): (Vec<_>, Vec<_>) = (0..count).map(|_| unbounded()).unzip();
         let permits = Arc::clone(&common.counters.permits);
-        let reserve = Reserve::new(common.bounds.reserved_connections);
-        let mut acceptor = Acceptor::new(listeners, to_threads, permits, reserve);
+        let mut acceptor = Acceptor::new(listeners, to_threads, permits);
         let mut entrance = Entrance::default();
 
         let mut threads = Vec::new();

@@ -2,14 +2,12 @@
 //!
 //! A connection takes its [`Permit`] when it is accepted, and keeps it until it closes: in every
 //! queue, during its handshake, and in the gateway. Only one thread accepts connections, so their
-//! limit is exact. Beyond that limit, a permit is for a place in the [`Reserve`].
+//! limit is exact. Those beyond the limit are in the [reserve](crate::reserve).
 
 use std::collections::HashMap;
-use std::net::{IpAddr, TcpStream};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
-
-use crate::reserve::{Claim, Reserve};
+use std::time::Duration;
 
 #[derive(Debug, Default)]
 pub(crate) struct Permits {
@@ -20,8 +18,8 @@ pub(crate) struct Permits {
 
 #[derive(Debug, Default)]
 struct Counts {
-    ordinary: usize,
-    /// The connections including those in the reserve, for each host that has any.
+    all: usize,
+    /// Has only the hosts with a connection.
     by_host: HashMap<IpAddr, usize>,
 }
 
@@ -30,40 +28,26 @@ struct Counts {
 pub(crate) struct Permit {
     permits: Arc<Permits>,
     host: IpAddr,
-    /// For a connection in the reserve, the handle through which a newcomer can close it.
-    place: Option<Arc<TcpStream>>,
+    /// For a connection that began in the reserve, when its client is asked to leave.
+    pub(crate) stay: Option<Duration>,
     new: Option<Arc<()>>,
 }
 
 impl Permits {
-    pub(crate) fn take(self: &Arc<Self>, host: IpAddr) -> Permit {
-        self.issue(host, None)
-    }
-
-    /// Returns a permit beyond the limit, if `reserve` has a place for this connection.
-    pub(crate) fn take_reserved(
-        self: &Arc<Self>,
-        host: IpAddr,
-        socket: &TcpStream,
-        reserve: &mut Reserve,
-    ) -> Option<Permit> {
-        let held = self.counts().by_host.get(&host).copied().unwrap_or(0);
-        let own = socket.local_addr().ok().map(|address| address.ip());
-        let place = reserve.admit(socket, Claim::of(host, own, held)?, Instant::now())?;
-        Some(self.issue(host, Some(place)))
-    }
-
-    fn issue(self: &Arc<Self>, host: IpAddr, place: Option<Arc<TcpStream>>) -> Permit {
+    pub(crate) fn take(self: &Arc<Self>, host: IpAddr, stay: Option<Duration>) -> Permit {
         let mut counts = self.counts();
-        counts.ordinary += usize::from(place.is_none());
+        counts.all += 1;
         *counts.by_host.entry(host).or_default() += 1;
 
-        Permit { permits: Arc::clone(self), host, place, new: Some(Arc::clone(&self.new)) }
+        Permit { permits: Arc::clone(self), host, stay, new: Some(Arc::clone(&self.new)) }
     }
 
-    /// Returns the number of connections that count towards the limit.
-    pub(crate) fn ordinary(&self) -> usize {
-        self.counts().ordinary
+    pub(crate) fn taken(&self) -> usize {
+        self.counts().all
+    }
+
+    pub(crate) fn taken_by(&self, host: IpAddr) -> usize {
+        self.counts().by_host.get(&host).copied().unwrap_or(0)
     }
 
     /// Returns whether any connection may still turn out to speak HTTP.
@@ -86,7 +70,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.permits.counts();
-        counts.ordinary -= usize::from(self.place.is_none());
+        counts.all -= 1;
 
         match counts.by_host.get_mut(&self.host) {
             Some(count) if *count > 1 => *count -= 1,

@@ -34,11 +34,10 @@ use crate::mailboxes::{Mailboxes, ReplyQueue};
 use crate::nodes::NodeConnections;
 use crate::permits::{Permit, Permits};
 use crate::renewals::Renewals;
-use crate::reserve::Reserve;
 use crate::unread::Unread;
 use crate::{
     Accepted, ClientCounters, Closing, FIRST_BYTES_TIMEOUT, Listener, Services, WARNING_PAUSE,
-    keepalive, socket_options, submit,
+    keepalive, reserve, socket_options, submit,
 };
 
 /// Users filter their logs by this name, so it is independent of the module's path.
@@ -94,7 +93,6 @@ pub(crate) struct Acceptor {
     to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
     next_thread: usize,
     permits: Arc<Permits>,
-    reserve: Reserve,
 }
 
 impl Acceptor {
@@ -102,9 +100,8 @@ impl Acceptor {
         listeners: Vec<Listener>,
         to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
         permits: Arc<Permits>,
-        reserve: Reserve,
     ) -> Self {
-        Self { listeners, to_threads, next_thread: 0, permits, reserve }
+        Self { listeners, to_threads, next_thread: 0, permits }
     }
 }
 
@@ -459,25 +456,31 @@ impl ClientThread {
 
     /// Returns the permit of a new connection, or refuses it.
     fn admit(&mut self, socket: &TcpStream, peer: SocketAddr) -> Option<Permit> {
-        let Acceptor { permits, reserve, .. } = &mut self.acceptor;
-        let count = permits.ordinary();
-        let why = if count >= self.bounds.max_connections {
-            format!("{count} are already connected")
-        } else if count >= MIN_CLIENTS
-            && socket.as_raw_fd() >= self.bounds.first_reserved_descriptor
-        {
-            "the node needs the remaining file descriptors; raise the open file limit".to_owned()
-        } else {
-            return Some(permits.take(peer.ip()));
+        let permits = Arc::clone(&self.acceptor.permits);
+        let count = permits.taken();
+
+        // Under either limit, the excess is the number of places that are taken in the reserve.
+        let by_count = count.checked_sub(self.bounds.max_connections);
+        let by_descriptor = socket.as_raw_fd() - self.bounds.first_reserved_descriptor;
+        let by_descriptor = usize::try_from(by_descriptor).ok().filter(|_| count >= MIN_CLIENTS);
+        let Some(excess) = by_count.max(by_descriptor) else {
+            return Some(permits.take(peer.ip(), None));
         };
 
-        let permit = permits.take_reserved(peer.ip(), socket, reserve);
-        if permit.is_some() {
-            self.warn(&format_args!("client {peer} uses the reserve for operators: {why}"));
+        let why = if by_count.is_some() {
+            format!("{count} are already connected")
         } else {
+            "the node needs the remaining file descriptors; raise the open file limit".to_owned()
+        };
+        let own = socket.local_addr().ok().map(|address| address.ip());
+        let held = permits.taken_by(peer.ip());
+        if excess >= reserve::share(self.bounds.reserved_connections, peer.ip(), own, held) {
             self.refuse(socket, peer, &why);
+            return None;
         }
-        permit
+
+        self.warn(&format_args!("client {peer} uses the reserve for operators: {why}"));
+        Some(permits.take(peer.ip(), Some(reserve::STAY)))
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {
@@ -605,9 +608,11 @@ impl ClientThread {
         // A drain waits for new connections, so this one stays new until the gateway has it.
         let mut permit = connection.permit.take();
         let _new = permit.as_mut().and_then(Permit::mark_known);
+        let stay = permit.as_ref().and_then(|permit| permit.stay);
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => {
-                self.services.http.accept_transport(stream, user, version, first_bytes, permit);
+                let http = &self.services.http;
+                http.accept_transport(stream, user, version, first_bytes, stay, permit);
             }
             Err(error) => debug!(target: LOG_TARGET, "closing an HTTP connection: {error}"),
         }

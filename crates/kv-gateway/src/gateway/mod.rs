@@ -186,15 +186,16 @@ async fn serve_connection<N: Node>(
     memory: Memory,
     head_timeout: Duration,
 ) -> io::Result<()> {
-    let Accepted { stream, version, mut first_bytes, counted: _counted, .. } = accepted;
+    let Accepted { stream, version, mut first_bytes, stay, counted: _counted, .. } = accepted;
     let drain = routes.etcd().drain().clone();
     let mut socket = Socket::new(stream)?;
     let stop = drain.begun();
 
     match version {
         HttpVersion::Http1 => {
-            let served = Box::pin(serve_http1(socket, first_bytes, routes, head_timeout, stop));
-            served.await.map_err(io::Error::other)
+            let keeps_alive = stay.is_none();
+            let served = serve_http1(socket, first_bytes, routes, head_timeout, keeps_alive, stop);
+            Box::pin(served).await.map_err(io::Error::other)
         }
         HttpVersion::Http2 => {
             let gate = routes.gate();
@@ -210,8 +211,13 @@ async fn serve_connection<N: Node>(
 
             // Behind a load balancer, only a new connection takes a client to another node.
             let stop = async {
-                if routes.pass_gate().await.is_ok() {
-                    stop.await;
+                if routes.pass_gate().await.is_err() {
+                    return;
+                }
+                match stay {
+                    // In a box, so that the other connections keep no memory for a timer.
+                    Some(stay) => _ = Box::pin(timeout(stay, stop)).await,
+                    None => stop.await,
                 }
             };
             http2::serve(socket, first_bytes, Arc::clone(&routes), memory, head_timeout, stop).await
@@ -224,6 +230,7 @@ async fn serve_http1<N: Node>(
     first_bytes: Vec<u8>,
     routes: Arc<Routes<N>>,
     head_timeout: Duration,
+    keeps_alive: bool,
     stop: impl Future,
 ) -> hyper::Result<()> {
     let (receiver, sender) = split(socket);
@@ -235,7 +242,7 @@ async fn serve_http1<N: Node>(
         let routes = Arc::clone(&routes);
         async move {
             let mut response = routes.serve_http(request.map(Incoming::Http1)).await;
-            if routes.etcd().drain().has_begun() || !routes.gate().is_open() {
+            if !keeps_alive || routes.etcd().drain().has_begun() || !routes.gate().is_open() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(response)

@@ -112,7 +112,8 @@ impl Reporter {
             connections: count(&self.clients.connections),
             http_connections: self.http.open() as u64,
             max_connections: self.bounds.max_connections as u64,
-            accepted_connections: self.clients.permits_taken() as u64,
+            accepted_connections: self.clients.permits_taken().min(self.bounds.max_connections)
+                as u64,
             max_descriptors: self.bounds.first_reserved_descriptor.unsigned_abs().into(),
             max_watches: self.bounds.settings.get(Setting::MaxWatches),
             request_memory_bytes: self.request_memory.used_bytes(),

@@ -6,7 +6,7 @@
 //! The process may also have descriptors that the node does not know of, such as those of a program
 //! that embeds it. So clients are kept off the highest descriptors too. The system always assigns
 //! the lowest free one: a client that gets a high one shows that all lower ones are in use.
-//! Only the reserve for operators and probes may take half of those.
+//! Only the reserve for operators and probes may take a quarter of those.
 //!
 //! If descriptors run out all the same, the log and the state
 //! [wait](raft_storage::FileDisk::wait_for_descriptors).
@@ -90,7 +90,6 @@ impl Shares {
         let first_reserved = limit - headroom;
         Self {
             clients,
-            // A connection in the reserve takes two descriptors.
             operators: headroom / 4,
             segments: shared.saturating_sub(clients),
             first_reserved: first_reserved.try_into().unwrap_or(RawFd::MAX),

@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use kv_gateway::etcd::messages::PutResponse;
 use kv_testkit::etcd::{PUT, put};
@@ -43,27 +44,59 @@ fn operators_and_probes_are_served_while_applications_hold_every_connection() {
     let address = cluster.client_address(1);
     let open = || wait_for("a connection", || connect(&address, "/version"));
 
-    // The applications take the reserve too. An earlier connection of the test may still have been
-    // open while the last ordinary ones arrived.
-    let held: Vec<_> = (0..ORDINARY + 16).map(|_| open()).collect();
-    let kept = &held[..ORDINARY - 8];
+    // An earlier connection of the test may still have been open while the last ones arrived.
+    let mut held: Vec<_> = (0..ORDINARY).map(|_| open()).collect();
+    wait_until("the doctor's finding", || {
+        // These take the places that such earlier connections have left.
+        held.push(open());
+        let printed = run(programs::cli(&cluster.endpoints()).arg("doctor")).1;
+        printed.contains(&format!("{ORDINARY} of at most {ORDINARY} connections"))
+            && printed.contains("--max-connections")
+    });
 
     wait_until("a probe", || connect(&address, "/health").is_some());
     wait_until("a call of etcd's API", || {
         let call = |mut it: grpc::Client| it.call::<PutResponse>(PUT, &put("key", "")).is_ok();
         grpc::Client::connect(&address).is_ok_and(call)
     });
-    let mut latecomers = Vec::new();
-    wait_until("the doctor's finding", || {
-        // These take the places that such earlier connections have left.
-        latecomers.push(open());
-        let printed = run(programs::cli(&cluster.endpoints()).arg("doctor")).1;
-        printed.contains(&format!("{ORDINARY} of at most {ORDINARY} connections"))
-            && printed.contains("--max-connections")
-    });
+    assert!(held[..ORDINARY - 8].iter().all(|stream| is_served(stream, "/version")));
+}
 
-    assert!(kept.iter().all(|stream| is_served(stream, "/version")));
-    assert!(!held.iter().all(|stream| is_served(stream, "/version")), "the reserve is bounded");
+/// Returns a connection of HTTP/2 without a call, unless the node refuses it.
+fn connect_idle(address: &str) -> Option<TcpStream> {
+    const SETTINGS: u8 = 4;
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+
+    // The preface, empty settings, and the acknowledgement of the server's.
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").ok()?;
+    let mut header = [0; 9];
+    stream.read_exact(&mut header).ok().filter(|()| header[..2] == [0, 0])?;
+    stream.write_all(b"\0\0\0\x04\x01\0\0\0\0").ok()?;
+    (header[3] == SETTINGS).then_some(stream)
+}
+
+#[test]
+fn the_reserve_gives_up_idle_connections_and_completes_calls_in_progress() {
+    const ORDINARY: usize = 16;
+    let cluster = start_with_open_files(300, &["--max-connections=16"]);
+    let address = cluster.client_address(1);
+    let open = || wait_for("a connection", || connect_idle(&address));
+    let _held: Vec<_> = (0..ORDINARY).map(|_| open()).collect();
+
+    let mut client = grpc::Client::connect(&address).unwrap();
+    let mut call = client.open(PUT, &[]).unwrap();
+    assert!(call.receive_within::<PutResponse>(Duration::from_millis(50)).is_none());
+
+    // The reserve is bounded, and nothing but time makes its last connection leave.
+    let mut idle: Vec<_> = (0..1000).map_while(|_| connect_idle(&address)).collect();
+    assert!(idle.len() < 1000);
+    idle.pop().unwrap().read_to_end(&mut Vec::new()).expect("the node closes it");
+    let _newcomer = open();
+
+    call.send(&put("key", ""));
+    call.finish();
+    assert!(call.receive::<PutResponse>().unwrap().is_some());
 }
 
 #[test]
