@@ -16,8 +16,8 @@ pub(crate) struct Node {
     pub(crate) report: StandbyNode,
 }
 
-/// Adds `news` to every node's notes, and returns their reports. Skips the nodes that do not respond,
-/// and those of version 0.4.0.
+/// Adds `news` to every node's notes, and returns their reports. Skips the nodes that do not
+/// respond, and those of version 0.4.0.
 pub(crate) fn ask(standby: &mut Client, news: Notes) -> Result<Vec<Node>> {
     // The client learns every advertised address, and may have others behind a port mapping.
     let rows = standby.cluster_status()?.nodes;
