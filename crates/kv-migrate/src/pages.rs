@@ -2,7 +2,8 @@
 //!
 //! etcd builds each response in memory, limits it only by the number of pairs, and cannot tell the
 //! size of a value without loading it. No page says anything about the values of the next, so only
-//! a small limit bounds the bytes.
+//! a small limit bounds the bytes. But a read of one fixed revision must finish before that is
+//! compacted, so it accepts the risk, and expects the values of each page to resemble the last.
 //!
 //! For each page, etcd also counts all keys up to the end of the range, under a lock that its
 //! writes need. With many small pages, that would take quadratic time. So a pager narrows a long
@@ -16,12 +17,12 @@ use prost::bytes::Bytes;
 
 use crate::source::Pair;
 
-/// The maximum number of values of unknown size in a page. With etcd's default limit of 1.5 MiB
-/// for a request, they have at most 48 MiB.
+/// The maximum number of values of unknown size in a short page. With etcd's default limit of
+/// 1.5 MiB for a request, they have at most 48 MiB.
 pub(crate) const MAX_PAGE_VALUES: usize = 32;
 
-/// The maximum number of pairs in a page without values.
-const MAX_PAGE_KEYS: usize = 10_000;
+/// The maximum number of pairs in a page without values, or of a fixed revision.
+const MAX_LONG_PAGE_PAIRS: usize = 10_000;
 
 /// The target size of a page.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
@@ -79,7 +80,8 @@ impl Pager {
 
     /// Moves past the response to the current request. Returns false at the end of the range.
     pub(crate) fn advance(&mut self, page: &Page) -> bool {
-        let max_pairs = if self.request.keys_only { MAX_PAGE_KEYS } else { MAX_PAGE_VALUES };
+        let is_long = self.request.keys_only || self.request.revision != 0;
+        let max_pairs = if is_long { MAX_LONG_PAGE_PAIRS } else { MAX_PAGE_VALUES };
         self.target_bytes = page.next_target(self.target_bytes);
         if !page.pairs.is_empty() {
             let pair_bytes = (page.bytes / page.pairs.len()).max(1);

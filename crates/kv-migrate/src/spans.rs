@@ -5,11 +5,10 @@
 
 use std::ops::Range;
 
-use crate::pages::MAX_PAGE_VALUES;
 use crate::source::Pair;
 
 /// The maximum number of keys in a span, including the unchanged ones.
-const MAX_SPAN_KEYS: usize = MAX_PAGE_VALUES;
+const MAX_SPAN_KEYS: usize = 1000;
 
 pub(crate) struct ChangedSpans {
     since: u64,
@@ -50,14 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_cover_every_change_and_at_most_a_page_of_keys_each() {
+    fn spans_cover_every_change_and_at_most_a_thousand_keys_each() {
         let mut spans = ChangedSpans::since(5);
         for number in 0..5000 {
-            let modified = if [7, 20, 38, 39, 4999].contains(&number) { 5 } else { 4 };
+            let modified = if [7, 500, 1006, 1007, 4999].contains(&number) { 5 } else { 4 };
             spans.add(Pair { key: format!("{number:04}").into(), modified, ..Pair::default() });
         }
 
-        let expected = ["0007".."0038\0", "0039".."0039\0", "4999".."4999\0"];
+        let expected = ["0007".."1006\0", "1007".."1007\0", "4999".."4999\0"];
         assert_eq!(spans.finish(), expected.map(|span| Vec::from(span.start)..Vec::from(span.end)));
     }
 }
