@@ -76,6 +76,7 @@ pub fn run(follower: Follower, options: Options, report: &mut dyn FnMut(Event<'_
         options,
         report,
         is_exposure_checked: options.allows_more_open,
+        admitted_revision: u64::MAX,
         comparison: None,
         next_comparison: Timer::due(),
         inspection: None,
@@ -105,6 +106,9 @@ struct Mirror<'a> {
     options: Options,
     report: &'a mut dyn FnMut(Event<'_>),
     is_exposure_checked: bool,
+    /// The users may have changed again during their download. So later revisions than this wait
+    /// for another poll.
+    admitted_revision: u64,
     comparison: Option<Task<Differences>>,
     next_comparison: Timer,
     inspection: Option<Task<Inspection>>,
@@ -259,7 +263,9 @@ impl Mirror<'_> {
                 is_reported = false;
             }
             // A new connection is the first sign that the source has begun to require a login.
-            if next_poll.is_due() || polled_connection != self.follower.source.connection_number() {
+            let has_reconnected = polled_connection != self.follower.source.connection_number();
+            let is_held_up = self.follower.standby.revision() >= self.admitted_revision;
+            if next_poll.is_due() || has_reconnected || is_held_up {
                 next_poll = self.poll(&mut cluster)?;
                 polled_connection = self.follower.source.connection_number();
             }
@@ -270,7 +276,8 @@ impl Mirror<'_> {
                 has_caught_up = false;
             }
             let reached = self.follower.standby.revision();
-            let stepped = self.follower.step(u64::MAX);
+            let stepped =
+                if copies { self.copy() } else { self.follower.step(self.admitted_revision) };
             if let Some(misfit) = self.follower.misfits.unlogged.take() {
                 (self.report)(Event::Misfit(&misfit));
             }
@@ -283,6 +290,7 @@ impl Mirror<'_> {
 
             self.follower.advance_leases()?;
             self.follower.keep_turn()?;
+            self.follower.misfits.send(&self.follower.standby)?;
 
             // A report clears the problem, so it needs real progress.
             let is_current = self.follower.is_current();
@@ -316,10 +324,8 @@ impl Mirror<'_> {
             *known = cluster;
         }
 
-        let version = self.follower.source.auth_version()?;
-        if version != self.follower.users_version() {
-            self.copy_users(version.is_enabled)?;
-        } else if self.follower.is_current() {
+        let have_users_changed = self.update_users()?;
+        if !have_users_changed && self.follower.is_current() {
             self.backoff = RETRY_PAUSE;
         }
 
@@ -329,6 +335,25 @@ impl Mirror<'_> {
             self.follower.list_leases()?;
         }
         Ok(Timer::after((started.elapsed() * 10).clamp(POLL_INTERVAL, 5 * POLL_INTERVAL)))
+    }
+
+    fn copy(&mut self) -> Result<()> {
+        let copy = self.follower.read_copy()?;
+        self.update_users()?;
+        self.follower.apply_copy(copy)
+    }
+
+    /// Copies the users if they have changed, and returns whether they have.
+    fn update_users(&mut self) -> Result<bool> {
+        let version = self.follower.source.auth_version()?;
+        if version == self.follower.users_version() {
+            self.admitted_revision = u64::MAX;
+            return Ok(false);
+        }
+
+        self.admitted_revision = self.follower.sample()?;
+        self.copy_users(version.is_enabled)?;
+        Ok(true)
     }
 
     /// Blocks the keys meanwhile, because the standby still admits whom the source has locked out.

@@ -9,6 +9,7 @@ use kv_client::kv_proto::standby::Notes;
 
 use crate::error::Result;
 use crate::source::Pair;
+use crate::writer::{self, Writer};
 use crate::{nodes, survey};
 
 /// Returns a sentence for each kind of oversized change that a mirror has reported to the standby.
@@ -25,7 +26,8 @@ pub fn seen(standby: &mut Client) -> Result<Vec<String>> {
     let sentences = oversized.map(|(part, bytes, limit)| {
         format!(
             "an application has written a {part} of {bytes} bytes, and no setting of the standby \
-             allows more than {limit}: change the application; the mirror's log names the key"
+             allows more than {limit}: change the application; the mirror's log names the key. \
+             To clear this afterwards, stop the mirror, restart every node, and start the mirror"
         )
     });
     Ok(sentences.collect())
@@ -35,8 +37,8 @@ pub fn seen(standby: &mut Client) -> Result<Vec<String>> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Misfits {
     pub(crate) notes: Notes,
-    /// The notes that were last sent to the nodes.
-    sent: Notes,
+    /// The notes that were last sent to the nodes, and the standby's term at that time.
+    sent: (Notes, u64),
     /// Describes the last misfit, until the mirror logs it.
     pub(crate) unlogged: Option<String>,
 }
@@ -61,10 +63,14 @@ impl Misfits {
     }
 
     /// Tells the nodes of a new misfit, before the standby passes it and can look ready.
-    pub(crate) fn send(&mut self, standby: &Client) -> Result<()> {
-        if self.notes != self.sent {
-            nodes::ask(&mut crate::writer::duplicate(standby)?, self.notes)?;
-            self.sent = self.notes;
+    ///
+    /// A node forgets its notes in a restart, but one node with them is enough. The leader cannot
+    /// restart without a new term, so they are sent again in each term.
+    pub(crate) fn send(&mut self, standby: &Writer) -> Result<()> {
+        let current = (self.notes, standby.term());
+        if self.notes != Notes::default() && current != self.sent {
+            nodes::ask(&mut writer::duplicate(standby.client())?, self.notes)?;
+            self.sent = current;
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ pub struct Writer {
     position: u64,
     revision: u64,
     is_copying: bool,
+    term: u64,
     sent_at: Instant,
 }
 
@@ -51,6 +52,7 @@ impl Writer {
             position: 0,
             revision: 0,
             is_copying: false,
+            term: 0,
             sent_at: Instant::now(),
         };
         writer.refresh()?;
@@ -91,6 +93,11 @@ impl Writer {
 
     pub fn is_copying(&self) -> bool {
         self.is_copying
+    }
+
+    /// Returns the standby's Raft term at the last step.
+    pub(crate) fn term(&self) -> u64 {
+        self.term
     }
 
     /// Returns the client whose login has worked last.
@@ -165,6 +172,7 @@ impl Writer {
         }
 
         self.position += 1;
+        self.term = answer.header.term;
         self.revision = answer.header.revision.get();
         if let Step::Copy { is_last, .. } = command.step {
             self.is_copying = !is_last;

@@ -37,8 +37,16 @@ const RUN_BYTES: usize = 8 << 20;
 /// To a source, this revision means its current one.
 const CURRENT: u64 = 0;
 
+/// The checked changes that bring the standby to `revision`.
+pub(crate) struct PendingCopy {
+    revision: u64,
+    changes: Sorter,
+}
+
 impl Follower {
-    pub(super) fn copy(&mut self) -> Result<()> {
+    /// The source's users may change during this long read. So they must be brought up to date
+    /// between it and [`apply_copy`](Self::apply_copy).
+    pub(crate) fn read_copy(&mut self) -> Result<PendingCopy> {
         self.watch = None;
         self.is_history_lost = false;
 
@@ -47,7 +55,7 @@ impl Follower {
         let is_new = self.standby.is_copying() && self.standby.revision() == Revision::FRESH.get();
         if is_new && self.source.status()?.db_size_in_use <= MAX_REPLAYED_BYTES {
             let oldest = self.oldest_revision()?;
-            match self.read_pairs(oldest)?.map(|pairs| self.apply(oldest, pairs)) {
+            match self.read_pairs(oldest)?.map(|pairs| self.prepare_copy(oldest, pairs)) {
                 // The key that does not fit may have been deleted since.
                 None | Some(Err(Error::Source(Problem::DoesNotFit, _))) => {}
                 Some(result) => return result,
@@ -67,7 +75,7 @@ impl Follower {
         if let History::Lost = self.add_changes(start, end, &mut versions)? {
             return Err(Error::other("etcd has ended the watch during the copy"));
         }
-        self.apply(end, versions)
+        self.prepare_copy(end, versions)
     }
 
     /// Bisects the revisions, because etcd has no cheap call that names the compacted one.
@@ -132,11 +140,14 @@ impl Follower {
         }
     }
 
-    /// Brings the standby to `revision`, whose pairs are the newest of these `versions`.
-    fn apply(&mut self, revision: u64, versions: Sorter) -> Result<()> {
-        self.misfits.send(self.standby.client())?;
-        let mut sorter = self.collect_differences(revision, versions)?;
+    /// The pairs of `revision` are the newest of these `versions`.
+    fn prepare_copy(&mut self, revision: u64, versions: Sorter) -> Result<PendingCopy> {
+        self.misfits.send(&self.standby)?;
+        Ok(PendingCopy { revision, changes: self.collect_differences(revision, versions)? })
+    }
 
+    pub(crate) fn apply_copy(&mut self, copy: PendingCopy) -> Result<()> {
+        let PendingCopy { revision, changes: mut sorter } = copy;
         let is_atomic = !self.standby.is_copying() && sorter.total_bytes <= MAX_ATOMIC_BYTES;
         let mut changes = sorter.sorted().map_err(Error::temporary_file)?;
         let mut batch = Batch::default();

@@ -235,10 +235,12 @@ impl Follower {
         self.standby.is_copying() || self.is_history_lost
     }
 
-    /// Applies one batch or one copy. Does not wait for revisions after `target`.
+    /// Applies one batch or one copy. A batch ends at `target`.
     pub(crate) fn step(&mut self, target: u64) -> Result<()> {
         if self.needs_copy() {
-            return self.copy();
+            let copy = self.read_copy()?;
+            self.sync_users()?;
+            return self.apply_copy(copy);
         }
 
         // The source may compact new changes before the stored ones have been applied.
@@ -298,7 +300,8 @@ impl Follower {
             };
 
             let is_due = batch.is_full() || (!batch.is_empty() && started.elapsed() >= BATCH_TIME);
-            if is_due && next != Some(last) {
+            let is_past_target = last >= target && next > Some(last);
+            if is_past_target || (is_due && next != Some(last)) {
                 break;
             }
             match watch.pop() {
