@@ -469,6 +469,14 @@ impl Etcd {
 
 /// With a `server_name`, verifies the server for that host instead of the one that is dialled.
 pub(crate) fn load_tls(access: &Access, server_name: Option<&str>) -> Result<ClientTls> {
+    load_tls_for(b"h2", access, server_name)
+}
+
+pub(crate) fn load_tls_for(
+    protocol: &[u8],
+    access: &Access,
+    server_name: Option<&str>,
+) -> Result<ClientTls> {
     let mut options = Options::default();
     options.identity = access.cert_file.as_ref().map(|cert| {
         let key = access.key_file.as_ref().unwrap_or(cert);
@@ -476,7 +484,7 @@ pub(crate) fn load_tls(access: &Access, server_name: Option<&str>) -> Result<Cli
     });
     options.trusted_ca_file.clone_from(&access.ca_file);
     options.server_name = server_name.map(str::to_owned);
-    options.alpn_protocols = vec![b"h2".to_vec()];
+    options.alpn_protocols = vec![protocol.to_vec()];
 
     ClientTls::load(options).map_err(|why| Error::Usage(why.to_string()))
 }

@@ -23,6 +23,7 @@ use crate::etcd::{self, Etcd};
 use crate::grpc::{Channel, Status};
 use crate::http2;
 use crate::nodes::{self, Node};
+use crate::plaintext::{self, Plaintext};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -109,6 +110,8 @@ pub(crate) fn inspect(
 #[derive(Clone, Copy, Default)]
 struct Required {
     clients: Protection,
+    /// For the client listeners that only the node's own machine can reach.
+    local_clients: Protection,
     raft: Protection,
 }
 
@@ -130,8 +133,9 @@ impl Required {
         let has_own_login = !has_login && standby.auth_status()?.is_enabled;
         let is_client_in_doubt = weakest_client < Protection::Certificate && !has_own_login;
 
+        let plaintext = Plaintext::of(source)?;
         let mut clients = Protection::Tls;
-        if has_plaintext_clients(source)? {
+        if plaintext == Plaintext::Anywhere {
             clients = Protection::Plaintext;
         } else if (is_client_in_doubt || weakest_raft < peers) && requires_certificate(source)? {
             clients = Protection::Certificate;
@@ -141,20 +145,28 @@ impl Required {
         // source's ports keep a stranger out.
         let raft = if has_login { peers } else { peers.min(clients) };
         let clients = if has_own_login { clients.min(Protection::Tls) } else { clients };
-        Ok(Self { clients, raft })
+        let local_clients =
+            if plaintext == Plaintext::Local { Protection::Plaintext } else { clients };
+        Ok(Self { clients, local_clients, raft })
     }
 
     fn exposures(self, node: &Node) -> Vec<String> {
         let mut found = Vec::new();
         for Listener { address, protection, .. } in &node.report.client_listeners {
-            if *protection < self.clients {
-                let place = if *address == node.address {
-                    format!("the node at {address}")
-                } else {
-                    format!("the listener {address} of node {}", node.id)
-                };
-                found.push(sentence(*protection, &place, CLIENT_REMEDY));
+            let required =
+                if plaintext::is_local(address) { self.local_clients } else { self.clients };
+            if *protection >= required {
+                continue;
             }
+
+            let listener = format!("the listener {address} of node {}", node.id);
+            found.push(if *address == node.address {
+                sentence(*protection, &format!("the node at {address}"), CLIENT_REMEDY)
+            } else if *protection == Protection::Plaintext {
+                plaintext_sentence(&listener)
+            } else {
+                sentence(*protection, &listener, CLIENT_REMEDY)
+            });
         }
 
         let Listener { address, protection, .. } = &node.report.raft_listener;
@@ -178,10 +190,13 @@ fn sentence(found: Protection, place: &str, remedy: &str) -> String {
     )
 }
 
-fn has_plaintext_clients(source: &mut Etcd) -> Result<bool> {
-    let members = source.cluster()?.members;
-    let mut advertised = members.iter().flat_map(|member| &member.client_urls);
-    Ok(advertised.any(|url| url.starts_with("http://")) || has_plaintext_endpoint(source))
+fn plaintext_sentence(listener: &str) -> String {
+    format!(
+        "etcd requires TLS, but {listener} does not, so the standby exposes etcd's data: the safe \
+         remedy is to remove that listener. If etcd has one like it, that cannot be seen unless it \
+         is advertised or on etcd's command line. The mirror's --allow-more-open accepts it, but \
+         also an open Raft port"
+    )
 }
 
 fn has_plaintext_endpoint(source: &Etcd) -> bool {
@@ -273,4 +288,25 @@ fn anonymous_tls(protocols: &[Vec<u8>]) -> Result<ClientTls> {
     options.insecure_skip_verify = true;
     options.alpn_protocols = protocols.to_vec();
     ClientTls::load(options).map_err(|why| Error::other(why.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client::kv_proto::standby::StandbyNode;
+
+    use super::*;
+
+    #[test]
+    fn local_plaintext_excuses_only_local_client_listeners() {
+        let plain = |address: &str| Listener::new(address.into(), Protection::Plaintext);
+        let mut report = StandbyNode::default();
+        report.client_listeners = ["127.0.0.1:1", "unix:/a", "0.0.0.0:2"].map(plain).into();
+        report.raft_listener = plain("127.0.0.1:3");
+
+        let tls = Protection::Tls;
+        let required = Required { clients: tls, local_clients: Protection::Plaintext, raft: tls };
+        let found = required.exposures(&Node { id: 1, address: "db:4".into(), report });
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].contains("0.0.0.0:2") && found[1].contains("Raft port 127.0.0.1:3"));
+    }
 }

@@ -23,6 +23,7 @@ pub mod mirror;
 pub mod misfits;
 mod nodes;
 mod pages;
+mod plaintext;
 mod probe;
 pub mod source;
 mod spans;

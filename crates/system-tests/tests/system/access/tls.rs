@@ -641,6 +641,25 @@ fn no_listener_of_a_new_standby_is_more_open_than_its_source() {
 }
 
 #[test]
+fn a_mirror_through_plaintext_on_loopback_excuses_such_a_listener_but_no_raft_port() {
+    let files = Files::new();
+    let local = free_address();
+    let _source = files.start(1, &[&format!("--client-bind=http://{local}")]);
+    let mirror = |standby: &Cluster| {
+        let mut command = programs::cli(&standby.endpoints());
+        let tls = [("cacert", "ca.crt"), ("cert", "bob.crt"), ("key", "bob.key")];
+        command.args(tls.map(|(flag, file)| files.flag(flag, file)));
+        Process::spawn(command.args(["migrate", "mirror", "--from-etcd", &local]))
+    };
+
+    let standby = start_node(&files.flags_without(&["--peer-"]));
+    mirror(&standby).wait_for_log("TLS, but the Raft port");
+
+    let standby = files.start(1, &[&format!("--client-bind=http://{}", free_address())]);
+    mirror(&standby).wait_for_log("both stores are equal");
+}
+
+#[test]
 fn a_raft_port_may_be_as_open_as_the_peer_port_of_the_source() {
     let files = Files::new();
     let [source, standby] = [(); 2].map(|()| start_node(&files.flags_without(&["--peer-"])));
