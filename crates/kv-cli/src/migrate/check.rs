@@ -6,6 +6,7 @@ use std::io::Write;
 use kv_client::kv_proto::Setting;
 use kv_migrate::Etcd;
 use kv_migrate::checks::{self, SourceView};
+use kv_migrate::source::Source;
 use kv_migrate::survey::Survey;
 use serde::Serialize;
 
@@ -52,8 +53,12 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
     let concerns = checks::of_source(&mut view);
     let settings = needed_settings(&survey, &mut view);
 
+    // The revision is read last, so that no compaction can have passed it.
+    let oldest_revision = view.oldest_revision();
+    let revision = source.revision()?;
+
     let report = Report {
-        revision: survey.revision,
+        revision,
         keys: survey.keys,
         data_bytes: survey.data_bytes,
         leases: survey.leases,
@@ -66,7 +71,7 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
         problem_count: survey.misfits,
         problems: &survey.examples,
         certificate_names: view.certificate_names(),
-        oldest_revision: view.oldest_revision(),
+        oldest_revision,
         connections: view.most_connections(),
         quota_bytes: view.quota_bytes(),
         concerns: concerns::rows(&concerns),
