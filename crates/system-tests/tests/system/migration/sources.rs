@@ -1,7 +1,7 @@
 //! Sources that are hard to mirror: they compact, limit their responses, or have odd data.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -128,13 +128,14 @@ fn small_values_do_not_lead_to_a_huge_page_of_large_ones_and_a_rejected_page_shr
     let stores = Stores::start();
     // These keys have the maximum length, so no valid key is the successor of a page's last one.
     fill(&stores, &"r".repeat(4092), KEYS, 10);
-    fill(&stores, "secrets", 100, 100_000);
+    // A smaller source is harmless, and is copied at a fixed revision, in long pages.
+    fill(&stores, "secrets", 170, 100_000);
     let proxy = SourceProxy::start(stores.source.client_address(1), drop);
     let check = || {
         let mut command = programs::cli(&stores.standby.endpoints());
         let (code, out, said) =
             run(command.args(["migrate", "check", "--from-etcd", &proxy.address]));
-        assert!(code == Some(0) && out.contains("400, with"), "{out}{said}");
+        assert!(code == Some(0) && out.contains("470, with"), "{out}{said}");
     };
 
     check();
@@ -144,6 +145,37 @@ fn small_values_do_not_lead_to_a_huge_page_of_large_ones_and_a_rejected_page_shr
     check();
     mirror_through(&stores, &proxy).wait_for_log(EQUAL);
     assert!(proxy.largest_page_bytes() < 5 << 20, "{}", proxy.largest_page_bytes());
+}
+
+#[test]
+fn an_import_needs_few_requests_for_its_one_revision_and_shrinks_a_rejected_page() {
+    let stores = Stores::start();
+    fill(&stores, "key", 3000, 100);
+    let pages = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&pages);
+    let proxy = SourceProxy::start(stores.source.client_address(1), move |_| {
+        counted.fetch_add(1, Ordering::SeqCst);
+    });
+    proxy.limit_pages(300_000);
+
+    let mut command = programs::cli(&stores.standby.endpoints());
+    let (code, _, said) = run(command.args(["import", "--now", "--from-etcd", &proxy.address]));
+    assert_eq!(code, Some(0), "{said}");
+    // Short pages would take 94 requests for the values alone.
+    assert!(pages.load(Ordering::SeqCst) < 50, "{pages:?}");
+}
+
+#[test]
+fn the_check_reports_no_compaction_beyond_its_revision() {
+    let stores = Stores::start();
+    fill(&stores, "key", KEYS, 10);
+    let proxy = SourceProxy::start(stores.source.client_address(1), churn(&stores.source));
+
+    let mut command = programs::cli(&stores.standby.endpoints());
+    command.args(["migrate", "check", "-o", "json", "--from-etcd", &proxy.address]);
+    let report: serde_json::Value = serde_json::from_str(&run(&mut command).1).unwrap();
+    let [oldest, current] = ["oldest_revision", "revision"].map(|it| report[it].as_u64().unwrap());
+    assert!(oldest <= current, "{report}");
 }
 
 #[test]
@@ -189,6 +221,43 @@ fn no_value_is_copied_while_the_users_are_known_to_be_outdated() {
 }
 
 #[test]
+fn no_value_overtakes_a_change_of_the_users_during_a_copy_or_a_download() {
+    let stores = Stores::start();
+    fill(&stores, "key", KEYS, 10);
+
+    let (reached, is_reached) = bounded(1);
+    let (proceed, may_proceed) = bounded::<()>(0);
+    let churn = churn(&stores.source);
+    let pages = AtomicUsize::new(0);
+    let proxy = SourceProxy::start(stores.source.client_address(1), move |read| match read {
+        // This ends the attempt to read a past revision.
+        Read::Page { is_current: false } => churn(read),
+        Read::Page { .. } if pages.fetch_add(1, Ordering::SeqCst) > 0 => {}
+        _ => {
+            let _ = reached.try_send(());
+            let _ = may_proceed.recv();
+        }
+    });
+    let _mirror = Process::spawn(stores.command().args(["--from-etcd", &proxy.address]));
+
+    // The first change falls into the copy, and the second into the download of the first.
+    is_reached.recv_timeout(TIMEOUT).unwrap();
+    let mut last = Revision::FRESH;
+    for name in ["ann", "bob"] {
+        stores.source.client().add_user(name, None).unwrap();
+        last = stores.put(name, "secret");
+        proceed.send(()).unwrap();
+
+        is_reached.recv_timeout(TIMEOUT).unwrap();
+        let pair = stores.standby.client().get(name.as_bytes()).ok().and_then(|it| it.reply);
+        assert!(pair.is_none(), "{name}");
+    }
+
+    drop(proceed);
+    stores.assert_equal_at(last);
+}
+
+#[test]
 fn a_change_that_did_not_fit_is_logged_and_remembered_across_restarts() {
     let mut stores = Stores::start();
     let mut source = stores.source.client();
@@ -205,8 +274,7 @@ fn a_change_that_did_not_fit_is_logged_and_remembered_across_restarts() {
     assert!(matches!(&seen(&stores)[..], [it] if it.contains("5000") && it.contains("4096")));
 
     // A new mirror learns it from the node, and then the restarted node from that mirror.
-    let mirror =
-        Process::spawn(stores.command().arg("--compare-every=100ms").arg("--allow-more-open"));
+    let mirror = Process::spawn(stores.command().arg("--allow-more-open"));
     let address = stores.standby.client_address(1);
     wait_for("the inspection", || {
         let answer = stores.standby.client().standby_node(&address, Notes::default()).ok()??;
@@ -215,7 +283,12 @@ fn a_change_that_did_not_fit_is_logged_and_remembered_across_restarts() {
     mirror.wait_for_log(EQUAL);
     stores.standby.stop(1);
     stores.standby.restart(1);
-    wait_until("the note", || seen(&stores).len() == 1);
+
+    // The note does not wait for the next inspection, only for the first steps of the mirror.
+    for key in ["a", "b", "c"] {
+        stores.assert_equal_at(stores.put(key, "1"));
+    }
+    assert!(matches!(&seen(&stores)[..], [it] if it.contains("restart every node")));
 }
 
 #[test]
