@@ -15,8 +15,9 @@
 //! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that, and only after a
 //!    client has asked for it, a member's flags have changed, or this node has bootstrapped the
 //!    cluster. A member with an older release cancels that permission, so an upgrade alone never
-//!    rules out a rollback. The commands that create a standby or set a quota count as such a
-//!    setting.
+//!    rules out a rollback.
+//! 6. A command that creates a standby or sets a quota requests its level only while its client
+//!    keeps retrying it. The request ends when the command is rejected, or when no retry arrives.
 //!
 //! Levels exist because a node that skipped an unknown command would have a different state from
 //! then on. A stored limit does not raise the level by itself, because the limit may come from a
@@ -37,6 +38,9 @@ use crate::request_limits::level_for;
 /// How long to wait for the effect of a command before it is repeated.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// How long the request for a level waits for the next retry of its command.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(1);
+
 /// The commands of one node, and the data for their rules.
 #[derive(Clone, Debug)]
 pub struct ClusterCommands {
@@ -51,6 +55,8 @@ pub struct ClusterCommands {
     /// The level that a client's command is waiting for. It is all or nothing: a lower level would
     /// rule out a rollback, and not serve that command.
     requested_level: Option<u32>,
+    /// When that command was retried last. `None` until the next iteration supplies the time.
+    requested_at: Option<Time>,
     /// A raised limit in a member's flags may be from before an upgrade: this node has such flags
     /// too, or has met a release that ignores them.
     may_flags_be_old: bool,
@@ -93,6 +99,7 @@ impl ClusterCommands {
             wanted_level: DEFAULT_LEVEL,
             permitted_level: DEFAULT_LEVEL,
             requested_level: None,
+            requested_at: None,
             may_flags_be_old: false,
             feature_level: cluster.feature_level,
             levels: BTreeMap::new(),
@@ -146,6 +153,14 @@ impl ClusterCommands {
             self.requested_level = Some(level);
             self.confirmed.clear();
         }
+        if self.requested_level == Some(level) {
+            self.requested_at = None;
+        }
+    }
+
+    /// Notes that a command was rejected for want of this level (rule 6).
+    pub(crate) fn end_request(&mut self, level: u32) {
+        self.requested_level = self.requested_level.filter(|requested| *requested != level);
     }
 
     /// Notes the settings that this node proposes at every start.
@@ -223,6 +238,12 @@ impl ClusterCommands {
     /// Returns the next command that the leader must propose now. Each goes in front of those that
     /// were returned before it.
     pub(crate) fn due(&mut self, now: Time, members: &ClusterConfig) -> Option<ClusterCommand> {
+        if let Some(level) = self.requested_level
+            && now >= *self.requested_at.get_or_insert(now) + REQUEST_LIFETIME
+        {
+            self.end_request(level);
+        }
+
         // This runs in every iteration of the event loop, almost always with nothing left to do.
         if self.begin.is_none() && self.name.is_none() && self.feature_level >= self.target_level()
         {
@@ -446,6 +467,32 @@ mod tests {
         assert_eq!(start(FEATURE_LEVEL - 1, true), []);
         assert_eq!(start(FEATURE_LEVEL, false), [], "the request came before the upgrade");
         assert_eq!(start(FEATURE_LEVEL, true), [ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL)]);
+    }
+
+    #[test]
+    fn a_request_ends_with_its_command() {
+        let members = ClusterConfig::of_voters([1, 2].map(node));
+        let raises_after = |meanwhile: &dyn Fn(&mut ClusterCommands)| {
+            let mut commands = commands(ClusterState::default());
+            let version = ClusterVersion { feature_level: DEFAULT_LEVEL, timeline: Some(7) };
+            commands.learn_version(version);
+            commands.learn_level(node(2), FEATURE_LEVEL);
+            commands.request_level(FEATURE_LEVEL, &members);
+            assert_eq!(due(&mut commands, 0, &members), [], "node 2 is down");
+
+            meanwhile(&mut commands);
+            commands.confirm(node(2));
+            !due(&mut commands, 9, &members).is_empty()
+        };
+        let retry =
+            |commands: &mut ClusterCommands| commands.request_level(FEATURE_LEVEL, &members);
+
+        assert!(raises_after(&retry));
+        assert!(!raises_after(&|_| {}), "the client has given up");
+        assert!(!raises_after(&|commands| {
+            retry(commands);
+            commands.end_request(FEATURE_LEVEL);
+        }));
     }
 
     #[test]

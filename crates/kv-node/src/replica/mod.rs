@@ -450,7 +450,7 @@ impl KvApplication {
             }
             Ok(LogCommand::Cluster(ClusterCommand::Quota(command))) => {
                 if let QuotaCommand::Set(_) = *command {
-                    self.request_quota_level(&status().raft);
+                    self.request_level(QUOTA_LEVEL, &status().raft);
                 }
                 Feature::Other
             }
@@ -458,8 +458,14 @@ impl KvApplication {
             _ => Feature::Transactions,
         };
 
-        if self.feature_level < LogCommand::feature_level(command) {
-            self.await_level(LogCommand::feature_level(command), &status())?;
+        let needed_level = LogCommand::feature_level(command);
+        if self.feature_level < needed_level {
+            self.await_level(needed_level, &status())?;
+
+            // The level rises for good, so it must not do so later for a command that has failed.
+            if let Some(commands) = &mut self.commands {
+                commands.end_request(needed_level);
+            }
             return Err(RpcError::LevelMissing(feature));
         }
 
@@ -475,28 +481,19 @@ impl KvApplication {
 
     fn prepare_standby_step(&mut self, step: &Step, status: &dyn Fn() -> NodeStatus) {
         match step {
-            Step::Attach(_) => {
-                let status = status();
-                // A follower must not redirect yet: its leader may be too old for the command.
-                if status.raft.role == RoleKind::Leader
-                    && let Some(commands) = &mut self.commands
-                {
-                    commands.request_level(STANDBY_LEVEL, &status.raft.cluster);
-                }
-            }
+            Step::Attach(_) => self.request_level(STANDBY_LEVEL, &status().raft),
             // The opening renews all leases, so the time before it must not count against them.
             Step::Open | Step::Promote { .. } => self.ticks.note_lease(),
             _ => {}
         }
     }
 
-    fn request_quota_level(&mut self, raft: &raft_core::Status) {
-        // While a member is down, the rule is rejected. The level must not rise later without it.
+    fn request_level(&mut self, level: u32, raft: &raft_core::Status) {
+        // A follower must not redirect yet: its leader may be too old for the command.
         if raft.role == RoleKind::Leader
-            && raft.cluster.members().all(|id| !is_silent(id, raft))
             && let Some(commands) = &mut self.commands
         {
-            commands.request_level(QUOTA_LEVEL, &raft.cluster);
+            commands.request_level(level, &raft.cluster);
         }
     }
 
