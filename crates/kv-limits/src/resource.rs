@@ -101,8 +101,8 @@ impl Resource {
                  limit with 'kv-cli quota set'"
             }
             Self::PrefixChildren => {
-                "find the quota with 'kv-cli quota list', and delete children or limit its prefix \
-                 as a whole"
+                "find the quota with 'kv-cli quota list', and delete the children that should not \
+                 exist, or give new ones their own quotas"
             }
             Self::Disk => "delete keys and compact, free some disk space, or enlarge the disk",
             Self::Descriptors => "raise the node's open file limit, and restart it",

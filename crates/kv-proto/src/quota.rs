@@ -203,7 +203,7 @@ impl fmt::Display for FullPrefix {
         let (unit, remedy) = match unit {
             QuotaUnit::Bytes => ("bytes", RAISE),
             QuotaUnit::Keys => ("keys", RAISE),
-            QuotaUnit::Children => ("children", "limit it as a whole with 'kv-cli quota set'"),
+            QuotaUnit::Children => ("children", "give the new child its own quota"),
         };
 
         write!(

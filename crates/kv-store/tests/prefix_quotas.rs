@@ -1,5 +1,6 @@
 //! Quotas by prefix: what is counted, when a prefix closes and opens, and what it rejects then.
 
+use kv_proto::auth::{AuthCommand, Permission, Right};
 use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaCommand, QuotaRule, QuotaUnit};
 use kv_proto::{
     ClusterCommand, Command, Compact, Compare, Delete, FEATURE_LEVEL, Import, ImportedChange,
@@ -203,7 +204,7 @@ fn an_import_bypasses_a_full_prefix() {
 }
 
 #[test]
-fn children_are_bounded_and_those_beyond_the_counters_are_found_again() {
+fn children_are_bounded_and_all_that_exist_are_limited() {
     let mut fed = limited([QuotaRule::new("/", Some(1000), None).per_child()]);
     let child = |number: u64| format!("/{number:05}/");
     let last = 2 * MAX_CHILDREN;
@@ -213,31 +214,89 @@ fn children_are_bounded_and_those_beyond_the_counters_are_found_again() {
     put(&mut fed, &child(last), 1000).unwrap();
     settle(&mut fed);
 
-    assert_eq!(fed.store.quota_summary().most_children, Some(2 * MAX_CHILDREN));
+    assert_eq!(put(&mut fed, "/20000/new", 100), Err(QuotaUnit::Bytes.reached(b"/20000/", 1000)));
+    assert_eq!(fed.store.quota_summary().most_children, Some(last + 1));
     assert_eq!(put(&mut fed, "/new/", 100), Err(QuotaUnit::Children.reached(b"/", MAX_CHILDREN)));
     put(&mut fed, "/00007/new", 100).unwrap();
     let report = fed.store.quota_report(Principal::Node);
-    assert_eq!(report.prefixes.len() as u64 + report.omitted, last + 1);
-    assert!(report.omitted > 0 && report.prefixes.iter().any(|it| it.prefix == b"/00007/"));
+    assert_eq!(report.prefixes.len() as u64 + report.omitted, last + 2);
+    assert!(report.omitted > 0 && report.prefixes.iter().any(|it| it.prefix == b"/20000/"));
+
+    put(&mut fed, &child(last), 100).unwrap();
+    settle(&mut fed);
+    put(&mut fed, "/20000/new", 100).unwrap();
 
     fed.delete(&child(0), &child(last));
     settle(&mut fed);
-    assert_eq!(state(&fed, &child(last)).fullness, Fullness::Full);
     put(&mut fed, "/new/", 100).unwrap();
 }
 
 #[test]
-fn prefixes_beyond_the_table_close_when_others_have_opened() {
+fn every_child_can_be_full_at_once() {
     let mut fed = limited([QuotaRule::new("/", None, Some(1)).per_child()]);
-    for number in 0..2010 {
+    for number in 0..MAX_CHILDREN {
         fed.put(&format!("/{number:04}/"), "");
     }
     settle(&mut fed);
-    assert_eq!(fed.store.quota_summary().full_prefixes, 2000);
 
-    fed.delete("/0000/", "/0010/");
+    assert_eq!(put(&mut fed, "/9999/new", 100), Err(QuotaUnit::Keys.reached(b"/9999/", 1)));
+    assert_eq!(put(&mut fed, "/new/", 100), Err(QuotaUnit::Children.reached(b"/", MAX_CHILDREN)));
+}
+
+#[test]
+fn too_many_children_do_not_lock_out_one_that_a_permission_names() {
+    let mut fed = limited([QuotaRule::new("/", None, Some(9)).per_child()]);
+    issue(&mut fed, &ClusterCommand::Auth(AuthCommand::AddRole { name: "role".into() }));
+    for prefix in ["/", "/g", "/tenant/", "/nested/app/"] {
+        let permission = Permission::prefix(Right::ReadWrite, prefix.as_bytes());
+        let grant = AuthCommand::GrantPermission { role: "role".into(), permission };
+        issue(&mut fed, &ClusterCommand::Auth(grant));
+    }
+    let crowded = PrefixState::new(Fullness::Open, false, true);
+    issue(&mut fed, &ClusterCommand::PrefixStates(vec![(b"/".into(), crowded)]));
+
+    put(&mut fed, "/tenant/key", 100).unwrap();
+    put(&mut fed, "/nested/app/key", 100).unwrap();
+    assert_eq!(put(&mut fed, "/g/key", 100), Err(QuotaUnit::Children.reached(b"/", MAX_CHILDREN)));
+}
+
+#[test]
+fn a_child_that_cannot_close_cannot_grow() {
+    let own = QuotaRule::new("own/", None, Some(1));
+    let mut fed = limited([QuotaRule::new("/", None, Some(9)).per_child(), own]);
+    put(&mut fed, "/late/key", 100).unwrap();
+
+    let full = PrefixState::new(Fullness::Open, true, false);
+    let states = (0..40_000).map(|number| (format!("/{number}/").into_bytes(), full));
+    issue(&mut fed, &ClusterCommand::PrefixStates(states.collect()));
+    put(&mut fed, "/late/new", 100).unwrap_err();
+    put(&mut fed, "/late/key", 101).unwrap_err();
+    put(&mut fed, "/late/key", 100).unwrap();
+
+    put(&mut fed, "own/1", 100).unwrap();
+    issue(&mut fed, &ClusterCommand::PrefixStates(vec![(b"own/".into(), full)]));
+    assert_eq!(put(&mut fed, "own/2", 100), Err(QuotaUnit::Keys.reached(b"own/", 1)));
+
+    let opened = [b"/0/", b"/1/"].map(|prefix| (prefix.into(), PrefixState::default()));
+    issue(&mut fed, &ClusterCommand::PrefixStates(opened.into()));
+    put(&mut fed, "/late/new", 100).unwrap();
+}
+
+#[test]
+fn a_new_limit_is_judged_without_the_margin() {
+    let mut fed = limited([QuotaRule::new("a", None, Some(40))]);
+    for number in 0..40 {
+        put(&mut fed, &format!("a{number}"), 100).unwrap();
+    }
     settle(&mut fed);
-    assert!(state(&fed, "/2009/").has_max_keys);
+
+    change(&mut fed, QuotaCommand::Set(QuotaRule::new("a", None, Some(41))));
+    settle(&mut fed);
+    put(&mut fed, "a", 100).unwrap();
+
+    settle(&mut fed);
+    fed.delete("a", "");
+    assert_eq!(settle(&mut fed), 0, "the margin applies again");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use kv_proto::{RpcError, prefix_end};
 
 use crate::mvcc::index::pair_size_bytes;
 use crate::mvcc::live_key::LiveKey;
-use crate::quotas::Scope;
+use crate::quotas::{MAX_CLOSED, Scope};
 use crate::store::Store;
 use crate::tables::QUOTAS;
 
@@ -53,8 +53,19 @@ impl Store {
     #[inline(never)]
     pub(super) fn check_quota(&self, key: &[u8], value_bytes: usize) -> Result<(), RpcError> {
         let Some(scope) = self.replicated.quotas.scope(key) else { return Ok(()) };
+        let old = self.index.find(key).and_then(|id| self.index.found(key, id));
 
-        match self.index.find(key).and_then(|id| self.index.found(key, id)) {
+        // Nothing would stop this prefix at its limit.
+        if !self.replicated.quotas.can_close(scope)
+            && old.as_ref().is_none_or(|old| value_bytes > old.live.value_bytes as usize)
+        {
+            return Err(RpcError::invalid(format!(
+                "no child of a quota can grow while {MAX_CLOSED} prefixes are full: delete keys \
+                 under those, or raise their limits with 'kv-cli quota set'"
+            )));
+        }
+
+        match old {
             Some(old) => self.check_growth(scope, old, value_bytes),
             None => self.check_new_key(scope),
         }
@@ -73,9 +84,12 @@ impl Store {
             return Err(QuotaUnit::Keys.reached(prefix, limit));
         }
 
+        // One tenant's children must not lock out another tenant. Only root grants permissions, so
+        // these exceptions are bounded too.
         if scope.is_child()
             && table.state(&rule.prefix).has_max_children
             && self.index.count(Span::parse(prefix, &prefix_end(prefix))?) == 0
+            && !self.replicated.auth.has_permission_under(prefix)
         {
             return Err(QuotaUnit::Children.reached(&rule.prefix, MAX_CHILDREN));
         }

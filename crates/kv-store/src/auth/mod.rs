@@ -100,6 +100,11 @@ impl Auth {
         }
     }
 
+    /// Returns true if a permission of any role begins under this prefix.
+    pub(crate) fn has_permission_under(&self, prefix: &[u8]) -> bool {
+        self.table.roles.values().flatten().any(|permission| permission.key.starts_with(prefix))
+    }
+
     pub(crate) fn table(&self) -> &Table {
         &self.table
     }

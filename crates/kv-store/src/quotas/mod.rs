@@ -8,6 +8,8 @@
 //!   leader proposes those, as it does an alarm.
 //! * `report` shows both to people. `apply::quota` rejects the writes.
 //!
+//! Every limited prefix is counted, and one whose state the table could not hold cannot grow.
+//!
 //! Invariant: **no entry's result depends on a count.** A replica counts a large prefix in slices,
 //! and subtracts a large deletion as it sweeps, so counts differ between replicas. To make them
 //! agree, one entry would have to visit all of those keys, and stall every other client. The price
@@ -18,7 +20,7 @@ mod table;
 mod usage;
 
 pub use self::report::QuotaSummary;
-pub(crate) use self::table::{QuotaTable, Scope};
+pub(crate) use self::table::{MAX_CLOSED, QuotaTable, Scope};
 pub(crate) use self::usage::Usage;
 
 use kv_proto::ClusterCommand;

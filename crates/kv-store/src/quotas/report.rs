@@ -94,7 +94,7 @@ impl Store {
     /// `principal` may read it in full.
     pub fn quota_of(&self, principal: Principal, folder: &[u8]) -> Option<PrefixUsage> {
         let scope = self.replicated.quotas.scope(folder)?;
-        let (count, children) = self.local.usage.tally(scope.rule)?.of(scope)?;
+        let (count, children) = self.local.usage.tally(scope.rule)?.of(scope);
 
         let row = Row { scope, count, children };
         self.may_read_prefix(principal, scope.prefix).then(|| self.describe_row(row))

@@ -10,8 +10,9 @@ use kv_proto::{Revision, RpcError};
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
-/// The maximum number of prefixes that are not open. Every change rewrites the whole table.
-const MAX_CLOSED: usize = 2000;
+/// The number of closed prefixes at which no further child closes. With the longest prefixes, the
+/// table then still fits into one piece of a snapshot.
+pub(crate) const MAX_CLOSED: usize = 40_000;
 
 /// In the order of their numbers in the table.
 const FULLNESS: [Fullness; 4] =
@@ -29,6 +30,8 @@ struct Closed {
     state: PrefixState,
     /// The revision at which its fullness changed last.
     since: Revision,
+    /// A rule has changed since the state was set, so the state may be about another limit.
+    is_outdated: bool,
 }
 
 /// A limited prefix, with its rule.
@@ -55,9 +58,19 @@ impl QuotaTable {
         !self.closed.is_empty()
     }
 
-    /// Returns false if no further prefix can close.
+    /// Returns false if no further child can close.
     pub(crate) fn has_space(&self) -> bool {
         self.closed.len() < MAX_CLOSED
+    }
+
+    /// Returns whether the table can hold a state of this prefix. If not, it must not grow.
+    pub(crate) fn can_close(&self, scope: Scope<'_>) -> bool {
+        self.has_space() || !scope.is_child() || self.closed.contains_key(scope.prefix)
+    }
+
+    /// Returns true if a prefix is closed, and a rule has changed since.
+    pub(crate) fn is_outdated(&self, prefix: &[u8]) -> bool {
+        self.closed.get(prefix).is_some_and(|closed| closed.is_outdated)
     }
 
     pub(crate) fn rules(&self) -> impl Iterator<Item = &QuotaRule> {
@@ -108,7 +121,7 @@ impl QuotaTable {
     /// Changes a rule, or nothing if that fails. A prefix that stays limited keeps its state, so
     /// that a new limit lets no burst of writes through.
     pub(crate) fn change_rule(&mut self, command: &QuotaCommand) -> Result<(), RpcError> {
-        match command {
+        let changed = match command {
             QuotaCommand::Set(rule) => {
                 rule.validate()?;
                 if self.rules.len() >= MAX_RULES && !self.rules.contains_key(&rule.prefix) {
@@ -118,12 +131,19 @@ impl QuotaTable {
                     )));
                 }
                 self.rules.insert(rule.prefix.clone(), rule.clone());
+                &rule.prefix
             }
-            QuotaCommand::Remove(prefix) => _ = self.rules.remove(prefix),
-        }
+            QuotaCommand::Remove(prefix) => {
+                self.rules.remove(prefix);
+                prefix
+            }
+        };
 
         let mut closed = std::mem::take(&mut self.closed);
         closed.retain(|prefix, _| self.is_limited(prefix));
+        for (prefix, closed) in &mut closed {
+            closed.is_outdated |= prefix.starts_with(changed);
+        }
         self.closed = closed;
         Ok(())
     }
@@ -131,14 +151,15 @@ impl QuotaTable {
     /// Changes the state of a prefix at the revision `current`. Ignores a prefix that is not
     /// limited: its rule may have changed since the leader proposed this.
     pub(crate) fn set_state(&mut self, prefix: &[u8], state: PrefixState, current: Revision) {
+        let fits = self.scope(prefix).is_some_and(|it| it.prefix == prefix && self.can_close(it));
         let before = self.closed.remove(prefix);
-        if state.is_open() || !self.is_limited(prefix) || !self.has_space() {
+        if state.is_open() || !fits {
             return;
         }
 
         let unchanged = before.filter(|before| before.state.fullness == state.fullness);
         let since = unchanged.map_or(current, |before| before.since);
-        self.closed.insert(prefix.to_vec(), Closed { state, since });
+        self.closed.insert(prefix.to_vec(), Closed { state, since, is_outdated: false });
     }
 
     fn is_limited(&self, prefix: &[u8]) -> bool {
@@ -160,11 +181,12 @@ impl QuotaTable {
             put_number(rule.max_keys.unwrap_or(0), &mut out);
         }
 
-        for (prefix, Closed { state, since }) in &self.closed {
+        for (prefix, Closed { state, since, is_outdated }) in &self.closed {
             put_bytes(prefix, &mut out);
             out.push(state.fullness as u8);
             out.push(state.has_max_keys.into());
             out.push(state.has_max_children.into());
+            out.push((*is_outdated).into());
             put_number(since.get(), &mut out);
         }
         out
@@ -190,7 +212,13 @@ impl QuotaTable {
             let prefix = cursor.bytes()?;
             let fullness = *FULLNESS.get(usize::from(cursor.byte()?))?;
             let state = PrefixState::new(fullness, cursor.byte()? != 0, cursor.byte()? != 0);
-            table.set_state(prefix, state, Revision::new(cursor.number()?));
+            let is_outdated = cursor.byte()? != 0;
+            let since = Revision::new(cursor.number()?);
+
+            if state.is_open() || !table.is_limited(prefix) {
+                return None;
+            }
+            table.closed.insert(prefix.to_vec(), Closed { state, since, is_outdated });
         }
         Some(table)
     }
@@ -239,7 +267,7 @@ mod tests {
         table.set_state(b"/a/no-child/", state, Revision::new(7));
 
         let bytes = table.encode();
-        assert_eq!(bytes, b"\x01\x01/\x01\xac\x02\0\x03/a/\x03\x01\0\x07");
+        assert_eq!(bytes, b"\x01\x01/\x01\xac\x02\0\x03/a/\x03\x01\0\0\x07");
         assert_eq!(QuotaTable::decode(&bytes), Some(table));
         assert_eq!(QuotaTable::decode(&bytes[..bytes.len() - 1]), None);
     }

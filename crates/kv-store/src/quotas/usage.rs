@@ -9,10 +9,6 @@ use super::table::{QuotaTable, Scope};
 use crate::apply::less_margin;
 use crate::mvcc::index::{Index, pair_size_bytes};
 
-/// The maximum number of children that a rule counts. The half above [`MAX_CHILDREN`] is for those
-/// that were created before the rule rejected them.
-const MAX_COUNTED_CHILDREN: u64 = 2 * MAX_CHILDREN;
-
 /// The maximum number of states in one command.
 const MAX_DUE: usize = 256;
 
@@ -34,9 +30,6 @@ pub(super) struct Tally {
     pub(super) own: Count,
     /// No child in here is empty.
     pub(super) children: BTreeMap<Vec<u8>, Count>,
-    /// The keys of children beyond [`MAX_COUNTED_CHILDREN`]. While there are any, no child is
-    /// added: it might be one of those.
-    uncounted: Count,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,21 +55,18 @@ impl Tally {
             if count.keys == 0 {
                 self.children.remove(scope.prefix);
             }
-        } else if self.uncounted.keys == 0 && self.child_count() < MAX_COUNTED_CHILDREN {
-            self.children.entry(scope.prefix.to_vec()).or_default().replace(old, new);
         } else {
-            self.uncounted.replace(old, new);
+            self.children.entry(scope.prefix.to_vec()).or_default().replace(old, new);
         }
     }
 
-    /// Returns the count of a prefix and the number of its children, unless it may be uncounted.
-    pub(super) fn of(&self, scope: Scope<'_>) -> Option<(Count, u64)> {
-        if !scope.is_child() {
-            return Some((self.own, self.child_count()));
+    /// Returns the count of a prefix and the number of its children.
+    pub(super) fn of(&self, scope: Scope<'_>) -> (Count, u64) {
+        if scope.is_child() {
+            (self.children.get(scope.prefix).copied().unwrap_or_default(), 0)
+        } else {
+            (self.own, self.child_count())
         }
-
-        let empty = (self.uncounted.keys == 0).then(Count::default);
-        Some((self.children.get(scope.prefix).copied().or(empty)?, 0))
     }
 
     pub(super) fn child_count(&self) -> u64 {
@@ -141,10 +131,7 @@ impl Usage {
         let children = tally.child_count();
         tally.replace(scope, old_bytes.map(size), new_bytes.map(size));
 
-        // There is space again for the children that were left out, but their keys must be found.
-        if tally.uncounted.keys > 0 && tally.child_count() < MAX_CHILDREN {
-            self.recount(rule);
-        } else if tally.child_count() != children {
+        if tally.child_count() != children {
             self.review(table, Scope { prefix: &rule.prefix, rule });
         }
         self.review(table, scope);
@@ -200,9 +187,9 @@ impl Usage {
     /// Finds out whether a prefix is due for another state.
     pub(crate) fn review(&mut self, table: &QuotaTable, scope: Scope<'_>) {
         let current = table.state(scope.prefix);
-        let wanted = self.wanted(scope, current);
+        let wanted = self.wanted(table, scope, current);
 
-        if wanted != current && (table.has_space() || !current.is_open()) {
+        if wanted != current && table.can_close(scope) {
             self.due.insert(scope.prefix.to_vec(), wanted);
         } else {
             self.due.remove(scope.prefix);
@@ -210,17 +197,20 @@ impl Usage {
     }
 
     /// Returns the state that the count of a prefix calls for.
-    fn wanted(&self, scope: Scope<'_>, current: PrefixState) -> PrefixState {
-        let Some((count, children)) = self.tally(scope.rule).and_then(|it| it.of(scope)) else {
+    fn wanted(&self, table: &QuotaTable, scope: Scope<'_>, current: PrefixState) -> PrefixState {
+        let Some((count, children)) = self.tally(scope.rule).map(|it| it.of(scope)) else {
             return current;
         };
 
         // An incomplete count is too low, so it can close a prefix, but not open it. The margin
-        // keeps a prefix at its limit from flooding the log with changes.
+        // keeps a prefix at its limit from flooding the log with changes, but a new limit was never
+        // reached.
         let is_complete = !self.cursors.contains_key(&scope.rule.prefix);
+        let has_margin = !table.is_outdated(scope.prefix);
         let reaches = |used: u64, limit: Option<u64>, has_reached: bool| {
             limit.is_some_and(|limit| {
-                used >= limit || has_reached && (!is_complete || used >= less_margin(limit))
+                let is_near = has_margin && used >= less_margin(limit);
+                used >= limit || has_reached && (!is_complete || is_near)
             })
         };
 
