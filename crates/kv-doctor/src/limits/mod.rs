@@ -23,6 +23,7 @@ pub struct LimitRow {
     /// `None` for an expiry.
     pub used_percent: Option<u64>,
     pub is_near: bool,
+    pub(crate) remedy: &'static str,
     /// The node whose report this is.
     reporter: u64,
 }
@@ -57,6 +58,7 @@ impl LimitRow {
             text,
             used_percent: limit.used_and_max().map(percent),
             is_near: limit.is_near(now),
+            remedy: remedy(limit, node),
             reporter: node.id,
         }
     }
@@ -70,7 +72,22 @@ impl LimitRow {
 
         // Scripts rely on the field `node` in the finding for leases.
         let node = if self.resource == Resource::Leases { Some(self.reporter) } else { self.node };
-        self.is_near.then(|| Finding::new(node, problem, self.resource.remedy()))
+        self.is_near.then(|| Finding::new(node, problem, self.remedy))
+    }
+}
+
+fn remedy(limit: &Limit, node: &Details) -> &'static str {
+    /// The memory that the store counts for a lease.
+    const LEASE_BYTES: u64 = 80;
+
+    let leases = node.metrics.as_ref().and_then(|it| it.integer("kv_leases")).unwrap_or(0);
+    let is_mostly_leases = |(used, _)| leases.saturating_mul(LEASE_BYTES) > used / 2;
+
+    if limit.resource == Resource::Memory && limit.used_and_max().is_some_and(is_mostly_leases) {
+        "leases take most of that memory: revoke those that are not needed, and bound them with \
+         'kv-cli config set max-leases N'"
+    } else {
+        limit.resource.remedy()
     }
 }
 

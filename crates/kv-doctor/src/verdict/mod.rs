@@ -176,8 +176,8 @@ fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, String)
     // The leader raises and clears the alarm, by its own values.
     if let Some(node) = leader.and_then(|it| seen.details_of(it.id)) {
         if let Some(limit) = table_of(node, seen).into_iter().find(holds_alarm) {
-            let cause = format!(": {}", LimitRow::new(&limit, node, seen).text);
-            return (cause, format!("{}; if the alarm stays, {DISARM}", limit.resource.remedy()));
+            let LimitRow { text, remedy, .. } = LimitRow::new(&limit, node, seen);
+            return (format!(": {text}"), format!("{remedy}; if the alarm stays, {DISARM}"));
         }
 
         if node.settings.is_some() && seen.metric(node.id, "kv_store_memory_bytes").is_some() {

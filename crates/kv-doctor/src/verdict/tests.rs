@@ -279,6 +279,17 @@ fn a_corrupt_alarm_may_be_the_freeze_of_a_migration() {
 }
 
 #[test]
+fn leases_that_fill_the_memory_are_named() {
+    for (leases, text) in [(20, "max-leases"), (2, "delete keys and compact")] {
+        expect(Availability::RejectsWrites, text, |it| {
+            it.health(1).alarms = vec![Alarm::NoSpace];
+            let memory = "kv_store_memory_bytes 2048\nkv_store_memory_limit_bytes 1024";
+            it.metrics(1, &format!("{memory}\nkv_leases {leases}"));
+        });
+    }
+}
+
+#[test]
 fn an_alarm_is_explained_by_its_cause() {
     let no_space = |text, quota_bytes: u64, memory_bytes: u64| {
         expect(Availability::RejectsWrites, text, |it| {
