@@ -59,6 +59,19 @@ pub(super) fn misfits(standby: &mut StandbyView) -> Result<Vec<Concern>> {
     Ok(texts.into_iter().map(|text| Check::Limits.failure(text)).collect())
 }
 
+/// The mirror bypasses quotas by prefix, but the applications will not.
+pub(super) fn full_prefixes(standby: &mut StandbyView) -> Option<Concern> {
+    // A standby of version 0.4.0 rejects the question, and has no quotas.
+    let prefixes = standby.client.quotas().ok()?.reply.prefixes;
+    let full = prefixes.iter().find(|usage| !usage.state.is_open())?;
+
+    Some(Check::Limits.warning(format!(
+        "the standby's prefix \"{}\" has reached its quota, and will reject new keys: see 'kv-cli \
+         quota list'",
+        full.prefix.escape_ascii()
+    )))
+}
+
 /// Without the source, a large revision is only a risk: nested transactions can put more keys than
 /// `max-txn-ops`.
 pub(super) fn seen_requests(standby: &StandbyView) -> impl Iterator<Item = Concern> {

@@ -14,6 +14,7 @@ use kv_gateway::etcd::messages::{
 };
 use kv_proto::admin::Alarm;
 use kv_proto::auth::AuthCommand;
+use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::standby::{Phase, Problem, StandbyCommand, Step};
 use kv_proto::{AlarmCommand, Revision, RpcError, Setting};
 use kv_testkit::faults::{Relay, Tripwire};
@@ -441,6 +442,20 @@ fn a_silent_member_keeps_the_standby_closed() {
 
     site.source.kill(1);
     assert!(switch.wait_for_exit().success());
+}
+
+#[test]
+fn a_dry_run_warns_of_a_full_prefix_in_the_standby() {
+    let site = Site::new(1);
+    let mut standby = site.standby.client();
+    standby.change_quota(QuotaCommand::Set(QuotaRule::new("full/", None, Some(1)))).unwrap();
+    site.source.client().put(b"full/1", b"").unwrap();
+    wait_until("the prefix to close", || {
+        !standby.quotas().unwrap().reply.prefixes[0].state.is_open()
+    });
+
+    let (_, out, err) = run(&mut site.migrate(&["switch", "--dry-run"]));
+    assert!(format!("{out}{err}").contains("\"full/\" has reached its quota"), "{out}{err}");
 }
 
 #[test]
