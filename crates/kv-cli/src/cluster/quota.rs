@@ -76,9 +76,11 @@ fn set(
     let mut rule = QuotaRule::new(args.prefix.as_bytes(), args.size.map(|it| it.0), args.keys);
     rule.is_per_child = args.each_child;
     rule.validate().map_err(|error| Failure::Usage(error.to_string()))?;
+    check_prefix(&rule)?;
 
-    if client.quotas()?.reply.prefixes.is_empty() {
-        announce_level(args.yes, client)?;
+    let existing = client.quotas()?.reply.prefixes;
+    if existing.is_empty() {
+        announce_first(args.yes, client)?;
     }
     client.change_quota(QuotaCommand::Set(rule.clone())).map_err(|error| {
         match error.rpc_error() {
@@ -87,6 +89,10 @@ fn set(
             _ => Failure::Write(error),
         }
     })?;
+
+    if let Some(loss) = lost_limit(&rule, &existing) {
+        output::note(&loss);
+    }
 
     // The rule is set, so a failure to examine the cluster is not one of this command.
     let findings = health::observe(client).map(|seen| overcommitted_quotas(&seen));
@@ -103,18 +109,65 @@ fn set(
     )
 }
 
-/// Says what the first quota rules out, and lets a person at a terminal back out.
-fn announce_level(is_confirmed: bool, client: &mut Client) -> Result<(), Failure> {
+/// Rejects or points out a prefix that probably covers other keys than the operator intends.
+fn check_prefix(rule: &QuotaRule) -> Result<(), Failure> {
+    let prefix = escape::cell(&rule.prefix);
+    match rule.prefix.last() {
+        None | Some(b'/') => {}
+        // The next slash would end the child, so all keys of the folder would be in the same one.
+        Some(_) if rule.is_per_child => {
+            return Err(Failure::Usage(format!(
+                "with --each-child, the prefix must end with /, and {prefix} does not"
+            )));
+        }
+        Some(b'*') => output::note(&format!(
+            "warning: the * in {prefix} is no wildcard: to limit each child of a prefix, use \
+             --each-child"
+        )),
+        Some(_) => output::note(&format!(
+            "warning: {prefix} does not end with /, so keys such as {prefix}2/key share its quota"
+        )),
+    }
+    Ok(())
+}
+
+/// Describes the limit of the enclosing quota that `rule` lacks, because limits are not inherited.
+fn lost_limit(rule: &QuotaRule, existing: &[PrefixUsage]) -> Option<String> {
+    let encloses =
+        |it: &&QuotaRule| it.prefix != rule.prefix && rule.prefix.starts_with(&it.prefix);
+    let rules = existing.iter().map(|usage| &usage.rule);
+    let enclosing = rules.filter(encloses).max_by_key(|it| it.prefix.len())?;
+
+    // A rule has at least one limit, so it lacks at most one.
+    let flag = match (rule.max_bytes, rule.max_keys) {
+        (None, _) => enclosing.max_bytes.and(Some("--size"))?,
+        (_, None) => enclosing.max_keys.and(Some("--keys"))?,
+        _ => return None,
+    };
+    Some(format!(
+        "warning: the {flag} of the quota for {} does not apply to {}: to keep such a limit, \
+         repeat this command with {flag}",
+        Rule::of(enclosing).target(),
+        Rule::of(rule).target()
+    ))
+}
+
+/// Says what the first quota changes, and lets a person at a terminal back out.
+fn announce_first(is_confirmed: bool, client: &mut Client) -> Result<(), Failure> {
+    let mut consequence = String::from(
+        "while a quota exists, the leader compacts the history to its share of the space, so a \
+         large history may be discarded at once",
+    );
+
     let seen = health::observe(client)?;
-    if seen.survey.reference().is_some_and(|health| health.feature_level >= QUOTA_LEVEL) {
-        return Ok(());
+    if seen.survey.reference().is_none_or(|health| health.feature_level < QUOTA_LEVEL) {
+        consequence = format!(
+            "the first quota raises the cluster to feature level {QUOTA_LEVEL} for good: from then \
+             on, kv-server, kv-backup and 'kv-cli snapshot save' of 0.4.0 cannot read its log or \
+             its snapshots, so upgrade them and any mirror first. Also, {consequence}"
+        );
     }
 
-    let consequence = format!(
-        "the first quota raises the cluster to feature level {QUOTA_LEVEL} for good: from then on, \
-         kv-server and kv-backup of 0.4.0 cannot read its log or its backups, so upgrade them and \
-         any mirror first"
-    );
     if is_confirmed || !can_ask() {
         output::note(&consequence);
     } else if !confirm(&consequence) {
@@ -130,15 +183,20 @@ fn remove(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let prefixes = client.quotas()?.reply.prefixes;
-    let found = prefixes.iter().find(|usage| usage.prefix == prefix).ok_or(Failure::NotFound)?;
 
+    // The report omits what the caller may not read, so the server must first check the permission.
+    if let Err(error) = client.change_quota(QuotaCommand::Remove(prefix.to_vec())) {
+        let has_no_quotas = matches!(error.rpc_error(), Some(RpcError::LevelMissing(_)));
+        return Err(if has_no_quotas { Failure::NotFound } else { Failure::Write(error) });
+    }
+
+    let found = prefixes.iter().find(|usage| usage.prefix == prefix).ok_or(Failure::NotFound)?;
     let rule = Rule::of(&found.rule);
     if found.rule.prefix != prefix {
         let advice = format!("it is limited by the quota for {}", rule.target());
         return Err(Failure::NotFound.with_advice(advice));
     }
 
-    client.change_quota(QuotaCommand::Remove(prefix.to_vec())).map_err(Failure::Write)?;
     output::result(out, format, &format!("removed the quota for {}", rule.target()), &rule)
 }
 

@@ -56,7 +56,9 @@ fn a_full_prefix_is_explained_everywhere_and_stops_nobody_else() {
 
     let (_, out, said) = cli(&cluster, "quota set / --each-child --size 2KiB --keys 10");
     assert_eq!(out, "each child of / is limited to 2.0 KiB and 10 keys\n");
-    assert!(said.contains("feature level 9"), "{said}");
+    for consequence in ["feature level 9", "snapshot save", "history may be discarded"] {
+        assert!(said.contains(consequence), "{said}");
+    }
     assert_eq!(level(&client, &cluster), QUOTA_LEVEL);
 
     client.put(b"/a/2", &[0; 972]).unwrap();
@@ -98,6 +100,44 @@ fn a_full_prefix_is_explained_everywhere_and_stops_nobody_else() {
     assert!(cli(&cluster, "quota remove /a/").2.contains("the quota for each child of /"));
     assert_eq!(cli(&cluster, "quota remove /").0, Some(0));
     client.put(b"/a/3", b"").unwrap();
+}
+
+#[test]
+fn a_rule_that_probably_misses_its_purpose_is_pointed_out() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_features();
+
+    for (rule, expected_code, remark) in [
+        ("/registry --each-child --size 1MiB", 2, "must end with /"),
+        ("/t/* --size 1MiB", 0, "is no wildcard"),
+        ("/t --size 1MiB", 0, "/t2/key"),
+        ("/ --each-child --size 1MiB", 0, ""),
+        ("/g/ --keys 5", 0, "the --size of the quota for each child of / does not apply to /g/"),
+        ("/g/ --keys 5 --size 1MiB", 0, ""),
+    ] {
+        let (code, _, said) = cli(&cluster, &format!("quota set {rule}"));
+        assert_eq!(code, Some(expected_code), "{rule}: {said}");
+        assert!(said.contains(remark) && said.is_empty() == remark.is_empty(), "{rule}: {said}");
+    }
+}
+
+#[test]
+fn a_rejected_rule_does_not_raise_the_level_later() {
+    let mut cluster = Cluster::start(3);
+    let mut client = cluster.client();
+    cluster.wait_for_features();
+    let follower = if cluster.leader() == 2 { 3 } else { 2 };
+
+    // The leader does not know yet that the follower is down.
+    cluster.kill(follower);
+    assert_eq!(cli(&cluster, "quota set /a/ --keys 2").0, Some(4));
+
+    cluster.restart(follower);
+    for key in [b"1", b"2"] {
+        wait_for("a write", || client.put(key, b"").ok());
+        cluster.wait_until_equal();
+    }
+    assert_eq!(level(&client, &cluster), DEFAULT_LEVEL);
 }
 
 #[test]
@@ -146,6 +186,9 @@ fn only_root_changes_rules_and_a_user_sees_only_its_own_prefix() {
 
     let password = cluster.directory().join("password");
     fs::write(&password, users::PASSWORD).unwrap();
+    let removal = format!("--user ann --password-file {} quota remove /", password.display());
+    assert_eq!(cli(&cluster, &removal).0, Some(6));
+
     let audit = format!("--user root --password-file {} audit", password.display());
     wait_until("the audit records", || {
         let records = cli(&cluster, &audit).1;
