@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 /// others.
 ///
 /// This is self-clocked fair queueing: an item's *turn* is the number of bytes that each busy flow
-/// has been served when the item is complete. The order is deterministic.
+/// has been served when the item is complete. The clock stands in the middle of the item that left
+/// last, so a new item of less than half that size leaves next. In return, a flow that is idle
+/// between its items may get up to twice its share. The order is deterministic.
 ///
 /// ```
 /// let mut queue = pacing::FairQueue::default();
@@ -22,7 +24,7 @@ pub struct FairQueue<T> {
     items: BTreeMap<Position, Item<T>>,
     /// The flows that have items.
     flows: BTreeMap<u64, Flow>,
-    /// The turn of the item that left last.
+    /// The clock. It never goes back.
     turn: u64,
     /// How many items have ever been pushed.
     pushed: u64,
@@ -65,6 +67,9 @@ impl<T> FairQueue<T> {
 
     /// Like [`push`](Self::push), for an item that takes a turn as if its size were `cost`.
     pub fn push_with_cost(&mut self, flow: u64, bytes: usize, cost: usize, value: T) {
+        // No two items of a flow may have the same turn.
+        let cost = cost.max(1);
+
         let backlog = self.flows.entry(flow).or_default();
         backlog.items += 1;
         // A flow that was idle starts at the current turn, so idleness earns no credit.
@@ -80,7 +85,11 @@ impl<T> FairQueue<T> {
     /// Removes the item whose turn it is.
     pub fn pop(&mut self) -> Option<T> {
         let (position, item) = self.items.pop_first()?;
-        self.turn = position.turn;
+
+        // The items of a burst on many flows have the same turn. If the clock moved to that turn, a
+        // small item would wait for all of them.
+        let middle = position.turn - item.cost as u64 / 2;
+        self.turn = self.turn.max(middle);
         Some(self.release(position, item))
     }
 
@@ -124,7 +133,7 @@ impl<T> FairQueue<T> {
             Some(backlog) if backlog.items > 1 => {
                 backlog.items -= 1;
                 // A flow does not pay for an item that was dropped from its end.
-                if backlog.last_turn == position.turn && position.turn > self.turn {
+                if backlog.last_turn == position.turn {
                     backlog.last_turn -= cost as u64;
                 }
             }
@@ -149,6 +158,28 @@ mod tests {
         assert_eq!((queue.bytes(), queue.pop()), (30, Some("plain")));
     }
 
+    #[test]
+    fn a_small_item_passes_a_burst_of_large_ones_that_has_begun_to_leave() {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|flow| queue.push(flow, 1000, "large"));
+        queue.pop();
+
+        queue.push(100, 10, "small");
+        assert_eq!(queue.pop(), Some("small"));
+    }
+
+    #[test]
+    fn a_flow_that_is_idle_between_its_items_gets_at_most_twice_its_share() {
+        let mut queue = FairQueue::default();
+        queue.push(1, 1000, "large");
+
+        let passed = (0..1000).position(|_| {
+            queue.push(2, 10, "small");
+            queue.pop() == Some("large")
+        });
+        assert!(passed.is_some_and(|count| count <= 200), "{passed:?}");
+    }
+
     fn drain(queue: &mut FairQueue<u64>) -> Vec<u64> {
         std::iter::from_fn(|| queue.pop()).collect()
     }
@@ -170,7 +201,7 @@ mod tests {
         (0..10).for_each(|_| _ = queue.pop());
         (0..3).for_each(|_| queue.push(2, 100, 2));
 
-        assert_eq!(drain(&mut queue), [1, 2, 1, 2, 2]);
+        assert_eq!(drain(&mut queue), [2, 1, 2, 1, 2]);
     }
 
     #[test]
