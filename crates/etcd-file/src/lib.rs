@@ -37,7 +37,7 @@ mod writer;
 
 pub use auth::{Auth, Permission, Role, User};
 pub use auth_commands::Unsupported;
-pub use checksum::{CHECKSUM_BYTES, checksum};
+pub use checksum::{CHECKSUM_BYTES, Sha256, checksum};
 pub use member::Member;
 pub use membership::members_of_log;
 pub use page::is_database;

@@ -266,13 +266,14 @@ impl<R: Read + Seek> Reader<R> {
         // In an intact file, no page is reached twice. A cycle in a damaged one must not keep the
         // reader busy for ever.
         let mut left = self.meta.pages;
+        let mut buffer = Vec::new();
 
         while let Some((id, level)) = waiting.pop() {
             left = left.checked_sub(1).ok_or(ReadError::Damaged("its pages form a cycle"))?;
-            let page = self.page(id)?;
+            let page = self.page(id, &mut buffer)?;
 
             let mut below = Vec::new();
-            visit(&page, &mut |element| match element {
+            visit(page, &mut |element| match element {
                 Element::Leaf { kind, key, value } => take(kind, key, value),
                 Element::Branch { page, .. } if level < MAX_LEVELS => {
                     below.push((page, level + 1));
@@ -285,28 +286,31 @@ impl<R: Read + Seek> Reader<R> {
         Ok(())
     }
 
-    /// Reads a page and its overflow pages.
-    fn page(&mut self, id: u64) -> Result<Vec<u8>, ReadError> {
+    /// Reads a page and its overflow pages. The buffer only grows, so that it is zeroed only once.
+    fn page<'b>(&mut self, id: u64, buffer: &'b mut Vec<u8>) -> Result<&'b [u8], ReadError> {
         const OUTSIDE: ReadError = ReadError::Damaged("a page lies outside the file");
         if id >= self.meta.pages {
             return Err(OUTSIDE);
         }
 
-        let page_bytes = u64::from(self.meta.page_bytes);
-        self.from.seek(SeekFrom::Start(id * page_bytes))?;
-        let mut page = Vec::new();
-        (&mut self.from).take(page_bytes).read_to_end(&mut page)?;
+        // `open` has checked that the file has all pages.
+        let page_bytes = self.meta.page_bytes as usize;
+        buffer.resize(buffer.len().max(page_bytes), 0);
+        self.from.seek(SeekFrom::Start(id * u64::from(self.meta.page_bytes)))?;
+        self.from.read_exact(&mut buffer[..page_bytes])?;
 
-        let overflow_pages = u64::from(number_32(&page, 12).ok_or(OUTSIDE)?);
-        if number_64(&page, 0) != Some(id) {
+        let overflow_pages = number_32(buffer, 12).ok_or(OUTSIDE)?;
+        if number_64(buffer, 0) != Some(id) {
             return Err(ReadError::Damaged("a page has the wrong page number"));
         }
-        if overflow_pages >= self.meta.pages - id {
+        if u64::from(overflow_pages) >= self.meta.pages - id {
             return Err(OUTSIDE);
         }
 
-        (&mut self.from).take(overflow_pages * page_bytes).read_to_end(&mut page)?;
-        Ok(page)
+        let end = (overflow_pages as usize + 1) * page_bytes;
+        buffer.resize(buffer.len().max(end), 0);
+        self.from.read_exact(&mut buffer[page_bytes..end])?;
+        Ok(&buffer[..end])
     }
 }
 

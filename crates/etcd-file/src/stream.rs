@@ -6,10 +6,8 @@
 
 use std::io::{self, Seek, SeekFrom, Write};
 
-use sha2::{Digest, Sha256};
-
 use crate::auth::Auth;
-use crate::checksum::CHECKSUM_BYTES;
+use crate::checksum::{CHECKSUM_BYTES, Sha256};
 use crate::record::{Lease, Shape, Version};
 use crate::writer::{FIRST_PAGES_BYTES, Totals, Writer};
 
@@ -62,7 +60,7 @@ impl Layout {
     ///
     /// If the content cannot be read or has changed, or if `out` fails.
     pub fn write(self, content: &dyn Content, out: impl Write) -> io::Result<[u8; CHECKSUM_BYTES]> {
-        let mut out = Hashed { out, hash: Sha256::new() };
+        let mut out = Hashed { out, hash: Sha256::default() };
         let written = Pass::run(content, self.first_pages.clone(), &mut out, |writer| {
             content.versions(&mut |version| writer.add(version))
         })?;
@@ -71,7 +69,7 @@ impl Layout {
         if written.first_pages != self.first_pages {
             return Err(io::Error::other("the content changed while it was written"));
         }
-        Ok(out.hash.finalize().into())
+        Ok(out.hash.finish())
     }
 }
 

@@ -7,9 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use addresses::Address;
-use etcd_file::{Member, ReadError, Reader, WalSummary, members_of_log};
+use etcd_file::{Member, ReadError, Reader, Sha256, WalSummary, members_of_log};
 use kv_proto::admin::Alarm;
-use sha2::{Digest, Sha256};
 
 pub(crate) use self::convert::Conversion;
 
@@ -28,6 +27,15 @@ pub(crate) struct Database {
     inode: u64,
     /// The index of the last entry that it has.
     pub(crate) applied_index: u64,
+}
+
+/// What the members compare before one of them converts its database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Survey {
+    pub(crate) revision: u64,
+    /// A number that differs between the databases of two snapshots; 0 unless it was restored. The
+    /// members of one restore may run different releases, so its definition must not change.
+    pub(crate) fingerprint: u32,
 }
 
 impl Database {
@@ -66,34 +74,34 @@ impl Database {
         read_wal(&self.wal_dir, self.applied_index)
     }
 
-    /// Returns the current revision. Reads all keys, so it finds damage too.
-    pub(crate) fn revision(&mut self) -> Result<u64, String> {
+    /// Reads all keys once, so it finds damage too.
+    pub(crate) fn survey(&mut self, wal: WalSummary) -> Result<Survey, String> {
         let mut revision = self.reader.compacted().map_err(explain)?.max(1);
+        let mut hash = wal.is_restored.then(Sha256::default);
+
         let read = self.reader.versions(|version| {
             revision = revision.max(version.revision);
-            Ok(())
-        });
-        read.map(|()| revision).map_err(explain)
-    }
-
-    /// Returns a number that differs between the databases of two snapshots.
-    pub(crate) fn fingerprint(&mut self) -> Result<u32, String> {
-        let mut hash = Sha256::new();
-        let read = self.reader.versions(|version| {
-            hash.update(version.revision.to_be_bytes());
-            hash.update(version.key);
-            hash.update(version.put.map_or(&[][..], |put| put.value));
+            if let Some(hash) = &mut hash {
+                hash.update(&version.revision.to_be_bytes());
+                hash.update(version.key);
+                hash.update(version.put.map_or(&[][..], |put| put.value));
+            }
             Ok(())
         });
         read.map_err(explain)?;
 
+        let fingerprint = hash.map_or(Ok(0), |hash| self.complete_fingerprint(hash))?;
+        Ok(Survey { revision, fingerprint })
+    }
+
+    fn complete_fingerprint(&mut self, mut hash: Sha256) -> Result<u32, String> {
         // Users and leases change without a new revision.
-        hash.update(self.reader.auth().map_err(explain)?.revision.to_be_bytes());
+        hash.update(&self.reader.auth().map_err(explain)?.revision.to_be_bytes());
         for lease in self.reader.leases().map_err(explain)? {
-            hash.update(lease.id.to_be_bytes());
+            hash.update(&lease.id.to_be_bytes());
         }
 
-        Ok(hash.finalize().first_chunk().copied().map_or(0, u32::from_be_bytes))
+        Ok(hash.finish().first_chunk().copied().map_or(0, u32::from_be_bytes))
     }
 
     pub(crate) fn members(&mut self, wal: WalSummary) -> Result<Vec<Member>, String> {

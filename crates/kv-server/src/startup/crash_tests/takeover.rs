@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use etcd_file::WalSummary;
 use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
@@ -73,7 +74,8 @@ impl Procedure for Convert {
         }
 
         let revision = start(dir)?.store.revision();
-        ensure(revision.get() == database.revision()?, "revisions are lost")?;
+        let survey = database.survey(database.wal()?)?;
+        ensure(revision.get() == survey.revision, "revisions are lost")?;
         ensure(!dir.has("converting"), "a lost log would bring etcd's data back")?;
         Ok(Outcome::New)
     }
@@ -123,6 +125,17 @@ impl Procedure for Mark {
         ensure(layout::is_replaced(dir.path(), None)?, "a removal of member/ goes unnoticed")?;
         Ok(Outcome::New)
     }
+}
+
+/// The members of one restore compare this number, and may run different releases.
+#[test]
+fn the_fingerprint_of_a_restored_database_is_that_of_earlier_releases() {
+    let dir = tempfile::tempdir().unwrap();
+    create_etcd_member(&Tree::new(dir.path()));
+    let mut database = Database::open(dir.path()).unwrap();
+
+    let restored = WalSummary { is_restored: true, ..database.wal().unwrap() };
+    assert_eq!(database.survey(restored).unwrap().fingerprint, 3_672_710_646, "as 0.4.0 offers");
 }
 
 #[test]

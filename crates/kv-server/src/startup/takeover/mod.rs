@@ -54,7 +54,7 @@ use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
 use crate::config::{Settings, state_file};
 use crate::offline::OfflineError;
-use crate::offline::etcd::{Conversion, Database, addresses};
+use crate::offline::etcd::{Conversion, Database, Survey, addresses};
 use crate::output::service_manager;
 
 /// The pause between two rounds of requests.
@@ -101,8 +101,7 @@ fn take_over(
     let mut database = Database::open(dir.path())?.with_wal_dir(settings.etcd_wal_dir.as_deref());
     let wal = database.wal()?;
     let applied_index = database.applied_index;
-    let revision = database.revision()?;
-    let fingerprint = if wal.is_restored { database.fingerprint()? } else { 0 };
+    let Survey { revision, fingerprint } = database.survey(wal)?;
     let offer = Offer { wal, applied_index, revision, fingerprint, claims: false };
 
     let mut members = database.members(wal)?;
