@@ -157,7 +157,7 @@ const MAX_PARTIALS: u32 = 9;
 
 /// The file is synced in steps of this size. One sync at the end would block the disk for long, and
 /// with it a node that uses the same disk.
-const SYNC_BYTES: usize = 1 << 20;
+const SYNC_BYTES: usize = 8 << 20;
 
 /// Returns `FILE.partial`, then `FILE.partial-2` and so on.
 fn partial_name(target: &Path, number: u32) -> PathBuf {

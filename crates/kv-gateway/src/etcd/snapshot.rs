@@ -15,6 +15,7 @@ use etcd_file::{CHECKSUM_BYTES, Layout, STORAGE_VERSION};
 use kv_node::admission::Action;
 use kv_proto::{Consistency, Header, Revision};
 use log::warn;
+use prost::bytes::Bytes;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,7 +25,11 @@ use super::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use super::stream::Responder;
 use crate::node::{Node, OpenSnapshot, QueryError};
 
-const PIECE_BYTES: usize = 32 << 10;
+/// As in etcd, because a client may have a low limit for messages.
+const MESSAGE_BYTES: usize = 32 << 10;
+
+/// Each piece that the thread passes to the stream costs a wake-up.
+const PIECE_BYTES: usize = 8 * MESSAGE_BYTES;
 
 /// The maximum number of pieces between the thread and the stream.
 const PIECES_WAITING: usize = 4;
@@ -55,15 +60,20 @@ impl<N: Node> Etcd<N> {
         let (sender, mut pieces) = channel(PIECES_WAITING);
         let written = tokio::task::spawn_blocking(move || write(open, sender));
         while let Some(Piece { header, remaining_bytes, blob }) = pieces.recv().await {
-            // The user may have lost the role since the last piece.
-            self.admit(Action::Administer)?;
-            let response = SnapshotResponse {
-                header: Some(self.header(&header)),
-                remaining_bytes,
-                blob: blob.into(),
-                version: STORAGE_VERSION.to_owned(),
-            };
-            timeout(STALL_TIMEOUT, responder.send(&response)).await.unwrap_or(Err(STALLED))?;
+            let mut rest = Bytes::from(blob);
+            while !rest.is_empty() {
+                // The user may have lost the role since the last message.
+                self.admit(Action::Administer)?;
+
+                let blob = rest.split_to(rest.len().min(MESSAGE_BYTES));
+                let response = SnapshotResponse {
+                    header: Some(self.header(&header)),
+                    remaining_bytes: remaining_bytes + rest.len() as u64,
+                    blob,
+                    version: STORAGE_VERSION.to_owned(),
+                };
+                timeout(STALL_TIMEOUT, responder.send(&response)).await.unwrap_or(Err(STALLED))?;
+            }
         }
 
         written.await.unwrap_or_else(|why| Err(io::Error::other(why))).map_err(|why| {

@@ -10,8 +10,9 @@
 //!    piece within [`IDLE_TIMEOUT`], and the space is free again.
 //! 4. Pieces are made in the order of their numbers. Every request gets exactly one response.
 //! 5. A request never takes longer than its client waits, even if the disk has no space.
-//! 6. All backups together use at most half of one processor, because other clients' writes would
-//!    wait for it: after each piece the thread sleeps for as long as the piece took.
+//! 6. All backups together use at most half of the node's processors, because other clients' writes
+//!    would wait for them. With only one processor, the thread sleeps after each piece for as long
+//!    as the piece took.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -54,8 +55,12 @@ impl Backups {
     ) -> io::Result<Self> {
         let (queue, work) = unbounded();
         let clock = Arc::clone(&shared.clock);
-        let worker =
-            Worker { open: BTreeMap::new(), replies, clock, data_dir, rest: Duration::ZERO };
+        // The count follows a container's CPU limit.
+        let has_second_processor = thread::available_parallelism().is_ok_and(|it| it.get() > 1);
+        let max_rest = if has_second_processor { Duration::ZERO } else { MAX_REST };
+        let rest = Duration::ZERO;
+
+        let worker = Worker { open: BTreeMap::new(), replies, clock, data_dir, rest, max_rest };
         let thread =
             thread::Builder::new().name("backups".into()).spawn(move || worker.run(&work))?;
         Ok(Self(Some((queue, thread))))
@@ -86,6 +91,7 @@ struct Worker {
     data_dir: PathBuf,
     /// How long to sleep after the last piece.
     rest: Duration,
+    max_rest: Duration,
 }
 
 struct OpenBackup {
@@ -131,7 +137,7 @@ impl Worker {
 
         open.asked_at = Instant::now();
         let made = open.snapshot.next_piece().map_err(|error| cannot_be_read(&error));
-        self.rest = open.asked_at.elapsed().min(MAX_REST);
+        self.rest = open.asked_at.elapsed().min(self.max_rest);
 
         let (done, total) = open.snapshot.progress();
         let is_last = open.snapshot.is_over();

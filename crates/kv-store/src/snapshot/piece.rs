@@ -19,6 +19,9 @@ pub(crate) const FORMAT: u16 = 1;
 /// size.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
+/// Most chunks fit into this, so a buffer of this size is not copied while it fills.
+pub(crate) const USUAL_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
+
 /// The maximum size of the records in a chunk. Enough for a full chunk and the largest record.
 const MAX_CHUNK_BYTES: usize = 15 << 20;
 
@@ -236,7 +239,8 @@ pub fn read_piece(from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
 
-    // The buffer grows with the data that arrives. The announced length may be wrong.
+    // The announced length may be wrong, so a large buffer grows only with the data that arrives.
+    bytes.reserve(USUAL_CHUNK_BYTES.min(rest as usize));
     from.by_ref().take(u64::from(rest)).read_to_end(&mut bytes)?;
     if bytes.len() < FRONT_BYTES + rest as usize {
         return Err(io::ErrorKind::UnexpectedEof.into());

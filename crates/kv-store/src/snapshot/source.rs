@@ -9,7 +9,7 @@ use kv_proto::keyring::Keyring;
 use kv_proto::standby::Standby;
 
 use super::IncompleteCopy;
-use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
+use super::piece::{CHUNK_BYTES, Content, Piece, USUAL_CHUNK_BYTES, put_record};
 use crate::auth::{Auth, Certificates, Table};
 use crate::codec::put_number;
 use crate::error::StoreError;
@@ -254,7 +254,7 @@ impl Snapshot {
     /// Makes the piece at `start`, and returns the start of the next one, if it is not the last.
     fn piece_at(&self, start: Start) -> Result<(Piece, Option<Start>), StoreError> {
         let mut next = start;
-        let mut chunk = Vec::new();
+        let mut chunk = Vec::with_capacity(USUAL_CHUNK_BYTES);
 
         while !matches!(next.rest, Rest::Nothing) {
             let is_journal = matches!(next.rest, Rest::Journal(_));

@@ -55,7 +55,13 @@ fn a_snapshot_for_etcd_reads_the_values_once() {
     let mut stream = client.open("/etcdserverpb.Maintenance/Snapshot", &[]).unwrap();
     stream.send(&SnapshotRequest::default());
     let pieces = std::iter::from_fn(|| stream.receive::<SnapshotResponse>().unwrap());
-    assert!(pieces.map(|piece| piece.blob.len() as u64).sum::<u64>() > STATE_BYTES);
+    let sizes: Vec<_> = pieces.map(|piece| piece.blob.len() as u64).collect();
+    assert!(sizes.iter().sum::<u64>() > STATE_BYTES);
+    assert_eq!(
+        sizes.iter().max(),
+        Some(&(32 << 10)),
+        "a client may accept no more than etcd sends"
+    );
 
     let bytes = read_bytes(cluster.pid(1)) - before;
     assert!(bytes <= STATE_BYTES * 3 / 2, "{bytes} bytes were read");
