@@ -28,7 +28,8 @@ pub enum Setting {
     /// The maximum size of the log retained for lagging nodes.
     LogKeepSize = 3,
     /// The rate limit for sending a snapshot, in bytes per second on top of the rate at which the
-    /// log grows; 0 for no limit.
+    /// log grows; 0 for no limit. Unless it is set, a snapshot is faster while commits and
+    /// heartbeats stay quick.
     SnapshotRate = 4,
     /// The maximum size of superseded versions, in bytes. Beyond it, the oldest are compacted, and
     /// earlier if the disk or the quota is nearly full.

@@ -41,6 +41,8 @@ pub(crate) struct NetworkState {
     pub(crate) snapshots: Snapshots,
     /// The rate limit for each outgoing snapshot, in bytes per second; 0 for no limit.
     pub(crate) snapshot_rate: AtomicU64,
+    /// Whether a proposal may raise that rate.
+    pub(crate) is_snapshot_rate_flexible: AtomicBool,
 
     /// Receives snapshots of peers, once the application has set it.
     pub(crate) receiver: OnceLock<Box<SnapshotReceiver>>,
@@ -98,6 +100,7 @@ impl NetworkState {
             network_delay: config.network_delay,
             snapshots: config.snapshots,
             snapshot_rate: config.snapshots.max_bytes_per_second.map_or(0, NonZeroU64::get).into(),
+            is_snapshot_rate_flexible: AtomicBool::new(false),
             receiver: OnceLock::new(),
             distant: OnceLock::new(),
             on_dead_peer: OnceLock::new(),

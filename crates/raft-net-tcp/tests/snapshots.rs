@@ -255,6 +255,26 @@ fn exempt_bytes_do_not_count_against_the_rate_and_one_transfer_can_be_cancelled(
 }
 
 #[test]
+fn a_proposal_raises_only_a_flexible_rate() {
+    let slow = std::num::NonZeroU64::new(2000).unwrap();
+    let (one, two) = pair(|_| {});
+    let _collected = collect(&two, || Ok(()));
+    let sender = one.network.snapshots();
+
+    // At the slow rate each takes ten minutes.
+    sender.limit_rate_flexibly(slow);
+    sender.send(snapshot(1, 2), numbers(1200, 1000));
+    sender.propose_rate(two.id, 1 << 30);
+    assert_eq!(outcome(&one), Some(AT));
+
+    sender.limit_rate(Some(slow));
+    sender.send(snapshot(1, 2), numbers(1200, 1000));
+    sender.propose_rate(two.id, 1 << 30);
+    std::thread::sleep(Duration::from_millis(300));
+    assert!(sender.progress(two.id).expect("it is on its way").pieces < 100);
+}
+
+#[test]
 fn after_an_interruption_the_sender_continues_where_the_receiver_asks() {
     let (one, played) = node_one(|_| {});
     let source = numbers(9, 50);

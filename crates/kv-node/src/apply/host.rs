@@ -67,8 +67,8 @@ pub trait Host {
         true
     }
 
-    /// Is called at the start, and whenever the settings in force may have changed.
-    fn follow_settings(&mut self, _values: &ClusterSettings) {}
+    /// Is called at the start, and whenever the settings that the cluster stores may have changed.
+    fn follow_settings(&mut self, _stored: &ClusterSettings) {}
 }
 
 /// An authorized request that would take the apply thread too long.

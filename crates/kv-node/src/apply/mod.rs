@@ -432,7 +432,8 @@ impl<H: Host> Applier<H> {
 
     fn follow_settings(&mut self) {
         let store = self.state.store_mut();
-        let values = self.shared.settings.values(&store.settings());
+        let stored = store.settings();
+        let values = self.shared.settings.values(&stored);
 
         // Every setting except `keep-revisions` has a value.
         store.keep_revisions(values.get(Setting::KeepRevisions));
@@ -455,7 +456,7 @@ impl<H: Host> Applier<H> {
         self.replay_limit.retention = LogRetention { entries, bytes };
         self.notices.send(Notice::LogRetention(self.replay_limit.retention));
 
-        let is_count_set = self.store().settings().get(Setting::LogKeepEntries).is_some();
+        let is_count_set = stored.get(Setting::LogKeepEntries).is_some();
         let is_alone = self.membership().is_ok_and(|it| it.voters.len() + it.learners.len() == 1);
         self.extra_log.is_enabled =
             self.upkeep.policy.keeps_extra_log && !is_count_set && !is_alone;
@@ -464,7 +465,7 @@ impl<H: Host> Applier<H> {
         // A follower keeps the last excess until it leads, but the limits may have changed.
         self.notices.send(Notice::ExcessHistory(None));
 
-        self.host.follow_settings(&values);
+        self.host.follow_settings(&stored);
         self.watches.follow(values);
     }
 

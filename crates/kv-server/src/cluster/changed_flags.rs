@@ -9,9 +9,10 @@
 //! recorded with a unit: a line without one is from version 0.1.1, which in turn ignores
 //! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
 //!
-//! For the same reason, a missing `--log-keep-entries` is recorded as the number that was its
-//! default up to version 0.3.0. Likewise, the `keep-time` that `--production` implies is recorded
-//! as the default without that switch.
+//! For the same reason, a missing `--log-keep-entries` or `--snapshot-rate` is recorded as the
+//! fixed number that was its default in earlier releases. Likewise, the `keep-time` that
+//! `--production` implies is recorded as the default without that switch. An explicit
+//! `--snapshot-rate` of that number is a fixed limit, so a further line says whether it was given.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -31,11 +32,15 @@ const UNSET: &str = "-";
 /// Follows the value of `keep-time`.
 const MILLIS: &str = "ms";
 
+/// Begins the line that says whether `--snapshot-rate` was given. Earlier releases skip it.
+const IS_RATE_GIVEN: &str = "snapshot-rate-given";
+
 /// The default of `--keep-time` in the releases that recorded it without a unit, and today's.
 const EARLIER_KEEP_TIME_MILLIS: u64 = 5 * 60 * 1000;
 const KEEP_TIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
 const EARLIER_LOG_KEEP_ENTRIES: u64 = 10_000;
+const EARLIER_SNAPSHOT_RATE: u64 = 32 << 20;
 
 /// Changed flags, until the cluster has taken them over.
 #[derive(Clone, Debug)]
@@ -57,19 +62,28 @@ impl ChangedFlags {
         let is_for_cluster =
             |it: &&Setting| it.default_value().is_none() && **it != Setting::CacheSize;
         let with_flags = Setting::ALL.iter().filter(is_for_cluster);
-        let missing = [(Setting::LogKeepEntries, EARLIER_LOG_KEEP_ENTRIES)];
+        let missing = [
+            (Setting::LogKeepEntries, EARLIER_LOG_KEEP_ENTRIES),
+            (Setting::SnapshotRate, EARLIER_SNAPSHOT_RATE),
+        ];
         let implied = is_keep_time_implied.then_some((Setting::KeepTime, KEEP_TIME_MILLIS));
         let implied: ClusterSettings = implied.into_iter().collect();
         let recorded = implied.or(flags).or(&missing.into_iter().collect());
         let values: Vec<_> = with_flags.map(|it| (*it, recorded.get(*it))).collect();
 
         let file = data_dir.join(names::FLAGS);
-        let last = read(&optional::read_text(&file).unwrap_or_default(), &recorded);
-        let text = to_text(&values);
+        let last_text = optional::read_text(&file).unwrap_or_default();
+        let last = read(&last_text, &recorded);
+
+        let is_rate_given = flags.get(Setting::SnapshotRate).is_some();
+        let opposite_line = format!("{IS_RATE_GIVEN} {}", !is_rate_given);
+        let is_rate_added_or_removed = last_text.lines().any(|line| line == opposite_line);
+        let text = format!("{}{IS_RATE_GIVEN} {is_rate_given}\n", to_text(&values));
 
         let mut changed = Vec::new();
         for (setting, value) in values {
-            let is_changed = last.get(&setting).is_some_and(|last| *last != value);
+            let is_changed = last.get(&setting).is_some_and(|last| *last != value)
+                || (setting == Setting::SnapshotRate && is_rate_added_or_removed);
             if is_changed && let Some(value) = value {
                 // The leader would reject an invalid value, and the other changed flags with it.
                 match setting.check(value) {
@@ -174,6 +188,39 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_snapshot_rate_unsets_the_setting_and_an_upgrade_changes_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("flags");
+        let none = SettingFlags { values: ClusterSettings::default(), is_keep_time_implied: false };
+
+        fs::write(&file, "snapshot-rate 33554432\n").expect("a file");
+        assert!(ChangedFlags::find(dir.path(), &none).is_none(), "an upgrade");
+        let recorded = fs::read_to_string(&file).expect("a file");
+        assert!(recorded.contains("snapshot-rate 33554432\n"), "for a rollback: {recorded}");
+
+        fs::write(&file, "snapshot-rate 1048576\n").expect("a file");
+        let changed = ChangedFlags::find(dir.path(), &none).expect("the flag was removed");
+        assert_eq!(changed.change, [(Setting::SnapshotRate, None)].into_iter().collect());
+    }
+
+    #[test]
+    fn a_snapshot_rate_that_equals_the_earlier_default_can_be_added_and_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let change = |rate: Option<u64>| {
+            let flags = rate.map(|rate| (Setting::SnapshotRate, rate)).into_iter().collect();
+            let changed = ChangedFlags::find(dir.path(), &explicit(flags))?;
+            changed.record();
+            Some(changed.change)
+        };
+
+        assert!(change(None).is_none(), "the first start");
+        for rate in [Some(EARLIER_SNAPSHOT_RATE), None] {
+            assert_eq!(change(rate), Some([(Setting::SnapshotRate, rate)].into_iter().collect()));
+            assert!(change(rate).is_none());
+        }
+    }
+
+    #[test]
     fn adopting_or_dropping_the_production_switch_leaves_a_stored_keep_time_alone() {
         let dir = tempfile::tempdir().expect("a directory");
         let values = [(Setting::KeepTime, 0), (Setting::SnapshotRate, 7)].into_iter().collect();
@@ -209,10 +256,12 @@ mod tests {
         changed.record();
         assert!(find(dir.path(), 2).is_none());
         // It had no value before.
-        let flags = [(Setting::KeepRevisions, 5)].into_iter().collect();
+        let flags = [(Setting::KeepRevisions, 5), (Setting::SnapshotRate, 7)].into_iter().collect();
         let changed = ChangedFlags::find(dir.path(), &explicit(flags)).expect("it has one now");
         assert_eq!(changed.names, "keep-revisions");
-        let flags = [(Setting::KeepRevisions, 0), (Setting::KeepTime, 3)].into_iter().collect();
+        let flags =
+            [(Setting::KeepRevisions, 0), (Setting::KeepTime, 3), (Setting::SnapshotRate, 7)];
+        let flags = flags.into_iter().collect();
         let changed =
             ChangedFlags::find(dir.path(), &explicit(flags)).expect("one of them is valid");
         assert_eq!(changed.names, "keep-time");

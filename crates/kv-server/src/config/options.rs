@@ -266,14 +266,11 @@ impl NodeOptions {
     pub(crate) fn setting_flags(&self) -> SettingFlags {
         let Self { history, log, .. } = self;
         let keep_time = u64::try_from(history.keep_time.as_millis()).unwrap_or(u64::MAX);
-        let values = [
-            (Setting::KeepTime, keep_time),
-            (Setting::LogKeepSize, log.log_keep_size.0),
-            (Setting::SnapshotRate, log.snapshot_rate.0),
-        ];
+        let values = [(Setting::KeepTime, keep_time), (Setting::LogKeepSize, log.log_keep_size.0)];
 
         let optional = [
             (Setting::LogKeepEntries, log.log_keep_entries),
+            (Setting::SnapshotRate, log.snapshot_rate.map(|Size(bytes)| bytes)),
             (Setting::KeepRevisions, history.keep_revisions),
             (Setting::KeepSize, history.keep_size),
             (Setting::KeepMemory, history.keep_memory),
@@ -380,9 +377,10 @@ pub struct LogOptions {
     pub log_reserve: Size,
 
     /// Maximum bytes per second for sending a snapshot to another node; 0 means no limit. The rate
-    /// at which the log is growing is added to it
-    #[arg(long, value_name = "SIZE", default_value_t = Size(32 << 20))]
-    pub snapshot_rate: Size,
+    /// at which the log is growing is added to it [default: 32MiB, and more while commits and
+    /// heartbeats stay quick]
+    #[arg(long, value_name = "SIZE")]
+    pub snapshot_rate: Option<Size>,
 }
 
 impl LogOptions {

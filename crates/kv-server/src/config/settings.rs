@@ -1,7 +1,6 @@
 //! [`Settings`]: the checked values of the flags.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -122,8 +121,6 @@ pub struct Settings {
     pub log_segment_bytes: u64,
     /// The size of the file that reserves space for a full disk.
     pub log_reserve_bytes: u64,
-    /// The maximum bytes per second of a snapshot to another node; `None` for no limit.
-    pub snapshot_rate: Option<NonZeroU64>,
 }
 
 /// Returns the file that stands for the state in a data directory, whether it exists or not.
@@ -362,7 +359,6 @@ impl Settings {
             log_retention: options.log.retention(),
             log_segment_bytes: options.log.log_segment_size.0,
             log_reserve_bytes: options.log.log_reserve.0,
-            snapshot_rate: NonZeroU64::new(options.log.snapshot_rate.0),
         })
     }
 }

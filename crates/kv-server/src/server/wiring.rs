@@ -46,7 +46,7 @@ use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
 use crate::readiness::Readiness;
 use crate::secure::presented;
-use crate::snapshots::StateFile;
+use crate::snapshots::{MIN_FLEXIBLE_RATE, StateFile};
 use crate::startup::{
     LoadedNode, PortProtection, RaftPort, StartError, descriptors, directory, follow_records,
     layout, network_config, restart_if_superseded,
@@ -124,8 +124,12 @@ impl<'a> Wiring<'a> {
         let gate = Gate::closed(settings.timing.time_to_find_leader());
         let readiness = Arc::new(Readiness::new(settings, gate.clone()));
 
-        let log_entries = [(Setting::LogKeepEntries, settings.log_retention.entries)];
-        let flags = settings.flags.or(&log_entries.into_iter().collect());
+        // The node exceeds these two if it can, unless they are set.
+        let minimums = [
+            (Setting::LogKeepEntries, settings.log_retention.entries),
+            (Setting::SnapshotRate, MIN_FLEXIBLE_RATE.get()),
+        ];
+        let flags = settings.flags.or(&minimums.into_iter().collect());
         let in_force = SettingsInForce::with_memory(&flags, node_memory(settings.memory_bytes));
         let bounds = Bounds {
             max_connections: open_files.clients,
@@ -245,6 +249,7 @@ impl<'a> Wiring<'a> {
             completeness: parts.completeness,
             logged,
             policy: policy(settings),
+            flags: settings.flags.clone(),
             shared: self.shared.clone(),
             events: self.events.clone(),
             watch_thread: parts.watch_thread,

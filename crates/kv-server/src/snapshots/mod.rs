@@ -1,5 +1,5 @@
-//! [`StateFile`] receives snapshots beside the state, and `outbound` measures the progress of those
-//! to other nodes. `raft_node` decides when, and carries them.
+//! [`StateFile`] receives snapshots beside the state, and `outbound` limits and measures those to
+//! other nodes. `raft_node` decides when, and carries them.
 
 mod outbound;
 
@@ -13,7 +13,7 @@ use raft_storage::{FileDisk, OpenError};
 
 use crate::config::Settings;
 
-pub(crate) use outbound::{OutboundSnapshots, Pieces};
+pub(crate) use outbound::{MIN_FLEXIBLE_RATE, OutboundSnapshots, Pieces};
 
 /// The files of the store, beside which snapshots of other nodes arrive.
 #[derive(Clone, Debug)]

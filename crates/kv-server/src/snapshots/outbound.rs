@@ -1,4 +1,4 @@
-//! [`OutboundSnapshots`]: the progress of snapshots that this node sends, for its status.
+//! [`OutboundSnapshots`]: the rate limit and the progress of the snapshots that this node sends.
 //!
 //! A snapshot consists of numbered *pieces*, each with its own checksum.
 
@@ -7,15 +7,21 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kv_proto::Sending;
+use kv_proto::{ClusterSettings, Sending, Setting};
 use kv_store::snapshot::Snapshot;
 use raft_core::NodeId;
 use raft_net_tcp::{SnapshotSender, SnapshotSource};
 
-/// The progress of the latest snapshot for each node.
+/// Unless `snapshot-rate` is set, a snapshot may always take this many bytes a second, and more
+/// while the cluster stays quick.
+pub(crate) const MIN_FLEXIBLE_RATE: NonZeroU64 = NonZeroU64::new(32 << 20).unwrap();
+
 #[derive(Debug)]
 pub(crate) struct OutboundSnapshots {
     sender: SnapshotSender,
+    /// The settings that this node's flags give.
+    flags: ClusterSettings,
+    /// The progress of the latest snapshot for each node.
     transfers: BTreeMap<NodeId, Arc<TransferProgress>>,
 }
 
@@ -27,13 +33,16 @@ struct TransferProgress {
 }
 
 impl OutboundSnapshots {
-    pub(crate) fn new(sender: SnapshotSender) -> Self {
-        Self { sender, transfers: BTreeMap::new() }
+    pub(crate) fn new(sender: SnapshotSender, flags: ClusterSettings) -> Self {
+        Self { sender, flags, transfers: BTreeMap::new() }
     }
 
-    /// Sets the maximum rate of each snapshot; `None` for no limit.
-    pub(crate) fn limit_rate(&self, max_bytes_per_second: Option<NonZeroU64>) {
-        self.sender.limit_rate(max_bytes_per_second);
+    /// Limits each snapshot to the rate that the cluster stores, or else to that of the flag.
+    pub(crate) fn follow_settings(&self, stored: &ClusterSettings) {
+        match stored.or(&self.flags).get(Setting::SnapshotRate) {
+            Some(rate) => self.sender.limit_rate(NonZeroU64::new(rate)),
+            None => self.sender.limit_rate_flexibly(MIN_FLEXIBLE_RATE),
+        }
     }
 
     /// Returns the pieces of `content` for a node, and records the progress of reading them.
@@ -46,7 +55,7 @@ impl OutboundSnapshots {
 
     /// Returns the snapshots that are being sent.
     pub(crate) fn sending(&mut self) -> Vec<Sending> {
-        let Self { sender, transfers } = self;
+        let Self { sender, transfers, .. } = self;
         transfers.retain(|to, _| sender.progress(*to).is_some());
 
         let in_progress = transfers.iter().filter_map(|(to, read)| {

@@ -49,7 +49,6 @@ pub(crate) fn network_config(
     config.limits = network_limits();
     config.timing = raft_node::network_timing(settings.timing.heartbeat_interval);
     config.network_delay = settings.timing.network_delay;
-    config.snapshots.max_bytes_per_second = settings.snapshot_rate;
     config
 }
 

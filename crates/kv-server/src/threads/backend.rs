@@ -1,7 +1,6 @@
 //! [`KvBackend`]: gives the [`Applier`] its threads and files, and `raft-node` its backend.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use kv_node::snapshots::Received;
 use kv_proto::auth::Secret;
 use kv_proto::certificates::IssuedCertificate;
 use kv_proto::keyring::{TokenHash, UserCertificate};
-use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending, Setting};
+use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending};
 use kv_store::{Auth, MANIFEST_FILE, Store, StoreError};
 use log::{info, warn};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
@@ -70,6 +69,8 @@ pub(crate) struct BackendParts {
     /// The end of the log at the start.
     pub(crate) logged: Index,
     pub(crate) policy: Policy,
+    /// The settings that this node's flags give.
+    pub(crate) flags: ClusterSettings,
     pub(crate) shared: SharedState,
     pub(crate) events: Sender<Event>,
     pub(crate) watch_thread: WatchThread,
@@ -113,7 +114,7 @@ impl BackendParts {
             backups: Backups::start(&shared, Arc::clone(&replies), file.dir.clone())?,
             log_reads: LogReads::new(Arc::clone(&shared.clock), Arc::clone(&replies)),
             reports: self.reports,
-            outbound: OutboundSnapshots::new(snapshots),
+            outbound: OutboundSnapshots::new(snapshots, self.flags),
             gate: self.gate,
             sync_times,
         };
@@ -200,8 +201,8 @@ impl Host for ServerHost {
         self.times.submit(times)
     }
 
-    fn follow_settings(&mut self, values: &ClusterSettings) {
-        self.outbound.limit_rate(values.get(Setting::SnapshotRate).and_then(NonZeroU64::new));
+    fn follow_settings(&mut self, stored: &ClusterSettings) {
+        self.outbound.follow_settings(stored);
     }
 }
 

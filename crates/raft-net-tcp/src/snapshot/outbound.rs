@@ -38,6 +38,8 @@ pub(super) struct Transfer {
     pub(super) bytes: Counter,
     /// How many of its bytes do not count against the rate limit.
     pub(super) exempt_bytes: AtomicU64,
+    /// In bytes per second.
+    pub(super) proposed_rate: AtomicU64,
 }
 
 impl Transfer {
@@ -187,17 +189,36 @@ impl SnapshotSender {
     /// `None` means no limit.
     pub fn limit_rate(&self, max_bytes_per_second: Option<NonZeroU64>) {
         let rate = max_bytes_per_second.map_or(0, NonZeroU64::get);
+        self.0.is_snapshot_rate_flexible.store(false, Ordering::Relaxed);
         self.0.snapshot_rate.store(rate, Ordering::Relaxed);
+    }
+
+    /// Like [`limit_rate`](Self::limit_rate), but [`propose_rate`](Self::propose_rate) may raise
+    /// this limit.
+    pub fn limit_rate_flexibly(&self, bytes_per_second: NonZeroU64) {
+        self.0.snapshot_rate.store(bytes_per_second.get(), Ordering::Relaxed);
+        self.0.is_snapshot_rate_flexible.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the current transfer to `peer` use this rate, until the next proposal. A proposal has
+    /// an effect only above a [flexible](Self::limit_rate_flexibly) limit. A leader passes the rate
+    /// at which its commits and heartbeats stay quick.
+    pub fn propose_rate(&self, peer: NodeId, bytes_per_second: u64) {
+        self.with_transfer(peer, |it| it.proposed_rate.store(bytes_per_second, Ordering::Relaxed));
     }
 
     /// Lets the current transfer to `peer` send a total of `bytes` in addition to what the rate
     /// limit allows. A leader passes the size of the entries that the peer has missed meanwhile, so
     /// that the snapshot keeps pace with the log.
     pub fn exempt_from_rate(&self, peer: NodeId, bytes: u64) {
+        self.with_transfer(peer, |it| it.exempt_bytes.store(bytes, Ordering::Relaxed));
+    }
+
+    fn with_transfer(&self, peer: NodeId, change: impl FnOnce(&Transfer)) {
         if let Some(link) = self.0.links.get(peer)
             && let Some((transfer, _)) = &lock(&link.outbound_snapshot.0).latest
         {
-            transfer.exempt_bytes.store(bytes, Ordering::Relaxed);
+            change(transfer);
         }
     }
 

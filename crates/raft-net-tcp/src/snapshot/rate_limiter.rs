@@ -13,10 +13,14 @@ const MIN_SLICE_BYTES: usize = 1 << 10;
 /// The minimum number of slices per second, as far as [`MIN_SLICE_BYTES`] allows.
 const SLICES_PER_SECOND: u64 = 20;
 
+/// The longest unused time that later slices make up for. At a high rate, a slice is due every few
+/// microseconds, and the flow would otherwise lose the time of each write and each late wake-up.
+const MAX_CREDIT: Duration = Duration::from_millis(10);
+
 /// Limits the rate of a flow of bytes.
 ///
-/// Invariant: in any span of time, at most the bytes pass that the rate allows for it, and one
-/// slice more. Unused time earns no credit.
+/// Invariant: in any span of time, at most the bytes pass that the rate allows for that span and
+/// for [`MAX_CREDIT`], and one slice more.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     bytes_per_second: Option<NonZeroU64>,
@@ -52,7 +56,8 @@ impl RateLimiter {
         if let Some(rate) = self.bytes_per_second {
             let nanos = bytes as u128 * 1_000_000_000 / u128::from(rate.get());
             let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-            self.next = self.next.max(now) + takes;
+            let earliest = now.checked_sub(MAX_CREDIT).unwrap_or(now);
+            self.next = self.next.max(earliest) + takes;
         }
     }
 }
@@ -85,6 +90,20 @@ mod tests {
             assert!(bytes + MAX_SLICE_BYTES as u64 >= 10 * rate, "{bytes} at {rate}");
         }
         assert_eq!(bytes_in(None, Duration::from_secs(10)), 1 << 30, "no limit");
+    }
+
+    #[test]
+    fn late_wake_ups_do_not_lower_the_rate() {
+        let start = Instant::now();
+        let mut limiter = RateLimiter::new(NonZeroU64::new(512 * MIB), start);
+        let mut now = start;
+        for _ in 0..512 * 16 {
+            limiter.consume(MAX_SLICE_BYTES, now);
+            if !limiter.wait(now).is_zero() {
+                now += limiter.wait(now) + Duration::from_millis(1);
+            }
+        }
+        assert!(now - start < Duration::from_millis(1010), "{:?}", now - start);
     }
 
     #[test]

@@ -231,7 +231,7 @@ impl<'a> SendSession<'a> {
         connection: &mut SnapshotConnection<'_>,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        self.rate.set(NonZeroU64::new(self.shared.snapshot_rate.load(Ordering::Relaxed)));
+        self.rate.set(self.current_limit());
         for slice in bytes.chunks(self.rate.slice_bytes()) {
             let exempted_bytes = self.exempted_bytes + slice.len() as u64;
             let is_exempt = exempted_bytes <= self.transfer.exempt_bytes.load(Ordering::Relaxed);
@@ -249,6 +249,16 @@ impl<'a> SendSession<'a> {
             self.transfer.bytes.add(slice.len());
         }
         Ok(())
+    }
+
+    fn current_limit(&self) -> Option<NonZeroU64> {
+        let configured = NonZeroU64::new(self.shared.snapshot_rate.load(Ordering::Relaxed))?;
+        if !self.shared.is_snapshot_rate_flexible.load(Ordering::Relaxed) {
+            return Some(configured);
+        }
+
+        let proposed = self.transfer.proposed_rate.load(Ordering::Relaxed);
+        NonZeroU64::new(proposed).max(Some(configured))
     }
 
     /// Waits for the receiver. Returns the piece that it asks for, or `None` if the snapshot is

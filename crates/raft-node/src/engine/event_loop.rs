@@ -319,7 +319,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             return None;
         }
         if self.replica.snapshot_receivers().next().is_some() {
-            self.pace_snapshots();
+            self.pace_snapshots(now);
         }
 
         Some(self.inbox.due_at(self.clock.instant(self.replica.deadline())))
@@ -372,14 +372,17 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         self.awaited = awaited;
     }
 
-    /// Reports the progress of the snapshots to the replica, and adapts them to the log's growth.
+    /// Reports the progress of the snapshots to the replica, and adapts their rates.
     #[cold]
-    fn pace_snapshots(&mut self) {
+    fn pace_snapshots(&mut self, now: Time) {
         let Some(sender) = self.runtime.snapshot_sender() else { return };
         for to in self.replica.snapshot_receivers().collect::<Vec<_>>() {
             let Some(sent) = sender.progress(to) else { continue };
-            match self.replica.pace_snapshot(to, sent.bytes) {
-                Some(Pace::Exempt(bytes)) => sender.exempt_from_rate(to, bytes),
+            match self.replica.pace_snapshot(now, to, sent.bytes) {
+                Some(Pace::Continue { exempt_bytes, bytes_per_second }) => {
+                    sender.exempt_from_rate(to, exempt_bytes);
+                    sender.propose_rate(to, bytes_per_second);
+                }
                 Some(Pace::Abandon(log_bytes)) => {
                     warn!(
                         target: LOG_TARGET,

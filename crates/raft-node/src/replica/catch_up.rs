@@ -22,9 +22,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{Index, NodeId, PeerStatus, SendSnapshot, Time};
+use raft_core::{Index, Message, NodeId, PeerStatus, Raft, SendSnapshot, Time};
 
 use super::log_retention::{LogRetention, LogSize, STEP_BYTES};
+use super::snapshot_speed::SnapshotSpeed;
 
 /// The minimum slack. A member pauses to verify and install a snapshot, however little log is kept
 /// for others.
@@ -60,7 +61,7 @@ enum Stage {
     Gaining { min_backlog_bytes: u64 },
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Transfer {
     /// [`LogSize::written_bytes`] at the start.
     log_bytes_before: u64,
@@ -68,13 +69,18 @@ struct Transfer {
     /// `sent_bytes` when the core last asked for a snapshot.
     sent_bytes_when_asked: u64,
     is_abandoned: bool,
+    speed: SnapshotSpeed,
 }
 
 /// How a transfer continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// This many of its bytes are exempt from the rate limit.
-    Exempt(u64),
+    Continue {
+        /// This many of its bytes are exempt from the rate limit.
+        exempt_bytes: u64,
+        /// The rate at which it seems to delay nobody.
+        bytes_per_second: u64,
+    },
     /// The transfer must be cancelled, because the log has grown by this many bytes.
     Abandon(u64),
 }
@@ -100,7 +106,7 @@ impl Budget {
 impl CatchUp {
     /// Notes that the core asks for a snapshot. Returns false if none must be sent, because the
     /// core has only timed out on one that makes progress.
-    pub(super) fn begin(&mut self, request: &SendSnapshot, log: &LogSize) -> bool {
+    pub(super) fn begin(&mut self, now: Time, request: &SendSnapshot, log: &LogSize) -> bool {
         if let Some(Member { stage: Stage::Receiving(transfer), .. }) =
             self.members.get_mut(&request.to)
             && transfer.sent_bytes > transfer.sent_bytes_when_asked
@@ -109,7 +115,13 @@ impl CatchUp {
             return false;
         }
 
-        let transfer = Transfer { log_bytes_before: log.written_bytes(), ..Transfer::default() };
+        let transfer = Transfer {
+            log_bytes_before: log.written_bytes(),
+            sent_bytes: 0,
+            sent_bytes_when_asked: 0,
+            is_abandoned: false,
+            speed: SnapshotSpeed::new(now),
+        };
         let member = Member { keep_after: request.at_least, stage: Stage::Receiving(transfer) };
         self.members.insert(request.to, member);
         true
@@ -121,12 +133,23 @@ impl CatchUp {
         self.members.iter().filter(move |(_, member)| is_receiving(member)).map(|(id, _)| *id)
     }
 
+    /// Notes a message that this node sends or receives.
+    pub(super) fn on_message(&mut self, now: Time, message: &Message) {
+        for member in self.members.values_mut() {
+            if let Stage::Receiving(transfer) = &mut member.stage {
+                transfer.speed.on_message(now, message);
+            }
+        }
+    }
+
     /// Notes how much of the snapshot for `to` was sent, and returns how it continues. Returns
     /// `None` if it was abandoned before.
     pub(super) fn pace(
         &mut self,
+        now: Time,
         to: NodeId,
         sent_bytes: u64,
+        raft: &Raft,
         log: &LogSize,
         budget: Budget,
     ) -> Option<Pace> {
@@ -139,7 +162,12 @@ impl CatchUp {
         let growth = log.written_bytes() - transfer.log_bytes_before;
         let max_bytes = budget.max_bytes(sent_bytes.saturating_mul(GROWTH_PER_SENT_BYTE));
         transfer.is_abandoned = growth > max_bytes;
-        Some(if transfer.is_abandoned { Pace::Abandon(growth) } else { Pace::Exempt(growth) })
+        if transfer.is_abandoned {
+            return Some(Pace::Abandon(growth));
+        }
+
+        let bytes_per_second = transfer.speed.observe(now, sent_bytes, raft);
+        Some(Pace::Continue { exempt_bytes: growth, bytes_per_second })
     }
 
     /// Notes the end of a transfer. `arrived` is the last index of the snapshot, if it arrived.
@@ -229,6 +257,8 @@ mod tests {
         compacted: Index,
         snapshots: usize,
         round: u64,
+        sent_bytes: u64,
+        rate: u64,
     }
 
     impl Leader {
@@ -244,6 +274,8 @@ mod tests {
                 compacted: Index::ZERO,
                 snapshots: 0,
                 round: 0,
+                sent_bytes: 0,
+                rate: 0,
             };
             leader.pass(Duration::from_secs(10));
             assert_eq!(leader.replica.raft().role(), RoleKind::Leader);
@@ -258,6 +290,10 @@ mod tests {
             let mut effects = Vec::new();
             self.replica.handle(self.now, event, &mut effects);
             self.replica.end_iteration(self.now, &mut effects);
+            self.execute(effects);
+        }
+
+        fn execute(&mut self, effects: Vec<Effect<Plain>>) {
             for effect in effects {
                 match effect {
                     Effect::Persist(write) => self.handle(Event::Persisted(write.id)),
@@ -298,6 +334,45 @@ mod tests {
         fn heartbeat(&mut self) {
             self.pass(Duration::from_secs(1));
             self.hear(Body::HeartbeatReply { round: self.round });
+        }
+
+        fn pace(&mut self, sent_bytes: u64) -> Option<Pace> {
+            self.replica.pace_snapshot(self.now, LEARNER, sent_bytes)
+        }
+
+        /// Sends for some tenths of a second, at the proposed rate, but between 32 MiB a second and
+        /// `capacity`. The learner replies to heartbeats after `millis`, if at all. Returns the
+        /// proposed rate in MiB a second.
+        fn send(&mut self, tenths: u32, capacity: u64, millis: Option<u64>) -> u64 {
+            for _ in 0..tenths {
+                self.pass(Duration::from_millis(100 - millis.unwrap_or(0)));
+                if let Some(millis) = millis {
+                    self.now = self.now + Duration::from_millis(millis);
+                    self.hear(Body::HeartbeatReply { round: self.round });
+                }
+
+                self.sent_bytes += self.rate.max(32 * MIB).min(capacity * MIB) / 10;
+                let pace = self.pace(self.sent_bytes);
+                let Some(Pace::Continue { bytes_per_second, .. }) = pace else { panic!() };
+                self.rate = bytes_per_second;
+            }
+            self.rate.div_ceil(MIB)
+        }
+
+        /// Proposes an entry, which stays off the disk until its effects are finished.
+        fn begin_write(&mut self) -> Vec<Effect<Plain>> {
+            let call = Call::Write(self.command.clone());
+            let request = Request { waiter: (), timeout: Duration::from_secs(9), call };
+            let mut effects = Vec::new();
+            self.replica.handle(self.now, Event::Requests(vec![request]), &mut effects);
+            self.replica.end_iteration(self.now, &mut effects);
+            self.pace(self.sent_bytes);
+            effects
+        }
+
+        fn finish_write(&mut self, effects: Vec<Effect<Plain>>) {
+            self.execute(effects);
+            self.pace(self.sent_bytes);
         }
 
         fn acknowledge(&mut self, index: u64) {
@@ -361,11 +436,12 @@ mod tests {
     fn a_transfer_is_sped_up_by_writes_and_abandoned_if_it_cannot_follow() {
         let (mut leader, at) = Leader::sending();
         leader.write(600);
-        let pace = leader.replica.pace_snapshot(LEARNER, 100 * MIB);
-        assert!(matches!(pace, Some(Pace::Exempt(bytes)) if bytes / MIB == 600), "{pace:?}");
+        let pace = leader.pace(100 * MIB);
+        let Some(Pace::Continue { exempt_bytes, .. }) = pace else { panic!("{pace:?}") };
+        assert_eq!(exempt_bytes / MIB, 600);
         leader.write(100);
-        assert!(matches!(leader.replica.pace_snapshot(LEARNER, 101 * MIB), Some(Pace::Abandon(_))));
-        assert_eq!(leader.replica.pace_snapshot(LEARNER, 101 * MIB), None);
+        assert!(matches!(leader.pace(101 * MIB), Some(Pace::Abandon(_))));
+        assert_eq!(leader.pace(101 * MIB), None);
         assert!(leader.compacted <= at.index);
         // The next transfer may begin before anything else is stored.
         leader.handle(Event::SnapshotSent { to: LEARNER, arrived: None });
@@ -373,11 +449,53 @@ mod tests {
     }
 
     #[test]
+    fn a_transfer_speeds_up_to_half_more_than_it_reaches() {
+        assert_eq!(Leader::sending().0.send(100, 400, Some(1)), 600);
+        assert_eq!(Leader::sending().0.send(100, 4, Some(1)), 6);
+    }
+
+    #[test]
+    fn a_transfer_backs_off_while_a_commit_waits() {
+        let (mut leader, _) = Leader::sending();
+        let quick = leader.begin_write();
+        leader.finish_write(quick);
+        leader.send(20, 400, Some(1));
+
+        let waiting = leader.begin_write();
+        assert_eq!(leader.send(2, 400, Some(1)), 150);
+        leader.finish_write(waiting);
+        assert_eq!(leader.send(20, 400, Some(1)), 150, "the disk may still be slow");
+
+        let quick = leader.begin_write();
+        leader.finish_write(quick);
+        assert_eq!(leader.send(20, 400, Some(1)), 600);
+    }
+
+    /// Behind a full queue on a link, replies are late, but as regular as ever.
+    #[test]
+    fn a_transfer_backs_off_when_round_trips_grow_but_not_for_distance() {
+        let (mut leader, _) = Leader::sending();
+        assert_eq!(leader.send(30, 400, Some(20)), 600);
+
+        assert!(leader.send(10, 400, Some(40)) <= 32);
+        assert_eq!(leader.send(30, 400, Some(25)), 600);
+    }
+
+    #[test]
+    fn a_transfer_backs_off_for_a_silent_member_unless_that_was_down_before() {
+        let (mut leader, _) = Leader::sending();
+        assert_eq!(leader.send(20, 400, None), 600);
+
+        leader.send(5, 400, Some(1));
+        assert!(leader.send(10, 400, None) <= 32);
+    }
+
+    #[test]
     fn a_transfer_is_started_again_only_if_it_makes_no_progress() {
         const DAY: Duration = Duration::from_hours(24);
         let (mut leader, at) = Leader::sending();
         for sent_bytes in 1..=3 {
-            leader.replica.pace_snapshot(LEARNER, sent_bytes);
+            leader.pace(sent_bytes);
             leader.pass(DAY);
             leader.write(10);
             leader.heartbeat();

@@ -27,8 +27,9 @@
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
 //! requests, `write_queue` their order, and `member_change` membership changes; `transfer`
 //! transfers leadership; `application` has the program's own part. `log_retention` and `catch_up`
-//! decide how much of the log is kept. When writes pause, `commit_notices` tells the followers the
-//! commit index, and `commit_record` stores it.
+//! decide how much of the log is kept, and `snapshot_speed` how fast a snapshot is sent. When
+//! writes pause, `commit_notices` tells the followers the commit index, and `commit_record` stores
+//! it.
 
 mod application;
 mod apply_backlog;
@@ -50,6 +51,7 @@ mod removal_check;
 mod requests;
 mod slow_disk;
 mod slow_writes;
+mod snapshot_speed;
 mod state_repair;
 mod step_aside;
 mod ticket_map;
@@ -299,7 +301,10 @@ impl<A: Application> Replica<A> {
                 self.full_peers.on_report(now, &message, &self.raft);
             }
             Event::Message(message) if !self.application.admits_message(&message, &self.raft) => {}
-            Event::Message(message) => self.on_message(now, message, effects),
+            Event::Message(message) => {
+                self.catch_up.on_message(now, &message);
+                self.on_message(now, message, effects);
+            }
             Event::Connected { peer, client_address } => {
                 self.on_connected(now, peer, client_address);
             }
@@ -615,7 +620,10 @@ impl<A: Application> Replica<A> {
 
             self.counters.count(&action);
             match action {
-                Action::Send(message) => effects.push(Effect::Send(message)),
+                Action::Send(message) => {
+                    self.catch_up.on_message(now, &message);
+                    effects.push(Effect::Send(message));
+                }
                 Action::Persist(write) => {
                     let classify = |command: &[u8]| self.application.classify(command);
                     self.disk.on_persist(now, &write, self.raft.term(), &classify);
@@ -725,7 +733,7 @@ impl<A: Application> Replica<A> {
     #[cold]
     fn send_snapshot(&mut self, now: Time, request: SendSnapshot, effects: &mut Vec<Effect<A>>) {
         if !self.repair.forbids_snapshot(request.to)
-            && self.catch_up.begin(&request, &self.log_size)
+            && self.catch_up.begin(now, &request, &self.log_size)
         {
             effects.push(Effect::Apply(ApplyWork::SendSnapshot(request)));
         } else {
@@ -740,8 +748,8 @@ impl<A: Application> Replica<A> {
     }
 
     /// Notes how much of the snapshot for `to` was sent, and returns how it continues.
-    pub(crate) fn pace_snapshot(&mut self, to: NodeId, sent_bytes: u64) -> Option<Pace> {
-        self.catch_up.pace(to, sent_bytes, &self.log_size, self.budget())
+    pub(crate) fn pace_snapshot(&mut self, now: Time, to: NodeId, sent_bytes: u64) -> Option<Pace> {
+        self.catch_up.pace(now, to, sent_bytes, &self.raft, &self.log_size, self.budget())
     }
 
     fn on_snapshot_sent(
