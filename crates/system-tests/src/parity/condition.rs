@@ -20,7 +20,7 @@ const DNS_OUTAGE: [bool; 3] = [false, false, true];
 pub(super) struct Condition {
     pub(super) sync: Duration,
     pub(super) round_trip: Duration,
-    megabits_per_second: Option<u32>,
+    pub(super) megabits_per_second: Option<u32>,
     pub(super) throttling: Option<Throttling>,
     pub(super) has_dns_outage: bool,
 }

@@ -1,9 +1,11 @@
 //! [`Members`]: a cluster of etcd or Quorate, under the faults of a condition.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::thread;
+use std::time::Duration;
 
 use kv_testkit::faults::{NameServer, SlowNetwork, SmallDisk, Throttle, with_slow_syncs};
 use kv_testkit::programs;
@@ -16,10 +18,15 @@ pub(super) const COUNT: u8 = 3;
 
 /// The processes end with the PID namespace of their trial.
 pub(super) struct Members {
-    processes: Vec<Child>,
+    pub(super) subject: Subject,
+    program: PathBuf,
+    directory: PathBuf,
+    sync: Duration,
+    network: SlowNetwork,
+    processes: BTreeMap<u8, Child>,
     throttles: Vec<Throttle>,
     name_server: NameServer,
-    _disks: Vec<SmallDisk>,
+    disks: Vec<SmallDisk>,
 }
 
 impl Members {
@@ -30,28 +37,45 @@ impl Members {
         condition: &Condition,
         directory: &Path,
     ) -> Self {
-        let network = SlowNetwork::create(COUNT, condition.link());
-        let name_server = start_name_server(&directory.join("resolv.conf"));
+        // On a real disk, concurrent clusters would add to each other's sync times.
+        let disk = |member| SmallDisk::mount(&directory.join(format!("m{member}")), 2048);
+        let mut members = Self {
+            subject,
+            program: program.to_owned(),
+            directory: directory.to_owned(),
+            sync: condition.sync,
+            network: SlowNetwork::create(COUNT, condition.link()),
+            processes: BTreeMap::new(),
+            throttles: Vec::new(),
+            name_server: start_name_server(&directory.join("resolv.conf")),
+            disks: (1..=COUNT).map(disk).collect(),
+        };
 
-        let mut processes = Vec::new();
-        let mut disks = Vec::new();
         for member in 1..=COUNT {
-            // On a real disk, concurrent clusters would add to each other's sync times.
-            let disk = SmallDisk::mount(&directory.join(format!("m{member}")), 2048);
-            let mut server = command(subject, program, member, disk.path().join("data"));
-            disks.push(disk);
-
-            if !condition.sync.is_zero() {
-                let trace = directory.join(format!("m{member}.syncs"));
-                server = with_slow_syncs(&server, condition.sync, &trace);
-            }
-
-            let log = File::create(directory.join(format!("m{member}.log"))).unwrap();
-            let mut server = network.on_host(member, &server);
-            server.stdout(log.try_clone().unwrap()).stderr(log);
-            processes.push(server.spawn().unwrap());
+            members.spawn(member, "data");
         }
-        Self { processes, throttles: Vec::new(), name_server, _disks: disks }
+        members
+    }
+
+    /// Starts a member on the data directory with this name.
+    fn spawn(&mut self, member: u8, name: &str) {
+        let data_dir = self.disks[usize::from(member) - 1].path().join(name);
+        let mut server = command(self.subject, &self.program, member, data_dir);
+        if !self.sync.is_zero() {
+            let trace = self.directory.join(format!("m{member}.syncs"));
+            server = with_slow_syncs(&server, self.sync, &trace);
+        }
+
+        let log = self.directory.join(format!("m{member}.log"));
+        let log = File::options().create(true).append(true).open(log).unwrap();
+        let mut server = self.network.on_host(member, &server);
+        server.stdout(log.try_clone().unwrap()).stderr(log);
+        self.processes.insert(member, server.spawn().unwrap());
+    }
+
+    /// Starts a killed member of Quorate without its data, so that it rejoins.
+    pub(super) fn replace(&mut self, member: u8) {
+        self.spawn(member, "empty");
     }
 
     /// Adds the faults that begin once the cluster has formed.
@@ -61,7 +85,7 @@ impl Members {
         }
 
         if let Some(Throttling { pause, period }) = condition.throttling {
-            for process in &self.processes {
+            for process in self.processes.values() {
                 self.throttles.push(Throttle::start(process.id(), pause, period));
                 // Separate machines do not pause at the same moment.
                 thread::sleep(period / u32::from(COUNT));
@@ -70,7 +94,7 @@ impl Members {
     }
 
     pub(super) fn kill(&mut self, member: u8) {
-        self.processes[usize::from(member) - 1].kill().unwrap();
+        self.processes.get_mut(&member).unwrap().kill().unwrap();
     }
 }
 

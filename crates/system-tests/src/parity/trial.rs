@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use std::{env, io, panic, thread};
 
 use kv_gateway::etcd::messages::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+use kv_testkit::grpc::Client;
 use serde::{Deserialize, Serialize};
 use xtask::failure::{Context, Failure};
 
@@ -115,7 +116,8 @@ fn run_phases(
     members: &mut Members,
     condition: &Condition,
 ) -> Result<Duration, Phase> {
-    let start = TimeLimit::new(workload, Phase::Start, PHASE_LIMIT + condition.sync * START_SYNCS);
+    let start_limit = PHASE_LIMIT + condition.sync * START_SYNCS;
+    let start = TimeLimit::new(workload, Phase::Start, start_limit);
     for member in 1..=members::COUNT {
         start.retry(|| workload.put(&mut workload.connect(member)?, SMALL_BYTES))?;
     }
@@ -139,7 +141,37 @@ fn run_phases(
         checks.retry(|| workload.read_all(&mut workload.connect(member)?))?;
     }
     checks.retry(|| check_expired(workload, abandoned_lease))?;
+
+    let has_thin_link = condition.megabits_per_second.is_some();
+    if has_thin_link && !condition.has_dns_outage && members.subject != Subject::Etcd {
+        replace(workload, members, leader, start_limit)?;
+    }
     Ok(killed)
+}
+
+/// Replaces the killed member, whose snapshot competes with the clients' writes for the link.
+fn replace(
+    workload: &Workload,
+    members: &mut Members,
+    member: u8,
+    limit: Duration,
+) -> Result<(), Phase> {
+    let replacement = TimeLimit::new(workload, Phase::Replacement, limit);
+    let before = replacement.retry(|| workload.find_term_and_leader())?;
+
+    members.replace(member);
+    workload.log(&format!("started member {member} without its data"));
+    replacement.wait_for_service()?;
+
+    let address = members::client_address(member);
+    replacement.retry(|| workload.read_all(&mut Client::connect(&address)?))?;
+    workload.log(&format!("member {member} has all keys"));
+
+    if replacement.retry(|| workload.find_term_and_leader())? != before {
+        workload.log("the replacement has caused an election");
+        return Err(Phase::Replacement);
+    }
+    Ok(())
 }
 
 struct TimeLimit<'a> {

@@ -32,6 +32,7 @@ pub(super) enum Phase {
     BeforeKill,
     AfterKill,
     FinalChecks,
+    Replacement,
 }
 
 /// The result of one trial.
@@ -58,6 +59,7 @@ impl fmt::Display for Outcome {
             Self::Unavailable(Phase::BeforeKill) => f.write_str("fails before the kill"),
             Self::Unavailable(Phase::AfterKill) => f.write_str("fails after the kill"),
             Self::Unavailable(Phase::FinalChecks) => f.write_str("fails at the end"),
+            Self::Unavailable(Phase::Replacement) => f.write_str("fails in the replacement"),
             Self::Wrong(violation) => write!(f, "**wrong**: {violation}"),
         }
     }

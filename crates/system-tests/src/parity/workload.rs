@@ -121,6 +121,10 @@ impl Workload {
     }
 
     pub(super) fn find_leader(&self) -> Attempt<u8> {
+        Ok(self.find_term_and_leader()?.1)
+    }
+
+    pub(super) fn find_term_and_leader(&self) -> Attempt<(u64, u8)> {
         let mut claims = Vec::new();
         for member in self.running_members() {
             let mut client = self.connect(member)?;
@@ -132,7 +136,7 @@ impl Workload {
 
         // The leader of an earlier term may not know that it was deposed.
         match claims.into_iter().max() {
-            Some((_, true, member)) => Ok(member),
+            Some((term, true, member)) => Ok((term, member)),
             _ => Err("there is no leader".into()),
         }
     }
