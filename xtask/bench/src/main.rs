@@ -31,8 +31,8 @@ enum Task {
 enum Bench {
     /// Measure Kubernetes' traffic at a fixed rate, and find the highest rate (needs Go)
     ControlPlane(cluster::control_plane::Options),
-    /// Measure a relist, compaction, backup, restart and replacement of a large store (needs Go)
-    LargeSite(cluster::large_site::Options),
+    /// Measure backups, replacements and restores of a large store (needs Go, etcdctl and etcdutl)
+    Repair(cluster::repair::Options),
     /// Benchmark raft-core against the `raft` crate, without disk, network or clock
     Core(core::Options),
     /// Count the instructions of a put and a get, and compare with the baseline (needs valgrind)
@@ -64,7 +64,7 @@ fn main() -> ExitCode {
     failure::exit_code(match part {
         None => cluster::throughput::run(&options),
         Some(Bench::ControlPlane(options)) => cluster::control_plane::run(&options),
-        Some(Bench::LargeSite(options)) => cluster::large_site::run(&options),
+        Some(Bench::Repair(options)) => cluster::repair::run(&options),
         Some(Bench::Core(options)) => core::run(&options),
         Some(Bench::Instructions(options)) => instructions::run(options),
         Some(Bench::Storage(options)) => storage::run(&options),

@@ -81,8 +81,6 @@ func (p *controlPlane) execute(c command) any {
 		p.relist(p.members[c.Member])
 	case "compact":
 		p.compactAll()
-	case "backup":
-		backUp(p.members[c.Member])
 	case "replace":
 		p.replaceMember(c.PeerURL)
 	case "await":

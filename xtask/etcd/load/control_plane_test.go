@@ -1,9 +1,7 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"crypto/sha256"
 	"testing"
 	"time"
 
@@ -66,18 +64,4 @@ func TestACacheNoticesWrongEvents(t *testing.T) {
 	incomplete := updates(2)
 	incomplete.Events[0].PrevKv = nil
 	require.Equal(t, 1, wrongEvents(incomplete), "no previous value")
-}
-
-func TestOnlyAnIntactBackupIsAccepted(t *testing.T) {
-	for _, size := range []int{512, 256<<10 - sha256.Size, 256 << 10, 1 << 20} {
-		data := newValue(size)
-		checksum := sha256.Sum256(data)
-		backup := append(data, checksum[:]...)
-		require.NoError(t, verifyBackup(bytes.NewReader(backup)))
-
-		require.Error(t, verifyBackup(bytes.NewReader(backup[:size])))
-		require.Error(t, verifyBackup(bytes.NewReader(backup[:0])))
-		backup[size/2]++
-		require.Error(t, verifyBackup(bytes.NewReader(backup)))
-	}
 }

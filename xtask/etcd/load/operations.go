@@ -1,14 +1,10 @@
-// Operations on a control plane's whole store: relists, compactions, backups and replacements.
+// Operations on a control plane's whole store: relists, compactions and replacements.
 
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
-	"io"
 	"log"
 	"slices"
 	"sync"
@@ -91,43 +87,6 @@ func (p *controlPlane) oldestCache() int64 {
 		}
 	}
 	return slices.Min(revisions)
-}
-
-// Receives what `etcdctl snapshot save` would write, verifies it, and discards it.
-func backUp(member string) {
-	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
-	defer cancel()
-	client := connect(member)
-	defer client.Close()
-
-	if err := verifyBackup(must(client.SnapshotWithVersion(ctx)).Snapshot); err != nil {
-		log.Fatalf("the backup has failed: %v", err)
-	}
-}
-
-// Checks that a stream ends with the SHA-256 digest of everything before it.
-func verifyBackup(stream io.Reader) error {
-	reader := bufio.NewReaderSize(stream, 256<<10)
-	digest := sha256.New()
-	for {
-		window, err := reader.Peek(reader.Size())
-		if err != nil && err != io.EOF {
-			return err
-		}
-
-		// The last bytes of any window may be the checksum.
-		dataBytes := max(0, len(window)-sha256.Size)
-		digest.Write(window[:dataBytes])
-		if err == nil {
-			must(reader.Discard(dataBytes))
-			continue
-		}
-
-		if !bytes.Equal(window[dataBytes:], digest.Sum(nil)) {
-			return errors.New("its checksum does not match")
-		}
-		return nil
-	}
 }
 
 // Removes a stopped member, and adds a new one with the same address.

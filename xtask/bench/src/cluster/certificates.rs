@@ -53,7 +53,7 @@ impl Certificates {
         }
     }
 
-    /// Adds the flags of the Go load generator.
+    /// Adds the flags of the Go load generator, `etcdctl` and `kv-cli`.
     pub(super) fn add_client_flags(&self, client: &mut Command) {
         client.arg("--cacert").arg(&self.ca);
         client.arg("--cert").arg(&self.cert);

@@ -6,10 +6,10 @@
 pub(crate) mod bad_days;
 pub(crate) mod control_plane;
 pub(crate) mod growth;
-pub(crate) mod large_site;
 pub(crate) mod leases;
 pub(crate) mod memory;
 pub(crate) mod quiet;
+pub(crate) mod repair;
 pub(crate) mod scale;
 pub(crate) mod state;
 pub(crate) mod tenants;

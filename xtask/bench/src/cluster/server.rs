@@ -53,6 +53,11 @@ impl Server {
         }
     }
 
+    pub(super) fn binary(&self) -> &Path {
+        let (Self::Quorate(binary) | Self::Etcd(binary)) = self;
+        binary
+    }
+
     /// Starts a new cluster in `directory`. etcd may not have a leader yet on return.
     pub(super) fn start(
         &self,
@@ -108,8 +113,7 @@ impl Server {
             .map(|member| format!("n{member}={scheme}://{}", cluster.raft_address(member)))
             .collect();
 
-        let (Self::Quorate(binary) | Self::Etcd(binary)) = self;
-        let mut command = programs::command(binary);
+        let mut command = programs::command(self.binary());
         if matches!(self, Self::Quorate(_)) {
             command.arg("etcd");
         }

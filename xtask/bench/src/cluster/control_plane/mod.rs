@@ -1,5 +1,5 @@
 //! `cargo xtask bench control-plane`: the cost of Kubernetes' traffic at a fixed rate, and the
-//! highest rate that a cluster sustains.
+//! delays at rising rates, up to the highest that a cluster sustains.
 //!
 //! `docs/reference/benchmarks.md` describes the traffic. Every run has a new cluster, so that the
 //! backlog and the garbage of an overloaded run cannot affect the next one.
@@ -16,6 +16,7 @@ use flags::{duration_text, whole};
 use serde_json::json;
 use xtask::failure::{Context, Failure};
 
+use self::chart::{Curve, Point};
 use self::table::{Column, Run};
 use super::etcd_load::EtcdLoad;
 use super::numbers::to_f64;
@@ -41,8 +42,8 @@ pub(crate) struct Options {
     /// Skip the search for the highest rate
     #[arg(long)]
     no_search: bool,
-    /// Draw the results into this SVG file
-    #[arg(long, value_name = "FILE")]
+    /// Draw the delays of the search into this SVG file
+    #[arg(long, value_name = "FILE", conflicts_with = "no_search")]
     chart: Option<PathBuf>,
     #[command(flatten)]
     site: SiteOptions,
@@ -54,12 +55,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let load = options.site.load()?;
     let SiteOptions { members, rate, .. } = options.site;
 
-    let title = format!(
-        "{rate} writes a second for {}, {} pods, {members}-member cluster, mutual TLS",
-        duration_text(options.duration),
-        options.pods,
-    );
-    println!("{title}");
+    let conditions = format!("{} pods, {members}-member cluster, mutual TLS", options.pods);
+    println!("{rate} writes a second for {}, {conditions}", duration_text(options.duration));
 
     let mut columns = Vec::new();
     for (name, server) in &servers {
@@ -69,20 +66,29 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     }
     table::print(&columns);
 
+    let mut curves = Vec::new();
     if !options.no_search {
         for ((name, server), column) in servers.iter().zip(&mut columns) {
-            let highest = search::highest_rate(rate, column.is_sustained, |rate| {
+            let mut points = Vec::new();
+            let highest = search::highest_rate(|rate| {
                 let run = measure(options, server, &load, rate, options.step)?;
                 print_run(name, rate, &run);
-                Ok(run.step.outcome.violations().is_empty())
+
+                let is_sustained = run.step.outcome.violations().is_empty();
+                let p99_ms = run.step.outcome.delays("write").p99_ms;
+                points.push(Point { rate, p99_ms, is_sustained });
+                Ok(is_sustained)
             })?;
+
             column.add_highest_rate(highest);
+            points.sort_by_key(|point| point.rate);
+            curves.push(Curve { name, points });
         }
         table::print(&columns);
     }
 
     if let Some(path) = &options.chart {
-        let svg = chart::draw(&title, &columns);
+        let svg = chart::draw(&conditions, &curves);
         fs::write(path, svg).context(|| format!("cannot write {}", path.display()))?;
     }
     if !columns[0].is_sustained {

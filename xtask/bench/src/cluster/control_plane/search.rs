@@ -5,19 +5,20 @@ use xtask::failure::Failure;
 /// A cluster that fails at this rate is broken, not slow.
 const MIN_RATE: u32 = 20;
 
-/// Starts from the known result at `first`, doubles the rate until a step fails, and then bisects.
-/// Returns a rate that has passed and is within a tenth of one that has failed, or zero.
+/// Low enough that the steps also show the delays of a cluster without load.
+const FIRST_RATE: u32 = 125;
+
+/// Doubles the rate until a step fails, and then bisects. Returns a rate that has passed and is
+/// within a tenth of one that has failed, or zero.
 pub(super) fn highest_rate(
-    first: u32,
-    first_passed: bool,
     mut sustains: impl FnMut(u32) -> Result<bool, Failure>,
 ) -> Result<u32, Failure> {
-    let mut passed = if first_passed { first } else { 0 };
-    let mut failed = (!first_passed).then_some(first);
+    let mut passed = 0;
+    let mut failed = None;
 
     loop {
         let rate = match failed {
-            None => passed * 2,
+            None => FIRST_RATE.max(passed * 2),
             Some(failed) if failed <= MIN_RATE.max(passed + passed / 10) => return Ok(passed),
             Some(failed) => passed.midpoint(failed),
         };
@@ -35,9 +36,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_result_is_just_below_the_capacity_wherever_the_search_starts() {
+    fn the_result_is_just_below_the_capacity() {
         for capacity in (20..10_000).chain([0]) {
-            let found = highest_rate(667, capacity >= 667, |rate| Ok(rate <= capacity)).unwrap();
+            let found = highest_rate(|rate| Ok(rate <= capacity)).unwrap();
             assert!((found..=found + found / 10).contains(&capacity), "{found} of {capacity}");
         }
     }

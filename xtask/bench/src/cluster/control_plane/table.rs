@@ -4,13 +4,6 @@ use crate::cluster::numbers::to_f64;
 use crate::cluster::report::ratio;
 use crate::cluster::site::Step;
 
-pub(super) const CPU: &str = "CPU time per write";
-pub(super) const MEMORY: &str = "Anonymous memory, median";
-pub(super) const DEVICE_BYTES: &str = "Disk bytes per write";
-pub(super) const WRITE_P99: &str = "Write delay, p99";
-pub(super) const EVENT_P99: &str = "Watch event delay, p99";
-pub(super) const HIGHEST_RATE: &str = "Highest sustained rate";
-
 pub(super) struct Run {
     pub(super) step: Step,
     /// What the disk has received from all processes, including the file system's journal.
@@ -18,15 +11,15 @@ pub(super) struct Run {
 }
 
 pub(super) struct Column {
-    pub(super) name: &'static str,
+    name: &'static str,
     pub(super) is_sustained: bool,
     figures: Vec<Figure>,
 }
 
-pub(super) struct Figure {
+struct Figure {
     label: &'static str,
     unit: &'static str,
-    pub(super) value: f64,
+    value: f64,
 }
 
 impl Column {
@@ -38,19 +31,21 @@ impl Column {
 
         let mut rows = vec![
             ("Offered rate", "writes/s", to_f64(writes.count) / step.elapsed.as_secs_f64()),
-            (CPU, "µs", per_write(cost.cpu_micros)),
+            ("CPU time per write", "µs", per_write(cost.cpu_micros)),
             ("Context switches per write", "", per_write(cost.context_switches)),
-            (MEMORY, "MB", cost.median_memory_mb()),
+            ("Anonymous memory, median", "MB", cost.median_memory_mb()),
             ("Anonymous memory, peak", "MB", cost.peak_memory_mb()),
             ("Dirtied bytes per write", "KB", per_write(cost.written_bytes) / 1e3),
         ];
-        rows.extend(device_bytes.map(|bytes| (DEVICE_BYTES, "KB", per_write(bytes) / 1e3)));
+        rows.extend(
+            device_bytes.map(|bytes| ("Disk bytes per write", "KB", per_write(bytes) / 1e3)),
+        );
         rows.extend([
             ("Write delay, median", "ms", writes.p50_ms),
-            (WRITE_P99, "ms", writes.p99_ms),
+            ("Write delay, p99", "ms", writes.p99_ms),
             ("Write delay, maximum", "ms", writes.max_ms),
             ("Watch event delay, median", "ms", events.p50_ms),
-            (EVENT_P99, "ms", events.p99_ms),
+            ("Watch event delay, p99", "ms", events.p99_ms),
             ("Watch event delay, maximum", "ms", events.max_ms),
             ("Consistent read, p99", "ms", outcome.delays("consistent read").p99_ms),
             ("List of a namespace, p99", "ms", outcome.delays("list").p99_ms),
@@ -63,19 +58,23 @@ impl Column {
     }
 
     pub(super) fn add_highest_rate(&mut self, rate: u32) {
-        self.figures.push(Figure { label: HIGHEST_RATE, unit: "writes/s", value: rate.into() });
+        self.figures.push(Figure {
+            label: "Highest sustained rate",
+            unit: "writes/s",
+            value: rate.into(),
+        });
     }
 }
 
 impl Figure {
-    pub(super) fn text(&self) -> String {
+    fn text(&self) -> String {
         let decimals = usize::from(self.value < 100.0);
         format!("{:.decimals$} {}", self.value, self.unit).trim_end().to_owned()
     }
 }
 
 /// Returns one figure of each column, if all have it.
-pub(super) fn row<'a>(columns: &'a [Column], label: &str) -> Option<Vec<&'a Figure>> {
+fn row<'a>(columns: &'a [Column], label: &str) -> Option<Vec<&'a Figure>> {
     let find = |column: &'a Column| column.figures.iter().find(|figure| figure.label == label);
     columns.iter().map(find).collect()
 }

@@ -1,4 +1,4 @@
-//! A cluster with mutual TLS under the traffic of Kubernetes, for `control-plane` and `large-site`.
+//! A cluster with mutual TLS under the traffic of Kubernetes, for `control-plane` and `repair`.
 //!
 //! A benchmark is a sequence of [`Step`]s. Whenever a step waits, the [`Site`] samples the members,
 //! and fails if one has exited or if the disk is nearly full.
@@ -10,11 +10,12 @@ mod traffic;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use flags::{Size, whole};
-use kv_testkit::{Cluster, programs};
+use kv_testkit::{Cluster, Process, programs};
 use rustix::fs::statvfs;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -32,13 +33,16 @@ use super::{program, run_dir, usage};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How often the site checks whether a tool has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The options that both benchmarks have.
 #[derive(Debug, clap::Args)]
 pub(super) struct SiteOptions {
     /// Number of members
     #[arg(long, default_value_t = 3, value_parser = whole(1_usize..=7))]
     pub(super) members: usize,
-    /// Writes per second; the default is the traffic of 5,000 Kubernetes nodes
+    /// Writes per second; 667 are the traffic of 5,000 Kubernetes nodes
     #[arg(long, default_value_t = 667, value_parser = whole(10_u32..=1_000_000))]
     pub(super) rate: u32,
     /// Relative shares of the writes
@@ -75,8 +79,8 @@ impl SiteOptions {
         servers.extend(self.baseline.clone().map(|binary| ("baseline", Server::Quorate(binary))));
 
         // A mistyped path must not fail only after the first server's long run.
-        for (_, Server::Quorate(binary) | Server::Etcd(binary)) in &servers {
-            program::version(binary)?;
+        for (_, server) in &servers {
+            program::version(server.binary())?;
         }
         Ok(servers)
     }
@@ -120,13 +124,13 @@ pub(super) struct Step {
     pub(super) outcome: Outcome,
 }
 
-/// Dropping a site deletes the members' data, which may be huge, but not their logs.
+/// Dropping a site deletes the members' data and the backups, which may be huge, but not the logs.
 pub(super) struct Site<'a> {
     options: &'a SiteOptions,
-    server: &'a Server,
-    certificates: Certificates,
+    pub(super) server: &'a Server,
+    pub(super) certificates: Certificates,
     generator: Generator,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     /// One for each member, or none.
     limits: Vec<MemoryLimit>,
     meter: Meter,
@@ -169,6 +173,7 @@ impl<'a> Site<'a> {
         let generator = Generator::start(&mut command)?;
         let meter = Meter::default();
         let mut site = Self { options, server, certificates, generator, cluster, limits, meter };
+        fs::create_dir(site.scratch_directory()).context(|| "cannot create a directory".into())?;
         for node in site.cluster.numbers() {
             site.spawn(node, "new");
         }
@@ -186,12 +191,7 @@ impl<'a> Site<'a> {
         command.args(["--snapshot-count=10000", "--watch-progress-notify-interval=5s"]);
         command.arg(format!("--quota-backend-bytes={}", 256_u64 << 30));
 
-        // On saturated cores, the members' many threads would starve the generator, and its late
-        // reads would count as delays of the store.
-        let mut nice = programs::command("nice");
-        nice.args(["-n", "10"]);
-        command = programs::wrap(nice, &command);
-
+        command = with_low_priority(&command);
         if let Some(limit) = self.limits.get(node - 1) {
             command = limit.wrap(&command);
         }
@@ -205,18 +205,36 @@ impl<'a> Site<'a> {
             evict(&path).context(|| format!("cannot evict {}", path.display()))?;
         }
 
+        self.start_until_serving(node)
+    }
+
+    /// Deletes a member, and adds an empty one that has yet to start.
+    pub(super) fn prepare_replacement(&mut self, node: usize) -> Result<(), Failure> {
+        self.cluster.wipe(node);
+        self.call("replace", json!({ "peer_url": self.peer_url(node) }))
+    }
+
+    pub(super) fn start_until_serving(&mut self, node: usize) -> Result<(), Failure> {
         self.spawn(node, "existing");
         self.call_at("await", node)
     }
 
-    /// Replaces a member with an empty one, and waits until that one serves.
-    pub(super) fn replace(&mut self, node: usize) -> Result<(), Failure> {
-        self.cluster.wipe(node);
-        let peer_url = format!("https://{}", self.cluster.raft_address(node));
-        self.call::<()>("replace", json!({ "peer_url": peer_url }))?;
+    /// Kills all members, and deletes their data.
+    pub(super) fn wipe_all(&mut self) {
+        for node in self.cluster.numbers() {
+            self.cluster.kill(node);
+            // A member may have no directory.
+            let _ = fs::remove_dir_all(self.cluster.data_dir(node));
+        }
+    }
 
-        self.spawn(node, "existing");
-        self.call_at("await", node)
+    pub(super) fn peer_url(&self, node: usize) -> String {
+        format!("https://{}", self.cluster.raft_address(node))
+    }
+
+    /// Returns a directory for large files, which is deleted with the site.
+    pub(super) fn scratch_directory(&self) -> PathBuf {
+        self.cluster.directory().join("scratch")
     }
 }
 
@@ -258,6 +276,31 @@ impl Site<'_> {
             self.sample()?;
         }
         Ok(())
+    }
+
+    /// Runs a tool until it has succeeded. Its output goes to a file beside the members' logs.
+    pub(super) fn run(&mut self, tool: &Command) -> Result<(), Failure> {
+        let name = tool.get_program().display().to_string();
+        let failed = || format!("cannot run {name}");
+        let log = File::create(self.cluster.directory().join("tool.log")).context(failed)?;
+        let mut tool = with_low_priority(tool);
+        tool.stdout(log.try_clone().context(failed)?).stderr(log);
+
+        let mut process = Process::adopt(tool.spawn().context(failed)?);
+        let mut sampled_at = Instant::now();
+        loop {
+            match process.exit_status() {
+                Some(status) if status.success() => return Ok(()),
+                Some(status) => {
+                    return Err(Failure::new(format!("{name} has ended with {status}")));
+                }
+                None => thread::sleep(POLL_INTERVAL),
+            }
+            if sampled_at.elapsed() >= SAMPLE_INTERVAL {
+                self.sample()?;
+                sampled_at = Instant::now();
+            }
+        }
     }
 
     /// Runs a command of `xtask/etcd/load/control_plane.go`.
@@ -315,11 +358,17 @@ impl Site<'_> {
 
 impl Drop for Site<'_> {
     fn drop(&mut self) {
-        for node in self.cluster.numbers() {
-            self.cluster.kill(node);
-            let _ = fs::remove_dir_all(self.cluster.data_dir(node));
-        }
+        self.wipe_all();
+        let _ = fs::remove_dir_all(self.scratch_directory());
     }
+}
+
+/// On saturated cores, the many threads of members and tools would starve the generator, and its
+/// late reads would count as delays of the store.
+fn with_low_priority(command: &Command) -> Command {
+    let mut nice = programs::command("nice");
+    nice.args(["-n", "10"]);
+    programs::wrap(nice, command)
 }
 
 /// Lists the regular files below a directory, which a running member may be changing.
