@@ -468,7 +468,7 @@ mod tests {
 
         let quick = leader.begin_write();
         leader.finish_write(quick);
-        assert_eq!(leader.send(20, 400, Some(1)), 600);
+        assert_eq!(leader.send(20, 400, Some(1)), 450);
     }
 
     /// Behind a full queue on a link, replies are late, but as regular as ever.
@@ -478,7 +478,7 @@ mod tests {
         assert_eq!(leader.send(30, 400, Some(20)), 600);
 
         assert!(leader.send(10, 400, Some(40)) <= 32);
-        assert_eq!(leader.send(30, 400, Some(25)), 600);
+        assert_eq!(leader.send(30, 400, Some(25)), 450);
     }
 
     #[test]

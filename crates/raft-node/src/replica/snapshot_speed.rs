@@ -7,7 +7,8 @@
 //!
 //! 1. Anything slow halves the rate immediately, but only once in a period.
 //! 2. After any other period, the rate may exceed the period's throughput by half. So a rate that
-//!    the snapshot does not reach does not grow.
+//!    the snapshot does not reach does not grow. Once anything was slow, the margin is an eighth:
+//!    the excess over a link's capacity fills a queue, in which the clients' messages wait too.
 //! 3. The rate does not grow while the latest commit or round trip was slow.
 //!
 //! The result is a proposal. The network sends no slower than its configured rate, and no faster if
@@ -33,6 +34,7 @@ pub(super) struct SnapshotSpeed {
     /// These count heartbeat rounds.
     round_trips: BTreeMap<NodeId, Stopwatch>,
     bytes_per_second: u64,
+    has_met_limit: bool,
 }
 
 #[derive(Debug)]
@@ -49,6 +51,7 @@ impl SnapshotSpeed {
             commits: Stopwatch::default(),
             round_trips: BTreeMap::new(),
             bytes_per_second: 0,
+            has_met_limit: false,
         }
     }
 
@@ -98,7 +101,8 @@ impl SnapshotSpeed {
 
         let bytes = sent_bytes.saturating_sub(ended.sent_bytes_before);
         let throughput = u128::from(bytes) * 1_000_000 / now.since(ended.begun).as_micros();
-        let raised = u64::try_from(throughput + throughput / 2).unwrap_or(u64::MAX);
+        let margin = if self.has_met_limit { throughput / 8 } else { throughput / 2 };
+        let raised = u64::try_from(throughput + margin).unwrap_or(u64::MAX);
 
         // A pause of the transfer, such as for a sync, is no reason to slow down.
         self.bytes_per_second = self.bytes_per_second.max(raised);
@@ -107,6 +111,7 @@ impl SnapshotSpeed {
     fn back_off(&mut self) {
         if !self.period.has_backed_off {
             self.period.has_backed_off = true;
+            self.has_met_limit = true;
             self.bytes_per_second /= 2;
         }
     }
