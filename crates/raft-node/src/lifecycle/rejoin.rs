@@ -163,8 +163,9 @@ impl Rejoin {
     }
 
     /// Contacts all other members and creates a log in the recovering state. They must respond
-    /// within `answer_timeout`. `network` is the network configuration, to which the data directory
-    /// is added, and `feature_level` is the highest level that this program supports.
+    /// within `answer_timeout`, which a slow disk extends. `network` is the network configuration,
+    /// to which the data directory is added, and `feature_level` is the highest level that this
+    /// program supports.
     ///
     /// The membership may have changed since `network` was configured. `later_peers` is called with
     /// the client address of each member reached. If it finds a newer membership there, it returns
@@ -186,9 +187,15 @@ impl Rejoin {
         discovery.security = self.security.clone();
         discovery.marks = Markers::on(&self.dir).marks()?;
 
+        let begun = Instant::now();
         self.finish_with(options, |directory| {
+            // Both ends record a first connection on their disks, and an attempt that times out
+            // discards those records. Creating the log has just shown how slow this disk is.
+            let peers = u32::try_from(network.peers.len()).unwrap_or(u32::MAX);
+            let patience = Patience { timeout: answer_timeout, for_disks: begun.elapsed() * peers };
+
             let network = Config { directory: Some(directory), ..network };
-            ask_all(network, discovery, feature_level, answer_timeout, later_peers)
+            ask_all(network, discovery, feature_level, patience, later_peers)
         })
     }
 
@@ -276,13 +283,21 @@ fn write_recovering_state(
     log.append(&[write]).map_err(|error| RejoinError::Io(io::Error::other(error.to_string())))
 }
 
+/// How long the other members may take to respond.
+#[derive(Clone, Copy)]
+struct Patience {
+    timeout: Duration,
+    /// Added to the timeout.
+    for_disks: Duration,
+}
+
 /// Asks every other member for its term, and returns the highest one. Before a member responds, it
 /// registers this directory in place of the lost one.
 fn ask_all(
     config: Config,
     discovery: Discovery,
     feature_level: u32,
-    timeout: Duration,
+    patience: Patience,
     later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
 ) -> Result<Term, RejoinError> {
     let (sender, events) = channel();
@@ -301,7 +316,7 @@ fn ask_all(
     let network =
         Network::start_discovering(listener, config, introduction, discovery, on_event, drop)?;
 
-    let highest = PeerTerms { own, terms }.gather(&network, &events, timeout, later_peers);
+    let highest = PeerTerms { own, terms }.gather(&network, &events, patience, later_peers);
     network.shutdown();
     highest
 }
@@ -319,11 +334,11 @@ impl PeerTerms {
         mut self,
         network: &Network,
         events: &Receiver<NetEvent>,
-        timeout: Duration,
+        Patience { timeout, for_disks }: Patience,
         mut later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<Term, RejoinError> {
         let pause = timeout / MAX_ATTEMPTS;
-        let mut give_up = Instant::now() + timeout;
+        let mut give_up = Instant::now() + timeout + for_disks;
         let mut ask_at = Instant::now();
 
         loop {
