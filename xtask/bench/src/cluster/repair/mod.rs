@@ -19,6 +19,9 @@ use self::table::Column;
 use super::numbers::to_f64;
 use super::site::{Schedule, Site, SiteOptions, with_site};
 
+const DEFAULT_STEPS: &str =
+    "steady,snapshot-save,native-backup,replacement,etcdutl-restore,native-restore,copy";
+
 const DATA_BYTES_PER_POD: u64 = 16_000;
 const FILL_BATCH_BYTES: u64 = 128_000;
 
@@ -36,10 +39,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = whole(0_u64..=100))]
     history: u64,
     /// The steps after the fill. Restores and the copy come last, and need the backup's step
-    #[arg(long, value_delimiter = ',')]
-    #[arg(
-        default_value = "steady,snapshot-save,native-backup,replacement,etcdutl-restore,native-restore,copy"
-    )]
+    #[arg(long, value_delimiter = ',', default_value = DEFAULT_STEPS)]
     steps: Vec<Operation>,
     /// How often each step runs; the table has the median
     #[arg(long, default_value_t = 3, value_parser = whole(1_u32..=100))]
