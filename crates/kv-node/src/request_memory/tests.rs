@@ -246,3 +246,63 @@ fn a_response_may_take_what_the_state_and_the_requests_leave_free() {
     let _request = memory.charge(2 * MIB);
     assert_eq!(memory.free_bytes(), 400 << 20);
 }
+
+/// Begins an upload of a user, on a connection of its own.
+fn upload(memory: &RequestMemory, user: u32, bytes: usize) -> Reservation {
+    let principal = Principal::User { id: user, generation: 0 };
+    let mut reservation = memory.reserve(Requester::of(principal, &Ok::<(), ()>(())));
+    let _ = reservation.poll_upload(bytes, bytes, bytes, Waker::noop());
+    reservation
+}
+
+fn count_served(uploads: &mut [Reservation], bytes: usize) -> usize {
+    let poll = |it: &mut Reservation| it.poll_upload(bytes, bytes, bytes, Waker::noop());
+    uploads.iter_mut().map(poll).filter(Poll::is_ready).count()
+}
+
+#[test]
+fn a_user_with_many_connections_waits_only_for_its_own_large_requests() {
+    let memory = RequestMemory::default();
+    let mut flood: Vec<_> = (0..300).map(|_| upload(&memory, 1, MIB)).collect();
+
+    // The share, and its overdraft.
+    assert_eq!(count_served(&mut flood, MIB), 17);
+    assert_eq!(memory.waiting_requests(), 283);
+
+    assert!(!upload(&memory, 2, 8 * MIB).is_waiting());
+    assert!(!upload(&memory, 1, 64 << 10).is_waiting());
+
+    flood.drain(..5);
+    assert_eq!(count_served(&mut flood[..17], MIB), 17, "in order of arrival");
+    assert_eq!(memory.waiting_requests(), 278);
+
+    drop(flood);
+    assert_eq!([memory.used_bytes(), memory.waiting_requests()], [0, 0]);
+    assert!(memory.shares().is_empty());
+}
+
+#[test]
+fn slow_uploads_keep_their_memory_but_pass_on_their_turns() {
+    let memory = RequestMemory::default();
+    let mut uploads: Vec<_> = (0..100).map(|_| upload(&memory, 1, MIB)).collect();
+
+    // Like a task, each upload takes a turn that has become free before it is checked.
+    let mut check_all = || {
+        for upload in &mut uploads {
+            let _ = upload.poll_upload(MIB, MIB, MIB, Waker::noop());
+            assert!(!upload.is_stalled(0));
+        }
+        count_served(&mut uploads, MIB)
+    };
+    assert_eq!([check_all(), check_all(), check_all()], [17, 2 * 17, 3 * 17]);
+}
+
+#[test]
+fn a_request_above_the_share_gets_a_turn() {
+    let memory = RequestMemory::default();
+    let mut uploads = vec![upload(&memory, 1, 20 * MIB), upload(&memory, 1, 20 * MIB)];
+    assert_eq!(count_served(&mut uploads, 20 * MIB), 1);
+
+    drop(uploads.remove(0));
+    assert_eq!(count_served(&mut uploads, 20 * MIB), 1);
+}
