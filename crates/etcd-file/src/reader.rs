@@ -52,6 +52,13 @@ enum Bucket {
     At(u64),
 }
 
+/// Which leaves of a tree are read.
+#[derive(Clone, Copy)]
+enum Leaves {
+    All,
+    Last,
+}
+
 impl<R: Read + Seek> Reader<R> {
     /// Opens a file. A file with a checksum is read once in full, and verified.
     pub fn open(mut from: R) -> Result<Self, ReadError> {
@@ -191,6 +198,18 @@ impl<R: Read + Seek> Reader<R> {
         })
     }
 
+    /// Returns the revision of the last version, or 0 if there is none. This reads only a few pages.
+    pub fn last_revision(&mut self) -> Result<u64, ReadError> {
+        // bbolt removes an empty leaf when it commits, so the last leaf has the last version.
+        let mut revision = 0;
+        self.for_each_in::<ReadError>(b"key", Leaves::Last, &mut |key, value| {
+            let version = Version::decode(key, value);
+            revision = version.ok_or(ReadError::Damaged("invalid key version"))?.revision;
+            Ok(())
+        })?;
+        Ok(revision)
+    }
+
     /// Returns all leases, in the order of their ids.
     pub fn leases(&mut self) -> Result<Vec<Lease>, ReadError> {
         let mut leases = Vec::new();
@@ -230,9 +249,18 @@ impl<R: Read + Seek> Reader<R> {
         name: &[u8],
         take: &mut TakePair<'_, E>,
     ) -> Result<(), E> {
+        self.for_each_in(name, Leaves::All, take)
+    }
+
+    fn for_each_in<E: From<ReadError>>(
+        &mut self,
+        name: &[u8],
+        leaves: Leaves,
+        take: &mut TakePair<'_, E>,
+    ) -> Result<(), E> {
         let mut bucket = Bucket::Missing;
         let root = self.meta.root;
-        self.walk(root, &mut |kind, key, value| {
+        self.walk(root, Leaves::All, &mut |kind, key, value| {
             if kind == BUCKET && key == name {
                 let root = number_64(value, 0).ok_or(ReadError::Damaged("invalid bucket"))?;
                 bucket = match value.get(HEADER_BYTES..) {
@@ -251,14 +279,15 @@ impl<R: Read + Seek> Reader<R> {
                     Err(ReadError::Damaged("a branch page where a leaf was expected").into())
                 }
             }),
-            Bucket::At(root) => self.walk(root, &mut |_, key, value| take(key, value)),
+            Bucket::At(root) => self.walk(root, leaves, &mut |_, key, value| take(key, value)),
         }
     }
 
-    /// Calls `take` with the elements of all leaves below a page, in order.
+    /// Calls `take` with the elements of the leaves below a page, in order.
     fn walk<E: From<ReadError>>(
         &mut self,
         root: u64,
+        leaves: Leaves,
         take: &mut TakeElement<'_, E>,
     ) -> Result<(), E> {
         // A stack of the pages to visit, each with its level.
@@ -281,7 +310,10 @@ impl<R: Read + Seek> Reader<R> {
                 }
                 Element::Branch { .. } => Err(ReadError::Damaged("its tree is too deep").into()),
             })?;
-            waiting.extend(below.into_iter().rev());
+            match leaves {
+                Leaves::All => waiting.extend(below.into_iter().rev()),
+                Leaves::Last => waiting.extend(below.pop()),
+            }
         }
         Ok(())
     }

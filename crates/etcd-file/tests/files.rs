@@ -94,10 +94,14 @@ fn files_of_every_size_come_back() {
         [(0, 0, 0), (1, 0, 1), (3, 10, 2), (12, 500, 40), (5, 70_000, 0), (30_000, 20, 9000)]
     {
         let expected = versions(count, value_bytes);
-        let (found, found_leases, compacted) = read(&write(&expected, leases)).expect("whole");
+        let file = write(&expected, leases);
+        let (found, found_leases, compacted) = read(&file).expect("whole");
         assert!(found == expected, "{count} versions of {value_bytes} bytes");
         assert_eq!(found_leases.len() as u64, leases);
         assert_eq!(compacted, 0);
+
+        let last = Reader::open(Cursor::new(file)).and_then(|mut it| it.last_revision());
+        assert_eq!(last.expect("whole"), expected.last().map_or(0, |it| it.revision));
     }
 }
 

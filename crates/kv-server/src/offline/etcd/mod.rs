@@ -29,15 +29,6 @@ pub(crate) struct Database {
     pub(crate) applied_index: u64,
 }
 
-/// What the members compare before one of them converts its database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Survey {
-    pub(crate) revision: u64,
-    /// A number that differs between the databases of two snapshots; 0 unless it was restored. The
-    /// members of one restore may run different releases, so its definition must not change.
-    pub(crate) fingerprint: u32,
-}
-
 impl Database {
     /// Opens the database in a data directory.
     pub(crate) fn open(dir: &Path) -> Result<Self, String> {
@@ -74,27 +65,26 @@ impl Database {
         read_wal(&self.wal_dir, self.applied_index)
     }
 
-    /// Reads all keys once, so it finds damage too.
-    pub(crate) fn survey(&mut self, wal: WalSummary) -> Result<Survey, String> {
-        let mut revision = self.reader.compacted().map_err(explain)?.max(1);
-        let mut hash = wal.is_restored.then(Sha256::default);
+    /// Returns the revision that etcd would start with.
+    pub(crate) fn revision(&mut self) -> Result<u64, String> {
+        let compacted = self.reader.compacted().map_err(explain)?;
+        let last = self.reader.last_revision().map_err(explain)?;
+        Ok(last.max(compacted).max(1))
+    }
 
+    /// Returns a number that differs between the databases of two snapshots. This reads all keys.
+    ///
+    /// The members of one restore may run different releases, so the definition must not change.
+    pub(crate) fn fingerprint(&mut self) -> Result<u32, String> {
+        let mut hash = Sha256::default();
         let read = self.reader.versions(|version| {
-            revision = revision.max(version.revision);
-            if let Some(hash) = &mut hash {
-                hash.update(&version.revision.to_be_bytes());
-                hash.update(version.key);
-                hash.update(version.put.map_or(&[][..], |put| put.value));
-            }
+            hash.update(&version.revision.to_be_bytes());
+            hash.update(version.key);
+            hash.update(version.put.map_or(&[][..], |put| put.value));
             Ok(())
         });
         read.map_err(explain)?;
 
-        let fingerprint = hash.map_or(Ok(0), |hash| self.complete_fingerprint(hash))?;
-        Ok(Survey { revision, fingerprint })
-    }
-
-    fn complete_fingerprint(&mut self, mut hash: Sha256) -> Result<u32, String> {
         // Users and leases change without a new revision.
         hash.update(&self.reader.auth().map_err(explain)?.revision.to_be_bytes());
         for lease in self.reader.leases().map_err(explain)? {

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use etcd_file::WalSummary;
 use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
@@ -74,8 +73,7 @@ impl Procedure for Convert {
         }
 
         let revision = start(dir)?.store.revision();
-        let survey = database.survey(database.wal()?)?;
-        ensure(revision.get() == survey.revision, "revisions are lost")?;
+        ensure(revision.get() == database.revision()?, "revisions are lost")?;
         ensure(!dir.has("converting"), "a lost log would bring etcd's data back")?;
         Ok(Outcome::New)
     }
@@ -134,8 +132,7 @@ fn the_fingerprint_of_a_restored_database_is_that_of_earlier_releases() {
     create_etcd_member(&Tree::new(dir.path()));
     let mut database = Database::open(dir.path()).unwrap();
 
-    let restored = WalSummary { is_restored: true, ..database.wal().unwrap() };
-    assert_eq!(database.survey(restored).unwrap().fingerprint, 3_672_710_646, "as 0.4.0 offers");
+    assert_eq!(database.fingerprint().unwrap(), 3_672_710_646, "as 0.4.0 offers");
 }
 
 #[test]

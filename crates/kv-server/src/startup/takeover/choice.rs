@@ -45,7 +45,10 @@ pub(super) enum Step {
 /// Returns the timeline of a cluster that begins with this offer. After a restore, its upper half
 /// identifies the snapshot, so that a late member can tell whether its own is in effect.
 pub(super) fn timeline(offer: &Offer, random: u64) -> u64 {
-    if offer.wal.is_restored { u64::from(offer.fingerprint) << 32 | random >> 32 } else { random }
+    match offer.fingerprint {
+        0 => random,
+        fingerprint => u64::from(fingerprint) << 32 | random >> 32,
+    }
 }
 
 /// `found` has each other member with its address. `callers` are nodes that have called this one:

@@ -54,7 +54,7 @@ use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
 use crate::config::{Settings, state_file};
 use crate::offline::OfflineError;
-use crate::offline::etcd::{Conversion, Database, Survey, addresses};
+use crate::offline::etcd::{Conversion, Database, addresses};
 use crate::output::service_manager;
 
 /// The pause between two rounds of requests.
@@ -101,8 +101,7 @@ fn take_over(
     let mut database = Database::open(dir.path())?.with_wal_dir(settings.etcd_wal_dir.as_deref());
     let wal = database.wal()?;
     let applied_index = database.applied_index;
-    let Survey { revision, fingerprint } = database.survey(wal)?;
-    let offer = Offer { wal, applied_index, revision, fingerprint, claims: false };
+    let revision = database.revision()?;
 
     let mut members = database.members(wal)?;
     let Some(own) = members.iter().find(|member| member.id == wal.member_id).cloned() else {
@@ -115,6 +114,11 @@ fn take_over(
         let name = if own.name.is_empty() { "default".into() } else { own.name.clone() };
         members = vec![Member { is_learner: false, name, ..own.clone() }];
     }
+
+    // The conversion reads the keys once. Another pass is needed only to compare snapshots.
+    let is_compared = wal.is_restored && members.len() > 1;
+    let fingerprint = if is_compared { database.fingerprint()? } else { 0 };
+    let offer = Offer { wal, applied_index, revision, fingerprint, claims: false };
 
     info!(
         "taking over from etcd: member {:x} of cluster {:x}, at index {applied_index} and \
@@ -253,7 +257,9 @@ impl Negotiation {
         database: &Database,
         waiting: &mut Waiting<'_>,
     ) -> Result<Option<Roster>, String> {
-        if settings.etcd.force_new_cluster {
+        // A restore never gives way to the old cluster, so its only member has nobody to ask.
+        let is_restored_alone = self.own.wal.is_restored && self.members.len() == 1;
+        if settings.etcd.force_new_cluster || is_restored_alone {
             let members = [self.members[0].0.clone()];
             return choice::decide(&members, &self.own, &[], &[]).map(|_| None);
         }

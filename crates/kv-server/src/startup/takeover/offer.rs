@@ -29,7 +29,7 @@ pub(super) struct Offer {
     /// What etcd calls the consistent index.
     pub(super) applied_index: u64,
     pub(super) revision: u64,
-    /// Identifies the snapshot from which it was restored; 0 if it was not.
+    /// Identifies the snapshot from which several members were restored; otherwise 0.
     pub(super) fingerprint: u32,
     /// The member is about to convert its database, or is converting it.
     pub(super) claims: bool,
