@@ -392,6 +392,9 @@ impl Etcd {
             let Some(page) = self.page(&pager.request, pager.limit)? else {
                 return Ok(Scan::Compacted);
             };
+            if !pager.accept(&page) {
+                continue;
+            }
 
             let has_more = pager.advance(&page);
             page.pairs.into_iter().try_for_each(&mut *take)?;

@@ -8,6 +8,9 @@
 //! For each page, etcd also counts all keys up to the end of the range, under a lock that its
 //! writes need. With many small pages, that would take quadratic time. So a pager narrows a long
 //! range to ever longer prefixes of its position, and widens it again when a prefix is exhausted.
+//!
+//! A linearizable read of a busy etcd waits for its disk. So only the first page of the current
+//! revision is linearizable. Any later page is as good if its revision is no lower.
 
 use std::mem;
 
@@ -71,11 +74,32 @@ pub(crate) struct Pager {
     /// The ends of the wider ranges around that of the request, the widest first.
     outer_ends: Vec<Bytes>,
     target_bytes: usize,
+    /// The source's revision at the last page.
+    revision: u64,
 }
 
 impl Pager {
     pub(crate) fn new(request: RangeRequest) -> Self {
-        Self { request, limit: MAX_PAGE_VALUES, outer_ends: Vec::new(), target_bytes: PAGE_BYTES }
+        Self {
+            request,
+            limit: MAX_PAGE_VALUES,
+            outer_ends: Vec::new(),
+            target_bytes: PAGE_BYTES,
+            revision: 0,
+        }
+    }
+
+    /// Returns false if the page is from a member that lags. The request must be repeated then.
+    pub(crate) fn accept(&mut self, page: &Page) -> bool {
+        if self.request.serializable && page.revision < self.revision {
+            self.request.serializable = false;
+            return false;
+        }
+
+        // A member that lags would reject a fixed revision in the same way as a compacted one.
+        self.request.serializable = self.request.revision == 0;
+        self.revision = page.revision;
+        true
     }
 
     /// Moves past the response to the current request. Returns false at the end of the range.
@@ -144,6 +168,23 @@ mod tests {
                 return counted;
             }
         }
+    }
+
+    #[test]
+    fn a_page_skips_the_quorum_unless_its_member_lags() {
+        let mut pager = Pager::new(RangeRequest::default());
+        let mut respond = |revision| {
+            let is_serializable = pager.request.serializable;
+            (is_serializable, pager.accept(&Page { revision, ..Page::default() }))
+        };
+
+        let responses = [10, 10, 12, 11, 12, 13].map(&mut respond);
+        let [quorum, local, stale] = [(false, true), (true, true), (true, false)];
+        assert_eq!(responses, [quorum, local, local, stale, quorum, local]);
+
+        let mut fixed = Pager::new(RangeRequest { revision: 5, ..RangeRequest::default() });
+        assert!(fixed.accept(&Page { revision: 10, ..Page::default() }));
+        assert!(!fixed.request.serializable);
     }
 
     #[test]
