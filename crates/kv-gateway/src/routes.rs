@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
-use kv_node::request_memory::{Login, Requester};
+use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
 use serde_json::json;
@@ -45,9 +45,9 @@ impl<N: Node> Service for Routes<N> {
         let token = etcd::grpc_token(&head.fields);
         let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
         let set_login = || {
-            let requester = requester_of(sender.as_deref());
-            stream.set_requester(requester);
-            requester.login
+            let login = login_of(sender.as_deref());
+            stream.set_login(login);
+            login
         };
 
         if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() || !self.gate().is_open() {
@@ -133,8 +133,7 @@ impl<N: Node> Routes<N> {
     }
 
     pub(crate) fn login_without_token(&self) -> Login {
-        let sender = self.etcd.for_known_sender(None, self.certified.as_deref());
-        requester_of(sender.as_deref()).login
+        login_of(self.etcd.for_known_sender(None, self.certified.as_deref()).as_deref())
     }
 
     pub(crate) fn gate(&self) -> &Gate {
@@ -230,7 +229,7 @@ impl<N: Node> Routes<N> {
     /// As [`sender`](Self::sender). The call has counted as one without a login so far.
     async fn sender_of_call(&self, token: Option<HeaderValue>, call: &GrpcCall) -> Arc<Etcd<N>> {
         let sender = self.sender(token).await;
-        call.stream().set_requester(sender.calls().requester());
+        call.stream().set_login(sender.calls().login());
         sender
     }
 
@@ -328,8 +327,8 @@ impl<N: Node> Routes<N> {
     }
 }
 
-fn requester_of<N: Node>(known_sender: Option<&Etcd<N>>) -> Requester {
-    known_sender.map_or(Login::Missing.into(), |sender| sender.calls().requester())
+fn login_of<N: Node>(known_sender: Option<&Etcd<N>>) -> Login {
+    known_sender.map_or(Login::Missing, |sender| sender.calls().login())
 }
 
 fn method_not_allowed(allowed: &'static str) -> Response<Body> {

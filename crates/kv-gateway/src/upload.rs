@@ -125,11 +125,11 @@ pub(crate) async fn read<N: Node>(
 
     match body {
         Incoming::Http2(stream) => {
-            stream.set_requester(calls.requester());
+            stream.set_login(calls.login());
             read_http2(stream, max_bytes, wait_limit).await
         }
         Incoming::Http1(mut body) => {
-            let reservation = calls.request_memory().reserve(calls.requester());
+            let reservation = calls.request_memory().reserve(calls.login());
             let upload = read_http1(&mut body, max_bytes, reservation, wait_limit).await;
             if upload.is_err() {
                 Box::pin(skip_rest(body)).await;
@@ -207,7 +207,7 @@ async fn reserve(
     let attempt = poll_fn(|context| {
         let polled =
             reservation.poll_upload(arrived_bytes, whole_bytes, whole_bytes, context.waker());
-        let is_late = limit.is_exceeded(reservation.wait(), context);
+        let is_late = limit.is_exceeded(polled.is_pending(), context);
         if is_late { Poll::Ready(Err(Exhausted)) } else { polled }
     });
     attempt.await

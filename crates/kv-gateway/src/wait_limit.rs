@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
-use kv_node::request_memory::{Wait, max_wait};
+use kv_node::request_memory::max_wait;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// The default allows no wait.
@@ -25,10 +25,8 @@ impl WaitLimit {
     }
 
     /// Returns whether the request has waited for too long. Must follow each attempt to get memory.
-    pub(crate) fn is_exceeded(&mut self, wait: Option<Wait>, context: &mut Context<'_>) -> bool {
-        // On a thin link, the wait for a turn replaces the time of a slower, concurrent upload.
-        let is_limited = wait.is_some_and(|wait| wait == Wait::Memory || self.ends_at.is_some());
-        if !is_limited {
+    pub(crate) fn is_exceeded(&mut self, is_waiting: bool, context: &mut Context<'_>) -> bool {
+        if !is_waiting {
             self.timer = None;
             return false;
         }
@@ -38,30 +36,5 @@ impl WaitLimit {
             None => Box::pin(sleep(self.server_timeout)),
         };
         self.timer.get_or_insert_with(start).as_mut().poll(context).is_ready()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-    use std::task::Poll;
-
-    use super::*;
-
-    async fn is_exceeded_soon(client_timeout: Option<Duration>, wait: Wait) -> bool {
-        let mut limit = WaitLimit::new(client_timeout, Duration::ZERO);
-        let mut is_exceeded = false;
-        for _ in 0..2 {
-            sleep(Duration::from_millis(5)).await;
-            is_exceeded = poll_fn(|it| Poll::Ready(limit.is_exceeded(Some(wait), it))).await;
-        }
-        is_exceeded
-    }
-
-    #[tokio::test]
-    async fn only_the_clients_deadline_ends_the_wait_for_a_turn() {
-        assert!(is_exceeded_soon(None, Wait::Memory).await);
-        assert!(is_exceeded_soon(Some(Duration::ZERO), Wait::Turn).await);
-        assert!(!is_exceeded_soon(None, Wait::Turn).await);
     }
 }

@@ -16,7 +16,7 @@ use kv_node::admission::{Admitted, Forwarded, admit_request};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
-use kv_node::request_memory::Requester;
+use kv_node::request_memory::Login;
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::{SharedEvent, SharedReply};
 use kv_node::watches::{WatchCall, WatchUpdate};
@@ -704,8 +704,8 @@ impl Connection {
             return None;
         }
 
-        let requester = || requester(self.caller, self.certified.as_deref(), auth);
-        match self.uploads.prepare(&mut self.reader, requester) {
+        let login = || login(self.caller, self.certified.as_deref(), auth);
+        match self.uploads.prepare(&mut self.reader, login) {
             Ok(Permission::Granted) => None,
             Ok(Permission::Pending) => Some(Reading::Done),
             Ok(Permission::Rejected(id)) => {
@@ -769,10 +769,10 @@ impl Connection {
     }
 }
 
-fn requester(caller: Caller, certified: Option<&CertifiedUser>, auth: &Auth) -> Requester {
+fn login(caller: Caller, certified: Option<&CertifiedUser>, auth: &Auth) -> Login {
     // `caller` has the user of a certificate only after the first complete request.
     let principal = certified.and_then(|it| auth.certified(it)).unwrap_or(caller.principal());
-    Requester::of(principal, &auth.authorize(principal, Need::AnyUser))
+    Login::of(&auth.authorize(principal, Need::AnyUser))
 }
 
 /// Returns by how much a frame of this caller may exceed the limit of a request.

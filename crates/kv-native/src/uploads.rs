@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use kv_node::request_memory::{Exhausted, RequestMemory, Requester, Reservation, max_wait};
+use kv_node::request_memory::{Exhausted, Login, RequestMemory, Reservation, max_wait};
 use kv_proto::{HEADER_BYTES, RpcError};
 use wire::codec;
 use wire::frame::FrameReader;
@@ -59,12 +59,12 @@ impl Uploads {
         }
     }
 
-    /// Gets the memory for the next read, after `reader` has returned all complete frames.
-    /// `requester` is called only for a large request.
+    /// Gets the memory for the next read, after `reader` has returned all complete frames. `login`
+    /// is called only for a large request.
     pub(crate) fn prepare(
         &mut self,
         reader: &mut FrameReader,
-        requester: impl FnOnce() -> Requester,
+        login: impl FnOnce() -> Login,
     ) -> Result<Permission, RpcError> {
         let reserved_bytes = self.arriving.as_ref().map_or(0, |it| it.reservation.bytes());
         let is_full = reader.unread().len() >= FREE_HELD_BYTES.max(HEADER_BYTES + reserved_bytes);
@@ -74,7 +74,7 @@ impl Uploads {
 
         let upload = match &mut self.arriving {
             Some(upload) => upload,
-            none => none.insert(Upload::begin(arrived, self.memory.reserve(requester()))?),
+            none => none.insert(Upload::begin(arrived, self.memory.reserve(login()))?),
         };
         if upload.reservation.is_waiting() {
             upload.waited = upload.began.elapsed();

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_node::admission::Action;
-use kv_node::request_memory::{RequestMemory, Requester};
+use kv_node::request_memory::{Login, RequestMemory};
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
@@ -464,10 +464,9 @@ impl<N: Node> Calls<N> {
         WaitLimit::new(timeout, self.shared.timeout)
     }
 
-    /// Returns the caller's login and user, according to what this node has applied so far.
-    pub(crate) fn requester(&self) -> Requester {
-        let check = self.node().admit_action(self.caller, Action::Observe);
-        Requester::of(self.caller.principal(), &check)
+    /// Returns whether the caller has a login, according to what this node has applied so far.
+    pub(crate) fn login(&self) -> Login {
+        Login::of(&self.node().admit_action(self.caller, Action::Observe))
     }
 
     pub(crate) fn message_limit(&self) -> MessageLimit {

@@ -152,7 +152,7 @@ impl<N: Node> Etcd<N> {
 
     /// Rejects a caller without a login, before a large request is decoded.
     pub(crate) async fn require_login(&self) -> std::result::Result<(), RpcError> {
-        match self.calls.requester().login {
+        match self.calls.login() {
             Login::Valid => Ok(()),
             Login::Missing => Box::pin(self.admit_or_audit(Action::Observe, "request")).await,
         }

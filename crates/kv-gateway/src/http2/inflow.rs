@@ -23,8 +23,8 @@
 use std::task::{Poll, Waker};
 
 use kv_node::request_memory::{
-    Exhausted, Login, RequestMemory, Requester, Reservation, SMALL_REQUEST_BYTES,
-    UNRESERVED_UPLOAD_BYTES, Wait, Window,
+    Exhausted, Login, RequestMemory, Reservation, SMALL_REQUEST_BYTES, UNRESERVED_UPLOAD_BYTES,
+    Window,
 };
 
 use super::frame::MAX_PAYLOAD_BYTES;
@@ -70,7 +70,7 @@ pub(super) struct Inflow {
 /// The request of one stream.
 #[derive(Debug, Default)]
 pub(super) struct Upload {
-    pub(super) requester: Requester,
+    pub(super) login: Login,
     /// The unread content, and what the stream's task holds.
     content_bytes: usize,
     /// The size that the task expects its current message to have.
@@ -281,7 +281,7 @@ impl Inflow {
 
         upload.wanted_bytes = bytes;
         let reservation =
-            upload.reservation.get_or_insert_with(|| self.budget.reserve(upload.requester));
+            upload.reservation.get_or_insert_with(|| self.budget.reserve(upload.login));
         let polled = reservation.poll_upload(arrived_bytes, bytes, similar_bytes + bytes, waker);
 
         self.usage.add(upload.usage());
@@ -332,12 +332,8 @@ impl Upload {
         self.content_bytes
     }
 
-    pub(super) fn wait(&self) -> Option<Wait> {
-        self.reservation.as_ref()?.wait()
-    }
-
-    fn is_waiting(&self) -> bool {
-        self.wait().is_some()
+    pub(super) fn is_waiting(&self) -> bool {
+        self.reservation.as_ref().is_some_and(Reservation::is_waiting)
     }
 
     fn reserved_bytes(&self) -> usize {

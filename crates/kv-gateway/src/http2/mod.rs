@@ -45,7 +45,7 @@ use std::time::{Duration, Instant};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes};
 use hyper::{Method, Response};
-use kv_node::request_memory::{Exhausted, Requester, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL};
+use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, timeout};
 
@@ -463,7 +463,7 @@ impl StreamHandle {
         poll_fn(move |context| {
             let mut session = self.session.lock();
             let polled = poll(&mut session, self.id, context);
-            let is_late = limit.is_exceeded(session.wait_of(self.id), context);
+            let is_late = limit.is_exceeded(session.waits_for_memory(self.id), context);
             if polled.is_ready() || !is_late {
                 return polled;
             }
@@ -488,15 +488,15 @@ impl StreamHandle {
         self.session.lock().content_length(self.id)
     }
 
-    /// Returns whether the request's [login](Self::set_requester) would change nothing: the request is
+    /// Returns whether the request's [login](Self::set_login) would change nothing: the request is
     /// complete and small, and its connection has had a login.
     pub(crate) fn is_free(&self) -> bool {
         self.session.lock().is_free(self.id)
     }
 
     /// Chooses the pool of the request's memory, before it is read.
-    pub(crate) fn set_requester(&self, requester: Requester) {
-        self.session.lock().set_requester(self.id, requester);
+    pub(crate) fn set_login(&self, login: Login) {
+        self.session.lock().set_login(self.id, login);
     }
 
     /// Counts bytes that the task has derived from the request, and has [reserved](Self::reserve).

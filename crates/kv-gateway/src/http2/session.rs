@@ -28,7 +28,7 @@ use std::task::{Context, Poll, Waker};
 
 use hyper::body::{Buf, Bytes};
 use hyper::{HeaderMap, StatusCode};
-use kv_node::request_memory::{Exhausted, Login, Requester, SMALL_REQUEST_BYTES, Wait};
+use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
@@ -680,14 +680,14 @@ impl Session {
         self.memory.login() == Login::Valid && self.streams.get(&id).is_some_and(is_small)
     }
 
-    pub(super) fn set_requester(&mut self, id: StreamId, requester: Requester) {
+    pub(super) fn set_login(&mut self, id: StreamId, login: Login) {
         // One login is enough: a client logs in again on the same connection, without a token.
-        if requester.login == Login::Valid {
+        if login == Login::Valid {
             self.memory.set_login(Login::Valid);
         }
 
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.upload.requester = requester;
+            stream.upload.login = login;
         }
     }
 
@@ -705,8 +705,8 @@ impl Session {
         }
     }
 
-    pub(super) fn wait_of(&self, id: StreamId) -> Option<Wait> {
-        self.streams.get(&id)?.upload.wait()
+    pub(super) fn waits_for_memory(&self, id: StreamId) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.upload.is_waiting())
     }
 
     pub(super) fn hold(&mut self, id: StreamId, bytes: usize) {

@@ -5,7 +5,6 @@ use std::future::pending;
 use h2::client::SendRequest;
 use hyper::Request;
 use hyper::header::HeaderValue;
-use kv_node::request_memory::Login;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -470,7 +469,7 @@ fn an_upload_reserves_in_proportion_to_what_has_arrived() {
     let memory = Memory::default();
     let mut session = Session::new(memory.for_connection(), LIMITS);
     session.receive(&frames([(HEADERS, END_HEADERS, 1, POST)]), &mut Vec::new()).unwrap();
-    session.set_requester(1, Login::Valid.into());
+    session.set_login(1, Login::Valid);
 
     let used_bytes = [(); 3].map(|()| {
         let mut input = Vec::new();

@@ -163,7 +163,7 @@ impl Model {
         }
 
         for (id, _) in opened {
-            self.session.set_requester(id, Login::Valid.into());
+            self.session.set_login(id, Login::Valid);
             self.requests.get_mut(&id).unwrap().task = Some(Arc::new(Woken(true.into())));
         }
     }

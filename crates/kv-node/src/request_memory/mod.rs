@@ -23,24 +23,20 @@
 //! 7. Callers without a login have a small pool of their own, and cannot affect the other pool.
 //!    They never wait: their large requests will be denied, and a client whose token has expired
 //!    must learn that in time.
-//! 8. A user's request of more than 64 KiB first waits for a *turn* in that user's
-//!    share, by rule 4. The turn ends with the response, or at the second check for stalls. So the
-//!    queue always advances, and only the client's own deadline ends this wait.
 //!
 //! # Shares of the budget
 //!
 //! - A connection that holds up to 256 KiB may use the whole budget. One that holds up to 4 MiB
 //!   waits from 7/8 of the budget on, and any other from 3/4 on.
 //! - The pool of callers without a login has 1/8 of the budget.
-//! - The turns of one user cover 1/16 of the budget, but at least 16 MiB.
 //! - The [windows](Window) of HTTP/2 connections take up to 1/4 of the budget.
 //! - Decoded transactions of etcd's API with more than 32 steps take up to 1/8 of the budget.
 //!   Further ones wait.
 //!
 //! # What the budget does not do
 //!
-//! It does not count Raft messages, or the requests that members forward. Without users, it
-//! is shared by connection, so a client with many connections can delay the requests of others.
+//! It does not count Raft messages, or the requests that members forward. It is shared by
+//! connection, so a user with many connections can delay the large requests of other users.
 //!
 //! A response counts towards the [`ResponseMemory`](crate::memory::ResponseMemory) once it is
 //! built. One that is built as a whole is limited by the node's free memory: this budget would
@@ -50,7 +46,6 @@ mod pool;
 mod reservation;
 #[cfg(test)]
 mod tests;
-mod turn;
 mod window;
 
 use std::sync::atomic::AtomicU64;
@@ -59,11 +54,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
-use kv_proto::{ClusterSettings, Principal, Setting};
+use kv_proto::{ClusterSettings, Setting};
 
 use self::pool::Pool;
-pub use self::reservation::{Reservation, Wait};
-use self::turn::Shares;
+pub use self::reservation::Reservation;
 pub use self::window::Window;
 use crate::settings::SettingsInForce;
 
@@ -93,13 +87,6 @@ pub enum Login {
     Missing,
 }
 
-/// Who a request is charged to.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Requester {
-    pub login: Login,
-    user: Option<u32>,
-}
-
 /// A request gets no memory, and must be rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exhausted;
@@ -113,7 +100,6 @@ struct Budget {
     settings: SettingsInForce,
     with_login: Mutex<Pool>,
     without_login: Mutex<Pool>,
-    shares: Mutex<Shares>,
     state_bytes: AtomicU64,
 }
 
@@ -123,22 +109,10 @@ pub fn max_wait(timeout: Duration) -> Duration {
     timeout.saturating_sub((timeout / 16).min(MAX_REJECTION_TIME))
 }
 
-impl Requester {
-    /// `check` is the result of a check that any user passes.
-    pub fn of<E>(principal: Principal, check: &Result<(), E>) -> Self {
-        match (check, principal) {
-            (Err(_), _) => Login::Missing.into(),
-            (Ok(()), Principal::User { id, .. } | Principal::Proven { id, .. }) => {
-                Self { login: Login::Valid, user: Some(id) }
-            }
-            (Ok(()), _) => Login::Valid.into(),
-        }
-    }
-}
-
-impl From<Login> for Requester {
-    fn from(login: Login) -> Self {
-        Self { login, user: None }
+impl Login {
+    /// Interprets the result of a check that any user passes.
+    pub fn of<E>(check: &Result<(), E>) -> Self {
+        if check.is_ok() { Self::Valid } else { Self::Missing }
     }
 }
 
@@ -154,14 +128,13 @@ impl RequestMemory {
             settings,
             with_login: Mutex::default(),
             without_login: Mutex::default(),
-            shares: Mutex::default(),
             state_bytes: AtomicU64::new(0),
         }))
     }
 
     /// Returns an empty reservation.
-    pub fn reserve(&self, requester: impl Into<Requester>) -> Reservation {
-        Reservation::new(self.clone(), requester.into())
+    pub fn reserve(&self, login: Login) -> Reservation {
+        Reservation::new(self.clone(), login)
     }
 
     /// Counts memory that has another bound, whatever the budget is.
@@ -200,11 +173,9 @@ impl RequestMemory {
         self.pool(Login::Valid).used_bytes as u64
     }
 
-    /// Returns the number of requests that wait for memory, or for a turn.
+    /// Returns the number of requests that wait for memory.
     pub fn waiting_requests(&self) -> u64 {
-        let for_memory = self.pool(Login::Valid).waiting_requests();
-        let for_turns = self.shares().waiting_requests();
-        (for_memory + for_turns) as u64
+        self.pool(Login::Valid).waiting_requests() as u64
     }
 
     /// Serves the waiting requests that fit the budget, which may have been raised.
@@ -237,18 +208,12 @@ impl RequestMemory {
         pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.0.shares.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn budget_bytes(&self) -> usize {
-        usize::try_from(self.0.settings.get(Setting::MaxRequestMemory)).unwrap_or(usize::MAX)
-    }
-
     fn limit_bytes(&self, login: Login) -> usize {
+        let budget_bytes = self.0.settings.get(Setting::MaxRequestMemory);
+        let budget_bytes = usize::try_from(budget_bytes).unwrap_or(usize::MAX);
         match login {
-            Login::Valid => self.budget_bytes(),
-            Login::Missing => self.budget_bytes() / 8,
+            Login::Valid => budget_bytes,
+            Login::Missing => budget_bytes / 8,
         }
     }
 }

@@ -36,13 +36,6 @@ pub(super) struct Holding {
     is_overdraft: bool,
 }
 
-/// What a pool knows of one request.
-#[derive(Debug, Default)]
-pub(super) struct Claim {
-    pub(super) holding: Holding,
-    ticket: Option<Ticket>,
-}
-
 /// How much a request's connection holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
@@ -53,7 +46,7 @@ pub(super) enum Rank {
 
 /// The place of a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Ticket {
+pub(super) struct Ticket {
     /// The first field, so that tickets compare by age.
     number: u64,
     rank: Rank,
@@ -88,52 +81,6 @@ impl Rank {
     }
 }
 
-impl Claim {
-    pub(super) fn is_waiting(&self) -> bool {
-        self.ticket.is_some()
-    }
-
-    /// Returns whether the request now has `bytes`. One that waits keeps its place otherwise.
-    pub(super) fn try_grow(
-        &mut self,
-        pool: &mut Pool,
-        bytes: usize,
-        rank: Rank,
-        limit_bytes: usize,
-        waker: &Waker,
-    ) -> bool {
-        if self.ticket.is_some_and(|ticket| pool.renew(ticket, bytes, waker)) {
-            return false;
-        }
-
-        self.leave_queue(pool);
-        if bytes <= self.holding.bytes {
-            return true;
-        }
-
-        let grown = pool.try_grow(self.holding, bytes, rank, limit_bytes);
-        self.holding = grown.unwrap_or(self.holding);
-        grown.is_some()
-    }
-
-    /// Queues a request that could not grow, unless it has a place already.
-    pub(super) fn wait(&mut self, pool: &mut Pool, bytes: usize, rank: Rank, waker: &Waker) {
-        self.ticket.get_or_insert_with(|| pool.enqueue(self.holding, bytes, rank, waker));
-    }
-
-    /// Stops waiting, and keeps at most `bytes`.
-    pub(super) fn shrink(&mut self, pool: &mut Pool, bytes: usize) {
-        self.leave_queue(pool);
-        self.holding = pool.resize(self.holding, bytes.min(self.holding.bytes));
-    }
-
-    fn leave_queue(&mut self, pool: &mut Pool) {
-        if let Some(granted) = self.ticket.take().and_then(|ticket| pool.leave(ticket)) {
-            self.holding = granted;
-        }
-    }
-}
-
 impl Pool {
     pub(super) fn waiting_requests(&self) -> usize {
         self.queues.iter().map(BTreeMap::len).sum()
@@ -151,7 +98,7 @@ impl Pool {
     }
 
     /// Returns the grown holding of a request that need not wait.
-    fn try_grow(
+    pub(super) fn try_grow(
         &mut self,
         holding: Holding,
         bytes: usize,
@@ -180,7 +127,7 @@ impl Pool {
     }
 
     /// Queues a request. Its holding must not change until it [leaves](Self::leave).
-    fn enqueue(
+    pub(super) fn enqueue(
         &mut self,
         holding: Holding,
         wanted_bytes: usize,
@@ -196,7 +143,7 @@ impl Pool {
     }
 
     /// Updates a request that still waits. Returns false if the request has been served.
-    fn renew(&mut self, ticket: Ticket, wanted_bytes: usize, waker: &Waker) -> bool {
+    pub(super) fn renew(&mut self, ticket: Ticket, wanted_bytes: usize, waker: &Waker) -> bool {
         let Some(waiter) = self.queues[ticket.rank as usize].get_mut(&ticket.number) else {
             return false;
         };
@@ -206,7 +153,7 @@ impl Pool {
     }
 
     /// Ends a wait. Returns the new holding if the request has been served.
-    fn leave(&mut self, ticket: Ticket) -> Option<Holding> {
+    pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Holding> {
         self.queues[ticket.rank as usize].remove(&ticket.number);
         self.granted.remove(&ticket.number)
     }

@@ -1,10 +1,9 @@
 //! [`Reservation`]: one request's part of the budget, and its place in the queue.
 
-use std::task::{Poll, Waker, ready};
+use std::task::{Poll, Waker};
 
-use super::pool::{Claim, Rank};
-use super::turn::{MODEST_REQUEST_BYTES, Turn};
-use super::{Exhausted, Login, RequestMemory, Requester, SMALL_REQUEST_BYTES};
+use super::pool::{Holding, Pool, Rank, Ticket};
+use super::{Exhausted, Login, RequestMemory, SMALL_REQUEST_BYTES};
 
 /// An upload reserves at least this much, because on HTTP/2 each step takes a round trip.
 const MIN_STEP_BYTES: usize = 128 << 10;
@@ -18,19 +17,15 @@ const PROGRESS_BYTES: u64 = 16 << 10;
 pub struct Reservation {
     memory: RequestMemory,
     login: Login,
-    user: Option<u32>,
     claim: Claim,
-    /// Boxed, because most requests need none.
-    turn: Option<Box<Turn>>,
     last_check: Option<StallCheck>,
 }
 
-/// What a request waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
-    /// Earlier requests of the same user.
-    Turn,
-    Memory,
+/// What the pool knows of a request.
+#[derive(Debug, Default)]
+struct Claim {
+    holding: Holding,
+    ticket: Option<Ticket>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,9 +35,8 @@ struct StallCheck {
 }
 
 impl Reservation {
-    pub(super) fn new(memory: RequestMemory, requester: Requester) -> Self {
-        let Requester { login, user } = requester;
-        Self { memory, login, user, claim: Claim::default(), turn: None, last_check: None }
+    pub(super) fn new(memory: RequestMemory, login: Login) -> Self {
+        Self { memory, login, claim: Claim::default(), last_check: None }
     }
 
     /// Returns the reserved size, which is 0 for a small request.
@@ -52,14 +46,7 @@ impl Reservation {
 
     /// Returns whether the last attempt to grow is still pending.
     pub fn is_waiting(&self) -> bool {
-        self.wait().is_some()
-    }
-
-    pub fn wait(&self) -> Option<Wait> {
-        if self.turn.as_ref().is_some_and(|turn| turn.is_waiting()) {
-            return Some(Wait::Turn);
-        }
-        self.claim.is_waiting().then_some(Wait::Memory)
+        self.claim.ticket.is_some()
     }
 
     /// Reserves memory for the next part of an upload of `whole_bytes`. The result covers more than
@@ -72,23 +59,11 @@ impl Reservation {
         connection_bytes: usize,
         waker: &Waker,
     ) -> Poll<Result<(), Exhausted>> {
-        ready!(self.poll_turn(whole_bytes, waker));
-
         let step_bytes = (2 * arrived_bytes.next_power_of_two()).max(MIN_STEP_BYTES);
         if step_bytes < whole_bytes && !self.is_waiting() && self.try_step(step_bytes) {
             return Poll::Ready(Ok(()));
         }
         self.poll_grow(whole_bytes, connection_bytes, waker)
-    }
-
-    fn poll_turn(&mut self, whole_bytes: usize, waker: &Waker) -> Poll<()> {
-        // A request that has begun with the budget never waits for a turn. Otherwise, it could hold
-        // what the owner of that turn waits for.
-        let is_new = self.bytes() == 0 && !self.claim.is_waiting();
-        if self.turn.is_none() && is_new && whole_bytes > MODEST_REQUEST_BYTES {
-            self.turn = self.user.map(|user| Box::new(Turn::new(self.memory.clone(), user)));
-        }
-        self.turn.as_mut().map_or(Poll::Ready(()), |turn| turn.poll(whole_bytes, waker))
     }
 
     fn try_step(&mut self, bytes: usize) -> bool {
@@ -126,10 +101,19 @@ impl Reservation {
 
         let Self { memory, login, claim, .. } = self;
         memory.update(*login, |pool, limit_bytes| {
+            if claim.ticket.is_some_and(|ticket| pool.renew(ticket, bytes, waker)) {
+                return Poll::Pending;
+            }
+            claim.leave_queue(pool);
+            if bytes <= claim.holding.bytes {
+                return Poll::Ready(Ok(()));
+            }
+
             // The pool of callers without a login is small enough without ranks.
             let rank =
                 if *login == Login::Valid { Rank::of(connection_bytes) } else { Rank::Light };
-            if claim.try_grow(pool, bytes, rank, limit_bytes, waker) {
+            if let Some(holding) = pool.try_grow(claim.holding, bytes, rank, limit_bytes) {
+                claim.holding = holding;
                 return Poll::Ready(Ok(()));
             }
 
@@ -137,15 +121,13 @@ impl Reservation {
                 pool.rejections += 1;
                 return Poll::Ready(Err(Exhausted));
             }
-            claim.wait(pool, bytes, rank, waker);
+            claim.ticket = Some(pool.enqueue(claim.holding, bytes, rank, waker));
             Poll::Pending
         })
     }
 
     /// Stops waiting, and keeps at most `bytes`.
     pub fn shrink(&mut self, bytes: usize) {
-        self.turn.take_if(|turn| turn.is_waiting() || bytes <= MODEST_REQUEST_BYTES);
-
         let bytes = if bytes > SMALL_REQUEST_BYTES { bytes } else { 0 };
         if bytes >= self.bytes() && !self.is_waiting() {
             return;
@@ -153,7 +135,10 @@ impl Reservation {
 
         self.last_check = None;
         let Self { memory, login, claim, .. } = self;
-        memory.update(*login, |pool, _| claim.shrink(pool, bytes));
+        memory.update(*login, |pool, _| {
+            claim.leave_queue(pool);
+            claim.holding = pool.resize(claim.holding, bytes.min(claim.holding.bytes));
+        });
     }
 
     /// Returns whether an incomplete request must give up its memory: it has received almost
@@ -167,17 +152,10 @@ impl Reservation {
 
         let pool = self.memory.pool(self.login);
         let now = StallCheck { received_bytes, rejections: pool.rejections };
-        let has_waiters = pool.waiting_requests() > 0;
-        drop(pool);
         let Some(before) = self.last_check.replace(now) else { return false };
 
-        // A slow request takes little processor time, so its user's next one need not wait for it.
-        // The first check is too early: the connections of a burst are all checked at once, and
-        // would pass their turns down the whole queue.
-        self.turn = None;
-
         let is_slow = now.received_bytes < before.received_bytes + PROGRESS_BYTES;
-        let is_needed = has_waiters || now.rejections > before.rejections;
+        let is_needed = pool.waiting_requests() > 0 || now.rejections > before.rejections;
         is_slow && is_needed
     }
 
@@ -190,5 +168,13 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink(0);
+    }
+}
+
+impl Claim {
+    fn leave_queue(&mut self, pool: &mut Pool) {
+        if let Some(granted) = self.ticket.take().and_then(|ticket| pool.leave(ticket)) {
+            self.holding = granted;
+        }
     }
 }

@@ -84,30 +84,6 @@ fn uploads_without_a_login_take_little_memory_and_fail_no_request_of_a_user() {
     assert!(grown_mib < 64, "{grown_mib} MiB");
 }
 
-#[test]
-fn the_uploads_of_one_user_wait_for_each_other_and_not_those_of_another() {
-    let cluster = capped_node(2048);
-    let address = cluster.client_address(1);
-    let mut root = users::enable_auth(&cluster);
-    let token = users::token(&mut connect(&cluster, 1), "ann");
-
-    // These take less than half of the budget, but outlast many turns.
-    for _ in 0..100 {
-        let mut client = grpc::Client::connect(&address).unwrap();
-        let token = token.clone();
-        thread::spawn(move || {
-            let Ok(mut call) = client.open(TXN, &[("token", &token)]) else { return };
-            call.send_bytes(with_prefix(&vec![b' '; MIB]).slice(..66_000));
-            let _ = call.receive::<()>();
-        });
-    }
-    wait_until("most uploads to wait for a turn", || waiting_requests(&cluster) > 50);
-
-    let value = vec![7; MIB];
-    root.transaction(&Transaction::new([], [Put::new(b"key", &value).into()])).unwrap();
-    assert!(waiting_requests(&cluster) > 0, "the other user has overtaken them");
-}
-
 /// Uses up the budget in one protocol, and then needs it in another.
 fn outlast_stalled_uploads(stalled: Protocol, working: Protocol) {
     let cluster = capped_node(256);
