@@ -69,14 +69,31 @@ impl Conversion<'_> {
         Ok(stage.remove()?)
     }
 
-    /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
-    pub(crate) fn run(&self, database: &mut Database, dir: &Tree) -> Result<Members, OfflineError> {
+    /// Creates the files of the node in a stage of `dir`, which the caller must publish. Also
+    /// returns the members with which its cluster begins.
+    pub(crate) fn stage(
+        &self,
+        database: &mut Database,
+        dir: &Tree,
+    ) -> Result<(Stage, Members), OfflineError> {
+        let converting = Stage::begin(dir, CONVERTING)?;
+        match self.write(database, converting.tree()) {
+            Ok(members) => Ok((converting, members)),
+            Err(error) => {
+                // The operator may return to etcd, and etcdutl restores only into an empty
+                // directory. If the removal fails too, the first error says more.
+                let _ = converting.remove();
+                Err(error)
+            }
+        }
+    }
+
+    fn write(&self, database: &mut Database, tree: &Tree) -> Result<Members, OfflineError> {
         let Self { wal, high_water, timeline, members, settings } = *self;
         let voters = members.iter().filter(|(member, _)| is_initial_member(member));
         let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
 
-        let converting = Stage::begin(dir, CONVERTING)?;
-        let store = Store::open_on(converting.tree().clone(), &kv_store::Options::default())?;
+        let store = Store::open_on(tree.clone(), &kv_store::Options::default())?;
         store.on_full_disk(|is_full| {
             if is_full {
                 error!(
@@ -116,8 +133,7 @@ impl Conversion<'_> {
         drop(state);
 
         let origin = ClusterOrigin { at, state_digest, term: high_water.term.max(at.term) };
-        origin.create_log(converting.tree(), wal.member_id, &listed, wal.cluster_id)?;
-        converting.publish()?;
+        origin.create_log(tree, wal.member_id, &listed, wal.cluster_id)?;
         Ok(listed)
     }
 }

@@ -30,9 +30,7 @@ fn begin(dir: &Tree) -> Checked<Option<Database>> {
     }
 
     ensure(takeover::is_convertible(dir.path()), "the node ignores etcd's data")?;
-    let database = Database::open(dir.path())?;
-    takeover::claim_directory(dir, &database)?;
-    Ok(Some(database))
+    Ok(Some(Database::open(dir.path())?))
 }
 
 impl Procedure for Convert {
@@ -50,15 +48,24 @@ impl Procedure for Convert {
             members.push((member, address));
         }
         let settings = &kv_proto::SettingsChange::default();
-        Conversion { wal, high_water: wal.high_water, timeline: 1, members: &members, settings }
-            .run(&mut database, dir)?;
+        let conversion = Conversion {
+            wal,
+            high_water: wal.high_water,
+            timeline: 1,
+            members: &members,
+            settings,
+        };
+        takeover::convert(&conversion, &mut database, dir)?;
         Ok(())
     }
 
     fn resume(&self, dir: &Tree) -> Checked {
         match self {
             Self::ThenConvertAgain => self.run(dir),
-            Self::ThenFollow => begin(dir).map(drop),
+            Self::ThenFollow => match begin(dir)? {
+                Some(database) => Ok(takeover::claim_directory(dir, &database)?),
+                None => Ok(()),
+            },
         }
     }
 
@@ -133,6 +140,35 @@ fn the_fingerprint_of_a_restored_database_is_that_of_earlier_releases() {
     let mut database = Database::open(dir.path()).unwrap();
 
     assert_eq!(database.fingerprint().unwrap(), 3_672_710_646, "as 0.4.0 offers");
+}
+
+#[test]
+fn damage_that_only_the_conversion_finds_leaves_the_directory_unchanged() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = Tree::new(temporary.path());
+    create_etcd_member(&dir);
+
+    // bbolt's key of a version is its revision, an underscore, and its place in that revision.
+    let mut reader = etcd_file::Reader::open(fs::File::open(dir.join(DATABASE)).unwrap()).unwrap();
+    let mut revisions = Vec::new();
+    let read = reader.versions(|version| {
+        revisions.push(version.revision);
+        Ok::<_, etcd_file::ReadError>(())
+    });
+    read.unwrap();
+    let last = [&revisions.pop().unwrap().to_be_bytes()[..], b"_"].concat();
+
+    // The last revision becomes the lowest.
+    let mut bytes = fs::read(dir.join(DATABASE)).unwrap();
+    while let Some(at) = bytes.windows(last.len()).position(|it| it == last) {
+        bytes[at..at + 8].copy_from_slice(&1_u64.to_be_bytes());
+    }
+    fs::write(dir.join(DATABASE), bytes).unwrap();
+
+    let before = read_image(temporary.path());
+    let error = Convert::ThenConvertAgain.run(&dir).unwrap_err().to_string();
+    assert!(error.contains("out of order"), "{error}");
+    assert!(read_image(temporary.path()) == before);
 }
 
 #[test]

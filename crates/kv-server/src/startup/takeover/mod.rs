@@ -137,8 +137,8 @@ fn take_over(
     let mut negotiation = Negotiation::open(settings, members, offer, &own_address)?;
     let running = negotiation.run(settings, &database, waiting)?;
 
-    claim_directory(dir, &database).map_err(|why| why.to_string())?;
     let (members, outcome) = if let Some(roster) = running {
+        claim_directory(dir, &database).map_err(|why| why.to_string())?;
         let at = &roster.address;
         info!("the member at {at} has taken over: this node gets its data from the cluster");
         let outcome = mark_as_joined(dir, &offer, &roster).map_err(|why| why.to_string())?;
@@ -154,7 +154,7 @@ fn take_over(
             members: &negotiation.members,
             settings: &settings.announcement.settings,
         };
-        let members = conversion.run(&mut database, dir).map_err(|why| why.to_string())?;
+        let members = convert(&conversion, &mut database, dir).map_err(|why| why.to_string())?;
         (members, TakeoverOutcome::Ready)
     };
 
@@ -179,7 +179,21 @@ fn mark_as_joined(dir: &Tree, own: &Offer, roster: &Roster) -> io::Result<Takeov
     Ok(TakeoverOutcome::Ready)
 }
 
-/// Prepares `dir` for the node's own files, whether the node converts `database` or follows.
+/// Creates the node's files from `database`. A database that is rejected leaves `dir` unchanged.
+pub(super) fn convert(
+    conversion: &Conversion<'_>,
+    database: &mut Database,
+    dir: &Tree,
+) -> Result<Members, OfflineError> {
+    Conversion::clean_up(dir)?;
+    let (stage, members) = conversion.stage(database, dir)?;
+
+    marker::renew(dir, database.applied_index).map_err(OfflineError::Disk)?;
+    stage.publish()?;
+    Ok(members)
+}
+
+/// Prepares `dir` for the files of a node that gets its state from another member.
 pub(super) fn claim_directory(dir: &Tree, database: &Database) -> Result<(), OfflineError> {
     Conversion::clean_up(dir)?;
     marker::renew(dir, database.applied_index).map_err(OfflineError::Disk)
