@@ -26,16 +26,17 @@
 //! Each member has a watcher, and three clients that put, read and renew a lease with pauses of two
 //! seconds. One more client puts 300 KB with pauses of five seconds. Requests have a deadline of 15
 //! seconds. A cluster *serves* if it completes each of these phases within 50 seconds. A phase
-//! that creates a data directory also gets the time of 60 syncs.
+//! that creates a data directory also gets the time of 60 syncs, and a replacement the time that
+//! its data needs on half of the link.
 //!
 //! 1. The cluster forms, and every member accepts a put.
 //! 2. All clients make progress for ten seconds without an error.
 //! 3. The leader is killed, its clients move to another member, and the previous phase is repeated.
 //! 4. Both survivors return all keys, and a lease that nobody has renewed has expired.
 //! 5. On a thin link, Quorate's killed member starts again without its data. The clients keep
-//!    making progress, the member returns all keys, and no election follows. etcd is spared this
-//!    phase, so that a failure there cannot excuse one of Quorate in an earlier phase. So is a
-//!    condition without DNS, under which the member could not find the others.
+//!    making progress, the member returns all keys, and no election happens until then. etcd is
+//!    spared this phase, so that a failure there cannot excuse one of Quorate in an earlier phase.
+//!    So is a condition without DNS, under which the member could not find the others.
 //!
 //! The command fails if etcd always serves and Quorate fails two of up to three trials, except for
 //! `KNOWN_LOSSES`. It also fails on any wrong result from Quorate: a stale read, a skipped,

@@ -142,9 +142,14 @@ fn run_phases(
     }
     checks.retry(|| check_expired(workload, abandoned_lease))?;
 
-    let has_thin_link = condition.megabits_per_second.is_some();
-    if has_thin_link && !condition.has_dns_outage && members.subject != Subject::Etcd {
-        replace(workload, members, leader, start_limit)?;
+    if let Some(megabits) = condition.megabits_per_second
+        && !condition.has_dns_outage
+        && members.subject != Subject::Etcd
+    {
+        // The clients' writes leave the new member about half of the leader's link.
+        let bytes: usize = workload.history().writes.iter().map(|it| it.pair.value.len()).sum();
+        let transfer = Duration::from_micros(2 * 8 * bytes as u64) / megabits;
+        replace(workload, members, leader, start_limit + transfer)?;
     }
     Ok(killed)
 }
@@ -157,21 +162,29 @@ fn replace(
     limit: Duration,
 ) -> Result<(), Phase> {
     let replacement = TimeLimit::new(workload, Phase::Replacement, limit);
-    let before = replacement.retry(|| workload.find_term_and_leader())?;
+    let term = replacement.retry(|| workload.highest_term())?;
 
     members.replace(member);
     workload.log(&format!("started member {member} without its data"));
-    replacement.wait_for_service()?;
 
-    let address = members::client_address(member);
-    replacement.retry(|| workload.read_all(&mut Client::connect(&address)?))?;
-    workload.log(&format!("member {member} has all keys"));
+    // The term is compared as soon as the transfer has ended. Afterwards there are three voters
+    // again, of which two elect a new leader whenever the old one is paused for long enough.
+    let transfer = || {
+        let address = members::client_address(member);
+        replacement.retry(|| workload.read_all(&mut Client::connect(&address)?))?;
+        workload.log(&format!("member {member} has all keys"));
 
-    if replacement.retry(|| workload.find_term_and_leader())? != before {
-        workload.log("the replacement has caused an election");
-        return Err(Phase::Replacement);
-    }
-    Ok(())
+        if replacement.retry(|| workload.highest_term())? != term {
+            workload.log("the replacement has caused an election");
+            return Err(Phase::Replacement);
+        }
+        Ok(())
+    };
+
+    thread::scope(|scope| {
+        let service = scope.spawn(|| replacement.wait_for_service());
+        transfer().and(service.join().unwrap_or(Err(Phase::Replacement)))
+    })
 }
 
 struct TimeLimit<'a> {

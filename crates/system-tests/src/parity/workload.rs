@@ -121,10 +121,19 @@ impl Workload {
     }
 
     pub(super) fn find_leader(&self) -> Attempt<u8> {
-        Ok(self.find_term_and_leader()?.1)
+        // The leader of an earlier term may not know that it was deposed.
+        match self.newest_claim()? {
+            Some((_, true, member)) => Ok(member),
+            _ => Err("there is no leader".into()),
+        }
     }
 
-    pub(super) fn find_term_and_leader(&self) -> Attempt<(u64, u8)> {
+    pub(super) fn highest_term(&self) -> Attempt<u64> {
+        Ok(self.newest_claim()?.map_or(0, |(term, ..)| term))
+    }
+
+    /// Returns the highest term, whether a member leads in that term, and that member.
+    fn newest_claim(&self) -> Attempt<Option<(u64, bool, u8)>> {
         let mut claims = Vec::new();
         for member in self.running_members() {
             let mut client = self.connect(member)?;
@@ -133,12 +142,7 @@ impl Workload {
             let is_leader = status.header.is_some_and(|header| header.member_id == status.leader);
             claims.push((status.raft_term, is_leader, member));
         }
-
-        // The leader of an earlier term may not know that it was deposed.
-        match claims.into_iter().max() {
-            Some((term, true, member)) => Ok((term, member)),
-            _ => Err("there is no leader".into()),
-        }
+        Ok(claims.into_iter().max())
     }
 
     fn start_client(self: &Arc<Self>, role: Role, member: u8) {
