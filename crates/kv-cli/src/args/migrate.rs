@@ -53,6 +53,10 @@ pub(crate) struct MirrorArgs {
     /// Mirror even if etcd requires TLS or client certificates and the standby does not
     #[arg(long, env = "KV_MIGRATE_ALLOW_MORE_OPEN")]
     pub(crate) allow_more_open: bool,
+    /// Stay idle instead of exiting when the standby opens, or when etcd was replaced or restored.
+    /// This is for a supervisor that restarts every process, such as Kubernetes
+    #[arg(long, env = "KV_MIGRATE_LINGER")]
+    pub(crate) linger: bool,
     #[command(flatten)]
     pub(crate) source: SourceArgs,
 }

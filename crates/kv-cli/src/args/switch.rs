@@ -13,6 +13,9 @@ pub(crate) struct SwitchArgs {
     /// from restarting [default: wait until you have done that]
     #[arg(long, value_name = "COMMAND")]
     pub(crate) stop_source: Option<String>,
+    /// Exit once the source is frozen and drained. Stop its members then, and run 'migrate promote'
+    #[arg(long, conflicts_with_all = ["stop_source", "dry_run", "cancel"])]
+    pub(crate) freeze_only: bool,
     /// Only run the checks
     #[arg(long)]
     pub(crate) dry_run: bool,

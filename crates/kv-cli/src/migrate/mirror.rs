@@ -1,6 +1,7 @@
 //! `migrate mirror`: logs the events of the mirror to standard error.
 
 use std::collections::BTreeSet;
+use std::thread;
 
 use kv_client::Client;
 use kv_migrate::Follower;
@@ -15,6 +16,20 @@ use crate::{escape, output};
 const MAX_REMEMBERED: usize = 100;
 
 pub(super) fn run(args: &MirrorArgs, client: &Client) -> Result<(), Failure> {
+    match follow(args, client) {
+        Ok(()) if args.linger => {}
+        // After a restart, the mirror could take a restored source for a compacted one.
+        Err(Failure::Unhealthy(why)) if args.linger => output::warn(&why),
+        result => return result,
+    }
+
+    output::note("the mirror is idle until it is stopped, because of --linger");
+    loop {
+        thread::park();
+    }
+}
+
+fn follow(args: &MirrorArgs, client: &Client) -> Result<(), Failure> {
     let (source, standby) = super::connect(&args.source, client)?;
     let options =
         Options { compare_every: args.compare_every, allows_more_open: args.allow_more_open };

@@ -90,6 +90,15 @@ pub(super) fn switch(
         run.confirm(Switch::confirm_alarm)?;
     }
 
+    if args.freeze_only {
+        run.confirm(Switch::confirm_drain)?;
+        let revision = run.switch.revision();
+        let text = format!(
+            "the source is frozen, and drained at revision {revision}; neither side accepts writes"
+        );
+        return run.print(&text, format, out);
+    }
+
     let mut unfinished = None;
     if phase != Phase::Drained || !survey.serving.is_empty() {
         unfinished = run.stop_source(args.stop_source.as_deref())?;

@@ -147,6 +147,26 @@ fn a_switch_that_is_killed_while_the_source_stops_finishes_only_without_any_memb
 }
 
 #[test]
+fn a_switch_in_two_commands_keeps_its_history_and_its_lingering_mirror() {
+    let mut site = Site::new(1);
+    let clients = ForgottenClients::start(&site);
+    let mut mirror = Process::spawn(&mut site.migrate(&["mirror", "--linger"]));
+
+    succeeds(site.migrate(&["switch", "--freeze-only"]));
+    assert_eq!((site.phase(), site.alarms().len()), (Phase::Drained, 1));
+    wait_for_more(&clients.counters.renewals, 2);
+
+    // Repeating the command changes nothing.
+    let again = site.migrate(&["switch", "--freeze-only"]).output().unwrap();
+    assert!(again.status.success());
+
+    site.source.kill_all();
+    succeeds(printed(&String::from_utf8_lossy(&again.stderr), "has exited"));
+    clients.verify(&mut site);
+    mirror.wait_for_log("the mirror is idle");
+}
+
+#[test]
 fn a_switch_that_is_run_again_also_waits_for_the_peer_ports() {
     let mut site = Site::new(1);
     site.drain().kill();
