@@ -6,17 +6,22 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of pods. Further ones join by themselves. Before you lower it, remove their members.
+# The number of pods. Before you lower it, remove their members.
 replicas: 3
 
 # The number of pods that found the cluster. It cannot be changed after the installation.
 founders: 3
+
+# Start the nodes with --production. A pod with an empty volume then waits until you confirm the
+# loss, and a new pod until you admit it. Set this in every new installation.
+production: false
 
 # Before Kubernetes 1.37, RollingUpdate may stop a pod while another is down. With OnDelete, a pod is
 # updated only when you evict or delete it, and the disruption budget rejects an unsafe eviction.
 updateStrategy: RollingUpdate
 
 storage:
+  # Kubernetes rejects a later change. See "Enlarge the volumes" in the manual.
   size: 8Gi
   # The default is the cluster's default storage class.
   className: ""
@@ -82,6 +87,31 @@ backup:
     requests:
       cpu: 50m
       memory: 192Mi
+
+# Run a mirror, which makes this release a read-only standby of an etcd. Its pod shares the same
+# values with the nodes as that of kv-backup.
+mirror:
+  enabled: false
+  # The client URLs of etcd, separated by commas.
+  source: ""
+  # If etcd requires a login: a user with the role root, and the secret and key of its password.
+  user: root
+  passwordSecret: ""
+  passwordKey: etcd-root-password
+  # If etcd uses TLS: the name of your secret with its ca.crt.
+  caSecret: ""
+  # If etcd requires a client certificate: the name of your secret with tls.crt and tls.key.
+  certificateSecret: ""
+  # With tls.serverSecret: the name of your secret with a client's tls.crt, tls.key and ca.crt for
+  # this release.
+  clientSecret: ""
+
+  # Further flags for 'kv-cli migrate mirror', such as --compare-every=6h.
+  extraArgs: []
+  resources:
+    requests:
+      cpu: 50m
+      memory: 128Mi
 
 resources:
   requests:

@@ -40,11 +40,22 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
+{{- define "quorate.mirrorSelector" -}}
+app.kubernetes.io/name: quorate-mirror
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "quorate.mirrorLabels" -}}
+{{ include "quorate.mirrorSelector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
 {{- define "quorate.image" -}}
 {{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 {{- end -}}
 
-{{/* The fields that the pods of the nodes and the archiver share, indented for a pod template. */}}
+{{/* The fields that all pods share, indented for a pod template. */}}
 {{- define "quorate.podSettings" -}}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:

@@ -75,6 +75,9 @@ spec:
             - --client-bind={{ .Values.listenAddress }}:2379
             - --metrics-bind={{ .Values.listenAddress }}:2381
             - --data-dir=/var/lib/quorate/data
+            {{- if and .Values.production (not (has "--production" (.Values.extraArgs | default list))) }}
+            - --production
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/quorate/server/tls.crt
             - --key-file=/etc/quorate/server/tls.key
