@@ -8,6 +8,7 @@ mod dist;
 mod install;
 mod kubeadm;
 mod machines;
+mod manual;
 mod namespace;
 mod package;
 
@@ -26,7 +27,7 @@ enum Task {
     Package,
     /// Upload the packages in target/libraries, except those that the registry has
     Publish(package::publish::Options),
-    /// Test the image, the Compose file, the chart and the alerts (needs root)
+    /// Test the image, the Compose file, the alerts, and the chart under a kubelet (needs root)
     Deploy(deploy::Options),
     /// Install the packages under a real systemd, and follow the manual (needs root)
     Systemd(machines::systemd::Options),

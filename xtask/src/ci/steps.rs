@@ -82,6 +82,7 @@ pub(super) const JOBS: &[Row] = &[
     (Release, "advisories", "xtask-release deny advisories"),
     (Release, "macos-tests", "cargo xtask macos --all-targets"),
     (Release, "packages", "xtask-release packages"),
+    (Release, "kubelet", "xtask-release deploy chart kubelet"),
     (Release, "systemd", "xtask-release systemd"),
     (Release, "vm", "xtask-release vm"),
     (Release, "architectures", "xtask-release deploy architectures"),

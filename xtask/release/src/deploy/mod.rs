@@ -1,24 +1,23 @@
 //! `cargo xtask deploy`: uses the image and the files that deploy it as an operator would.
 //!
-//! `monitoring` gives the rules and the dashboard to `promtool`. `render` turns the Compose file
-//! and the chart into `Pod`s, `site` runs them from the image's files with the names of `dns`, and
-//! `scenario` disrupts them.
+//! `monitoring` gives the rules and the dashboard to `promtool`, and `values` the chart to Helm.
+//! `kubelet` follows the manual on a real Kubernetes node.
 //!
-//! The image must store more data than fits into its 256 MiB of memory. The chart's pods suffer
-//! each disruption of `docs/operate/helm.md`, are scaled to five, and are restored with the command
-//! in `restore.yaml`. After every step, each pod must be ready and have all expected writes. The
-//! `kv-backup` pod runs throughout, and its archive must restore and verify at the end.
+//! `render` turns the Compose file into `Pod`s, `site` runs them under `runc` with the names of
+//! `dns`, and `scenario` disrupts them. After every step, each pod must be ready and have all
+//! expected writes. The image must also store more data than fits into its 256 MiB of memory.
 //!
-//! All parts but the first run in new namespaces for processes, mounts and the network. So they
-//! need root, change nothing on this machine, and leave no process behind. The pods run under
-//! `runc`, but no container engine, kubelet or systemd is involved.
+//! The parts that run the image do so in new namespaces for processes, mounts and the network. So
+//! they need root, change nothing on this machine, and leave no process behind.
 
 mod architectures;
 mod dns;
+mod kubelet;
 mod monitoring;
 mod render;
 mod scenario;
 mod site;
+mod values;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -28,7 +27,6 @@ use clap::{Args, ValueEnum};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
 
-use self::render::Transport;
 use crate::dist::{self, Packages, output_of, temporary_directory};
 
 /// The environment variable that marks the process which runs one part in its namespaces.
@@ -51,14 +49,14 @@ pub(crate) struct Options {
 enum Part {
     /// The alerting rules and the dashboard (needs promtool)
     Monitoring,
-    /// The image, started as etcd's is (needs runc, as the following do)
+    /// The image, started as etcd's is (needs runc)
     Image,
-    /// The Compose file (needs Docker Compose, but no engine)
+    /// The Compose file (needs runc and Docker Compose, but no engine)
     Compose,
-    /// The chart (needs helm)
+    /// What the chart renders and rejects (needs helm)
     Chart,
-    /// The chart with TLS (needs helm)
-    ChartTls,
+    /// The chart, a switch from a chart's etcd and kubeadm's takeover (names what it needs)
+    Kubelet,
     /// An arm64 and two x86-64 nodes on glibc 2.28 (only if named; needs what `dist --target` does)
     Architectures,
 }
@@ -80,27 +78,39 @@ pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
     default_parts.retain(|part| *part != Part::Architectures);
     let parts = if parts.is_empty() { &default_parts } else { parts };
 
+    if parts.contains(&Part::Kubelet) {
+        kubelet::prepare()?;
+    }
+
+    let runs_image = |part: &Part| !matches!(part, Part::Monitoring | Part::Chart);
     let built = temporary_directory()?;
     if dist.is_none() && parts.contains(&Part::Architectures) {
         dist::package_all_targets(built.path())?;
-    } else if dist.is_none() && parts.iter().any(|part| *part != Part::Monitoring) {
+    } else if dist.is_none() && parts.iter().any(runs_image) {
         dist::package_for_test(None, built.path())?;
     }
 
     for part in parts {
         let name = part.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();
         println!("\n--- {name}");
-        if *part == Part::Monitoring {
-            monitoring::check()?;
+        if !runs_image(part) {
+            if *part == Part::Chart { values::check() } else { monitoring::check() }?;
             continue;
         }
 
         // This binary runs again in new namespaces, where it calls `run_isolated`.
         let program = std::env::current_exe().context(|| "cannot find xtask".into())?;
-        let mut isolated = Command::new("unshare");
+        let mut isolated = match part {
+            Part::Kubelet => kubelet::unshare(),
+            _ => Command::new("unshare"),
+        };
         isolated.args(NAMESPACES).arg(program).env(ISOLATED, "1").args(["deploy", &name, "--dist"]);
-        succeed(isolated.arg(dist.as_deref().unwrap_or(built.path())))
-            .context(|| format!("the part {name} has failed"))?;
+        isolated.arg(dist.as_deref().unwrap_or(built.path()));
+
+        // The part has printed its own failure.
+        if !isolated.status().context(|| "cannot run unshare".into())?.success() {
+            return Err(Failure::new(format!("the part {name} has failed")));
+        }
     }
     Ok(())
 }
@@ -152,14 +162,7 @@ fn run_isolated(part: Part, dist: &Path) -> Result<(), Failure> {
         Part::Image => scenario::as_etcd(&mut site(work.path())?),
         Part::Architectures => architectures::run(dist, work.path()),
         Part::Compose => scenario::compose(&mut site(work.path())?, &render::compose()?),
-        Part::Chart | Part::ChartTls => {
-            render::check_backup_values()?;
-            render::check_update_strategy()?;
-
-            let transport =
-                if part == Part::ChartTls { Transport::Tls } else { Transport::Plaintext };
-            let (pods, archiver) = render::chart(transport, 5)?;
-            scenario::chart(&mut site(work.path())?, &pods, &archiver, render::restore()?)
-        }
+        Part::Chart => values::check(),
+        Part::Kubelet => kubelet::run(&packages.image, work.path()),
     }
 }

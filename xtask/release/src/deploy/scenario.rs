@@ -1,15 +1,14 @@
 //! The disruptions that the pods must survive.
 //!
-//! Pods are only stopped and started, always with the same command line.
-//! The only repairs are the removal of a member when two have lost their volumes, and a restore.
+//! Pods are only stopped and started, always with the same command line. The only repair is the
+//! confirmation of a lost volume.
 
-use std::fs;
 use std::time::Instant;
 
 use rustix::process::Signal;
-use xtask::failure::{Context, Failure};
+use xtask::failure::Failure;
 
-use super::site::{MEMORY_MIB, Pod, Probe, Site};
+use super::site::{MEMORY_MIB, Pod, Site};
 
 /// Starts the image in the two ways in which etcd's is started: with its own command, and with a
 /// command line that finds `etcd` in the path.
@@ -19,7 +18,7 @@ pub(super) fn as_etcd(site: &mut Site) -> Result<(), Failure> {
     let mut pod = Pod {
         name: "etcd".into(),
         volume: "/var/lib/etcd".into(),
-        readiness: Probe::Command(words(check)),
+        health_check: words(check),
         ..Pod::default()
     };
 
@@ -66,75 +65,26 @@ fn exceed_memory(run: &mut Run<'_>, pod: &Pod) -> Result<(), Failure> {
 /// Disrupts the Compose file's pods. Their health check must then work without credentials, and
 /// still depend on a quorum.
 pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
-    let mut run = Run { confirms_losses: true, ..Run::new(site) };
-    disrupt_and_grow(&mut run, pods, pods.len())?;
+    let mut run = Run::new(site);
+    disrupt(&mut run, pods)?;
 
     run.site.exec(&pods[0], "kv-cli user add root --no-password")?;
     run.site.exec(&pods[0], "kv-cli auth enable")?;
     for pod in pods {
-        run.site.wait("the health check with users", |site| site.probe(pod, &pod.readiness))?;
+        run.site.wait("the health check with users", |site| site.check_health(pod))?;
     }
 
     run.kill_all(&pods[1..])?;
     run.site.wait("a failing health check", |site| {
-        let outcome = site.probe(&pods[0], &pods[0].readiness);
+        let outcome = site.check_health(&pods[0]);
         outcome.err().ok_or_else(|| Failure::new("it passes without a quorum"))
     })?;
     println!("the health check passes with users, and fails without a quorum");
     Ok(())
 }
 
-/// Disrupts the chart's pods while `archiver` follows them, and then restores a backup with the pod
-/// `restore`.
-pub(super) fn chart(
-    site: &mut Site,
-    pods: &[Pod],
-    archiver: &Pod,
-    mut restore: Pod,
-) -> Result<(), Failure> {
-    // The other pods take a new address at each start, but never reach this one.
-    site.start(archiver, 200)?;
-    let mut run = Run::new(site);
-    disrupt_and_grow(&mut run, pods, 3)?;
-
-    // Every write has created a revision.
-    let revision = run.keys;
-    let dir = &archiver.volume;
-    for line in [
-        format!("kv-backup restore --revision {revision} --output {dir}/restored"),
-        format!("kv-backup verify --work-dir {dir}"),
-    ] {
-        run.site.wait("the archive", |site| site.exec(archiver, &line))?;
-    }
-    run.site.stop(archiver, Signal::TERM)?;
-    println!("the archiver has followed all of that, and its archive restores revision {revision}");
-
-    run.step("all volumes are replaced by a backup", pods, |run| {
-        let source = &pods[1];
-        run.site.exec(source, &format!("kv-cli snapshot save {}/backup", source.volume))?;
-        let backup = fs::read(run.site.volume(source).join("backup"));
-        restore.files.push(("/backup/snapshot".into(), backup.context(|| "the backup".into())?));
-
-        // `verify` would find this key if any of the old data remained.
-        run.site.exec(source, "kv-cli put key/after-the-backup lost")?;
-
-        for pod in pods {
-            run.site.stop(pod, Signal::TERM)?;
-            run.site.empty_volume(pod)?;
-        }
-
-        run.address += 1;
-        run.site.complete(&restore, run.address)?;
-
-        // The restored pod starts last, so the empty ones have the chance to bootstrap a cluster.
-        pods.iter().rev().try_for_each(|pod| run.start(pod))
-    })
-}
-
-/// Bootstraps a cluster from the first `initial_size` pods and disrupts it. Then adds the other
-/// pods, and disrupts the larger cluster.
-fn disrupt_and_grow(run: &mut Run<'_>, all: &[Pod], initial_size: usize) -> Result<(), Failure> {
-    let (pods, further) = all.split_at(initial_size);
+/// Bootstraps a cluster from three pods, and disrupts it.
+fn disrupt(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
     run.step("the pods found a cluster", pods, |run| run.start_all(pods))?;
 
     for (is_emptied, signal) in [(false, Signal::TERM), (true, Signal::KILL)] {
@@ -146,7 +96,7 @@ fn disrupt_and_grow(run: &mut Run<'_>, all: &[Pod], initial_size: usize) -> Resu
                     run.site.empty_volume(pod)?;
                 }
                 // This needs the vote of the pod that returned last.
-                run.write(&pods[(at + 1) % initial_size])?;
+                run.write(&pods[(at + 1) % pods.len()])?;
                 run.start(pod)?;
                 if is_emptied { run.confirm_loss(pod) } else { Ok(()) }
             })?;
@@ -160,35 +110,12 @@ fn disrupt_and_grow(run: &mut Run<'_>, all: &[Pod], initial_size: usize) -> Resu
 
     run.step("all return with each other's addresses", pods, |run| {
         run.kill_all(pods)?;
-        run.address -= u8::try_from(initial_size).unwrap_or(0);
-        pods.iter().cycle().skip(1).take(initial_size).try_for_each(|pod| run.start(pod))
+        run.address -= u8::try_from(pods.len()).unwrap_or(0);
+        pods.iter().cycle().skip(1).take(pods.len()).try_for_each(|pod| run.start(pod))
     })?;
 
     run.step("the first pod returns empty, and before the others", pods, |run| {
         emptied_first(run, pods)
-    })?;
-
-    let Some(last) = further.last() else { return Ok(()) };
-    run.step("further pods join", all, |run| run.start_all(further))?;
-
-    for pod in [last, &pods[0]] {
-        run.step(&format!("{} returns to them with an empty volume", pod.name), all, |run| {
-            run.site.stop(pod, Signal::KILL)?;
-            run.site.empty_volume(pod)?;
-            run.start(pod)
-        })?;
-    }
-
-    run.step("two lose their volumes, and one of their members is removed", all, |run| {
-        run.kill_all(&pods[..2])?;
-        pods[..2].iter().try_for_each(|pod| run.site.empty_volume(pod))?;
-        run.site.wait("the removal", |site| site.exec(last, "kv-cli member remove 1"))?;
-        run.start_all(&pods[..2])
-    })?;
-
-    run.step("all of them return with new addresses", all, |run| {
-        run.kill_all(all)?;
-        run.start_all(all)
     })
 }
 
@@ -210,7 +137,7 @@ fn emptied_first(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
     };
 
     run.start(first)?;
-    run.site.wait("a probe without a quorum", |site| site.probe(first, &first.liveness))?;
+    run.site.wait("the start", |site| site.exec(first, "kv-cli --version"))?;
     rejects_writes(run.site, first)?;
 
     run.start(third)?;
@@ -230,21 +157,15 @@ struct Run<'a> {
     keys: usize,
     /// The last byte of the IP address that was assigned most recently.
     address: u8,
-    /// The pods have `--production`, so an emptied one waits for the operator.
-    confirms_losses: bool,
 }
 
 impl<'a> Run<'a> {
     fn new(site: &'a mut Site) -> Self {
-        Self { site, keys: 0, address: 0, confirms_losses: false }
+        Self { site, keys: 0, address: 0 }
     }
 
     /// Lets an emptied pod rejoin. The command fails until the pod has learned that it is a member.
     fn confirm_loss(&mut self, pod: &Pod) -> Result<(), Failure> {
-        if !self.confirms_losses {
-            return Ok(());
-        }
-
         let command = format!("kv-server resolve {} --rejoin", pod.volume);
         self.site.wait("the confirmation", |site| site.exec(pod, &command)).map(drop)
     }
@@ -295,7 +216,7 @@ impl<'a> Run<'a> {
 
         for pod in pods {
             self.site.wait(&format!("the recovery of {}", pod.name), |site| {
-                site.probe(pod, &pod.readiness)?;
+                site.check_health(pod)?;
                 let keys = site.exec(pod, "kv-cli list --consistency stale --keys-only")?;
                 expect(keys, "key/", self.keys)?;
                 expect(site.exec(pod, "kv-cli member list")?, "voter", pods.len())

@@ -1,14 +1,12 @@
 //! [`Site`]: runs pods with `runc`, and does the rest of a container engine's work.
 //!
 //! Each pod is a container with the read-only files of the image, a memory limit, no capabilities,
-//! and its own user, volume and network namespace. A bridge connects the pods with each other, and
+//! and its own volume and network namespace. A bridge connects the pods with each other, and
 //! with nothing but this process.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
-use std::os::unix::fs::chown;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
@@ -43,13 +41,9 @@ pub(super) struct Pod {
     /// If this is empty, the image's own command runs.
     pub(super) command: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
-    pub(super) user: u32,
     /// The mount point of the persistent volume.
     pub(super) volume: String,
-    /// The paths and contents of its secrets.
-    pub(super) files: Vec<(String, Vec<u8>)>,
-    pub(super) liveness: Probe,
-    pub(super) readiness: Probe,
+    pub(super) health_check: Vec<String>,
     pub(super) cpu: Cpu,
 }
 
@@ -89,26 +83,14 @@ impl Cpu {
     }
 }
 
-/// A health check, as an orchestrator runs it.
-#[derive(Clone, Debug, Default)]
-pub(super) enum Probe {
-    #[default]
-    None,
-    Http {
-        port: u16,
-        path: String,
-    },
-    Command(Vec<String>),
-}
-
 #[derive(Debug)]
 pub(super) struct Site {
     work: PathBuf,
     /// What the image says about how to run it.
     config: Value,
     names: NameServer,
-    /// The `runc` process and the address of each running pod, by name.
-    running: BTreeMap<String, (Child, Ipv4Addr)>,
+    /// The `runc` process of each running pod, by name.
+    running: BTreeMap<String, Child>,
     /// The number of pod starts so far, which gives each network link a unique name.
     starts: u32,
 }
@@ -147,16 +129,17 @@ impl Site {
 
     /// Starts a pod in a new network namespace, at the address that ends in `number`.
     pub(super) fn start(&mut self, pod: &Pod, number: u8) -> Result<(), Failure> {
-        let address = self.connect(pod, number)?;
-        self.prepare_files(pod)?;
+        self.connect(pod, number)?;
+        // A new ext4 volume is not empty either.
+        make_directory(&self.volume(pod).join("lost+found"))?;
 
         let child = self.spawn(pod)?;
-        self.running.insert(pod.name.clone(), (child, address));
+        self.running.insert(pod.name.clone(), child);
         Ok(())
     }
 
     /// Creates a pod's network namespace, links it to the bridge, and publishes its address.
-    fn connect(&mut self, pod: &Pod, number: u8) -> Result<Ipv4Addr, Failure> {
+    fn connect(&mut self, pod: &Pod, number: u8) -> Result<(), Failure> {
         let name = &pod.name;
         let address = Ipv4Addr::new(10, 0, 0, number);
         self.starts += 1;
@@ -170,20 +153,6 @@ impl Site {
         ip(&format!("-n {name} link set lo up"))?;
 
         self.names.publish(&pod.host, address);
-        Ok(address)
-    }
-
-    /// Creates a pod's volume and secrets, unless they exist from an earlier start.
-    fn prepare_files(&self, pod: &Pod) -> Result<(), Failure> {
-        let volume = self.volume(pod);
-        // A new ext4 volume is not empty either.
-        make_directory(&volume.join("lost+found"))?;
-        chown(&volume, Some(pod.user), Some(pod.user)).context(|| "cannot own a volume".into())?;
-
-        let inside = |path: &str| pod.cpu.root(&self.work).join(path.trim_start_matches('/'));
-        for (path, contents) in pod.files.iter().filter(|(path, _)| !inside(path).exists()) {
-            write(&inside(path), contents)?;
-        }
         Ok(())
     }
 
@@ -225,7 +194,7 @@ impl Site {
 
     /// Waits until a pod has exited, and removes its network namespace.
     fn reap(&mut self, name: &str) -> Result<ExitStatus, Failure> {
-        let (mut child, _) = self.running.remove(name).ok_or_else(|| Failure::new("no pod"))?;
+        let mut child = self.running.remove(name).ok_or_else(|| Failure::new("no pod"))?;
         let status = self.wait(&format!("the end of {name}"), |_| {
             child.try_wait().ok().flatten().ok_or_else(|| Failure::new("it still runs"))
         })?;
@@ -254,23 +223,8 @@ impl Site {
         output_of(&mut runc).context(|| format!("'{line}' in {}", pod.name))
     }
 
-    pub(super) fn probe(&self, pod: &Pod, probe: &Probe) -> Result<(), Failure> {
-        let (port, path) = match probe {
-            Probe::None => return Ok(()),
-            Probe::Command(words) => return self.exec(pod, &words.join(" ")).map(drop),
-            Probe::Http { port, path } => (*port, path),
-        };
-
-        let (_, address) = self.running[&pod.name];
-        let mut response = String::new();
-        let asked = TcpStream::connect((address, port)).and_then(|mut stream| {
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-            stream.read_to_string(&mut response)
-        });
-        asked.context(|| format!("{path} of {}", pod.name))?;
-
-        if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(Failure::new(response)) }
+    pub(super) fn check_health(&self, pod: &Pod) -> Result<(), Failure> {
+        self.exec(pod, &pod.health_check.join(" ")).map(drop)
     }
 
     /// Retries until `attempt` succeeds. A pod that exits by itself is a failure, although an
@@ -295,7 +249,7 @@ impl Site {
     }
 
     fn find_exited(&mut self) -> Option<(String, ExitStatus)> {
-        for (name, (child, _)) in &mut self.running {
+        for (name, child) in &mut self.running {
             if let Ok(Some(status)) = child.try_wait() {
                 return Some((name.clone(), status));
             }
@@ -336,7 +290,7 @@ impl Site {
                 "args": pod.cpu.command_line(command.clone()),
                 "env": variables,
                 "cwd": self.config["WorkingDir"],
-                "user": { "uid": pod.user, "gid": pod.user },
+                "user": { "uid": 0, "gid": 0 },
                 "capabilities": {},
                 "noNewPrivileges": true,
             },

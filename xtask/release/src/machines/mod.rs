@@ -19,7 +19,7 @@
 //! directories and empty cgroups named `quorate-*`.
 
 mod guest;
-mod shell;
+pub(crate) mod shell;
 pub(crate) mod systemd;
 pub(crate) mod vm;
 

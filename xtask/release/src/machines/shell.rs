@@ -9,13 +9,13 @@ const WAIT_SECONDS: u32 = 300;
 const STRICT_MODE: &str = r#"set -e -o pipefail; trap 'echo "failed: $BASH_COMMAND" >&2' ERR"#;
 
 #[derive(Debug)]
-pub(super) struct Outcome {
-    pub(super) is_success: bool,
+pub(crate) struct Outcome {
+    pub(crate) is_success: bool,
     /// Standard output and standard error.
-    pub(super) output: String,
+    pub(crate) output: String,
 }
 
-pub(super) trait Shell {
+pub(crate) trait Shell {
     /// Executes a Bash script. An error means that the machine did not respond.
     fn execute(&self, script: &str) -> Result<Outcome, Failure>;
 

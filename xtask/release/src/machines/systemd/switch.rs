@@ -4,11 +4,10 @@
 //! run exactly as a reader would copy them.
 
 use xtask::failure::Failure;
-use xtask::workspace::source_path;
 
 use super::container::{Container, Site};
-use crate::machines::read_text;
 use crate::machines::shell::Shell;
+use crate::manual::Section;
 
 const PAGE: &str = "docs/from-etcd/standby.md";
 
@@ -254,13 +253,5 @@ fn prepare_member(site: &Site, host: usize) -> Result<Container<'_>, Failure> {
 
 /// Returns the first block of shell commands below a heading of the page.
 fn script_below(heading: &str) -> Result<String, Failure> {
-    let page = read_text(&source_path(PAGE))?;
-    let section = page.lines().skip_while(|line| *line != heading);
-    let block = section.skip_while(|line| line.trim() != "```sh").skip(1);
-
-    let lines: Vec<_> = block.take_while(|line| line.trim() != "```").collect();
-    if lines.is_empty() {
-        return Err(Failure::new(format!("{PAGE} has no script below {heading:?}")));
-    }
-    Ok(lines.join("\n"))
+    Section::read(PAGE, heading)?.script(0)
 }

@@ -1,0 +1,3 @@
+clients: true
+etcd: {enabled: true}
+externalEtcd: {host: [], existingSecret: "", secretPasswordKey: ""}
