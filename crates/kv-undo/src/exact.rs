@@ -1,11 +1,20 @@
 //! Finds what chosen revisions have changed, and what other revisions did to those keys later.
+//!
+//! A later change that was itself undone does not count, so that changes can be undone newest
+//! first. The store does not record undos. A revision counts as one if it takes back the latest
+//! write of each key that it shares with the chosen revisions. A corrected import does not: it
+//! gives at least one of those keys a new value.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
-use kv_proto::{Bytes, Event, EventKind, Range, Revision};
+use kv_proto::{Bytes, Event, EventKind, KeyValue, Range, Revision};
 
 use crate::difference::content;
 use crate::{Difference, Events, History, Spans};
+
+/// The maximum number of later writes to one key that can be taken back.
+const MAX_LATER_WRITES: usize = 1000;
 
 /// What an undo does with a key to which a later revision has written the same value again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +38,8 @@ pub(crate) enum Later {
 pub(crate) struct ChangedKey {
     pub(crate) difference: Difference,
     pub(crate) later: Later,
+    /// The hashes of the later writes that have not been taken back, oldest first.
+    later_writes: Vec<u64>,
 }
 
 impl ChangedKey {
@@ -40,20 +51,58 @@ impl ChangedKey {
 
         self.difference.after = (event.kind == EventKind::Put).then_some(event.kv);
         self.later = Later::Untouched;
+        self.later_writes.clear();
     }
 
-    fn add_other(&mut self, event: Event, rewrites: Rewrites) {
+    /// Returns whether an event restores the state from before the latest write.
+    fn is_taken_back_by(&self, event: &Event) -> bool {
+        let Some((latest, earlier)) = self.later_writes.split_last() else { return false };
+        let previous = earlier.last().copied();
+        let previous = previous.unwrap_or_else(|| hash(self.difference.after.as_ref()));
+
+        let written = hash((event.kind == EventKind::Put).then_some(&event.kv));
+        written == previous && written != *latest
+    }
+
+    fn add_other(&mut self, event: Event, is_undo: bool, rewrites: Rewrites) {
         let pair = (event.kind == EventKind::Put).then_some(event.kv);
         let written = content(pair.as_ref());
 
+        if is_undo {
+            self.later_writes.pop();
+        } else {
+            self.later_writes.truncate(MAX_LATER_WRITES - 1);
+            self.later_writes.push(hash(pair.as_ref()));
+        }
+
+        let may_revert = rewrites == Rewrites::Revert || self.later_writes.is_empty();
         if written == content(self.difference.before.as_ref()) {
             self.later = Later::Reverted;
-        } else if rewrites == Rewrites::Revert && written == content(self.difference.after.as_ref())
-        {
+        } else if may_revert && written == content(self.difference.after.as_ref()) {
             self.difference.after = pair;
             self.later = Later::Untouched;
         } else {
             self.later = Later::Overwritten;
+        }
+    }
+}
+
+fn hash(pair: Option<&KeyValue>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    content(pair).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Adds what one other revision has done to the changed keys, and leaves `events` empty.
+fn add_revision(
+    changed: &mut BTreeMap<Bytes, ChangedKey>,
+    events: &mut Vec<Event>,
+    rewrites: Rewrites,
+) {
+    let is_undo = events.iter().all(|event| changed[&event.kv.key].is_taken_back_by(event));
+    for event in events.drain(..) {
+        if let Some(entry) = changed.get_mut(&event.kv.key) {
+            entry.add_other(event, is_undo, rewrites);
         }
     }
 }
@@ -69,20 +118,27 @@ pub(crate) fn changed_keys<H: History>(
     let (first, last) = chosen.bounds().unwrap_or_default();
 
     let mut changed = BTreeMap::new();
+    let mut pending: Vec<Event> = Vec::new();
     let mut visit = |event: Event| {
+        if pending.last().is_some_and(|last| last.kv.mod_revision != event.kv.mod_revision) {
+            add_revision(&mut changed, &mut pending, rewrites);
+        }
+
         if chosen.contains(event.kv.mod_revision) {
             let entry = changed.entry(event.kv.key.clone()).or_insert_with(|| ChangedKey {
                 difference: Difference { before: event.prev.clone(), after: None },
                 later: Later::Untouched,
+                later_writes: Vec::new(),
             });
             entry.add_chosen(event);
-        } else if let Some(entry) = changed.get_mut(&event.kv.key) {
-            entry.add_other(event, rewrites);
+        } else if changed.contains_key(&event.kv.key) {
+            pending.push(event);
         }
     };
 
     history.scan(keys, &Spans::from(first..=last), Events::WithPrevious, &mut visit)?;
     history.scan(keys, &Spans::from(last.next()..=now), Events::All, &mut visit)?;
+    add_revision(&mut changed, &mut pending, rewrites);
 
     Ok(changed)
 }

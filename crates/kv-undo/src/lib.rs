@@ -12,6 +12,7 @@ mod exact;
 mod history;
 pub mod kubernetes;
 mod moves;
+pub mod parts;
 mod plan;
 mod revisions;
 

@@ -83,7 +83,7 @@ impl Plan {
             changed.extend(of_part);
         }
 
-        for (key, exact::ChangedKey { difference, later }) in changed {
+        for (key, exact::ChangedKey { difference, later, .. }) in changed {
             match later {
                 Later::Untouched if !difference.is_empty() => plan.steps.push(difference),
                 Later::Untouched | Later::Reverted => {}
