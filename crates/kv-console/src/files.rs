@@ -26,7 +26,7 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
             "main.js", "members.js", "operations.js", "prefix.js", "undo.js", "raft.js",
             "top.js", "tree.js", "viewer.js", "widgets.js",
             "exclusions.js", "kubernetes.js", "lag.js",
-            "folder.js", "level.js", "pairs.js", "tree-keyboard.js"
+            "folder.js", "level.js", "pairs.js", "tree-keyboard.js", "values.js"
         ]
     }
 }

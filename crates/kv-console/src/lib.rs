@@ -11,7 +11,9 @@
 //! * `session` logs in. `tree`, `folder`, `key` and `history` browse and edit keys.
 //! * `document` reads a value's fields, `content` finds its secrets, and `diff` compares values.
 //! * `changes` is the timeline of the whole store, from `past` and `authors`.
-//! * `undo` reverts changes, which it finds in `local_history`. `top` ranks clients and keys.
+//! * `undo` reverts changes, which it finds in `local_history`. `parts` tells whether a revision
+//!   is only a part of a change.
+//! * `top` ranks clients and keys.
 //! * `members` queries the members, and `cluster` shows their reports and recorded Raft `steps`.
 //! * `lag` compares this node's revision with the leader's.
 //! * `trends` records a node's recent past: its `graphs` and its `events`.
@@ -39,6 +41,7 @@ mod leases;
 mod local_history;
 mod members;
 mod node;
+mod parts;
 mod past;
 mod session;
 mod steps;

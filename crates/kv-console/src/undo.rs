@@ -22,6 +22,7 @@ use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
 use crate::local_history::LocalHistory;
 use crate::node::{Node, Requests};
+use crate::parts;
 use crate::past::{Past, value};
 
 /// The size of the keys and values in one transaction, unless a single value is larger.
@@ -92,10 +93,20 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
     let regaining = plan.steps.iter().filter(|step| step.regains_lease()).map(Difference::key);
     let read_only = plan.steps.iter().filter(|step| !may_revert(&past, step)).map(Difference::key);
     let leased = [Reason::LeaseChanged, Reason::LeaseExpired, Reason::ForeignLease, Reason::Lock];
+    let max_operations = max_operations(node)?;
+    let other_parts = match choice.action {
+        Action::Undo { revision } => {
+            let folder = parts::common_folder(plan.steps.iter().map(Difference::key));
+            parts::neighbours(&past, revision.revision(), folder, max_operations)?
+        }
+        Action::Rollback { .. } => Vec::new(),
+    };
+
     Ok(json!({
+        "otherParts": other_parts.iter().map(Revision::to_string).collect::<Vec<_>>(),
         "seen": seen.to_string(),
         "keys": keys.collect::<Result<Vec<_>>>()?,
-        "transactions": batches(node, &plan, &abbreviations)?.len(),
+        "transactions": batches(&plan, &abbreviations, max_operations).len(),
         "leased": encode(leased.into_iter().flat_map(|reason| plan.skipped_for(reason))),
         "overwritten": encode(plan.skipped_for(Reason::Overwritten)),
         "excluded": encode(plan.skipped_for(Reason::Excluded)),
@@ -132,7 +143,7 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
 
     let mut done = 0;
     let mut revisions = Vec::new();
-    for batch in batches(node, &plan, &abbreviations)? {
+    for batch in batches(&plan, &abbreviations, max_operations(node)?) {
         let expanded = expand_restored(batch, &past, &abbreviations);
         match expanded.and_then(|batch| write(node, &batch, seen)) {
             Ok(revision) => {
@@ -245,17 +256,19 @@ fn request(past: &Past, choice: &Choice, seen: Revision) -> Result<Request> {
     })
 }
 
-fn batches<'a>(
-    node: &impl Node,
-    plan: &'a Plan,
-    abbreviations: &Abbreviations,
-) -> Result<Vec<&'a [Difference]>> {
+fn max_operations(node: &impl Node) -> Result<usize> {
     let AdminReply::Settings { in_force, .. } = node.admin(AdminCall::Settings)? else {
         return Err(Failure::unexpected());
     };
+    Ok(usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX))
+}
 
-    let max_operations = usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
-    Ok(plan.batches_by(max_operations, BATCH_BYTES, |pair| abbreviations.value_bytes(pair)))
+fn batches<'a>(
+    plan: &'a Plan,
+    abbreviations: &Abbreviations,
+    max_operations: usize,
+) -> Vec<&'a [Difference]> {
+    plan.batches_by(max_operations, BATCH_BYTES, |pair| abbreviations.value_bytes(pair))
 }
 
 /// Reads the values that a batch writes. The values that it replaces stay abbreviated.

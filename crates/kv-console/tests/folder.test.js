@@ -187,3 +187,26 @@ test("a folder shows the quota that its keys count for", async () => {
     await sees(page, "It is full, so new keys are rejected.");
   });
 });
+
+test("short values appear as text after a press, follow changes, and are hidden again", async () => {
+  await node.put("shown/host", "<b>db1</b>");
+  await node.put("shown/long", "x".repeat(201));
+  await node.put("shown/raw", [0xff]);
+  await node.put("shown/secret", '{"apiVersion":"v1","kind":"Secret","data":{"a":"hunter2"}}');
+
+  await withPage(`${node.url}#keys/shown/`, async (page) => {
+    const folder = page.locator(".folder");
+    await sees(folder, "host");
+    assert.doesNotMatch(await folder.innerText(), /db1/);
+
+    await press(folder, "Show values");
+    for (const text of ["<b>db1</b>", "(long)", "(binary)", "(secret)"]) await sees(folder, text);
+    assert.doesNotMatch(await folder.innerText(), /hunter2|xxx/);
+
+    await node.put("shown/host", "db2");
+    await sees(folder, "db2");
+    await press(folder, "Hide values");
+    await sees(folder, "Show values");
+    assert.doesNotMatch(await folder.innerText(), /db2/);
+  });
+});

@@ -30,6 +30,7 @@ test("an undo reverts one revision, and names a key that was written again", asy
     assert.equal(await page.getByRole("button", { name: /Roll back/ }).count(), 0);
     await press(entry(page, mistake), "Undo…");
     await sees(page, "a later revision has changed the key: db-port");
+    await sees(page, "only a part of the change, and skips 1 key");
     await confirm(page, "Undo", "restore 1 key and delete 1 key");
     await seesToast(page, "Reverted 2 keys.");
   });
@@ -179,4 +180,42 @@ test("an undo that would need too much of the node's memory names the command to
   });
   const command = `kv-cli undo --prefix --revision ${revision}-${revision} ""`;
   assert.equal((await response.json()).error, `more than 32 MiB have changed: use '${command}'`);
+});
+
+test("an undo says that its revision is one of several transactions of a command", async () => {
+  const first = await commit(...Array.from({ length: 128 }, (_, at) => put(`parts/${at}`, "v")));
+  await node.put("elsewhere", "v");
+  const last = await commit(put("parts/a", "v"), put("parts/b", "v"));
+  const separate = await commit(put("parts/c", "v"), put("parts/d", "v"));
+
+  await withPage(`${node.url}#changes/parts/`, async (page) => {
+    for (const [own, other] of [
+      [first, last],
+      [last, first],
+    ]) {
+      await press(entry(page, own), "Undo…");
+      await sees(page, `only a part of a change: revision ${other.header.revision} may belong`);
+      await press(page, "Close");
+    }
+
+    await press(entry(page, separate), "Undo…");
+    await sees(page, "This will delete 2 keys.");
+    assert.doesNotMatch(await page.locator(".undo").innerText(), /only a part/);
+  });
+});
+
+test("two changes of a long value are undone newest first", async () => {
+  const versions = [];
+  for (const digit of "123") versions.push(await node.put("twice/a", digit.repeat(2000)));
+
+  await withPage(`${node.url}#changes/twice/a`, async (page) => {
+    await page.getByLabel("Fold repeated changes").uncheck();
+    let revision = Number(versions[2].header.revision);
+    for (const version of [versions[2], versions[1]]) {
+      await press(entry(page, version), "Undo…");
+      await confirm(page, "Undo", "restore 1 key");
+      await entry(page, { header: { revision: ++revision } }).waitFor();
+    }
+  });
+  assert.deepEqual(await values("twice/a"), ["1".repeat(2000)]);
 });

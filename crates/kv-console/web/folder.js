@@ -12,6 +12,7 @@ import { Level, foldersOf, renderCells, rowUrl } from "./level.js";
 import { exportFolder, readPages } from "./pairs.js";
 import { prefixUrl } from "./prefix.js";
 import { UndoPreview, undo } from "./undo.js";
+import { Values } from "./values.js";
 import {
   Pager,
   button,
@@ -57,6 +58,7 @@ class OpenFolder {
   undoPreview = null;
   /** Whether a preview has found an object that the folder's name does not reveal. */
   hasKubernetesObject = false;
+  values = new Values();
   isDeleting = false;
   /** Why the last action has failed. */
   failure = "";
@@ -67,6 +69,17 @@ class OpenFolder {
     this.level = new Level("children", { prefix: btoa(prefix) });
   }
 
+  loadValues() {
+    void this.values.load(this.level.rows.value?.rows ?? []);
+  }
+
+  /** Loads the current page of keys, and their values if those are shown. */
+  loadKeys = async () => {
+    const isLoaded = await this.level.load();
+    this.loadValues();
+    return isLoaded;
+  };
+
   /** @param {number} keys */
   canUndo(keys) {
     return keys <= (this.rights.value?.maxUndoKeys ?? 0);
@@ -74,6 +87,7 @@ class OpenFolder {
 }
 
 let current = new OpenFolder("");
+addEventListener("hashchange", () => current.values.hide());
 
 /** @param {Bytes} prefix */
 function select(prefix) {
@@ -83,10 +97,10 @@ function select(prefix) {
 
 /** @param {Bytes} prefix @param {string} stamp */
 export async function refreshFolder(prefix, stamp) {
-  const { level, rights } = select(prefix);
+  const { level, rights, loadKeys } = select(prefix);
   if (level.stamp === stamp) return;
 
-  const results = await Promise.all([level.load(), rights.load(level.request)]);
+  const results = await Promise.all([loadKeys(), rights.load(level.request)]);
   if (results.every(Boolean)) level.stamp = stamp;
 }
 
@@ -173,7 +187,7 @@ async function remove(open, { seen, rows }) {
   }
 
   open.level.pager.cursors = [];
-  await open.level.load();
+  await open.loadKeys();
   open.isDeleting = false;
   open.preview = null;
   focus(".folder .outcome");
@@ -185,7 +199,7 @@ function previewUndo(open, revision) {
     if (isDone) deletions.delete(open.prefix);
     open.undoPreview = null;
     focus(".folder h1");
-    void open.level.load().then(redraw);
+    void open.loadKeys().then(redraw);
   });
   focus(".undo h1");
 }
@@ -254,10 +268,14 @@ function renderOutcome(open) {
 }
 
 /** @param {OpenFolder} open */
-function renderKeys({ level, prefix, rights }) {
+function renderKeys({ level, prefix, rights, values, loadKeys }) {
   const scope = rights.value?.mayRead === false ? " that you may read" : "";
   const renderRow = (/** @type {Row} */ row) =>
-    h("li", { "data-id": row.key }, h("a.row", { href: rowUrl(row) }, renderCells(row, prefix)));
+    h(
+      "li",
+      { "data-id": row.key },
+      h("a.row", { href: rowUrl(row) }, renderCells(row, prefix, values.render(row))),
+    );
   return h(
     "div",
     { "data-id": "keys" },
@@ -265,9 +283,17 @@ function renderKeys({ level, prefix, rights }) {
       keys === 0
         ? empty(`This folder has no keys${scope}.`)
         : h("ul.listing", { "data-id": level.pager.current }, rows.map(renderRow)),
-      level.pager.render(next, level.load),
+      level.pager.render(next, loadKeys),
     ]),
   );
+}
+
+/** @param {OpenFolder} open */
+function toggleValues(open) {
+  if (open.values.isShown) open.values.hide();
+  else open.values.isShown = true;
+  open.loadValues();
+  redraw();
 }
 
 /** @param {OpenFolder} open @param {Session} session */
@@ -289,6 +315,10 @@ function renderBar(open, { standby }) {
     h(
       "span.actions",
       {},
+      button(open.values.isShown ? "Hide values" : "Show values", () => toggleValues(open), {
+        "data-id": "values",
+        disabled: !keys,
+      }),
       button("Export", () => read(open, download), { disabled: !isReady || !rights?.mayRead }),
       button("Delete…", () => read(open, previewDeletion), {
         disabled: !isReady || !mayDelete || open.preview !== null,

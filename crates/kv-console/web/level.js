@@ -69,11 +69,15 @@ export function rowUrl({ key, keys }) {
   return keys === undefined ? keyUrl(atob(key)) : folderUrl(atob(key));
 }
 
-/** @param {Row} row @param {Bytes} prefix The part of the name to omit. */
-export function renderCells({ key, keys, bytes, isLeased }, prefix) {
+/**
+ * @param {Row} row @param {Bytes} prefix The part of the name to omit.
+ * @param {import("./dom.js").Child} value
+ */
+export function renderCells({ key, keys, bytes, isLeased }, prefix, value = null) {
   const name = atob(key).slice(prefix.length);
   return [
     h("span.name", {}, name ? visibleBytes(name) : h("i.muted", {}, "(the prefix itself)")),
+    value,
     keys !== undefined && h("span.muted", {}, counted(keys, "key")),
     isLeased && h("span.muted", {}, "leased"),
     h("span.size", {}, bytes !== null && size(bytes)),

@@ -31,6 +31,7 @@ import {
  * @property {string} seen
  * @property {KeyChange[]} keys
  * @property {number} transactions
+ * @property {string[]} [otherParts] Revisions that may belong to the same command.
  * @property {string[]} leased
  * @property {string[]} overwritten
  * @property {string[]} excluded
@@ -102,6 +103,22 @@ function renderKeys(label, keys, tone = "plain") {
     `${label}: `,
     keys.slice(0, NAMED_KEYS).map((key, at) => [at > 0 && ", ", keyLink(atob(key))]),
     keys.length > NAMED_KEYS && ` and ${keys.length - NAMED_KEYS} more`,
+  );
+}
+
+/** Says why the result may be a mixture of two versions, if it may. @param {Plan} plan */
+function describePart({ otherParts = [], overwritten, leased, excluded, kubernetes }) {
+  if (otherParts.length > 0) {
+    const others = list(otherParts.map((it) => `revision ${it}`));
+    return (
+      `This may revert only a part of a change: ${others} may belong to the same command. ` +
+      "To revert all of it, run the undo that the command has printed, or roll back the prefix."
+    );
+  }
+
+  const skipped = overwritten.length + leased.length + excluded.length + kubernetes.length;
+  return (
+    skipped > 0 && `This reverts only a part of the change, and skips ${counted(skipped, "key")}.`
   );
 }
 
@@ -181,9 +198,11 @@ export class UndoPreview {
   }
 
   /** @param {Plan} plan */
-  async #execute({ seen, keys }) {
+  async #execute(plan) {
+    const { seen, keys } = plan;
     const { title, verb } = this.#action;
-    if (!(await confirm([title(), "? ", h("b", {}, summary(keys))], verb))) return;
+    const question = [title(), "? ", h("b", {}, summary(keys)), " ", describePart(plan)];
+    if (!(await confirm(question, verb))) return;
 
     this.#isBusy = true;
     redraw();
@@ -256,8 +275,10 @@ export class UndoPreview {
     const { verb, to } = this.#action;
     const first = this.#pager.current ?? 0;
     const next = first + PAGE_KEYS < keys.length ? first + PAGE_KEYS : null;
+    const part = describePart(plan);
     return [
       h("p", {}, summary(keys)),
+      part && h("p.notice.warn", {}, part),
       renderNotices(plan),
       keys
         .slice(first, first + PAGE_KEYS)
