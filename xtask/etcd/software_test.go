@@ -3,6 +3,7 @@
 package etcdclients
 
 import (
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -146,6 +147,37 @@ func TestSoftwareTraefik(t *testing.T) {
 
 	must(nodes[0].Delete(t.Context(), "traefik/http/routers/", clientv3.WithPrefix()))
 	waitForPage(t, page, http.StatusNotFound, "")
+}
+
+// The file and the flags are those of docs/use/apply.md.
+func TestSoftwareTraefikServesTLSFromAnAppliedFile(t *testing.T) {
+	installed(t, "traefik")
+	nodes := startCluster(t, 1)
+	routes := filepath.Join(t.TempDir(), "routes.yaml")
+	require.NoError(t, os.WriteFile(routes, []byte(
+		"http:\n  routers:\n    secret:\n      rule: Path(`/secret`)\n"+
+			"      service: ping@internal\n      tls: {}\n"), 0o600))
+	run(t, kvCli, "--endpoints", nodes[0].address,
+		"apply", routes, "--prefix", "traefik/", "--prune", "--empty-section", "true")
+
+	address := freeAddress()
+	config := fmt.Sprintf(`
+		global.checkNewVersion = false
+		ping.manualRouting = true
+		entryPoints.web.address = %q
+		providers.etcd.endpoints = [%q]`, address, nodes[0].address)
+	file := filepath.Join(t.TempDir(), "traefik.toml")
+	require.NoError(t, os.WriteFile(file, []byte(config), 0o600))
+	startSoftware(t, "traefik", "--configFile="+file)
+
+	// Traefik generates its own certificate.
+	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	client := http.Client{Timeout: timeout, Transport: transport}
+	waitFor(t, "the route over TLS", func() bool {
+		response, err := client.Get("https://" + address + "/secret")
+		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	})
+	waitForPage(t, "http://"+address+"/secret", http.StatusNotFound, "")
 }
 
 func TestSoftwareJetcd(t *testing.T) {

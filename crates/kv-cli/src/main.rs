@@ -34,7 +34,7 @@ use std::process;
 
 use kv_client::kv_proto::ExitCode;
 
-use crate::args::{Args, config};
+use crate::args::{Args, config, context};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::shell::session::Session;
@@ -72,11 +72,13 @@ fn run(args: Args) -> Result<u8, Failure> {
     };
     session.check_endpoints(code);
 
-    // Ignored variables are mentioned only after a failure: they may be meant for a real etcd.
-    if [ExitCode::Unavailable, ExitCode::NotPermitted].map(ExitCode::code).contains(&code)
-        && let Some(ignored) = args.connect.ignored_variables()
-    {
-        output::note(&ignored);
+    // Unused variables and contexts are mentioned only after a failure: they may be meant for
+    // another cluster.
+    if [ExitCode::Unavailable, ExitCode::NotPermitted].map(ExitCode::code).contains(&code) {
+        let notes = [args.connect.ignored_variables(), context::missing_flag(&args.connect)];
+        for note in notes.iter().flatten() {
+            output::note(note);
+        }
     }
     Ok(code)
 }

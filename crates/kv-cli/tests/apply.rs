@@ -148,12 +148,13 @@ fn a_script_can_shorten_a_list() {
 }
 
 #[test]
-fn prune_needs_a_prefix_that_ends_with_the_separator() {
+fn prune_needs_a_prefix_that_ends_with_the_separator_or_a_slash() {
     let desk = desk();
-    for prefix in ["app", "''", "app/ --separator ."] {
+    for prefix in ["app", "''", "app --separator ."] {
         desk.fails(&format!("kv apply app.yaml --prune --prefix {prefix}"), 2, "the separator");
     }
     desk.fails("kv apply app.yaml --prune --prefix app. --separator .", 0, "3 created");
+    desk.fails("kv apply app.yaml --prune --prefix web/ --separator .", 0, "3 created");
     desk.expect(LIST, BEFORE);
 }
 
@@ -422,4 +423,135 @@ fn any_file_is_reached_in_one_run_and_left_by_the_printed_way_back() {
         Ok(())
     });
     result.unwrap();
+}
+
+#[test]
+fn an_export_does_not_empty_another_prefix_and_the_error_names_the_promotion() {
+    let desk = Desk::new();
+    desk.sh("kv put env/staging/db/host new; kv put prod/db/host old; kv put prod/db/gone x");
+
+    let start = revision(&desk);
+    let listing = "kv get env/staging/ --prefix -o json | kv apply - --prefix prod/ --prune";
+    desk.fails(listing, 2, "an export has whole keys");
+    let run = desk.sh("kv export env/staging/ | kv apply - --prefix prod/ --prune");
+    assert_eq!((run.code, revision(&desk)), (2, start), "{run:?}");
+
+    let (_, promotion) = run.err.split_once("run: ").unwrap();
+    desk.sh(&promotion.replace("kv-cli ", "kv "));
+    desk.expect("kv list prod/ --values", "prod/db/host\tnew\n");
+}
+
+#[test]
+fn an_export_keeps_a_copy_up_to_date_and_a_document_may_replace_every_key() {
+    let desk = desk();
+    let copy = "kv export app/ | kv apply - --prefix copy/ --prune";
+    desk.fails(copy, 0, "3 created");
+    desk.fails(&format!("kv mv app/gone app/new; {copy}"), 0, "1 created, 0 updated, 1 deleted");
+
+    save(&desk, "other: 1\n");
+    assert!(apply(&desk, "--prune", 0).err.contains("3 deleted"));
+}
+
+#[test]
+fn empty_sections_are_named_unless_they_get_a_value() {
+    let desk = Desk::new();
+    save(&desk, "a: {tls: {}}\nb: {tls: {}}\nl: []\n");
+
+    let run = apply(&desk, "", 0);
+    assert!(run.err.contains("app/a/tls, app/b/tls; choose"), "{run:?}");
+    assert!(run.err.contains("the text []: app/l"), "{run:?}");
+
+    assert!(!apply(&desk, "--empty-section true", 0).err.contains("warning"));
+    desk.expect(LIST, "app/a/tls\ttrue\napp/b/tls\ttrue\napp/l\t[]\n");
+}
+
+#[test]
+fn items_that_have_left_a_list_are_named_but_keys_from_elsewhere_are_not() {
+    let desk = Desk::new();
+    desk.sh("kv put app/allow/0 a; kv put app/allow/1 b; kv put app/allowed x; kv put app/z x");
+
+    for (text, flags, names) in [
+        ("allow: [a]", "--dry-run", "app/allow/1;"),
+        ("allow: [a]", "--check", "app/allow/1;"),
+        ("allow: [a]", "", "app/allow/1;"),
+        ("allow:", "", "app/allow/0, app/allow/1;"),
+        ("allow: []", "", "app/allow/0, app/allow/1;"),
+        ("allow: [a, b]\nzz: [c]", "", "app/allow;"),
+    ] {
+        save(&desk, text);
+        let run = apply(&desk, flags, 0);
+        assert!(run.err.contains(&format!("but stay: {names}")), "{text}: {run:?}");
+    }
+    assert!(!apply(&desk, "--prune", 0).err.contains("but stay"));
+}
+
+#[test]
+fn the_documents_of_spring_are_merged_with_a_warning_unless_one_is_selected() {
+    let desk = Desk::new();
+    let apply = "kv apply a.properties --prefix app/ --prune";
+    desk.sh(r"printf 'a=1\n#---\nb=2\n# title\n#---\nc=3\n!---\nd=4\n' > a.properties");
+
+    desk.fails(apply, 0, "has 3 Spring documents");
+    desk.expect("kv list --count-only", "4\n");
+    desk.fails(&format!("{apply} --document 4"), 2, "the file has 3");
+
+    assert!(!desk.sh(&format!("{apply} --document 2")).err.contains("warning"));
+    desk.expect(LIST, "app/b\t2\napp/c\t3\n");
+}
+
+#[test]
+fn a_flag_without_an_effect_and_a_prefix_without_a_separator_cause_warnings() {
+    let desk = Desk::new();
+    desk.sh("echo A=1 > a.env; echo 'a: 1' > a.yaml; kv put k v; kv export k > a.jsonl");
+
+    for (file, flag, value) in [
+        ("a.env", "--document", "2"),
+        ("a.env", "--null", "empty"),
+        ("a.env", "--separator", "."),
+        ("a.jsonl", "--empty-section", "true"),
+        ("a.yaml", "--literal", ""),
+    ] {
+        let command = format!("kv apply {file} --prefix app/ {flag} {value}");
+        desk.fails(&command, 0, &format!("{flag} has no effect"));
+    }
+    desk.fails("kv apply a.yaml --prefix app", 0, "did you mean app/?");
+
+    for rest in ["a.env --prefix app. --separator . --literal", "a.yaml --prefix a/ --separator ."]
+    {
+        let run = desk.sh(&format!("kv apply {rest}"));
+        assert!(run.code == 0 && !run.err.contains("warning"), "{run:?}");
+    }
+}
+
+#[test]
+fn deployments_are_undone_newest_first() {
+    let desk = Desk::new();
+    let mut earlier = Vec::new();
+    for text in ["{a: 1, b: 1}", "{a: 2, b: 2, c: 2}", "{a: 3, b: 2}", "{a: 2, b: 1, c: 4}"] {
+        save(&desk, text);
+        earlier.push((desk.sh(LIST).out, apply(&desk, "--prune", 0)));
+    }
+
+    for (keys, deployment) in earlier.iter().rev() {
+        for _ in 0..2 {
+            let undo = desk.follow(deployment, "to undo");
+            assert_eq!(undo.code, 0, "{undo:?}");
+            desk.expect(LIST, keys);
+        }
+    }
+}
+
+#[test]
+fn a_pasted_undo_that_lacks_an_identity_names_the_flag() {
+    let desk = desk();
+    let run = apply(&desk, "--prune", 0);
+    desk.limit_to("app/");
+    desk.sh("kv logout; echo pw > pw; kv context add prod --user ann --password-file pw; \
+             kv context use prod");
+
+    let pasted = desk.follow(&run, "to undo");
+    assert!(pasted.code == 6 && pasted.err.contains("with --context prod"), "{pasted:?}");
+
+    let secure = "kv context use; \"$PROGRAM\" --timeout 1s --endpoints https://$SERVER undo app/a";
+    desk.fails(secure, 4, "add --credentials");
 }

@@ -9,6 +9,7 @@ mod cli;
 mod commands;
 mod copies;
 mod desk;
+mod exports;
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 #[path = "../../kv-client/tests/fake/mod.rs"]
 mod fake;
@@ -22,6 +23,7 @@ mod moves;
 mod progress;
 mod prompt;
 mod recipes;
+mod reloads;
 mod runs;
 mod secrets;
 mod sessions;

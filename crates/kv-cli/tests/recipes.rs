@@ -1,4 +1,4 @@
-//! Runs every example of `docs/use/recipes.md`, and the failure that each one has to survive.
+//! Runs the examples of `recipes.md` and `apply.md`, and the failures that they have to survive.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
@@ -10,14 +10,16 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::live::Node;
 
 const BOOK: &str = include_str!("../../../docs/use/recipes.md");
+const APPLY_PAGE: &str = include_str!("../../../docs/use/apply.md");
 
 /// Stands in for `kv-cli`, and first runs the file `fault` if there is one.
 const WRAPPER: &str = "if [ -e fault ]; then . ./fault; fi; exec \"$kv\" \"$@\"";
 
 /// The programs that the examples call.
-const PROGRAMS: [(&str, &str); 4] = [
+const PROGRAMS: [(&str, &str); 5] = [
     ("kv-cli", WRAPPER),
-    ("server", "exec sleep 600"),
+    ("systemctl", "echo \"$@\" >> reloads"),
+    ("server", "echo \"$host\" > seen; exec sleep 600"),
     ("work", "echo \"job: $1\" >> done"),
     ("migrate", "echo migrated >> log; [ ! -e broken ]"),
 ];
@@ -28,7 +30,8 @@ struct Example(Child);
 impl Example {
     /// Starts the example with this number below a heading.
     fn start(node: &Node, heading: &str, number: usize) -> Self {
-        let section = BOOK.split("\n## ").find(|it| it.starts_with(heading)).expect("a heading");
+        let mut sections = BOOK.split("\n## ").chain(APPLY_PAGE.split("\n## "));
+        let section = sections.find(|it| it.starts_with(heading)).expect("a heading");
         let block = section.split("```sh\n").nth(number + 1).expect("an example");
 
         let dir = node.dir.path();
@@ -142,4 +145,29 @@ fn a_migration_runs_until_it_succeeds_and_not_again_after_a_timeout() {
     write(&node, "fault", "if [ $1 = get ]; then exit 4; fi");
     assert_eq!(Example::run(&node, "A migration"), Some(4));
     assert_eq!(node.file("log"), "migrated\nmigrated\n");
+}
+
+#[test]
+fn a_file_goes_from_git_through_staging_to_a_service() {
+    assert_eq!(APPLY_PAGE.matches("```sh\n").count(), 4, "every example needs a test");
+
+    let node = Node::start();
+    write(&node, "app.yaml", "host: db1\n");
+    assert_eq!(Example::run(&node, "Run it in CI"), Some(0));
+    assert_eq!(Example::run(&node, "Promote"), Some(0));
+
+    let _watch = Example::start(&node, "Give an application", 0);
+    wait_until("the first reload", || node.file("reloads") == "reload web\n");
+    let dir = node.dir.path();
+    fs::hard_link(dir.join("web.yaml"), dir.join("link")).expect("a link");
+
+    write(&node, "app.yaml", "host: db2\nport: 1\n");
+    assert_eq!(Example::run(&node, "Run it in CI"), Some(0));
+    assert_eq!(Example::run(&node, "Promote"), Some(0));
+    wait_until("the second reload", || node.file("reloads").lines().count() == 2);
+    assert_eq!(node.file("web.yaml"), "host: db2\nport: 1\n");
+    assert_eq!(node.file("link"), "host: db1\n", "a reader could have seen half a file");
+
+    let _server = Example::start(&node, "Give an application", 1);
+    wait_until("the variable", || node.file("seen") == "db2\n");
 }

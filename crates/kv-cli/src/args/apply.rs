@@ -39,7 +39,11 @@ pub(crate) struct ApplyArgs {
     /// Store a null in JSON or YAML as an empty value, or leave its key as it is [default: skip]
     #[arg(long, value_name = "ACTION")]
     null: Option<NullAction>,
-    /// Apply the Nth document of a YAML file that has several
+    /// Store this value for an empty section, such as 'tls: {}'. Traefik needs 'true' [default: the
+    /// text {}, with a warning]
+    #[arg(long, value_name = "VALUE")]
+    empty_section: Option<String>,
+    /// Apply the Nth document of a YAML or properties file that has several
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     document: Option<u64>,
     /// Store $VAR and other shell syntax in a .env file as it is written
@@ -57,6 +61,7 @@ impl ApplyArgs {
             format: self.format,
             separator: self.separator.clone(),
             null: self.null,
+            empty_section: self.empty_section.clone(),
             document: self.document,
             literal: self.literal,
             ignore_leases: false,

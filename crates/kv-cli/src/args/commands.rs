@@ -14,6 +14,7 @@ use crate::args::apply::ApplyArgs;
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
+use crate::args::export::ExportArgs;
 use crate::args::import::ImportArgs;
 use crate::args::migrate::MigrateAction;
 use crate::args::quota::QuotaAction;
@@ -80,7 +81,7 @@ pub(crate) enum Action {
     Rollback(RollbackArgs),
     /// Show what changed between two revisions
     Diff(DiffArgs),
-    /// Export keys and values to standard output as JSON Lines
+    /// Export keys and values as JSON Lines, or as a YAML, JSON or .env file
     Export(ExportArgs),
     /// Make the keys with a prefix match a file, and write only the differences
     Apply(ApplyArgs),
@@ -468,7 +469,7 @@ pub(crate) enum Required {
 
 /// `--prefix` for a command whose argument is always one: other commands need it, so people add it.
 #[derive(Debug, Args)]
-struct AlwaysPrefix {
+pub(super) struct AlwaysPrefix {
     #[arg(long = "prefix", id = "always_prefix", hide = true)]
     _is_typed: bool,
 }
@@ -590,6 +591,10 @@ pub(crate) struct WatchArgs {
     /// Also print the previous value
     #[arg(long, alias = "prev-kv")]
     pub(crate) prev: bool,
+    /// Run CMD once at the start, and once for each change, however many keys it has. Changes
+    /// during a run cause one more run, and a failed run is retried. CMD receives only KV_REVISION
+    #[arg(long, requires = "exec", conflicts_with_all = ["since", "prev"])]
+    pub(crate) batch: bool,
     /// Run CMD for each change instead of printing it. CMD receives the value on standard input,
     /// and the environment variables KV_KEY, KV_REVISION and KV_EVENT (put or delete)
     #[arg(long, value_name = "CMD", num_args = 1.., allow_hyphen_values = true)]
@@ -699,22 +704,6 @@ pub(crate) struct ElectArgs {
 /// Names of the hidden commands through which `lock` and `elect` run CMD.
 pub(crate) const SUPERVISE: &str = "supervise";
 pub(crate) const RUN_WITH_PARENT: &str = "run-with-parent";
-
-/// Arguments of `export`.
-#[derive(Debug, Args)]
-pub(crate) struct ExportArgs {
-    /// Include only keys that start with this prefix
-    #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
-    pub(crate) prefix: OsString,
-    #[command(flatten)]
-    _always: AlwaysPrefix,
-    /// Export the keys as of revision N
-    #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
-    pub(crate) revision: Option<u64>,
-    /// Resume an interrupted export after this key
-    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
-    pub(crate) after: Option<OsString>,
-}
 
 /// Arguments of `console`.
 #[derive(Debug, Args)]

@@ -108,6 +108,29 @@ pub(crate) fn run(
     }
 }
 
+/// Returns advice for a failed command that has addresses but no identity, as one does that was
+/// copied from a log. The addresses may be another cluster's, so they never get the credentials of
+/// the context in use.
+pub(crate) fn missing_flag(given: &ConnectArgs) -> Option<String> {
+    let is_typed = given.endpoints.is_some() && given.inherited_from().is_none();
+    let has_identity =
+        given.context.is_some() || given.tls.cert.is_some() || given.login.user.is_some();
+    if !is_typed || has_identity {
+        return None;
+    }
+
+    if let Some(name) = SavedContexts::read().ok().and_then(|saved| saved.current) {
+        return Some(format!(
+            "--endpoints overrides the context in use: if it is the same cluster, replace that \
+             flag with --context {}",
+            escape::for_shell(name.as_bytes())
+        ));
+    }
+
+    let lacks_ca = given.tls.cacert.is_none() && given.urls().ok()?.starts_with("https://");
+    lacks_ca.then(|| "for a secure cluster, add --credentials DIR, or --cacert FILE".into())
+}
+
 fn warn_if_overridden(given: &ConnectArgs, saved: &SavedContexts) {
     if let Some(warning) = given.overrides(saved) {
         output::warn(&warning);

@@ -34,7 +34,11 @@ pub(crate) struct ImportArgs {
     /// Store a null in JSON or YAML as an empty value, or skip it [default: skip, with a note]
     #[arg(long, value_name = "ACTION", conflicts_with_all = MIGRATIONS)]
     pub(crate) null: Option<NullAction>,
-    /// Import the Nth document of a YAML file that has several
+    /// Store this value for an empty section, such as 'tls: {}'. Traefik needs 'true' [default: the
+    /// text {}, with a warning]
+    #[arg(long, value_name = "VALUE", conflicts_with_all = MIGRATIONS)]
+    pub(crate) empty_section: Option<String>,
+    /// Import the Nth document of a YAML or properties file that has several
     #[arg(long, value_name = "N", conflicts_with_all = MIGRATIONS)]
     #[arg(value_parser = whole(1..=u64::MAX))]
     pub(crate) document: Option<u64>,

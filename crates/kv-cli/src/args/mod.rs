@@ -7,6 +7,7 @@ pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod context;
 pub(crate) mod etcdctl;
+pub(crate) mod export;
 mod groups;
 pub(crate) mod hints;
 pub(crate) mod import;

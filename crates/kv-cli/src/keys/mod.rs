@@ -18,4 +18,5 @@ pub(crate) mod tree;
 pub(crate) mod txn;
 pub(crate) mod undo;
 pub(crate) mod watch;
+mod watch_batch;
 pub(crate) mod write;

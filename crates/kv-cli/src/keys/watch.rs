@@ -15,6 +15,7 @@ use kv_client::{Kv, Watcher};
 use kv_connect::Environment;
 use log::warn;
 
+use super::watch_batch;
 use crate::args::commands::WatchArgs;
 use crate::escape;
 use crate::failure::Failure;
@@ -24,7 +25,7 @@ use crate::output::events;
 use crate::output::{self, Format, written};
 
 /// Interval at which a watch notices Ctrl-C at the prompt.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `watch`. It ends only with an error or a signal.
 pub(crate) fn run(
@@ -38,6 +39,9 @@ pub(crate) fn run(
     let mut watch = Watch::new(range.key.clone(), range.range_end.clone());
     watch.options.prev = args.prev;
     watch.options.from = args.since.map(Revision::new);
+    if args.batch {
+        return watch_batch::run(args, &watch, kv, environment);
+    }
 
     let mut reporter = Reporter { args, kv, environment, format, out, reported: BTreeMap::new() };
     let mut contact = Contact::new();
@@ -201,6 +205,6 @@ fn variable(bytes: &[u8]) -> OsString {
     OsString::from_vec(bytes.into_owned())
 }
 
-fn cannot_run(program: &OsString, error: &io::Error) -> Failure {
+pub(super) fn cannot_run(program: &OsString, error: &io::Error) -> Failure {
     Failure::Usage(format!("cannot run {}: {error}", program.display()))
 }

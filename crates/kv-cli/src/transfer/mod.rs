@@ -5,4 +5,5 @@ pub(crate) mod export;
 mod file_kind;
 mod from_etcd;
 pub(crate) mod import;
+mod prefix;
 pub(crate) mod snapshot;

@@ -3,6 +3,8 @@
 //! 1. [`import`] reads the whole file, so a syntax error changes nothing.
 //! 2. [`compare`] plans an undo whose earlier state is the file. In each step, `before` is
 //!    therefore the wanted pair, and `after` is the stored one.
+//!    [`promotion`] rejects a plan that empties the prefix by mistake, and [`leftovers`] names
+//!    what stays.
 //! 3. [`guard`] writes the steps, on the condition that no key of the file has changed since.
 //! 4. [`report`] prints them.
 //!
@@ -10,6 +12,8 @@
 
 mod compare;
 mod guard;
+mod leftovers;
+mod promotion;
 mod report;
 
 use std::io::Write;
@@ -20,7 +24,7 @@ use kv_client::{Client, Kv};
 use kv_undo::{Difference, Plan};
 
 use self::guard::Guard;
-use super::import;
+use super::{import, prefix};
 use crate::args::apply::ApplyArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
@@ -44,7 +48,7 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     // `app` also covers `apple/`, and an empty prefix usually comes from an unset shell variable.
-    if args.prune && !args.prefix.as_bytes().ends_with(args.separator.as_bytes()) {
+    if args.prune && !prefix::is_folder(args.prefix.as_bytes(), &args.separator) {
         return Err(Failure::Usage(format!(
             "--prune needs a prefix that ends with the separator {}, because {} can also match \
              unrelated keys",
@@ -52,6 +56,7 @@ pub(crate) fn run(
             escape::abridged(args.prefix.as_bytes())
         )));
     }
+    prefix::warn_unless_folder(args.prefix.as_bytes(), &args.separator);
 
     let file = import::read_all(&args.file, &args.for_reading(), input, client)?;
     if args.prune && file.values.is_empty() {
@@ -61,10 +66,19 @@ pub(crate) fn run(
     }
 
     let mut guard = Guard::new(&file, args, kv)?;
+    if !args.prune {
+        leftovers::warn(&file, args, kv);
+    }
+
+    let exported_keys = file.is_export.then_some(file.values.len());
     let plan = match &guard {
         Some(guard) => compare::plan(file, guard.compared(), args, kv)?,
         None => Plan::default(),
     };
+    if let Some(keys) = exported_keys {
+        promotion::expect_overlap(&plan, keys, args, invocation)?;
+    }
+
     let batches = divide(&plan, client)?;
     if args.dry_run || args.check {
         let printed = written(report::print(&plan.steps, args, format, out));

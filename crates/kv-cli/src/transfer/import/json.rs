@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 use super::entry::Entry;
 use super::records::{Origin, Records};
 use super::text::LineIndex;
-use super::tree::{self, Child, Element, MAX_DEPTH};
+use super::tree::{self, Child, Element, MAX_DEPTH, Shape};
 use crate::args::import::{FileFormat, ImportArgs};
 
 /// The fields of an object, in their order.
@@ -165,12 +165,23 @@ impl<'a> Listing<'a> {
     }
 }
 
+/// Returns a field because of which an object would be read as a listing, and not as a document.
+pub(crate) fn listing_field(object: &str) -> Option<String> {
+    let value = serde_json::from_str(object).ok()?;
+    Listing::of(value)?;
+
+    let is_telling = |name: &String| {
+        name.eq_ignore_ascii_case("key") || ["kvs", "header", "revision"].contains(&name.as_str())
+    };
+    Fields::of(value).0.into_iter().map(|(name, _)| name).find(is_telling)
+}
+
 /// Reads a text whose lines end with `\n`.
 pub(super) fn read(
     text: &str,
     args: &ImportArgs,
     warnings: &mut Vec<String>,
-    skipped: &mut Vec<Vec<u8>>,
+    shape: &mut Shape,
 ) -> Result<Vec<Entry>, String> {
     let text = &strict(text);
     let file = File { text, lines: LineIndex::new(text) };
@@ -206,7 +217,7 @@ pub(super) fn read(
                     values.len()
                 ));
             }
-            None => return tree::flatten(file.element(value, 0)?, "json", args, skipped),
+            None => return tree::flatten(file.element(value, 0)?, "json", args, shape),
         };
 
         let Listing { records: listed, origin, count } = listing;

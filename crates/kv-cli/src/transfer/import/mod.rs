@@ -25,20 +25,24 @@ mod source;
 mod text;
 mod toml;
 mod tree;
+mod unused;
 mod writer;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use kv_client::{Client, Kv};
 use serde::Serialize;
 
+pub(super) use self::json::listing_field;
 use self::source::Source;
+pub(super) use self::text::MAX_DOCUMENT_BYTES;
 use self::writer::Writer;
 use super::export::Record;
-use super::from_etcd;
+use super::{from_etcd, prefix};
 use crate::args::import::ImportArgs;
 use crate::args::invocation::Invocation;
 use crate::escape;
@@ -68,6 +72,9 @@ pub(crate) fn run(
     let Some(path) = &args.file else {
         return from_etcd::run(&args.migration, client, format, input, out);
     };
+
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    prefix::warn_unless_folder(prefix.as_bytes(), &args.separator);
 
     let source = Source::open(path, args, input, client)?;
     if args.dry_run {
@@ -179,6 +186,10 @@ pub(super) struct Content {
     pub(super) values: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The keys that the file names without a value.
     pub(super) skipped: BTreeSet<Vec<u8>>,
+    /// What the keys of each list start with.
+    pub(super) lists: BTreeSet<Vec<u8>>,
+    /// Whether the file consists of records, which have whole keys.
+    pub(super) is_export: bool,
 }
 
 /// Reads a file to its end, for `apply`. Of two records with one key, the later one counts.
@@ -204,5 +215,10 @@ pub(super) fn read_all(
     })?;
 
     summary.warn();
-    Ok(Content { values, skipped: summary.skipped.into_iter().collect() })
+    Ok(Content {
+        values,
+        skipped: summary.shape.skipped.into_iter().collect(),
+        lists: summary.shape.lists.into_iter().collect(),
+        is_export: summary.format.is_none(),
+    })
 }

@@ -2,6 +2,8 @@
 //!
 //! The crate `java-properties` is not used, because it rejects the surrogate pairs in which Java
 //! writes every character beyond U+FFFF.
+//!
+//! Spring divides a file into documents at `#---`, which is a comment for Java.
 
 use std::collections::HashMap;
 use std::mem;
@@ -35,7 +37,7 @@ pub(super) fn read(
     let mut entries: Vec<Entry> = Vec::new();
     let mut positions = HashMap::new();
 
-    for (number, line) in logical_lines(text) {
+    for (number, line) in select(documents(text), args, warnings)? {
         let (name, value) = property(&line).map_err(|why| format!("line {number} {why}"))?;
         let entry = Entry::new(number, name.as_bytes(), value.into_bytes(), args)?;
 
@@ -54,16 +56,56 @@ pub(super) fn read(
     Ok(entries)
 }
 
-/// Drops comments and joins continued lines. Each result has the number of its first line.
-fn logical_lines(text: &str) -> Vec<(u64, String)> {
+/// Lines without comments and continuations, each with the number of its first line in the file.
+type Document = Vec<(u64, String)>;
+
+/// Returns the document that `--document` selects, or else all of them as one, as Java reads them.
+fn select(
+    documents: Vec<Document>,
+    args: &ImportArgs,
+    warnings: &mut Vec<String>,
+) -> Result<Document, String> {
+    let count = documents.len();
+    if let Some(number) = args.document {
+        return (1..)
+            .zip(documents)
+            .find_map(|(at, document)| (at == number).then_some(document))
+            .ok_or_else(|| format!("there is no document {number}: the file has {count}"));
+    }
+
+    if count > 1 {
+        warnings.push(format!(
+            "the file has {count} Spring documents, which are merged whatever their profiles: \
+             choose one with --document N, from 1"
+        ));
+    }
+    Ok(documents.concat())
+}
+
+/// Returns whether a line is Spring's separator, which is never part of a longer comment.
+fn separates_documents(lines: &[&str], at: usize) -> bool {
+    let line = lines[at].trim_end_matches(BLANKS);
+    let Some(mark @ ("#" | "!")) = line.strip_suffix("---") else { return false };
+
+    let mut neighbours = [at.checked_sub(1), Some(at + 1)].into_iter().flatten();
+    !neighbours.any(|at| lines.get(at).is_some_and(|line| line.starts_with(mark)))
+}
+
+/// Drops comments, joins continued lines, and returns the documents that are not empty.
+fn documents(text: &str) -> Vec<Document> {
+    let mut documents = Vec::new();
     let mut lines = Vec::new();
     let mut joined = String::new();
     let mut start = 0;
 
     // The added line completes a continuation at the end of the file.
-    for (number, line) in (1..).zip(text.lines().chain([""])) {
+    let physical: Vec<_> = text.lines().chain([""]).collect();
+    for (number, (at, line)) in (1..).zip(physical.iter().enumerate()) {
         let line = line.trim_start_matches(BLANKS);
         if joined.is_empty() {
+            if separates_documents(&physical, at) {
+                documents.push(mem::take(&mut lines));
+            }
             if line.is_empty() || line.starts_with(['#', '!']) {
                 continue;
             }
@@ -79,7 +121,10 @@ fn logical_lines(text: &str) -> Vec<(u64, String)> {
             joined.pop();
         }
     }
-    lines
+
+    documents.push(lines);
+    documents.retain(|document| !document.is_empty());
+    documents
 }
 
 /// Returns the name and the value in a logical line.

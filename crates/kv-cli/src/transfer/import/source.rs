@@ -10,7 +10,8 @@ use kv_client::Client;
 
 use super::entry::{Entry, SizeCheck};
 use super::records::{Origin, Records};
-use super::{detect, env, json, properties, text, toml, tree, yaml};
+use super::tree::Shape;
+use super::{detect, env, json, properties, text, toml, tree, unused, yaml};
 use crate::args::import::{FileFormat, ImportArgs};
 use crate::failure::Failure;
 use crate::input::Input;
@@ -36,8 +37,9 @@ pub(super) enum Source {
 pub(super) struct Summary {
     /// The number of lines, if the file has one record per line.
     pub(super) lines: u64,
-    /// The keys that have no entry because they are null, with `--prefix` applied.
-    pub(super) skipped: Vec<Vec<u8>>,
+    /// The format of a document, or `None` if the file consists of records.
+    pub(super) format: Option<FileFormat>,
+    pub(super) shape: Shape,
     notes: Vec<String>,
     warnings: Vec<String>,
 }
@@ -188,6 +190,7 @@ impl Source {
             }
         }
 
+        summary.warnings.extend(unused::flags(args, summary.format));
         if is_empty {
             let after = if args.skip > 0 { " after the skipped lines" } else { "" };
             summary.warnings.push(format!("the file has no keys{after}"));
@@ -243,9 +246,13 @@ fn parse_document(
     })?;
 
     summary.notes.extend(guess);
-    if args.null.is_none() && !summary.skipped.is_empty() {
-        summary.notes.push(describe_skipped(&summary.skipped));
+    let is_flat = matches!(format, FileFormat::Env | FileFormat::Properties);
+    summary.format = (is_flat || summary.shape.is_tree).then_some(format);
+
+    if args.null.is_none() && !summary.shape.skipped.is_empty() {
+        summary.notes.push(describe_skipped(&summary.shape.skipped));
     }
+    describe_invented(summary);
     Ok(entries)
 }
 
@@ -255,17 +262,35 @@ fn parse_as(
     args: &ImportArgs,
     summary: &mut Summary,
 ) -> Result<Vec<Entry>, String> {
-    let Summary { skipped, warnings, .. } = summary;
+    let Summary { shape, warnings, .. } = summary;
     let entries = match format {
         FileFormat::Env => env::read(text, args)?,
         FileFormat::Properties => properties::read(text, args, warnings)?,
-        FileFormat::Toml => tree::flatten(toml::parse(text)?, "toml", args, skipped)?,
-        FileFormat::Yaml => tree::flatten(yaml::parse(text, args)?, "yaml", args, skipped)?,
-        _ => json::read(text, args, warnings, skipped)?,
+        FileFormat::Toml => tree::flatten(toml::parse(text)?, "toml", args, shape)?,
+        FileFormat::Yaml => tree::flatten(yaml::parse(text, args)?, "yaml", args, shape)?,
+        _ => json::read(text, args, warnings, shape)?,
     };
 
     expect_no_conflicts(&entries, format)?;
     Ok(entries)
+}
+
+/// Names every key whose value is not in the file. Any of them may have switched TLS off.
+fn describe_invented(Summary { shape, notes, warnings, .. }: &mut Summary) {
+    let names = |keys: &[Vec<u8>]| {
+        keys.iter().map(|it| escape::abridged(it)).collect::<Vec<_>>().join(", ")
+    };
+
+    if !shape.empty_sections.is_empty() {
+        warnings.push(format!(
+            "empty sections become the text {{}}, which an application may read as \"off\": {}; \
+             choose their value with --empty-section, such as true for Traefik",
+            names(&shape.empty_sections)
+        ));
+    }
+    if !shape.empty_lists.is_empty() {
+        notes.push(format!("empty lists become the text []: {}", names(&shape.empty_lists)));
+    }
 }
 
 fn describe_skipped(keys: &[Vec<u8>]) -> String {

@@ -5,7 +5,7 @@ use crate::input::lines::BYTE_ORDER_MARK;
 use crate::interrupt;
 
 /// The maximum size of a file that is read as a whole.
-const MAX_DOCUMENT_BYTES: usize = 256 << 20;
+pub(crate) const MAX_DOCUMENT_BYTES: usize = 256 << 20;
 
 /// Maps offsets in a text to line numbers.
 pub(super) struct LineIndex {

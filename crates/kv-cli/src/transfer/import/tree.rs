@@ -52,18 +52,36 @@ pub(super) fn too_deep(line: u64) -> String {
     format!("line {line} is nested more than {MAX_DEPTH} levels deep")
 }
 
+/// What the entries of a document do not show. The keys have `--prefix` applied.
+#[derive(Default)]
+pub(super) struct Shape {
+    /// Whether the file was read as a tree. A JSON file may consist of records instead.
+    pub(super) is_tree: bool,
+    /// The keys that have no entry because they are null.
+    pub(super) skipped: Vec<Vec<u8>>,
+    /// The keys that get the text `{}` without the user's choice.
+    pub(super) empty_sections: Vec<Vec<u8>>,
+    /// The keys that get the text `[]`.
+    pub(super) empty_lists: Vec<Vec<u8>>,
+    /// What the keys of each list start with.
+    pub(super) lists: Vec<Vec<u8>>,
+}
+
 /// Returns the entries of a document. `format` is the value of `--format` that stands for it.
-/// The keys of nulls that get no entry are added to `skipped`.
 pub(super) fn flatten(
     root: Element,
     format: &str,
     args: &ImportArgs,
-    skipped: &mut Vec<Vec<u8>>,
+    shape: &mut Shape,
 ) -> Result<Vec<Entry>, String> {
+    shape.is_tree = true;
     let children = match root {
         Element::Null => Vec::new(),
         Element::Map(fields) => fields,
-        Element::List(items) if args.format.is_some() => items,
+        Element::List(items) if args.format.is_some() => {
+            shape.lists.push(prefixed(&[], args));
+            items
+        }
         // More likely, these are records of a kind that is not known here.
         Element::List(_) => {
             return Err(format!(
@@ -79,7 +97,7 @@ pub(super) fn flatten(
     };
 
     let mut entries = Vec::new();
-    add(children, &[], args, &mut entries, skipped)?;
+    add(children, &[], args, &mut entries, shape)?;
     Ok(entries)
 }
 
@@ -89,23 +107,37 @@ fn add(
     path: &[u8],
     args: &ImportArgs,
     entries: &mut Vec<Entry>,
-    skipped: &mut Vec<Vec<u8>>,
+    shape: &mut Shape,
 ) -> Result<(), String> {
     for Child { name, line, element } in children {
         let key = [path, &name].concat();
+        let below = || [&key, args.separator.as_bytes()].concat();
+
+        // In YAML, a list becomes null when its last item is removed.
+        if matches!(element, Element::List(_) | Element::Null) {
+            shape.lists.push(prefixed(&below(), args));
+        }
+
         let value = match (element, args.null) {
             (Element::Scalar(value), _) => value,
             // Empty lists and maps have no leaves, so they would vanish without a key of their own.
-            (Element::List(items), _) if items.is_empty() => b"[]".to_vec(),
-            (Element::Map(fields), _) if fields.is_empty() => b"{}".to_vec(),
+            (Element::List(items), _) if items.is_empty() => {
+                shape.empty_lists.push(prefixed(&key, args));
+                b"[]".to_vec()
+            }
+            (Element::Map(fields), _) if fields.is_empty() => {
+                if args.empty_section.is_none() {
+                    shape.empty_sections.push(prefixed(&key, args));
+                }
+                args.empty_section.as_deref().unwrap_or("{}").into()
+            }
             (Element::List(children) | Element::Map(children), _) => {
-                let path = [&key, args.separator.as_bytes()].concat();
-                add(children, &path, args, entries, skipped)?;
+                add(children, &below(), args, entries, shape)?;
                 continue;
             }
             (Element::Null, Some(NullAction::Empty)) => Vec::new(),
             (Element::Null, Some(NullAction::Skip) | None) => {
-                skipped.push(prefixed(&key, args));
+                shape.skipped.push(prefixed(&key, args));
                 continue;
             }
         };

@@ -1,7 +1,13 @@
 //! `export`: writes keys and values as JSON Lines, which `import` reads.
 //!
 //! An export shows one revision, however long it takes. After an interruption, it prints how to
-//! resume.
+//! resume. With `--format`, it writes a configuration [`mod@file`] instead.
+
+mod env;
+mod file;
+mod json;
+mod tree;
+mod yaml;
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal, Write};
@@ -11,7 +17,7 @@ use kv_client::Kv;
 use kv_client::kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision};
 use serde::Serialize;
 
-use crate::args::commands::ExportArgs;
+use crate::args::export::ExportArgs;
 use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
@@ -86,6 +92,9 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
     let total = first.reply.count;
     let rest = first.reply.next_key.map(|key| kv.pairs(Range { key: key.to_vec(), ..range }));
     let pairs = first.reply.kvs.into_iter().map(Ok).chain(rest.into_iter().flatten());
+    if let Some(format) = args.format {
+        return file::write(pairs, format, args, out);
+    }
 
     // On a terminal, the records would overwrite the bar.
     let mut progress =

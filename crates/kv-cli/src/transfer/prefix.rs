@@ -1,0 +1,23 @@
+//! Checks the prefix that goes in front of the names of a file.
+
+use crate::{escape, output};
+
+/// Returns whether a prefix ends between two names. `app` does not, and also covers `apple/`.
+pub(super) fn is_folder(prefix: &[u8], separator: &str) -> bool {
+    prefix.ends_with(b"/") || prefix.ends_with(separator.as_bytes())
+}
+
+/// Only warns, because a prefix such as `APP_` can be intended.
+pub(super) fn warn_unless_folder(prefix: &[u8], separator: &str) {
+    if prefix.is_empty() || is_folder(prefix, separator) {
+        return;
+    }
+
+    output::warn(&format!(
+        "the prefix {} lacks a final separator, so the name x stands for the key {}; did you mean \
+         {}?",
+        escape::abridged(prefix),
+        escape::abridged(&[prefix, b"x"].concat()),
+        escape::abridged(&[prefix, separator.as_bytes()].concat())
+    ));
+}
