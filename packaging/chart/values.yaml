@@ -92,7 +92,7 @@ backup:
 # values with the nodes as that of kv-backup.
 mirror:
   enabled: false
-  # The client URLs of etcd, separated by commas.
+  # A client URL of etcd, or a list of them.
   source: ""
   # If etcd requires a login: a user with the role root, and the secret and key of its password.
   user: root

@@ -139,6 +139,11 @@ func (a *application) watch(ctx context.Context, start int64) {
 
 		// A write whose outcome was unknown can have a second event.
 		for _, event := range response.Events {
+			if event.Type == clientv3.EventTypeDelete {
+				a.lose(fmt.Errorf("%s was deleted", event.Kv.Key))
+				continue
+			}
+
 			number := must(strconv.ParseInt(string(event.Kv.Value), 10, 64))
 			if expected := a.seen.Load(); number > expected {
 				a.lose(fmt.Errorf("the event of write %d is missing", expected))

@@ -34,28 +34,66 @@ pub(super) fn install_application(node: &Node) -> Result<(), Failure> {
 }
 
 pub(super) fn run(node: &Node) -> Result<(), Failure> {
-    let script_below = |heading| Section::read(PAGE, heading)?.script(0);
-    node.follow(&script_below("## Start the standby")?)?;
+    let install = script_below("## Start the standby")?;
+    node.follow(&format!("{install} --set mirror.passwordSecret=shop-etcd"))?;
+    wait_for_standby(node)?;
 
-    let check = script_below("## Check the standby")?;
-    node.wait_until(&format!("set -e; {check}"))?;
+    let switch = script_below("## Switch")?;
+    node.write("switch.sh", &switch)?;
+    node.write("wrong-name.sh", &switch.replace("etcd=shop-etcd", "etcd=shop"))?;
+    node.expect_failure("sh wrong-name.sh")?;
+    expect_phase(node, "mirroring")?;
     check_clients(node, "beside the standby")?;
 
-    // The worst moment for a failure is just before the pods stop.
-    let switch = script_below("## Switch")?;
-    node.write("failing.sh", &switch.replace("k delete pod ", "exit 1 # "))?;
-    node.expect_failure("sh failing.sh")?;
-    node.follow(&script_below("### If the script fails")?)?;
-    node.run(&format!("{KUBECTL} rollout status statefulset/shop-etcd --timeout 5m"))?;
+    cancel(node, &switch)?;
     check_clients(node, "at a cancelled switch")?;
 
-    node.wait_until(&format!("set -e; {check}"))?;
-    node.write("switch.sh", &switch)?;
+    // Interrupted before the wait for the DNS, so that the pause has that wait only once.
+    wait_for_standby(node)?;
+    node.write("interrupted.sh", &switch.replace("sleep ", "exit 1 # "))?;
+    node.expect_failure("sh interrupted.sh")?;
+    expect_phase(node, "drained")?;
     node.run("sh switch.sh")?;
-    check_clients(node, "at the switch")?;
+    check_clients(node, "at a switch that is interrupted and resumed")?;
+
+    // Neither script may change anything now.
+    node.expect("sh switch.sh", "the switch is complete")?;
+    node.expect_failure(&script_below("### If the script fails")?)?;
+    expect_no_etcd(node)?;
 
     remove_etcd(node)?;
     node.run("kubectl delete namespace shop --wait=false").map(drop)
+}
+
+fn script_below(heading: &str) -> Result<String, Failure> {
+    Section::read(PAGE, heading)?.script(0)
+}
+
+fn wait_for_standby(node: &Node) -> Result<(), Failure> {
+    node.wait_until(&format!("set -e; {}", script_below("## Check the standby")?))
+}
+
+fn expect_phase(node: &Node, phase: &str) -> Result<(), Failure> {
+    let status = format!("{KUBECTL} exec deployment/kv-quorate-mirror -- kv-cli migrate status");
+    node.run(&format!("({status} || true) | grep '^Phase: *{phase}'")).map(drop)
+}
+
+fn expect_no_etcd(node: &Node) -> Result<(), Failure> {
+    node.expect(&format!("{KUBECTL} get statefulsets -o name"), "statefulset.apps/kv-quorate")
+}
+
+/// Returns to etcd at the last possible moment, when its names already lead to the standby.
+fn cancel(node: &Node, switch: &str) -> Result<(), Failure> {
+    node.write("failing.sh", &switch.replace(r#"[ -z "$pods" ] ||"#, "exit 1 #"))?;
+    node.expect_failure("sh failing.sh")?;
+    expect_phase(node, "drained")?;
+
+    node.follow(&script_below("### If the script fails")?)?;
+    node.run(&format!(
+        "{KUBECTL} rollout status statefulset/shop-etcd --timeout 5m
+         helm upgrade shop ./shop --namespace shop --reuse-values"
+    ))
+    .map(drop)
 }
 
 fn remove_etcd(node: &Node) -> Result<(), Failure> {
@@ -64,7 +102,7 @@ fn remove_etcd(node: &Node) -> Result<(), Failure> {
     node.follow(&section.script(0)?.replace("CHART", "./shop"))?;
     node.run("helm upgrade shop ./shop --namespace shop --reuse-values")?;
 
-    node.expect(&format!("{KUBECTL} get statefulsets -o name"), "statefulset.apps/kv-quorate")?;
+    expect_no_etcd(node)?;
     node.run(&format!("{KUBECTL} get service/shop-etcd{{,-headless}} secret/shop-etcd"))?;
 
     // Each client must connect again, through the old names.

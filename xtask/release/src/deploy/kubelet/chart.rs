@@ -41,9 +41,8 @@ pub(super) fn run(node: &Node) -> Result<(), Failure> {
     remove_fourth_pod(node)?;
     verify(node, 3, "its removal")?;
 
-    let pods = format!(
-        "{KUBECTL} get pods -l app.kubernetes.io/name=quorate -o jsonpath={{..containerID}}"
-    );
+    let nodes = "--selector app.kubernetes.io/name=quorate";
+    let pods = format!("{KUBECTL} get pods {nodes} --output jsonpath={{..containerID}}");
     let containers = node.run(&pods)?;
     node.follow(&script_below("## Enlarge the volumes")?)?;
     verify(node, 3, "a new size of the volumes")?;
