@@ -198,7 +198,7 @@ impl<R: Read + Seek> Reader<R> {
         })
     }
 
-    /// Returns the revision of the last version, or 0 if there is none. This reads only a few pages.
+    /// Returns the revision of the last version, or 0 if there is none. Reads only a few pages.
     pub fn last_revision(&mut self) -> Result<u64, ReadError> {
         // bbolt removes an empty leaf when it commits, so the last leaf has the last version.
         let mut revision = 0;
