@@ -4,6 +4,9 @@
 //! first. The store does not record undos. A revision counts as one if it takes back the latest
 //! write of each key that it shares with the chosen revisions. A corrected import does not: it
 //! gives at least one of those keys a new value.
+//!
+//! Nothing counts as an undo once the chosen revisions have been reverted as a whole. A revision
+//! that brings their values back after that is a second attempt, which must be spared.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -93,17 +96,41 @@ fn hash(pair: Option<&KeyValue>) -> u64 {
     hasher.finish()
 }
 
-/// Adds what one other revision has done to the changed keys, and leaves `events` empty.
-fn add_revision(
-    changed: &mut BTreeMap<Bytes, ChangedKey>,
-    events: &mut Vec<Event>,
-    rewrites: Rewrites,
-) {
-    let is_undo = events.iter().all(|event| changed[&event.kv.key].is_taken_back_by(event));
-    for event in events.drain(..) {
-        if let Some(entry) = changed.get_mut(&event.kv.key) {
+/// The changed keys, as far as the history has been read.
+#[derive(Default)]
+struct Changes {
+    keys: BTreeMap<Bytes, ChangedKey>,
+    /// The number of keys that are [`Later::Reverted`].
+    reverted_keys: usize,
+    /// All keys have been reverted at the same time.
+    was_reverted: bool,
+}
+
+impl Changes {
+    fn add_chosen(&mut self, event: Event) {
+        let entry = self.keys.entry(event.kv.key.clone()).or_insert_with(|| ChangedKey {
+            difference: Difference { before: event.prev.clone(), after: None },
+            later: Later::Untouched,
+            later_writes: Vec::new(),
+        });
+
+        self.reverted_keys -= usize::from(entry.later == Later::Reverted);
+        self.was_reverted = false;
+        entry.add_chosen(event);
+    }
+
+    /// Adds what one other revision has done to the changed keys, and leaves `events` empty.
+    fn add_other(&mut self, events: &mut Vec<Event>, rewrites: Rewrites) {
+        let is_taken_back = |event: &Event| self.keys[&event.kv.key].is_taken_back_by(event);
+        let is_undo = !self.was_reverted && events.iter().all(is_taken_back);
+
+        for event in events.drain(..) {
+            let Some(entry) = self.keys.get_mut(&event.kv.key) else { continue };
+            self.reverted_keys -= usize::from(entry.later == Later::Reverted);
             entry.add_other(event, is_undo, rewrites);
+            self.reverted_keys += usize::from(entry.later == Later::Reverted);
         }
+        self.was_reverted |= self.reverted_keys == self.keys.len();
     }
 }
 
@@ -117,28 +144,23 @@ pub(crate) fn changed_keys<H: History>(
 ) -> Result<BTreeMap<Bytes, ChangedKey>, H::Error> {
     let (first, last) = chosen.bounds().unwrap_or_default();
 
-    let mut changed = BTreeMap::new();
+    let mut changes = Changes::default();
     let mut pending: Vec<Event> = Vec::new();
     let mut visit = |event: Event| {
         if pending.last().is_some_and(|last| last.kv.mod_revision != event.kv.mod_revision) {
-            add_revision(&mut changed, &mut pending, rewrites);
+            changes.add_other(&mut pending, rewrites);
         }
 
         if chosen.contains(event.kv.mod_revision) {
-            let entry = changed.entry(event.kv.key.clone()).or_insert_with(|| ChangedKey {
-                difference: Difference { before: event.prev.clone(), after: None },
-                later: Later::Untouched,
-                later_writes: Vec::new(),
-            });
-            entry.add_chosen(event);
-        } else if changed.contains_key(&event.kv.key) {
+            changes.add_chosen(event);
+        } else if changes.keys.contains_key(&event.kv.key) {
             pending.push(event);
         }
     };
 
     history.scan(keys, &Spans::from(first..=last), Events::WithPrevious, &mut visit)?;
     history.scan(keys, &Spans::from(last.next()..=now), Events::All, &mut visit)?;
-    add_revision(&mut changed, &mut pending, rewrites);
+    changes.add_other(&mut pending, rewrites);
 
-    Ok(changed)
+    Ok(changes.keys)
 }
