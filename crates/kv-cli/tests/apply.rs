@@ -542,6 +542,52 @@ fn deployments_are_undone_newest_first() {
 }
 
 #[test]
+fn a_change_that_was_reverted_and_then_made_again_is_spared() {
+    let desk = Desk::new();
+    let deploy = |text| {
+        save(&desk, text);
+        apply(&desk, "--prune", 0)
+    };
+    deploy("{host: db1, password: old}");
+    let first_try = deploy("{host: db2, password: old}");
+    deploy("{host: db1, password: old}");
+    deploy("{host: db2, password: new}");
+
+    assert_eq!(desk.follow(&first_try, "to undo").code, 3);
+    desk.expect(LIST, "app/host\tdb2\napp/password\tnew\n");
+}
+
+#[test]
+fn a_copy_follows_a_prefix_whose_keys_are_all_replaced() {
+    let desk = Desk::new();
+    let copy = "kv export app/ | kv apply - --prefix copy/ --prune";
+    desk.fails(&format!("kv put app/v1 a; {copy}"), 0, "1 created");
+    desk.fails(&format!("kv mv app/v1 app/v2; {copy}"), 0, "1 created, 0 updated, 1 deleted");
+}
+
+#[test]
+fn a_promotion_without_the_final_slash_exports_nothing() {
+    let desk = Desk::new();
+    desk.sh("kv put staging/host new; kv put APP_HOST new");
+    desk.fails("kv export staging --format yaml", 2, "end the prefix with");
+
+    let run = desk.sh("kv export APP_ --format env");
+    assert_eq!((&*run.out, &*run.err), ("HOST='new'\n", ""));
+}
+
+#[test]
+fn only_numbered_keys_count_as_items_also_in_properties() {
+    let desk = Desk::new();
+    desk.sh("kv put app/db/password secret; kv put 'app/allow[1]' b");
+
+    save(&desk, "db:\nport: 1\n");
+    assert!(!apply(&desk, "", 0).err.contains("but stay"));
+
+    desk.sh("echo 'allow[0]=a' > a.properties");
+    desk.fails("kv apply a.properties --prefix app/", 0, "allow[1]");
+}
+
+#[test]
 fn a_pasted_undo_that_lacks_an_identity_names_the_flag() {
     let desk = desk();
     let run = apply(&desk, "--prune", 0);

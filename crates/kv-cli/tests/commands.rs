@@ -3,6 +3,7 @@
 use kv_proto::{Difference, KeyValue, RangeReply, Revision, Role, Rpc, RpcReply, Sending};
 use kv_testkit::{Process, Signal, programs, wait_until};
 use serde_json::{Value, json};
+use std::os::unix::process::CommandExt;
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
 use crate::runs::{Run, at, kv_cli, parsed};
@@ -369,7 +370,8 @@ fn signals_do_not_prolong_the_wait_for_metrics() {
     for (name, verdict) in [("status", "1 of 1 nodes up"), ("doctor", "only one node")] {
         let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
         command.args(["--endpoints", &server.address, "--timeout", "20s", name]);
-        let mut cli = Process::spawn(&mut command);
+        // If a group with a stopped process becomes orphaned, the kernel hangs up on all of it.
+        let mut cli = Process::spawn(command.process_group(0));
 
         // Each stop interrupts the reads of all threads.
         wait_until("the command to give up on the metrics", || {
@@ -378,7 +380,7 @@ fn signals_do_not_prolong_the_wait_for_metrics() {
             cli.exit_status().is_some()
         });
 
-        assert!(cli.log().contains(verdict), "{}", cli.log());
+        assert!(cli.log().contains(verdict), "{:?}: {}", cli.exit_status(), cli.log());
     }
 }
 

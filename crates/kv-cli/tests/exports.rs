@@ -142,7 +142,7 @@ fn what_a_format_cannot_express_is_rejected_by_name() {
         ("e/ --format yaml", 2, "e/up has a lease"),
         ("f/ --format yaml", 2, "is too long"),
         ("typo/ --format yaml", 1, "no key has the prefix typo/"),
-        ("a --format yaml", 0, "did you mean a/?"),
+        ("a --format yaml", 2, "did you mean a/?"),
     ] {
         desk.fails(&format!("kv export {rest}"), code, cause);
     }

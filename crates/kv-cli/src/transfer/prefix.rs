@@ -7,9 +7,10 @@ pub(super) fn is_folder(prefix: &[u8], separator: &str) -> bool {
     prefix.ends_with(b"/") || prefix.ends_with(separator.as_bytes())
 }
 
-/// Only warns, because a prefix such as `APP_` can be intended.
+/// Warns if a prefix ends inside a word. Any punctuation is likely intended, as in `APP_`.
 pub(super) fn warn_unless_folder(prefix: &[u8], separator: &str) {
-    if prefix.is_empty() || is_folder(prefix, separator) {
+    let ends_in_word = prefix.last().is_some_and(|byte| !byte.is_ascii_punctuation());
+    if !ends_in_word || is_folder(prefix, separator) {
         return;
     }
 

@@ -41,7 +41,12 @@ fn find(file: &Content, args: &ApplyArgs, kv: &Kv) -> Result<Vec<String>, Error>
 
         // With the separator, this also finds the `[]` of a list that is no longer empty.
         let path = [key, separator].concat();
-        let is_in_list = (1..=path.len()).any(|length| file.lists.contains(&path[..length]));
+
+        // An empty entry may also have been a section, whose keys have names instead of numbers.
+        let is_item = |length: usize| {
+            path.get(length).is_none_or(u8::is_ascii_digit) && file.lists.contains(&path[..length])
+        };
+        let is_in_list = (1..=path.len()).any(is_item);
         let is_in_file = file.values.contains_key(key) || file.skipped.contains(key);
         if !is_in_list || is_in_file || compare::protection(&stored).is_some() {
             continue;

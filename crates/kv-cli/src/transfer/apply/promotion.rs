@@ -2,7 +2,7 @@
 //!
 //! An export has whole keys, so `export staging/ | apply - --prefix prod/ --prune` would replace
 //! `prod/host` with `prod/staging/host`. The same command can also keep a copy up to date. It then
-//! finds keys of the export under the target, or has nothing to delete.
+//! finds keys of the export under the target, or deletes only within the export's own folder.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -30,7 +30,9 @@ pub(super) fn expect_overlap(
     let created = names(|step| step.after.is_none());
     let deleted = names(|step| step.before.is_none());
 
-    let is_replacement = created.len() == exported_keys && !deleted.is_empty();
+    let own_folder = folders(&created, &args.separator).last();
+    let is_foreign = |name: &&[u8]| own_folder.is_none_or(|folder| !name.starts_with(folder));
+    let is_replacement = created.len() == exported_keys && deleted.iter().any(is_foreign);
     let Some(example) = created.first().filter(|_| is_replacement) else { return Ok(()) };
 
     let source = source(&created, &deleted, &args.separator).unwrap_or(b"SOURCE/");
@@ -49,7 +51,7 @@ pub(super) fn expect_overlap(
     Err(Failure::Usage(format!(
         "nothing was changed: an export has whole keys, so this would create keys such as {}, and \
          delete {} of the existing keys; if you mean that, apply it without --prune first\n\
-         to promote {} within this cluster, run: {} | {}",
+         to promote the current keys of {} in this cluster instead of this file, run: {} | {}",
         escape::abridged(&[prefix, example].concat()),
         deleted.len(),
         escape::abridged(source),
@@ -64,14 +66,18 @@ fn source<'a>(
     stored: &BTreeSet<&[u8]>,
     separator: &str,
 ) -> Option<&'a [u8]> {
-    let first = *exported.first()?;
-    let last = *exported.last()?;
-    let folders = (1..=first.len())
-        .map(|length| &first[..length])
-        .filter(|it| last.starts_with(it) && is_folder(it, separator));
-
     let matches = |folder: &[u8]| {
         exported.iter().filter(|name| stored.contains(&name[folder.len()..])).count()
     };
-    folders.filter(|folder| matches(folder) > 0).max_by_key(|folder| matches(folder))
+    let candidates = folders(exported, separator).filter(|folder| matches(folder) > 0);
+    candidates.max_by_key(|folder| matches(folder))
+}
+
+/// Returns the folders that contain all of these names, the widest first.
+fn folders<'a>(names: &BTreeSet<&'a [u8]>, separator: &str) -> impl Iterator<Item = &'a [u8]> {
+    let first = names.first().copied().unwrap_or_default();
+    let last = names.last().copied().unwrap_or_default();
+    (1..=first.len())
+        .map(move |length| &first[..length])
+        .filter(move |it| last.starts_with(it) && is_folder(it, separator))
 }

@@ -96,6 +96,13 @@ fn render(
     for pair in pairs {
         let name = &pair.key[args.prefix.len()..];
 
+        // Applied to `prod/`, the names below `staging` would replace all keys with `prod//NAME`.
+        let is_folder = prefix::is_folder(args.prefix.as_bytes(), &args.separator);
+        if !is_folder && !args.prefix.is_empty() && name.starts_with(args.separator.as_bytes()) {
+            let why = "would get a name that starts with the separator: end the prefix with it";
+            return Err(Rejection::new(name, why));
+        }
+
         // Without its lease, a copied lock would be held for ever.
         if pair.lease.is_some() && !args.ignore_leases {
             let why = "has a lease, which the file cannot express: to export only its value, add \

@@ -43,7 +43,7 @@ pub(super) use self::text::MAX_DOCUMENT_BYTES;
 use self::writer::Writer;
 use super::export::Record;
 use super::{from_etcd, prefix};
-use crate::args::import::ImportArgs;
+use crate::args::import::{FileFormat, ImportArgs};
 use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
@@ -215,10 +215,15 @@ pub(super) fn read_all(
     })?;
 
     summary.warn();
+    let mut lists: BTreeSet<_> = summary.shape.lists.into_iter().collect();
+    if summary.format == Some(FileFormat::Properties) {
+        lists.extend(values.keys().flat_map(|key| properties::lists_of(key)));
+    }
+
     Ok(Content {
         values,
         skipped: summary.shape.skipped.into_iter().collect(),
-        lists: summary.shape.lists.into_iter().collect(),
+        lists,
         is_export: summary.format.is_none(),
     })
 }

@@ -56,6 +56,12 @@ pub(super) fn read(
     Ok(entries)
 }
 
+/// Returns what the keys of each list around this key start with. Spring writes `allow[0]`.
+pub(super) fn lists_of(key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let starts = (1..key.len()).filter(|&at| key[at - 1] == b'[' && key[at].is_ascii_digit());
+    starts.map(|at| key[..at].to_vec())
+}
+
 /// Lines without comments and continuations, each with the number of its first line in the file.
 type Document = Vec<(u64, String)>;
 
