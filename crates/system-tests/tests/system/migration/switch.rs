@@ -150,7 +150,7 @@ fn a_switch_that_is_killed_while_the_source_stops_finishes_only_without_any_memb
 fn a_switch_in_two_commands_keeps_its_history_and_its_lingering_mirror() {
     let mut site = Site::new(1);
     let clients = ForgottenClients::start(&site);
-    let mut mirror = Process::spawn(&mut site.migrate(&["mirror", "--linger"]));
+    let mirror = Process::spawn(&mut site.migrate(&["mirror", "--linger"]));
 
     succeeds(site.migrate(&["switch", "--freeze-only"]));
     assert_eq!((site.phase(), site.alarms().len()), (Phase::Drained, 1));

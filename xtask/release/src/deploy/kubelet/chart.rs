@@ -98,7 +98,7 @@ fn restore(node: &Node) -> Result<(), Failure> {
     let count_keys = format!("{CLI} list /client/writes/ --keys-only | wc -l");
     let keys = node.run(&count_keys)?;
     let revision = node.run(&format!(
-        r#"{CLI} --output json get restored | grep -o '"revision":[0-9]*' | head -n 1 | cut -d: -f2"#
+        r#"{CLI} -o json get restored | grep -o '"revision":[0-9]*' | head -n 1 | cut -d: -f2"#
     ))?;
     node.run(&format!("{CLI} put restored no"))?;
 
