@@ -58,4 +58,5 @@ jobs:
           - steps: cargo-package install
           - steps: packages systemd vm
           - steps: architectures
+          - steps: kubelet
     steps: *run
