@@ -89,7 +89,9 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await page.goto(`${node.url}#keys/mixed/`);
     await sees(page, "do not cover this whole folder");
     await sees(page.locator(".listing"), "readable");
-    assert.equal(await page.locator(".folder button:enabled").count(), 0);
+    // This action reads only the listed keys. The others need the whole folder.
+    const enabled = await page.locator(".folder button:enabled").allInnerTexts();
+    assert.deepEqual(enabled, ["Show values"]);
 
     // The history has an error of its own, which may come a poll earlier.
     const valueError = page.locator(".value > [role=alert]");
