@@ -15,7 +15,7 @@ pub(super) struct Application {
 impl Application {
     /// Waits until the application has made its first writes.
     pub(super) fn wait_for_start(self, node: &Node) -> Result<(), Failure> {
-        // Any response ends the wait, so that a loss is reported at once.
+        // Any response ends the wait, so that a loss is reported immediately.
         node.wait_until(&self.request())?;
         self.check(node).map(drop)
     }
