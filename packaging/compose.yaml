@@ -8,7 +8,7 @@
 name: quorate
 
 x-node: &node
-  image: ${QUORATE_IMAGE:-quorate:0.4.0}
+  image: ${QUORATE_IMAGE:-quorate:0.5.0}
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]

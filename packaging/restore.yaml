@@ -42,7 +42,7 @@ spec:
           mountPath: /backup
   containers:
     - name: restore
-      image: quorate:0.4.0 # adapt: the image
+      image: quorate:0.5.0 # adapt: the image
       command:
         - kv-server
         - restore
