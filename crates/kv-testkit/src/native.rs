@@ -27,14 +27,18 @@ impl RawClient {
 
     /// Connects and exchanges a correct hello.
     pub fn greeted(address: &str) -> Self {
+        Self::try_greeted(address).expect("a welcome")
+    }
+
+    /// Like [`Self::greeted`], but returns `None` if the node does not admit the connection.
+    pub fn try_greeted(address: &str) -> Option<Self> {
         let mut client = Self::connect(address);
         let mut hello = Vec::new();
         ClientHello::default().write(&mut hello).unwrap();
         client.send(&hello);
 
-        let welcome = ServerHello::decode(&client.receive().expect("a welcome")).unwrap();
-        assert!(matches!(welcome, ServerHello::Welcome(_)));
-        client
+        let response = ServerHello::decode(&client.receive()?).unwrap();
+        matches!(response, ServerHello::Welcome(_)).then_some(client)
     }
 
     pub fn send(&mut self, bytes: &[u8]) {

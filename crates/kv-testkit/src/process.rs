@@ -1,6 +1,7 @@
 //! Child processes that never outlive their test, and whose output is never discarded.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::thread;
@@ -177,8 +178,11 @@ pub(crate) fn spawn_with_log(command: &mut Command, log: &Path) -> Child {
 
 /// Reads a log file from a byte offset on. A node that never ran has an empty log.
 pub(crate) fn read_log(path: &Path, offset: usize) -> String {
-    let bytes = fs::read(path).unwrap_or_default();
-    String::from_utf8_lossy(&bytes[offset..]).into_owned()
+    match fs::read(path) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes[offset..]).into_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        Err(error) => panic!("cannot read {}: {error}", path.display()),
+    }
 }
 
 /// Returns the ID in the line that a node prints when it starts to serve clients.

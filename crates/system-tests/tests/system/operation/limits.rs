@@ -2,8 +2,6 @@
 
 use std::fmt::Display;
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
@@ -93,17 +91,15 @@ fn put_long_keys(client: &mut Client, step: u32) -> Result<(), Error> {
     client.transaction(&Transaction::new([], puts)).map(drop)
 }
 
-/// Opens several connections, and fails if the node does not serve them.
-fn connect(cluster: &Cluster) -> io::Result<Vec<TcpStream>> {
-    let open = || -> io::Result<_> {
-        let mut stream = TcpStream::connect(cluster.client_address(1))?;
-        stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+const NOT_ADMITTED: &str = "the node has not admitted a connection";
 
-        let mut start = [0; 4];
-        stream.read_exact(&mut start)?;
-        if start == *b"HTTP" { Ok(stream) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
-    };
-    (0..5).map(|_| open()).collect()
+/// Opens several connections of the native protocol.
+///
+/// A connection of HTTP would leave the reserve after its request. The node would then admit
+/// connections until this process, which the other tests share, has run out of descriptors.
+fn connect(cluster: &Cluster) -> Result<Vec<RawClient>, &'static str> {
+    let address = cluster.client_address(1);
+    (0..5).map(|_| RawClient::try_greeted(&address).ok_or(NOT_ADMITTED)).collect()
 }
 
 #[test]
@@ -183,7 +179,7 @@ fn the_watch_limit_is_announced() {
 #[test]
 fn the_connection_limit_is_announced() {
     let cluster = start_after("ulimit -n 500");
-    exhaust(&cluster, "connections", "", |_| connect(&cluster));
+    exhaust(&cluster, "connections", NOT_ADMITTED, |_| connect(&cluster));
     cluster.wait_for_log(1, "are already connected");
 }
 
@@ -191,7 +187,7 @@ fn the_connection_limit_is_announced() {
 #[test]
 fn a_lack_of_descriptors_is_announced() {
     let cluster = start_after("ulimit -n 700; for _ in {1..400}; do exec {fd}</dev/null; done");
-    exhaust(&cluster, "descriptors", "", |_| connect(&cluster));
+    exhaust(&cluster, "descriptors", NOT_ADMITTED, |_| connect(&cluster));
     cluster.wait_for_log(1, "the node needs the remaining file descriptors");
 }
 
