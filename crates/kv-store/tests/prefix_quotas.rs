@@ -145,6 +145,42 @@ fn a_transaction_is_judged_by_its_branch_and_a_retry_keeps_the_rejection() {
 }
 
 #[test]
+fn a_full_prefix_accepts_a_transaction_that_does_not_enlarge_it() {
+    let mut fed = limited([QuotaRule::new("/", Some(1000), Some(2)).per_child()]);
+    for key in ["/a/1", "/a/2", "/b/1"] {
+        fed.put(key, "value");
+    }
+    settle(&mut fed);
+
+    let mut replace = |deleted: Delete<'_>, created: &[&str], value: &str| {
+        let puts = created.iter().map(|key| Put::new(key.as_bytes(), value.as_bytes()).into());
+        let operations: Vec<_> = puts.chain([deleted.into()]).collect();
+        write(&mut fed, &Write::Transaction(Transaction::new([], operations)), None)
+    };
+    let full = Err(QuotaUnit::Keys.reached(b"/a/", 2));
+    assert_eq!(replace(Delete::key(b"/b/1"), &["/a/3"], "value"), full, "another prefix");
+    assert_eq!(replace(Delete::key(b"/a/0"), &["/a/3"], "value"), full, "a missing key");
+    assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3", "/a/4"], ""), full, "more keys");
+    assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3"], "values"), full, "more bytes");
+    assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3"], "value"), Ok(()));
+}
+
+#[test]
+fn a_large_deletion_makes_room_in_a_full_prefix() {
+    let mut fed = limited([QuotaRule::new("a", None, Some(1))]);
+    for number in 0..3 {
+        fed.put(&format!("a{number}"), "");
+    }
+    settle(&mut fed);
+
+    fed.store.defer_deletions(0);
+    let deletion = Delete { range_end: b"a9", ..Delete::key(b"a0") };
+    let operations = [deletion.into(), Put::new(b"ab", b"").into()];
+    write(&mut fed, &Write::Transaction(Transaction::new([], operations)), None).unwrap();
+    assert!(fed.store.is_deleting());
+}
+
+#[test]
 fn a_state_outlives_a_new_limit_but_not_its_rule() {
     let mut fed = limited([QuotaRule::new("/", None, Some(1)).per_child()]);
     fed.put("/a/1", "");

@@ -1,5 +1,7 @@
 //! The commands of [quotas by prefix](crate::quotas), and what a full prefix rejects.
 
+use std::collections::BTreeMap;
+
 use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaCommand, QuotaUnit};
 use kv_proto::span::Span;
 use kv_proto::{RpcError, prefix_end};
@@ -17,6 +19,47 @@ const SMALL_STEP_BYTES: u64 = 512;
 /// The last step of a pair in a sealed prefix is at most this fraction of its size. So the prefix
 /// stays within twice its limit, however small its pairs are.
 const LAST_STEP_DIVISOR: u64 = 3;
+
+/// How a transaction changes the usage of the limited prefixes.
+pub(super) struct Growth<'s> {
+    store: &'s Store,
+    prefixes: BTreeMap<Vec<u8>, Difference>,
+}
+
+#[derive(Default)]
+struct Difference {
+    keys: i64,
+    bytes: i64,
+}
+
+impl<'s> Growth<'s> {
+    pub(super) fn new(store: &'s Store) -> Self {
+        Self { store, prefixes: BTreeMap::new() }
+    }
+
+    pub(super) fn add(&mut self, key: &[u8], value_bytes: usize) {
+        self.count(key, value_bytes, 1);
+    }
+
+    pub(super) fn remove(&mut self, old: &LiveKey<'_>) {
+        self.count(old.key, old.live.value_bytes as usize, -1);
+    }
+
+    fn count(&mut self, key: &[u8], value_bytes: usize, sign: i64) {
+        let Some(scope) = self.store.replicated.quotas.scope(key) else { return };
+        let difference = self.prefixes.entry(scope.prefix.to_vec()).or_default();
+        difference.keys += sign;
+        difference.bytes += sign * pair_size_bytes(key, value_bytes).cast_signed();
+    }
+
+    /// Returns whether the prefix of a counted key grows in anything that its rule limits.
+    pub(super) fn enlarges_prefix_of(&self, key: &[u8]) -> bool {
+        self.store.replicated.quotas.scope(key).is_some_and(|Scope { prefix, rule }| {
+            let Difference { keys, bytes } = self.prefixes[prefix];
+            (rule.max_keys.is_some() && keys > 0) || (rule.max_bytes.is_some() && bytes > 0)
+        })
+    }
+}
 
 impl Store {
     pub(super) fn change_quota(&mut self, command: &QuotaCommand) -> Result<(), RpcError> {

@@ -12,6 +12,7 @@
 //! A [large deletion](crate::sweep) is planned as a whole, unless another operation sees its keys.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::{iter, vec};
@@ -26,6 +27,7 @@ use kv_proto::{
 
 use super::kv::{read_old, successor};
 use super::overlay::Overlay;
+use super::quota::Growth;
 use crate::error::{Failure, StoreError};
 use crate::mvcc::key::Key;
 use crate::mvcc::keys::KeyHint;
@@ -67,13 +69,11 @@ impl Store {
         let mut plan = Plan::new(self, hint);
         let reply = plan.run(transaction)?;
 
-        let Plan { changes, large, next_sub, .. } = plan;
         if self.replicated.quotas.has_closed() {
-            for (key, put) in changes.iter().filter_map(|(key, it)| Some((key, it.put.as_ref()?))) {
-                self.check_quota(key.as_slice(), put.value.len())?;
-            }
+            plan.check_quotas()?;
         }
 
+        let Plan { changes, large, next_sub, .. } = plan;
         let mut large = large.into_iter().peekable();
         let mut changes = Vec::from_iter(changes);
         changes.sort_unstable_by_key(|(_, change)| change.sub);
@@ -204,6 +204,42 @@ impl<'s, 't> Plan<'s, 't> {
         }
 
         Ok(TransactionReply::new(succeeded, replies))
+    }
+
+    /// Rejects a put that its prefix forbids, unless the transaction makes room for it there.
+    /// Otherwise, nobody could undo the change that has filled the prefix.
+    fn check_quotas(&self) -> Result<(), RpcError> {
+        let growth = LazyCell::new(|| self.growth());
+        for (key, change) in &self.changes {
+            if let Some(put) = &change.put
+                && let Err(rejection) = self.store.check_quota(key.as_slice(), put.value.len())
+                && growth.enlarges_prefix_of(key.as_slice())
+            {
+                return Err(rejection);
+            }
+        }
+        Ok(())
+    }
+
+    fn growth(&self) -> Growth<'s> {
+        let index = &self.store.index;
+        let mut growth = Growth::new(self.store);
+
+        for (key, change) in &self.changes {
+            let key = key.as_slice();
+            if let Some(old) = index.find_near(key, &mut None) {
+                growth.remove(&old);
+            }
+            if let Some(put) = &change.put {
+                growth.add(key, put.value.len());
+            }
+        }
+
+        // Replicas differ in which deletions they take for large, so those must count the same.
+        for old in self.large.iter().flat_map(|large| index.live(large.span)) {
+            growth.remove(&old);
+        }
+        growth
     }
 
     /// Returns a hint for each of these keys if there are several, as [`Store::look_ahead`] does.

@@ -1,6 +1,6 @@
 //! The rules of quotas by prefix. Unlike a node, this model knows the exact usage at every entry.
 //!
-//! 1. No key is created under a prefix that is closed.
+//! 1. No key is created under a prefix that is closed, unless the entry makes room for it.
 //! 2. Once a leader has applied and counted the entry that fills a prefix, only the entries that
 //!    are in its log by then may create further keys there. This is the bound of the overshoot.
 //! 3. In the end, a prefix is closed at its limit, and open well below it.
@@ -18,6 +18,10 @@ use crate::violation::{Checked, check};
 
 /// What a pair counts for besides its key and its value.
 const OVERHEAD_BYTES: u64 = 48;
+
+fn size_bytes(pair: &KeyValue) -> u64 {
+    (pair.key.len() + pair.value.len()) as u64 + OVERHEAD_BYTES
+}
 
 #[derive(Debug, Default)]
 pub(in crate::server) struct QuotaModel {
@@ -67,7 +71,9 @@ impl QuotaModel {
     ) -> Checked {
         let at = copy.position();
         for pair in pairs.iter().filter(|pair| pair.create_revision > before) {
-            if let Some(prefix) = self.limited_prefix(&pair.key) {
+            if let Some(prefix) = self.limited_prefix(&pair.key)
+                && self.has_grown(&prefix, pairs)
+            {
                 self.prefixes[&prefix].check_creation(at, tally)?;
             }
         }
@@ -92,12 +98,24 @@ impl QuotaModel {
         Ok(())
     }
 
+    /// Returns whether a prefix has more of anything that its rule limits than before the entry.
+    fn has_grown(&self, name: &[u8], pairs: &[KeyValue]) -> bool {
+        let before = &self.prefixes[name];
+        let is_counted = |pair: &&KeyValue| self.limited_prefix(&pair.key).as_deref() == Some(name);
+        let counted = pairs.iter().filter(is_counted);
+
+        let has_more_keys = counted.clone().count() as u64 > before.keys;
+        let has_more_bytes = counted.map(size_bytes).sum::<u64>() > before.bytes;
+        (before.rule.max_keys.is_some() && has_more_keys)
+            || (before.rule.max_bytes.is_some() && has_more_bytes)
+    }
+
     fn count(&mut self, pairs: &[KeyValue], index: u64) {
         for pair in pairs {
             if let Some(name) = self.limited_prefix(&pair.key)
                 && let Some(prefix) = self.prefixes.get_mut(&name)
             {
-                prefix.bytes += (pair.key.len() + pair.value.len()) as u64 + OVERHEAD_BYTES;
+                prefix.bytes += size_bytes(pair);
                 prefix.keys += 1;
             }
         }
