@@ -448,6 +448,11 @@ fn an_export_keeps_a_copy_up_to_date_and_a_document_may_replace_every_key() {
     desk.fails(copy, 0, "3 created");
     desk.fails(&format!("kv mv app/gone app/new; {copy}"), 0, "1 created, 0 updated, 1 deleted");
 
+    // No key of the export has a counterpart in the copy.
+    desk.sh("kv put releases/v1/a 1; kv put old/releases/v0/a 0");
+    let copy = "kv export releases/ | kv apply - --prefix old/ --prune";
+    desk.fails(copy, 0, "1 created, 0 updated, 1 deleted");
+
     save(&desk, "other: 1\n");
     assert!(apply(&desk, "--prune", 0).err.contains("3 deleted"));
 }

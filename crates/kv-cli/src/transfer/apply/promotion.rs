@@ -1,8 +1,8 @@
 //! Keeps an export of one prefix from emptying another.
 //!
 //! An export has whole keys, so `export staging/ | apply - --prefix prod/ --prune` would replace
-//! `prod/host` with `prod/staging/host`. The same command can also keep a copy up to date. It then
-//! finds keys of the export under the target, or deletes only within the export's own folder.
+//! `prod/host` with `prod/staging/host`. The same command can also keep a copy up to date, so only
+//! that pattern is rejected: keys would be deleted that the export has below a folder.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -15,7 +15,8 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::transfer::prefix::is_folder;
 
-/// Fails if the plan for an export with this many keys creates all of them, and deletes others.
+/// Fails if the plan for an export with this many keys creates all of them, and deletes their
+/// counterparts.
 pub(super) fn expect_overlap(
     plan: &Plan,
     exported_keys: usize,
@@ -30,12 +31,10 @@ pub(super) fn expect_overlap(
     let created = names(|step| step.after.is_none());
     let deleted = names(|step| step.before.is_none());
 
-    let own_folder = folders(&created, &args.separator).last();
-    let is_foreign = |name: &&[u8]| own_folder.is_none_or(|folder| !name.starts_with(folder));
-    let is_replacement = created.len() == exported_keys && deleted.iter().any(is_foreign);
+    let is_replacement = created.len() == exported_keys;
     let Some(example) = created.first().filter(|_| is_replacement) else { return Ok(()) };
+    let Some(source) = source(&created, &deleted, &args.separator) else { return Ok(()) };
 
-    let source = source(&created, &deleted, &args.separator).unwrap_or(b"SOURCE/");
     let mut flags = "--format yaml".to_owned();
     if args.separator != "/" {
         flags = format!("{flags} --separator={}", invocation.quote(args.separator.as_bytes()));
