@@ -187,6 +187,9 @@ impl fmt::Display for Failure {
             Self::WithAdvice(failure, advice) => match &**failure {
                 // Omits "nothing was changed", because an earlier step may have changed keys.
                 Self::Comparison(found) => write!(f, "{found}; {advice}"),
+                Self::Write(error) if error.exit_code() == ExitCode::Unavailable => {
+                    write!(f, "{error}; {advice}")
+                }
                 _ => write!(f, "{failure}; {advice}"),
             },
             Self::Alarm(failure, cause) => write!(f, "{failure}\nCause: {cause}"),

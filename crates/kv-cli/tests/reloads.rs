@@ -38,6 +38,12 @@ fn a_command_runs_at_the_start_for_each_change_and_once_for_all_changes_during_a
 }
 
 #[test]
+fn a_folder_without_the_flag_for_a_prefix_causes_a_warning() {
+    let node = Node::start();
+    node.spawn(&["watch", "app/", "--batch", "--exec", "true"]).says("add --prefix");
+}
+
+#[test]
 fn a_failed_run_is_retried_without_another_change() {
     let node = Node::start();
     let script = "[ -e tried ] || { touch tried; exit 1; }; echo yes > done";

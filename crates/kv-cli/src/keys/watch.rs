@@ -40,6 +40,11 @@ pub(crate) fn run(
     watch.options.prev = args.prev;
     watch.options.from = args.since.map(Revision::new);
     if args.batch {
+        // The first run does not wait for a change, so this mistake would seem to work.
+        if range.range_end.is_empty() && range.key.ends_with(b"/") {
+            let key = escape::abridged(&range.key);
+            output::warn(&format!("watching only the key {key}: for the keys in it, add --prefix"));
+        }
         return watch_batch::run(args, &watch, kv, environment);
     }
 

@@ -40,6 +40,24 @@ pub(crate) fn assert_full_until_deletion(client: &mut Client) {
 }
 
 #[test]
+fn a_change_that_stops_halfway_does_not_say_that_nothing_was_changed() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_features();
+    fill(&mut cluster.client());
+    cluster.set(Setting::MaxTxnOps, 8);
+
+    // The first transaction has only keys outside the full prefix.
+    let file = cluster.directory().join("keys.yaml");
+    let names = (0..16).map(|number| format!("a{number}")).chain(["full/3".to_owned()]);
+    fs::write(&file, names.map(|name| name + ": v\n").collect::<String>()).unwrap();
+
+    let (code, _, said) = cli(&cluster, &format!("apply {} --prefix=", file.display()));
+    assert!(code == Some(4) && said.contains("has reached its quota"), "{said}");
+    assert!(!said.contains("nothing was changed"), "{said}");
+    assert_eq!(cli(&cluster, "get a0").1, "v\n");
+}
+
+#[test]
 fn a_full_prefix_is_explained_everywhere_and_stops_nobody_else() {
     let cluster = Cluster::start(1);
     let address = cluster.client_address(1);
