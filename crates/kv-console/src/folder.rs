@@ -75,6 +75,7 @@ pub(crate) fn describe(node: &impl Node, Folder { prefix: Bytes(prefix) }: &Fold
 fn describe_quota(usage: &PrefixUsage) -> Value {
     json!({
         "prefix": base64(&usage.prefix),
+        "limitsChildren": usage.rule.is_per_child && usage.prefix == usage.rule.prefix,
         "bytes": usage.bytes,
         "maxBytes": usage.rule.max_bytes,
         "keys": usage.keys,

@@ -185,6 +185,9 @@ test("a folder shows the quota that its keys count for", async () => {
     await sees(page, "The quota of tenants/a/: 1 of 2 keys.");
     await node.put("tenants/a/2", "v");
     await sees(page, "It is full, so new keys are rejected.");
+
+    await page.goto(`${node.url}#keys/tenants/`);
+    await sees(page, "Each child has its own quota. That of the other keys in tenants/: 0 of 2");
   });
 });
 

@@ -35,7 +35,7 @@ import {
  * @typedef {{ mayRead: boolean, mayDelete: boolean, isKubernetes: boolean,
  *   maxUndoKeys: number, quota: Quota | null }} Rights
  * @typedef {{ prefix: string, bytes: number, maxBytes: number | null, keys: number,
- *   maxKeys: number | null, isFull: boolean }} Quota
+ *   maxKeys: number | null, isFull: boolean, limitsChildren: boolean }} Quota
  * @typedef {{ seen: string, rows: Row[], leased: number, pager: Pager<number> }} Preview
  */
 
@@ -328,16 +328,16 @@ function renderBar(open, { standby }) {
 }
 
 /** @param {Quota} quota */
-function renderQuota({ prefix, bytes, maxBytes, keys, maxKeys, isFull }) {
+function renderQuota({ prefix, bytes, maxBytes, keys, maxKeys, isFull, limitsChildren }) {
   const uses = [
     maxBytes !== null && `${size(bytes)} of ${size(maxBytes)}`,
     maxKeys !== null && `${count(keys)} of ${counted(maxKeys, "key")}`,
   ];
   return h(
-    isFull ? "p.notice" : "p.notice.plain",
+    isFull ? "p.notice.warn" : "p.notice.plain",
     { "data-id": "quota" },
-    "The quota of ",
-    prefix === "" ? "all keys" : h("code", {}, visibleBytes(atob(prefix))),
+    limitsChildren ? "Each child has its own quota. That of the other keys in " : "The quota of ",
+    prefix === "" ? "the store" : h("code", {}, visibleBytes(atob(prefix))),
     `: ${uses.filter(Boolean).join(" and ")}.`,
     isFull && " It is full, so new keys are rejected.",
   );
