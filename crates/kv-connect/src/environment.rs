@@ -3,7 +3,7 @@
 //! They travel in the ordinary variables, which scripts may read. A [`Record`] in one more variable
 //! lets a nested command tell them from the variables that the script has set itself.
 //!
-//! `docs/use/kv-cli.md` has the main rules. These are the rare cases:
+//! `docs/reference/connections.md` has the main rules. These are the rare cases:
 //!
 //! * A nested command names its own options with flags, with a configuration file, or by giving a
 //!   variable another value. That includes the variables of `etcdctl`. Unsetting one of those, or

@@ -79,6 +79,9 @@ pub fn load(
         inherited.check_etcdctl_identity(&own, &kept, fallbacks)?;
         found.warnings.extend(inherited.ignored_etcdctl_endpoints(&own));
     }
+    if of_etcdctl.is_some() && found.origin(Endpoints.name()).is_none() {
+        found.warnings.extend(inherited.used_etcdctl_endpoints());
+    }
 
     let is_users_own = |option: &ConnectOption| match found.origin(option.name()) {
         Some(origin) => matches!(origin, Origin::Variable(_)) && own.tls.credentials.is_some(),
@@ -242,6 +245,18 @@ impl Inherited {
             format!(
                 "note: ignoring ETCDCTL_ENDPOINTS, and using the outer command's cluster at {}: \
                  pass --endpoints or --context to choose a cluster, or unset the variable",
+                self.record.urls
+            )
+        })
+    }
+
+    /// Returns a note if `ETCDCTL_ENDPOINTS` leads the command away from the inherited cluster. The
+    /// script may have set the variable only for its own calls of `etcdctl`.
+    fn used_etcdctl_endpoints(&self) -> Option<String> {
+        self.has_foreign_etcdctl().then(|| {
+            format!(
+                "note: using ETCDCTL_ENDPOINTS, which the job has set, instead of the outer \
+                 command's addresses {}: pass --endpoints or --context to choose a cluster",
                 self.record.urls
             )
         })

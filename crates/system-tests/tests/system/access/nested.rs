@@ -276,6 +276,18 @@ fn a_nested_command_says_that_it_ignores_the_endpoints_of_another_cluster() {
 }
 
 #[test]
+fn a_nested_command_says_that_the_endpoints_of_etcdctl_lead_it_to_another_cluster() {
+    let site = Site::new();
+
+    for (endpoints, has_note) in [("$STAGING", true), ("$PROD", false)] {
+        let script = format!("env ETCDCTL_ENDPOINTS={endpoints} ETCDCTL_CACERT=both.crt");
+        let nested = format!("@ --context prod lock a -- {script} @");
+        let (_, _, err) = run(&mut site.shell(&format!("{nested} put k v")));
+        assert_eq!(err.contains("using ETCDCTL_ENDPOINTS"), has_note, "{nested}: {err}");
+    }
+}
+
+#[test]
 fn the_addresses_of_another_cluster_keep_tls_and_a_denial_names_the_cause() {
     let site = Site::new();
 
