@@ -123,6 +123,7 @@ impl<N: Node> Routes<N> {
     pub(crate) fn for_connection(&self, caller: Caller, accepted: &Accepted) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = accepted.stream.is_encrypted();
+        etcd.is_in_reserve = accepted.stay.is_some();
         let origins = Arc::clone(&self.origins);
         let certified = accepted.certified.clone();
         Self { etcd: Arc::new(etcd), origins, certified, ..*self }

@@ -5,7 +5,8 @@
 //!
 //! 1. No connection is closed for a newcomer. Instead, a host may fill only a [`share`] of the
 //!    reserve, which leaves places for the hosts that are more likely an operator's.
-//! 2. A client of HTTP is asked to leave after [`STAY`]. Its calls in progress are completed.
+//! 2. A client of HTTP is asked to leave after [`STAY`]. Its calls in progress are completed, so
+//!    the gateway refuses the gRPC streams that have no end.
 //! 3. The reserve is only a count, so any connection that closes frees a place in it.
 
 use std::net::IpAddr;

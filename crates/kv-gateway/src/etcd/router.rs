@@ -29,6 +29,9 @@ use super::{elements, nested};
 use crate::body::Body;
 use crate::node::Node;
 
+const AT_CONNECTION_LIMIT: Status =
+    Status::new(Code::Unavailable, "the node is at its connection limit");
+
 impl<N: Node> Etcd<N> {
     /// Serves a gRPC call.
     pub(crate) fn serve_grpc(
@@ -50,6 +53,13 @@ impl<N: Node> Etcd<N> {
             Ok(limits) => limits,
             Err(status) => return grpc::unary_response(metered.finish(Err(status))),
         };
+
+        // Such a stream would outlast the request to leave. Its client would keep its locks and its
+        // place in the reserve, but get no connection for any other call.
+        if self.is_in_reserve && (is_endless(path) || path == KEEP_ALIVE) {
+            return grpc::unary_response(metered.finish(Err(AT_CONNECTION_LIMIT)));
+        }
+
         if limits.needs_leader && !self.calls.has_leader().await {
             match Box::pin(self.await_election(limits)).await {
                 Ok(left) => limits = left,

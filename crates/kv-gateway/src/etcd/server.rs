@@ -45,6 +45,8 @@ pub(crate) struct Etcd<N: Node> {
     pub(super) member_id: u64,
     /// The client's connection uses TLS.
     pub(crate) is_encrypted: bool,
+    /// The client's connection is beyond the limit, and will soon be asked to leave.
+    pub(crate) is_in_reserve: bool,
     /// Shared by the callers of one thread, like `renewals`.
     pub(super) drain: Drain,
     pub(super) renewals: Arc<Renewals>,
@@ -85,6 +87,7 @@ impl<N: Node> Etcd<N> {
             drain: Drain::default(),
             renewals: Arc::default(),
             is_encrypted: false,
+            is_in_reserve: false,
             token: None,
             last_sender: Mutex::default(),
             shared: Arc::new(GlobalState {
@@ -114,6 +117,7 @@ impl<N: Node> Etcd<N> {
             node: self.node.for_caller(caller),
             member_id: self.member_id,
             is_encrypted: self.is_encrypted,
+            is_in_reserve: self.is_in_reserve,
             drain: self.drain.clone(),
             renewals: Arc::clone(&self.renewals),
             token: None,

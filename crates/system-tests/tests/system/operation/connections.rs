@@ -100,6 +100,28 @@ fn the_reserve_gives_up_idle_connections_and_completes_calls_in_progress() {
 }
 
 #[test]
+fn the_reserve_refuses_the_streams_with_which_an_application_would_stay() {
+    const UNAVAILABLE: u16 = 14;
+    let cluster = start_with_open_files(300, &["--max-connections=16"]);
+    let address = cluster.client_address(1);
+    let mut held: Vec<_> =
+        (0..16).map(|_| wait_for("a connection", || connect_idle(&address))).collect();
+
+    for method in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
+        wait_until("the refusal", || {
+            // This takes a place that an earlier connection of the test may have left.
+            held.extend(connect_idle(&address));
+            let Ok(mut client) = grpc::Client::connect(&address) else { return false };
+            let Ok(mut stream) = client.open(method, &[]) else { return false };
+
+            let response = stream.receive_within::<PutResponse>(Duration::from_secs(1));
+            let Some(Err(failure)) = response else { return false };
+            failure.code == UNAVAILABLE && failure.message.contains("connection limit")
+        });
+    }
+}
+
+#[test]
 fn the_option_sets_the_limit_as_far_as_the_descriptors_allow() {
     for (option, limit) in [("--max-connections=20", 20), ("--max-connections=5000", 108)] {
         let cluster = start_with_open_files(300, &[option]);
