@@ -92,6 +92,8 @@ pub struct Etcd {
     /// The longest silence within a small call.
     timeout: Duration,
     cluster_id: Option<u64>,
+    /// The cluster ID that the standby reports to etcd's clients.
+    standby_id: Option<u64>,
     /// The index of the endpoint that was tried last.
     current: usize,
     /// The number of attempts to connect.
@@ -124,6 +126,7 @@ impl Etcd {
             access: access.clone(),
             timeout: BULK_TIMEOUT,
             cluster_id: None,
+            standby_id: None,
             current: 0,
             connections: 0,
             session: None,
@@ -160,6 +163,12 @@ impl Etcd {
     /// Makes later connections fail unless they reach this cluster.
     pub fn expect_cluster(&mut self, cluster_id: u64) {
         self.cluster_id = Some(cluster_id);
+    }
+
+    /// Makes a connection to this cluster count as an outage. Around a cancelled switch, a balancer
+    /// can lead to the standby for a while.
+    pub(crate) fn recognise_standby(&mut self, cluster_id: u64) {
+        self.standby_id = Some(cluster_id);
     }
 
     /// Returns a number that changes with every new connection.
@@ -302,6 +311,9 @@ impl Etcd {
     fn verify(&self, header: &ResponseHeader) -> Result<(), Status> {
         let found = header.cluster_id;
         match self.cluster_id {
+            _ if self.standby_id == Some(found) => {
+                Err(Status::broken("the address leads to the standby itself"))
+            }
             Some(expected) if expected != found => Err(Status {
                 code: OTHER_CLUSTER,
                 message: format!("it belongs to cluster {found:x}, not to the source {expected:x}"),

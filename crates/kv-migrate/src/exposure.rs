@@ -40,6 +40,13 @@ pub fn find(source: &mut Etcd, standby: &mut Client) -> Result<Vec<String>> {
     find_all(source, standby, &nodes)
 }
 
+/// Returns whether any node knows if the mirror runs with `--allow-more-open`. Nodes and mirrors of
+/// version 0.4.0 do not exchange that, and a node forgets it at a restart.
+pub(crate) fn is_waiver_known(standby: &mut Client) -> Result<bool> {
+    let nodes = nodes::ask(standby, Notes::default())?;
+    Ok(nodes.iter().any(|node| node.report.notes.exposure.is_some()))
+}
+
 fn find_all(source: &mut Etcd, standby: &mut Client, nodes: &[Node]) -> Result<Vec<String>> {
     let mut found = probe(source, standby)?;
     let required = Required::of(source, standby, nodes)?;

@@ -130,8 +130,7 @@ impl Mirror<'_> {
 
         let cluster = source.cluster()?;
         source.expect_cluster(cluster.cluster_id);
-        let own_id = standby.call(Client::standby)?.header.cluster_id;
-        if cluster.cluster_id == own_id ^ standby.client().timeline().unwrap_or_default() {
+        if cluster.cluster_id == standby.etcd_cluster_id()? {
             let why = "--from-etcd names the standby itself: specify etcd's client URLs";
             return Err(Error::Usage(why.into()));
         }
@@ -249,6 +248,10 @@ impl Mirror<'_> {
     fn session(&mut self, mut cluster: SourceCluster) -> Result<()> {
         self.follower.sample()?;
         self.check_exposure()?;
+
+        // Not before the source has responded: until then, the addresses may be a mistake.
+        let standby_id = self.follower.standby.etcd_cluster_id()?;
+        self.follower.source.recognise_standby(standby_id);
 
         let mut next_poll = Timer::due();
         let mut polled_connection = 0;

@@ -105,6 +105,12 @@ impl Writer {
         &self.client
     }
 
+    /// Returns the cluster ID that the standby reports to etcd's clients.
+    pub(crate) fn etcd_cluster_id(&mut self) -> Result<u64> {
+        let own_id = self.call(Client::standby)?.header.cluster_id;
+        Ok(own_id ^ self.client.timeline().unwrap_or_default())
+    }
+
     /// Returns whether this writer had sent the last command, at the last refresh.
     pub(crate) fn has_written_last(&self) -> bool {
         self.state().is_some_and(|state| (self.first_id..=self.id).contains(&state.writer))

@@ -96,6 +96,7 @@ pub(super) fn switch(
         let text = format!(
             "the source is frozen, and drained at revision {revision}; neither side accepts writes"
         );
+        output::note("Do not change the source's users or roles now: that would not be copied.");
         return run.print(&text, format, out);
     }
 

@@ -13,6 +13,10 @@ use crate::{Error, Result};
 /// A compaction between two members' hashes makes them incomparable, so there are several attempts.
 const ATTEMPTS: [Target; 3] = [Target::Agreed, Target::Latest, Target::Agreed];
 
+/// A member of etcd applies no writes while it computes a hash. With 200 MB that are not cached,
+/// that has taken five seconds, and has cost clients their locks.
+const MAX_HASHED_BYTES: i64 = 64 << 20;
+
 /// The revision that is hashed.
 #[derive(Clone, Copy)]
 enum Target {
@@ -27,6 +31,8 @@ enum Outcome {
     /// With the evidence.
     Different(String),
     Incomparable,
+    /// Only the revisions were compared.
+    TooLarge,
 }
 
 pub(super) fn compare(source: &mut SourceView) -> Vec<Concern> {
@@ -62,6 +68,13 @@ fn compare_members(members: &mut [Member]) -> Option<Concern> {
                 )));
             }
             Ok(Outcome::Incomparable) => {}
+            Ok(Outcome::TooLarge) => {
+                return Some(Check::Hashes.warning(
+                    "the keys of etcd's members were not compared, because hashing so large a \
+                     database stalls their writes: run 'etcdctl endpoint hashkv --cluster' when a \
+                     pause is harmless",
+                ));
+            }
             Err(error) => return Some(unknown(&error.to_string())),
         }
     }
@@ -82,6 +95,12 @@ fn attempt(members: &mut [Member], target: Target) -> Result<Outcome> {
                 "{} is at revision {reached} after another member has reached {revision}",
                 member.name
             )));
+        }
+    }
+
+    for member in &mut *members {
+        if member.etcd.status()?.db_size_in_use > MAX_HASHED_BYTES {
+            return Ok(Outcome::TooLarge);
         }
     }
 

@@ -152,8 +152,10 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
         }
         Check::Connections => concerns.extend(capacity::connections(source, standby)),
         Check::Exposure => {
-            let found = exposure::find(&mut source.etcd, &mut standby.client)?;
-            concerns.extend(found.into_iter().map(|text| check.failure(text)));
+            let is_certain = exposure::is_waiver_known(&mut standby.client)?;
+            for text in exposure::find(&mut source.etcd, &mut standby.client)? {
+                concerns.push(if is_certain { check.failure(text) } else { check.warning(text) });
+            }
         }
         Check::Hashes => concerns.extend(hashes::compare(source)),
         Check::Health => concerns.extend(standby.health()),

@@ -372,12 +372,18 @@ impl Switch {
         self.fence.as_ref().map(Fence::responding_members).unwrap_or_default()
     }
 
-    /// Discards the drain of an earlier process, and fails, if its alarm has been disarmed.
+    /// Discards the drain of an earlier process, and fails, if its alarm has been disarmed, or if
+    /// the source's users have changed. The alarm does not prevent that.
     pub fn confirm_alarm(&mut self) -> Result<()> {
         let alarms = self.alarms;
         // A source without a quorum cannot list its alarms, but cannot write either.
         if matches!(self.at_any_member(|source| alarms.is_raised(source)), Ok(false)) {
             return self.discard_drain("accepts writes");
+        }
+
+        if matches!(self.follower.has_current_users(), Ok(false)) {
+            self.return_to_mirror()?;
+            return Err(Error::other("the source's users have changed since the drain"));
         }
         Ok(())
     }

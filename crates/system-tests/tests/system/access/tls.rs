@@ -63,10 +63,14 @@ impl Files {
 
     /// Returns a mirror that presents bob's certificate to both sides.
     fn mirror(&self, source: &Cluster, standby: &Cluster) -> Command {
+        self.migrate("mirror", source, standby)
+    }
+
+    fn migrate(&self, subcommand: &str, source: &Cluster, standby: &Cluster) -> Command {
         let mut command = programs::cli(&standby.endpoints());
         let tls = [("cacert", "ca.crt"), ("cert", "bob.crt"), ("key", "bob.key")];
         command.args(tls.map(|(flag, file)| self.flag(flag, file)));
-        command.args(["migrate", "mirror", "--from-etcd", &source.client_address(1)]);
+        command.args(["migrate", subcommand, "--from-etcd", &source.client_address(1)]);
         command.args(tls.map(|(flag, file)| self.flag(&format!("etcd-{flag}"), file)));
         command
     }
@@ -704,10 +708,22 @@ fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirro
     at_source.put("later", "1").unwrap();
     wait_until("the key", || at_standby.get("later").is_ok_and(|pair| pair.is_some()));
 
+    let warning = format!("warning: etcd requires TLS, but the listener {extra}");
+    let dry_run = |standby: &_| run(files.migrate("switch", &source, standby).arg("--dry-run"));
+    let (code, _, said) = dry_run(&standby);
+    assert!(code == Some(2) && said.contains(&extra) && !said.contains(&warning), "{said}");
+
     mirror.kill();
-    let _mirror = Process::spawn(command.arg("--allow-more-open"));
+    let mut mirror = Process::spawn(command.arg("--allow-more-open"));
     wait_until("the waiver", || get(&extra, "/metrics").1.contains("kv_standby_more_open 0"));
     assert!(exposures().is_empty());
+
+    // A restart forgets the waiver. Neither nodes nor mirrors of version 0.4.0 ever report it.
+    mirror.kill();
+    standby.stop(1);
+    standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
+    let (_, _, said) = dry_run(&standby);
+    assert!(said.contains(&warning), "{said}");
 }
 
 #[test]

@@ -167,6 +167,38 @@ fn a_switch_in_two_commands_keeps_its_history_and_its_lingering_mirror() {
 }
 
 #[test]
+fn a_switch_that_is_run_again_notices_a_change_of_users_during_the_freeze() {
+    let site = Site::new(1);
+    succeeds(site.migrate(&["switch", "--freeze-only"]));
+    site.source.client().change_auth(AuthCommand::AddRole { name: "late".into() }).unwrap();
+
+    fails(site.migrate(&["switch", "--freeze-only"]), "users have changed");
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+#[test]
+fn a_mirror_outlasts_a_balancer_that_leads_to_its_own_standby() {
+    let mut site = Site::new(1);
+    let address = free_address();
+    let balance = |cluster: &Cluster| {
+        let listener = wait_for_ok("the balancer's port", || TcpListener::bind(&address));
+        Relay::forward(listener, cluster.client_address(1))
+    };
+
+    let balancer = balance(&site.source);
+    site.mirror_from(&address);
+    drop(balancer);
+
+    let balancer = balance(&site.standby);
+    site.mirror.wait_for_log("leads to the standby itself");
+    drop(balancer);
+
+    let _balancer = balance(&site.source);
+    site.source.kv().put("later", "").unwrap();
+    site.wait_for_key("later");
+}
+
+#[test]
 fn a_switch_that_is_run_again_also_waits_for_the_peer_ports() {
     let mut site = Site::new(1);
     site.drain().kill();

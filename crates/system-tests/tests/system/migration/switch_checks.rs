@@ -14,12 +14,14 @@ use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::standby::{Notes, Phase};
 use kv_proto::{Revision, Setting};
 use kv_testkit::faults::Relay;
+use kv_testkit::http::get;
 use kv_testkit::users::PASSWORD;
+use kv_testkit::workload::{incompressible, key};
 use kv_testkit::{Cluster, Process, TIMEOUT, grpc, programs, run, wait_for_ok};
 use rcgen::SanType;
 use serde_json::Value;
 
-use super::site::{Site, fails, state, succeeds};
+use super::site::{Site, fails, migrate, state, succeeds};
 use crate::pki::{Authority, Pki};
 
 /// Returns the warnings of one check, from a dry run that must succeed.
@@ -116,6 +118,24 @@ fn members_with_different_hashes_stop_the_switch_before_the_freeze() {
     succeeds(site.migrate(&["switch", "--dry-run", "--skip-check=hashes"]));
     let third = &state(&site.standby.kv()).source.members[2].name;
     succeeds(site.migrate(&["switch", "--dry-run", "--assume-down", third]));
+}
+
+#[test]
+fn a_large_source_is_not_hashed_because_that_stalls_its_writes() {
+    let source = Cluster::start(2);
+    let mut client = source.client();
+    for number in 0..65 {
+        client.put(&key(number), &incompressible(number, 1 << 20)).unwrap();
+    }
+
+    let address = source.client_address(1);
+    let survey = succeeds(migrate(&address, &["check", "--from-etcd", &address]));
+    assert_has(&survey, "run 'etcdctl endpoint hashkv --cluster' when a pause is harmless");
+    for node in [1, 2] {
+        let metrics = get(&source.client_address(node), "/metrics").1;
+        let mut calls = metrics.lines().filter(|line| line.contains("\"HashKV\""));
+        assert!(calls.all(|line| line.ends_with(" 0")), "{metrics}");
+    }
 }
 
 #[test]
