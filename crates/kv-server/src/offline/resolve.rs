@@ -55,7 +55,9 @@ fn permit_bootstrap(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError
 
     flags::NewPath::Directory.check(dir).map_err(reject)?;
     if has_data(dir) {
-        return Err(reject("it has data, and only an empty node bootstraps a cluster"));
+        return Err(reject(
+            "it has data, so the node belongs to a cluster: only an empty node bootstraps one",
+        ));
     }
 
     // A script that permits a bootstrap at every run must not override what the node has learned.

@@ -174,6 +174,8 @@ fn print_next_steps(
 
     match start {
         MemberStart::Native { arguments, .. } => {
+            // A snapshot does not say how its nodes were started.
+            writeln!(out, "The node needs its usual options too, such as --production.")?;
             let words: Vec<_> = arguments.iter().map(|word| shell_word(word)).collect();
             writeln!(out, "start it with: kv-server {}", words.join(" "))
         }

@@ -291,16 +291,21 @@ fn check_token(settings: &Settings, view: &ClusterView, id: u64) -> Result<(), S
 
 /// Rejects a role that the cluster would ignore, because an announced member keeps its own.
 fn check_role(role: NewMember, view: &ClusterView, id: u64) -> Result<(), String> {
-    let record = view.records.get(&id);
-    let has_other_role =
-        record.is_some_and(|it| it.is_announced() && it.wanted != Wanted::Member(role));
+    let record = view.records.get(&id).filter(|record| record.is_announced());
+    let Some(Wanted::Member(announced)) = record.map(|record| record.wanted) else { return Ok(()) };
 
-    match role {
-        NewMember::ReplacementOf(old) if has_other_role => Err(format!(
+    match (announced, role) {
+        _ if announced == role => Ok(()),
+        // The announcement may be long forgotten, and would remove a healthy voter.
+        (NewMember::ReplacementOf(old), _) => Err(format!(
+            "'member replace' has announced it as the replacement of node {old}: start it with \
+             --replace {old}, or give that up with 'kv-cli member remove {id}', and add it again"
+        )),
+        (_, NewMember::ReplacementOf(old)) => Err(format!(
             "'member add' has announced it as an additional member: start it without \
              --replace, and then run 'kv-cli member remove {old}'"
         )),
-        NewMember::Learner if has_other_role => Err(format!(
+        (_, NewMember::Learner) => Err(format!(
             "'member add' has announced it as a voter: start it without --learner, or run \
              'kv-cli member remove {id}' and 'member add --learner' first"
         )),

@@ -201,6 +201,18 @@ fn a_node_is_added_and_replaced_with_the_commands_that_kv_cli_prints() {
 }
 
 #[test]
+fn a_node_replaces_no_member_unless_its_own_options_say_so() {
+    let mut cluster = installed();
+    let at = cluster.add(&["--join", &cluster.contacts(&[1])]);
+    let replace = ["member", "replace", "2", &cluster.raft_address(at)];
+    assert_eq!(run(cli(&cluster.running_endpoints()).args(replace)).0, Some(0));
+
+    cluster.spawn(at);
+    cluster.wait_for_log(at, "start it with --replace 2");
+    assert!(!cluster.wait_for_exit(at).success());
+}
+
+#[test]
 fn a_host_with_the_charts_command_line_joins_once_it_is_admitted() {
     let mut cluster = Cluster::unstarted(4).with_flags(&["--production", "--bootstrap=all"]);
     let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
