@@ -35,6 +35,7 @@ enum Expected {
 const CASES: &[(&[&str], Expected)] = &[
     (&["production=true"], Renders("- --production")),
     (&["production=null"], Lacks("--production")),
+    (&["production=no"], Rejects("boolean")),
     (&["updateStrategy=null"], Lacks("updateStrategy")),
     (&["updateStrategy=OnDelete"], Renders("type: OnDelete")),
     (&["updateStrategy=ondelete"], Rejects("RollingUpdate or OnDelete")),
