@@ -8,6 +8,7 @@ on:
   schedule:
     - cron: "17 3 * * 1"
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
@@ -57,6 +58,6 @@ jobs:
           - steps: older-releases full-size
           - steps: cargo-package install
           - steps: packages systemd vm
-          - steps: architectures
+          - steps: architectures assets
           - steps: kubelet
     steps: *run

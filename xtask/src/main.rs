@@ -8,6 +8,7 @@
 mod check;
 mod ci;
 mod demo;
+mod install;
 mod jobs;
 mod macos;
 mod system_tests;
@@ -30,8 +31,9 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 26] = [
+const COMMANDS: [(&str, Handler, &str); 27] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
+    ("install", BuiltIn(install::run), "Install kv-server, kv-cli and kv-backup from this clone"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
     ("ci", BuiltIn(ci::run), "Run everything that a change has to pass"),

@@ -40,9 +40,7 @@ impl Profile {
         let selection: &[&str] = match self {
             // With an example, cargo includes the features that dev-dependencies enable.
             Self::Test => &["--workspace", "--example", "election"],
-            // Built alone, or the features of its S3 client would be compiled into the server.
-            _ if binaries == ["kv-backup"] => &["-p", "kv-backup"],
-            _ => &["-p", "kv-server", "-p", "kv-cli"],
+            _ => release_selection(binaries.first().unwrap_or(&"kv-server")),
         };
 
         let mut build = cargo(&["build", "--profile", self.name()]);
@@ -65,6 +63,15 @@ impl Profile {
             Self::ReleaseLto => "release-lto",
             Self::Test => "test",
         }
+    }
+}
+
+/// Returns cargo's options that select the packages which are built together with a `program`.
+pub fn release_selection(program: &str) -> &'static [&'static str] {
+    match program {
+        // Built alone, or the features of its S3 client would be compiled into the server.
+        "kv-backup" => &["-p", "kv-backup"],
+        _ => &["-p", "kv-server", "-p", "kv-cli"],
     }
 }
 

@@ -1,9 +1,10 @@
 //! The step `install` of `cargo xtask ci --release`: tests every way to install the programs and
 //! libraries that the READMEs describe.
 //!
-//! 1. The command of the README installs the programs from a git address.
-//! 2. Cargo understands the dependency line of every library.
-//! 3. The server is installed from its package, which has only the files of its own crate.
+//! 1. The command of the README installs the programs from a clone.
+//! 2. The command of the manual installs them from a git address.
+//! 3. Cargo understands the dependency line of every library.
+//! 4. The server is installed from its package, which has only the files of its own crate.
 //!
 //! The installed programs have to run. The git address is that of a temporary repository with the
 //! current files, committed or not. Everything is built in `target/install`.
@@ -23,8 +24,12 @@ use crate::package::libraries;
 /// Address of the project's repository in the READMEs.
 const ADDRESS: &str = "REPOSITORY";
 
-/// How the documented command begins.
+/// The page with the command that installs from a git address, and how that command begins.
+const PAGE: &str = "docs/start/install.md";
 const INSTALL: &str = "cargo install ";
+
+/// The command of the README.
+const INSTALL_FROM_CLONE: &str = "cargo xtask install";
 
 const SERVER: &str = "kv-server";
 const BACKUP: &str = "kv-backup";
@@ -47,11 +52,13 @@ pub(crate) fn run() -> Result<(), Failure> {
     make_empty(&installer.folder)?;
     let address = installer.make_repository()?;
 
-    let command = line_of(&installer.root.join("README.md"), INSTALL)?;
+    installer.install_from_clone(&address)?;
+    test_programs(&installer.folder.join("from-clone/bin"))?;
+
+    let command = line_of(&installer.root.join(PAGE), INSTALL)?;
     succeed(&mut installer.install_from_git(&command, &address)?)?;
     let binaries = installer.folder.join("from-git/bin");
-    smoke_test(&binaries.join(SERVER), &binaries)?;
-    succeed(Command::new(binaries.join(BACKUP)).arg("--version"))?;
+    test_programs(&binaries)?;
 
     installer.depend_on_libraries(&metadata, &address)?;
 
@@ -110,6 +117,17 @@ impl Installer {
             git.env(format!("GIT_{role}_NAME"), "ci").env(format!("GIT_{role}_EMAIL"), "ci");
         }
         git
+    }
+
+    /// Runs the command of the README in a new clone.
+    fn install_from_clone(&self, address: &str) -> Result<(), Failure> {
+        let clone = self.folder.join("clone");
+        succeed(Command::new("git").args(["clone", "--quiet", address]).arg(&clone))?;
+
+        let line = line_of(&clone.join("README.md"), INSTALL_FROM_CLONE)?;
+        let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
+        let mut install = self.cargo(&arguments);
+        succeed(install.current_dir(&clone).args(["--debug", "--root", "../from-clone"]))
     }
 
     /// Returns the documented installation command in `line`, as a shell expands it.
@@ -215,6 +233,11 @@ fn with_dependencies<'a>(metadata: &'a Metadata, name: &str) -> Vec<&'a Package>
     found
 }
 
+fn test_programs(directory: &Path) -> Result<(), Failure> {
+    smoke_test(&directory.join(SERVER), directory)?;
+    succeed(Command::new(directory.join(BACKUP)).arg("--version"))
+}
+
 /// Runs the demo of a server, and writes and reads a key with the `kv-cli` in `cli_directory`.
 fn smoke_test(server: &Path, cli_directory: &Path) -> Result<(), Failure> {
     let directory = tempfile::tempdir().context(|| "cannot create a temporary directory".into())?;
@@ -312,13 +335,10 @@ mod tests {
         }
     }
 
-    fn documented_command(page: &str) -> String {
-        line_of(&workspace::source_path(page), INSTALL).expect("the page has the command")
-    }
-
     #[test]
     fn the_manual_has_the_command_of_the_readme() {
-        assert_eq!(documented_command("docs/start/install.md"), documented_command("README.md"));
+        let command = |page| line_of(&workspace::source_path(page), INSTALL_FROM_CLONE);
+        assert_eq!(command(PAGE), Ok(command("README.md").expect("the README has the command")));
     }
 
     /// Writes a workspace whose three programs print `word`.
@@ -339,7 +359,7 @@ mod tests {
         let temporary = tempfile::tempdir().expect("a temporary folder");
         let root = temporary.path().join("sources");
         let installer = Installer { root, folder: temporary.path().into() };
-        let command = documented_command("README.md");
+        let command = line_of(&workspace::source_path(PAGE), INSTALL)?;
 
         for word in ["old", "new"] {
             write_programs(&installer.root, word)?;

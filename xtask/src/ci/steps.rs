@@ -86,6 +86,7 @@ pub(super) const JOBS: &[Row] = &[
     (Release, "systemd", "xtask-release systemd"),
     (Release, "vm", "xtask-release vm"),
     (Release, "architectures", "xtask-release deploy architectures"),
+    (Release, "assets", "xtask-release dist --target amd64,arm64 --for-release"),
     (Release, "instructions", "xtask-bench bench instructions"),
     (Release, "full-size", "FULL_SIZE=1 cargo xtask system-tests --test-threads 2"),
     (Release, "older-releases (programs)", "system-tests programs older"),

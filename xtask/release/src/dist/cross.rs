@@ -102,7 +102,12 @@ impl CrossToolchain {
     }
 
     /// Copies a binary without its debug information, after checking that it runs on the target.
-    pub(super) fn install(&self, built: &Path, binary: &Path) -> Result<(), Failure> {
+    pub(super) fn install(
+        &self,
+        objcopy: Command,
+        built: &Path,
+        binary: &Path,
+    ) -> Result<(), Failure> {
         self.architecture.check(built)?;
         if let Some(needed) = glibc::newest_version(&[built.to_owned()])?
             && needed > glibc::OLDEST
@@ -114,7 +119,7 @@ impl CrossToolchain {
             )));
         }
 
-        self.strip(built, binary)?;
+        strip(objcopy, built, binary)?;
         // This GCC records its own directory as the first place to load libraries from. On another
         // machine, that path may belong to any user.
         succeed(toolchain::command("patchelf").arg("--remove-rpath").arg(binary))
@@ -129,9 +134,9 @@ impl CrossToolchain {
         let runtime = self.runtime();
         let libraries = LIBRARIES.map(|name| Path::new(LIBRARY_DIR).join(name));
         for file in libraries.into_iter().chain([self.architecture.loader().into()]) {
-            self.strip(&sysroot.join(&file), &runtime.join(&file))?;
+            strip(self.objcopy(), &sysroot.join(&file), &runtime.join(&file))?;
         }
-        self.strip(libgcc, &runtime.join(LIBRARY_DIR).join("libgcc_s.so.1"))?;
+        strip(self.objcopy(), libgcc, &runtime.join(LIBRARY_DIR).join("libgcc_s.so.1"))?;
 
         copy(&sysroot.join("usr/share/licenses/glibc"), &runtime.join("usr/share/doc"))
     }
@@ -151,8 +156,8 @@ impl CrossToolchain {
         command
     }
 
-    fn strip(&self, from: &Path, to: &Path) -> Result<(), Failure> {
-        strip(toolchain::command(tool_name(self.architecture, "strip")), from, to)
+    pub(super) fn objcopy(&self) -> Command {
+        toolchain::command(tool_name(self.architecture, "objcopy"))
     }
 }
 

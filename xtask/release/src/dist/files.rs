@@ -84,9 +84,9 @@ pub(super) fn copy(source: &Path, dir: &Path) -> Result<(), Failure> {
 }
 
 /// Copies an ELF file without its debug information. The symbols stay, for backtraces and profiles.
-pub(super) fn strip(mut strip: Command, from: &Path, to: &Path) -> Result<(), Failure> {
+pub(super) fn strip(mut objcopy: Command, from: &Path, to: &Path) -> Result<(), Failure> {
     make_parents(to)?;
-    succeed(strip.arg("--strip-debug").arg(from).arg("-o").arg(to))
+    succeed(objcopy.arg("--strip-debug").arg(from).arg(to))
 }
 
 /// Moves a file or a directory, and creates the parents of its new path.

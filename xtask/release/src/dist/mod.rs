@@ -9,6 +9,8 @@
 //! What this does not do: it signs and publishes nothing.
 
 mod architecture;
+mod assets;
+mod crates;
 mod cross;
 mod debian;
 mod files;
@@ -25,6 +27,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, Profile, source_path, succeed};
 
 pub(crate) use self::architecture::Architecture;
+use self::crates::Crates;
 use self::cross::CrossToolchain;
 use self::files::{Packer, copy, strip};
 pub(crate) use self::files::{extract, make_directory, output_of, temporary_directory, write};
@@ -71,6 +74,9 @@ pub(crate) struct Options {
     /// Leave etcdctl and etcdutl out of the image
     #[arg(long, conflicts_with = "etcd_tools")]
     no_etcd_tools: bool,
+    /// Also package the Helm chart, and write an SBOM for each architecture (needs helm and syft)
+    #[arg(long)]
+    for_release: bool,
     /// Write the packages to this directory [default: target/dist]
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -155,6 +161,9 @@ fn build(
     packer: Packer,
 ) -> Result<Vec<PathBuf>, Failure> {
     // The tools are checked first, so that a missing one is reported before minutes of compiling.
+    if options.for_release {
+        assets::check()?;
+    }
     let targets = prepare_targets(options)?;
     let output = options.output.clone().unwrap_or(workspace::target_directory()?.join("dist"));
     make_directory(&output)?;
@@ -172,6 +181,9 @@ fn build(
         let packages = Packages::for_architecture(&output, target.architecture)?;
         let work = work.path().join(target.architecture.name());
         images.push(package(target, &binaries, &work, packer, &packages)?);
+        if options.for_release {
+            files.push(assets::write_sbom(&packages.image, target.architecture)?);
+        }
         files.extend([packages.archive, packages.debian, packages.image]);
     }
 
@@ -179,6 +191,10 @@ fn build(
         let file = Packages::in_directory(&output)?.combined_image();
         image::combine(&images, &work.path().join("combined"), &file)?;
         files.push(file);
+    }
+
+    if options.for_release {
+        files.push(assets::package_chart(&output)?);
     }
 
     let names = files.iter().filter_map(|file| file.file_name());
@@ -244,13 +260,12 @@ fn package(
 
 /// Lays out the files as they belong under `/usr` or `/usr/local`.
 fn fill_prefix(target: &Target, binaries: &Path, prefix: &Path) -> Result<(), Failure> {
+    let mut linked = BTreeSet::new();
     for name in BINARIES {
-        let built = binaries.join(name);
+        let crates = Crates::of(name, &target.architecture.triple())?;
         let binary = prefix.join("bin").join(name);
-        match &target.cross {
-            Some(cross) => cross.install(&built, &binary)?,
-            None => strip(Command::new("strip"), &built, &binary)?,
-        }
+        install_binary(target, &binaries.join(name), &crates, &binary)?;
+        linked.extend(crates.iter().cloned());
 
         for (kind, path) in [
             ("man", format!("share/man/man1/{name}.1")),
@@ -288,8 +303,33 @@ fn fill_prefix(target: &Target, binaries: &Path, prefix: &Path) -> Result<(), Fa
         copy(&source_path(source), &prefix.join(dir))?;
     }
 
-    let notices = notices::collect(&target.architecture.triple())?;
+    let notices = notices::collect(&linked, &target.architecture.triple())?;
     write(&prefix.join("share/doc/quorate/THIRD-PARTY"), notices)
+}
+
+/// Copies a binary without its debug information, and adds the list of its `crates`.
+fn install_binary(
+    target: &Target,
+    built: &Path,
+    crates: &Crates,
+    binary: &Path,
+) -> Result<(), Failure> {
+    let work = temporary_directory()?;
+    let list = work.path().join("crates");
+    write(&list, crates.audit_data()?)?;
+
+    let mut objcopy = match &target.cross {
+        Some(cross) => cross.objcopy(),
+        None => Command::new("objcopy"),
+    };
+    // With `--binaries`, the file may come from a package, and have a list already.
+    objcopy.args(["--remove-section", crates::SECTION]);
+    objcopy.arg("--add-section").arg(format!("{}={}", crates::SECTION, list.display()));
+
+    match &target.cross {
+        Some(cross) => cross.install(objcopy, built, binary),
+        None => strip(objcopy, built, binary),
+    }
 }
 
 /// Builds the versions that `cargo xtask etcd` tests with, and returns their directory.

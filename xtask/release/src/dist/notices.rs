@@ -3,22 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package, PackageId};
+use cargo_metadata::{MetadataCommand, Package};
 use xtask::failure::{Context, Failure};
 
-use super::{BINARIES, source_path};
+use super::crates::Crate;
+use super::source_path;
 
 /// Returns each distinct text once, under a heading with the crates that it applies to.
-pub(super) fn collect(triple: &str) -> Result<String, Failure> {
+pub(super) fn collect(linked: &BTreeSet<Crate>, triple: &str) -> Result<String, Failure> {
     let metadata = MetadataCommand::new()
         .manifest_path(source_path("Cargo.toml"))
         .other_options(["--locked", "--filter-platform", triple].map(String::from))
         .exec()
         .context(|| "cargo cannot list the dependencies".into())?;
 
-    // The workspace's own crates have no source.
-    let linked = linked_packages(&metadata).into_iter().map(|id| &metadata[id]);
-    let third_party = linked.filter(|package| package.source.is_some());
+    let third_party = metadata.packages.iter().filter(|package| {
+        let (name, version) = (package.name.to_string(), package.version.to_string());
+        linked.contains(&Crate { name, version, is_local: false })
+    });
 
     let mut crates_by_text = BTreeMap::<_, BTreeSet<_>>::new();
     for package in third_party {
@@ -32,30 +34,6 @@ pub(super) fn collect(triple: &str) -> Result<String, Failure> {
         format!("======== {}\n\n{text}\n\n", Vec::from_iter(crates).join(", "))
     };
     Ok(crates_by_text.into_iter().map(section).collect())
-}
-
-/// Returns the binaries and their transitive dependencies, except for build and dev-dependencies.
-fn linked_packages(metadata: &Metadata) -> BTreeSet<&PackageId> {
-    let nodes = metadata.resolve.iter().flat_map(|resolve| &resolve.nodes);
-    let nodes: BTreeMap<_, _> = nodes.map(|node| (&node.id, node)).collect();
-
-    let binaries = metadata.packages.iter().filter(|it| BINARIES.contains(&it.name.as_str()));
-    let mut pending: Vec<_> = binaries.map(|package| &package.id).collect();
-    let mut linked = BTreeSet::new();
-
-    while let Some(id) = pending.pop() {
-        let Some(node) = nodes.get(id) else { continue };
-        if !linked.insert(id) {
-            continue;
-        }
-
-        for dependency in &node.deps {
-            if dependency.dep_kinds.iter().any(|it| it.kind == DependencyKind::Normal) {
-                pending.push(&dependency.pkg);
-            }
-        }
-    }
-    linked
 }
 
 /// Returns the licence files of a crate, or the name of its licence if it ships none.

@@ -1,7 +1,7 @@
 //! `cargo xtask bench control-plane`: the cost of Kubernetes' traffic at a fixed rate, and the
 //! delays at rising rates, up to the highest that a cluster sustains.
 //!
-//! `docs/reference/benchmarks.md` describes the traffic. Every run has a new cluster, so that the
+//! `docs/internals/benchmarks.md` describes the traffic. Every run has a new cluster, so that the
 //! backlog and the garbage of an overloaded run cannot affect the next one.
 
 mod chart;

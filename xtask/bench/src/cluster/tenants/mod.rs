@@ -1,6 +1,6 @@
 //! `cargo xtask bench tenants`: what 99 tenants notice of one that takes whatever it can.
 //!
-//! `docs/reference/benchmarks.md` describes the traffic. Every run has a new cluster, so that the
+//! `docs/internals/benchmarks.md` describes the traffic. Every run has a new cluster, so that the
 //! backlog and the alarms of one cannot affect the next.
 
 mod verdict;
