@@ -41,16 +41,15 @@ pub(super) fn run(node: &Node) -> Result<(), Failure> {
     let switch = script_below("## Switch")?;
     node.write("switch.sh", &switch)?;
     node.write("wrong-name.sh", &switch.replace("etcd=shop-etcd", "etcd=shop"))?;
-    node.expect_failure("sh wrong-name.sh")?;
+    node.run("! sh wrong-name.sh 2>refusal && grep 'no pod is called shop-N' refusal")?;
     expect_phase(node, "mirroring")?;
     check_clients(node, "beside the standby")?;
 
     cancel(node, &switch)?;
     check_clients(node, "at a cancelled switch")?;
 
-    // Interrupted before the wait for the DNS, so that the pause has that wait only once.
     wait_for_standby(node)?;
-    node.write("interrupted.sh", &switch.replace("sleep ", "exit 1 # "))?;
+    node.write("interrupted.sh", &switch.replace("members=", "exit 1 # "))?;
     node.expect_failure("sh interrupted.sh")?;
     expect_phase(node, "drained")?;
     node.run("sh switch.sh")?;
@@ -58,7 +57,7 @@ pub(super) fn run(node: &Node) -> Result<(), Failure> {
 
     // Neither script may change anything now.
     node.expect("sh switch.sh", "the switch is complete")?;
-    node.expect_failure(&script_below("### If the script fails")?)?;
+    node.expect_failure("sh cancel.sh")?;
     expect_no_etcd(node)?;
 
     remove_etcd(node)?;
@@ -88,7 +87,8 @@ fn cancel(node: &Node, switch: &str) -> Result<(), Failure> {
     node.expect_failure("sh failing.sh")?;
     expect_phase(node, "drained")?;
 
-    node.follow(&script_below("### If the script fails")?)?;
+    node.write("cancel.sh", &script_below("### If the script fails")?)?;
+    node.run("sh cancel.sh")?;
     node.run(&format!(
         "{KUBECTL} rollout status statefulset/shop-etcd --timeout 5m
          helm upgrade shop ./shop --namespace shop --reuse-values"
