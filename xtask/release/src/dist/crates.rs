@@ -79,15 +79,16 @@ impl Crates {
         let positions: BTreeMap<_, _> = self.iter().zip(0_usize..).collect();
 
         let packages = self.graph.iter().map(|(package, dependencies)| {
+            let dependencies: Vec<_> = dependencies.iter().map(|it| positions[it]).collect();
             json!({
                 "name": package.name,
                 "version": package.version,
                 "source": if package.is_local { "local" } else { "crates.io" },
-                "dependencies": Vec::from_iter(dependencies.iter().map(|it| positions[it])),
+                "dependencies": dependencies,
                 "root": package.name == self.binary,
             })
         });
-        json!({ "packages": Vec::from_iter(packages) })
+        json!({ "packages": packages.collect::<Vec<_>>() })
     }
 }
 
