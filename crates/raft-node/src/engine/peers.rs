@@ -1,6 +1,6 @@
 //! Starts the network, and halts the node if its peers show that it must not take part.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,10 +25,6 @@ const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
 
 /// How long the members have to learn of a new one before it counts as removed.
 const GRACE: Duration = Duration::from_secs(5);
-
-/// How long a peer must have known this node before its rejection needs no [`GRACE`]. Until a peer
-/// has saved its state, which takes up to a minute, a restart can make it forget a new member.
-const WELL_KNOWN_AFTER: Duration = Duration::from_mins(2);
 
 /// Settings for the connections to peers.
 #[derive(Debug)]
@@ -65,7 +61,6 @@ pub(crate) fn start<A: Application>(
         peers: peers_now,
         responses: Arc::new(Mutex::new(PeerResponses {
             rejections: Rejections::default(),
-            acquaintances: Acquaintances::default(),
             warnings: LogThrottle::new(REFUSAL_PAUSE),
         })),
         problems: problems.clone(),
@@ -136,30 +131,7 @@ struct AdmissionMonitor {
 /// How the peers have responded to this node's handshakes.
 struct PeerResponses {
     rejections: Rejections,
-    acquaintances: Acquaintances,
     warnings: LogThrottle,
-}
-
-/// The peers that have accepted this node, and those of them that have since removed it.
-#[derive(Default)]
-struct Acquaintances {
-    first_accepted: BTreeMap<NodeId, Instant>,
-    removals: Rejections,
-}
-
-impl Acquaintances {
-    fn accepted(&mut self, peer: NodeId, now: Instant) {
-        self.first_accepted.entry(peer).or_insert(now);
-        self.removals.accepted(peer);
-    }
-
-    /// Notes that this node is no member for a peer. Returns true if that holds for most of the
-    /// other `members`, although those have known this node for long.
-    fn unknown(&mut self, peer: NodeId, members: usize, now: Instant) -> bool {
-        let since = self.first_accepted.get(&peer);
-        let is_well_known = since.is_some_and(|since| now >= *since + WELL_KNOWN_AFTER);
-        is_well_known && self.removals.unknown(peer, members)
-    }
 }
 
 fn lock_responses(responses: &Mutex<PeerResponses>) -> MutexGuard<'_, PeerResponses> {
@@ -191,9 +163,7 @@ impl AdmissionMonitor {
     }
 
     fn on_accepted(&self, peer: NodeId) {
-        let mut responses = lock_responses(&self.responses);
-        responses.rejections.accepted(peer);
-        responses.acquaintances.accepted(peer, Instant::now());
+        lock_responses(&self.responses).rejections.accepted(peer);
     }
 
     /// Halts the node if this node is still no member for most others after [`GRACE`]: a new
@@ -227,10 +197,6 @@ impl AdmissionMonitor {
         let now = Instant::now();
         if code == RefusalCode::Sender && has_history {
             let mut responses = lock_responses(&self.responses);
-            // While a removed node runs, its clients wait for it instead of using another one.
-            if responses.acquaintances.unknown(peer, members, now) {
-                return self.problems.halt(&Problem::Removed { peer });
-            }
             if responses.rejections.unknown(peer, members) {
                 self.stop_later(peer, members);
             }
@@ -249,7 +215,7 @@ impl AdmissionMonitor {
         }
 
         let mut responses = lock_responses(&self.responses);
-        let PeerResponses { rejections, warnings, .. } = &mut *responses;
+        let PeerResponses { rejections, warnings } = &mut *responses;
         match rejections.replaced(peer, members) {
             // This node may have acknowledged entries or votes that are not in this directory.
             Verdict::Stop => self.problems.halt(&Problem::RefusedByMajority { peer }),
@@ -258,25 +224,5 @@ impl AdmissionMonitor {
             }
             Verdict::Continue | Verdict::Wait => {}
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_majority_that_has_known_the_node_for_long_proves_its_removal() {
-        let [early, also_early, late, stranger] = [1, 2, 3, 4].map(NodeId::new);
-        let start = Instant::now();
-        let now = start + WELL_KNOWN_AFTER;
-
-        let mut peers = Acquaintances::default();
-        for (peer, at) in [(early, start), (also_early, start), (late, now), (early, now)] {
-            peers.accepted(peer, at);
-        }
-
-        let verdicts = [late, stranger, early, also_early].map(|peer| peers.unknown(peer, 4, now));
-        assert_eq!(verdicts, [false, false, false, true]);
     }
 }
