@@ -161,8 +161,22 @@ fn a_full_prefix_accepts_a_transaction_that_does_not_enlarge_it() {
     assert_eq!(replace(Delete::key(b"/b/1"), &["/a/3"], "value"), full, "another prefix");
     assert_eq!(replace(Delete::key(b"/a/0"), &["/a/3"], "value"), full, "a missing key");
     assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3", "/a/4"], ""), full, "more keys");
-    assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3"], "values"), full, "more bytes");
-    assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3"], "value"), Ok(()));
+    assert_eq!(replace(Delete::key(b"/a/1"), &["/a/3"], "a longer value"), Ok(()));
+}
+
+#[test]
+fn a_prefix_at_its_size_limit_accepts_more_keys_with_fewer_bytes() {
+    let mut fed = limited([QuotaRule::new("a", Some(1000), Some(10))]);
+    put(&mut fed, "a1", 1000).unwrap();
+    settle(&mut fed);
+
+    let mut replace = |value: &[u8]| {
+        let puts = [b"a2", b"a3"].map(|key| Put::new(key, value).into());
+        let operations: Vec<_> = puts.into_iter().chain([Delete::key(b"a1").into()]).collect();
+        write(&mut fed, &Write::Transaction(Transaction::new([], operations)), None)
+    };
+    assert_eq!(replace(&[0; 451]), Err(QuotaUnit::Bytes.reached(b"a", 1000)));
+    assert_eq!(replace(&[0; 450]), Ok(()));
 }
 
 #[test]

@@ -52,11 +52,17 @@ impl<'s> Growth<'s> {
         difference.bytes += sign * pair_size_bytes(key, value_bytes).cast_signed();
     }
 
-    /// Returns whether the prefix of a counted key grows in anything that its rule limits.
+    /// Returns whether the prefix of a counted key grows in a unit whose limit it has reached.
     pub(super) fn enlarges_prefix_of(&self, key: &[u8]) -> bool {
         self.store.replicated.quotas.scope(key).is_some_and(|Scope { prefix, rule }| {
             let Difference { keys, bytes } = self.prefixes[prefix];
-            (rule.max_keys.is_some() && keys > 0) || (rule.max_bytes.is_some() && bytes > 0)
+            let state = self.store.replicated.quotas.state(prefix);
+
+            // An open prefix rejects only when there are too many prefixes. Both limits count then.
+            let limits_keys = rule.max_keys.is_some() && (state.has_max_keys || state.is_open());
+            let limits_bytes =
+                rule.max_bytes.is_some() && (state.fullness > Fullness::Open || state.is_open());
+            (limits_keys && keys > 0) || (limits_bytes && bytes > 0)
         })
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::quota::{Fullness, PrefixUsage, QuotaRule};
+use kv_proto::quota::{Fullness, PrefixState, PrefixUsage, QuotaRule};
 use kv_proto::{KeyValue, Principal, Revision};
 use kv_store::{Position, Store};
 
@@ -34,6 +34,7 @@ struct Prefix {
     bytes: u64,
     keys: u64,
     is_open: bool,
+    state: PrefixState,
     /// The index since which it is open although it is full.
     overdue_since: Option<u64>,
     /// The end of a leader's log when that leader knew of this.
@@ -90,7 +91,8 @@ impl QuotaModel {
 
             let overdue_since = old.as_ref().and_then(|old| old.overdue_since);
             let last_in_flight = old.and_then(|old| old.last_in_flight);
-            let prefix = Prefix { rule, bytes: 0, keys: 0, is_open, overdue_since, last_in_flight };
+            let prefix =
+                Prefix { rule, bytes: 0, keys: 0, is_open, state, overdue_since, last_in_flight };
             self.prefixes.insert(prefix.rule.prefix.clone(), prefix);
         }
 
@@ -98,7 +100,8 @@ impl QuotaModel {
         Ok(())
     }
 
-    /// Returns whether a prefix has more of anything that its rule limits than before the entry.
+    /// Returns whether a prefix has grown in the unit that has closed it, or in any limited unit
+    /// if it is open.
     fn has_grown(&self, name: &[u8], pairs: &[KeyValue]) -> bool {
         let before = &self.prefixes[name];
         let is_counted = |pair: &&KeyValue| self.limited_prefix(&pair.key).as_deref() == Some(name);
@@ -106,8 +109,12 @@ impl QuotaModel {
 
         let has_more_keys = counted.clone().count() as u64 > before.keys;
         let has_more_bytes = counted.map(size_bytes).sum::<u64>() > before.bytes;
-        (before.rule.max_keys.is_some() && has_more_keys)
-            || (before.rule.max_bytes.is_some() && has_more_bytes)
+
+        let Prefix { rule, is_open, state, .. } = before;
+        let limits_keys = rule.max_keys.is_some() && (*is_open || state.has_max_keys);
+        let limits_bytes =
+            rule.max_bytes.is_some() && (*is_open || state.fullness > Fullness::Open);
+        (limits_keys && has_more_keys) || (limits_bytes && has_more_bytes)
     }
 
     fn count(&mut self, pairs: &[KeyValue], index: u64) {
