@@ -4,7 +4,7 @@
 //! `prod/host` with `prod/staging/host`. The same command can also keep a copy up to date, so only
 //! that pattern is rejected: keys would be deleted that the export has below a folder.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 
 use kv_undo::{Difference, Plan};
@@ -65,18 +65,13 @@ fn source<'a>(
     stored: &BTreeSet<&[u8]>,
     separator: &str,
 ) -> Option<&'a [u8]> {
-    let matches = |folder: &[u8]| {
-        exported.iter().filter(|name| stored.contains(&name[folder.len()..])).count()
-    };
-    let candidates = folders(exported, separator).filter(|folder| matches(folder) > 0);
-    candidates.max_by_key(|folder| matches(folder))
-}
-
-/// Returns the folders that contain all of these names, the widest first.
-fn folders<'a>(names: &BTreeSet<&'a [u8]>, separator: &str) -> impl Iterator<Item = &'a [u8]> {
-    let first = names.first().copied().unwrap_or_default();
-    let last = names.last().copied().unwrap_or_default();
-    (1..=first.len())
-        .map(move |length| &first[..length])
-        .filter(move |it| last.starts_with(it) && is_folder(it, separator))
+    let mut matches = BTreeMap::<_, usize>::new();
+    for name in exported {
+        for (folder, rest) in (1..name.len()).map(|length| name.split_at(length)) {
+            if is_folder(folder, separator) && stored.contains(rest) {
+                *matches.entry(folder).or_default() += 1;
+            }
+        }
+    }
+    matches.into_iter().max_by_key(|(_, count)| *count).map(|(folder, _)| folder)
 }
