@@ -11,7 +11,8 @@
 //! 0.4.0. Firewalls and the choice of CAs are not examined.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use etcd_messages::RangeResponse;
 use kv_client::kv_proto::standby::{Exposure, Listener, Notes, Problem, Protection};
@@ -27,6 +28,13 @@ use crate::plaintext::{self, Plaintext};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The time between two [inspections](inspect) of a mirror.
+pub(crate) const INSPECTION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Leaves the next inspection time for its probes.
+const WAIVER_PATIENCE: Duration = INSPECTION_INTERVAL.saturating_add(Duration::from_secs(10));
+const WAIVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 const CLIENT_REMEDY: &str = "on every client listener of every node";
 const RAFT_REMEDY: &str = "with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
 
@@ -40,11 +48,18 @@ pub fn find(source: &mut Etcd, standby: &mut Client) -> Result<Vec<String>> {
     find_all(source, standby, &nodes)
 }
 
-/// Returns whether any node knows if the mirror runs with `--allow-more-open`. Nodes and mirrors of
-/// version 0.4.0 do not exchange that, and a node forgets it at a restart.
-pub(crate) fn is_waiver_known(standby: &mut Client) -> Result<bool> {
-    let nodes = nodes::ask(standby, Notes::default())?;
-    Ok(nodes.iter().any(|node| node.report.notes.exposure.is_some()))
+/// Waits until a node knows whether the mirror runs with `--allow-more-open`, which a node forgets
+/// at a restart. Returns false if none learns that: version 0.4.0 does not exchange it.
+pub(crate) fn wait_for_waiver(standby: &mut Client) -> Result<bool> {
+    let began = Instant::now();
+    while began.elapsed() < WAIVER_PATIENCE {
+        let nodes = nodes::ask(standby, Notes::default())?;
+        if nodes.iter().any(|node| node.report.notes.exposure.is_some()) {
+            return Ok(true);
+        }
+        thread::sleep(WAIVER_POLL_INTERVAL);
+    }
+    Ok(false)
 }
 
 fn find_all(source: &mut Etcd, standby: &mut Client, nodes: &[Node]) -> Result<Vec<String>> {

@@ -28,9 +28,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 /// The interval at which the leases, the members and the version of the users are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The longest interval at which the nodes' listeners are checked, and their notes are renewed.
-const INSPECTION_INTERVAL: Duration = Duration::from_secs(30);
-
 /// How long another mirror must have been silent before this one takes over.
 const TAKEOVER_MILLIS: u64 = 3000;
 
@@ -375,7 +372,7 @@ impl Mirror<'_> {
     /// Reports the result of the last inspection, or starts the next one if it is due.
     fn inspect(&mut self) -> Result<()> {
         if let Some(result) = take_result(&mut self.inspection) {
-            let mut pause = INSPECTION_INTERVAL.min(self.options.compare_every);
+            let mut pause = exposure::INSPECTION_INTERVAL.min(self.options.compare_every);
             match result {
                 Ok(Inspection { exposures, notes }) => {
                     self.follower.misfits.notes.merge(notes);

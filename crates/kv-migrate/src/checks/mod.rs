@@ -151,12 +151,7 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
             concerns.extend(certificates::unadvertised_names(source, standby));
         }
         Check::Connections => concerns.extend(capacity::connections(source, standby)),
-        Check::Exposure => {
-            let is_certain = exposure::is_waiver_known(&mut standby.client)?;
-            for text in exposure::find(&mut source.etcd, &mut standby.client)? {
-                concerns.push(if is_certain { check.failure(text) } else { check.warning(text) });
-            }
-        }
+        Check::Exposure => concerns.extend(exposures(source, standby)?),
         Check::Hashes => concerns.extend(hashes::compare(source)),
         Check::Health => concerns.extend(standby.health()),
         Check::Limits => {
@@ -172,4 +167,16 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
         Check::Retention => concerns.extend(retention::compare(source, standby)?),
     }
     Ok(concerns)
+}
+
+/// An exposure is only a warning if the mirror may have a waiver that no node knows of.
+fn exposures(source: &mut SourceView, standby: &mut StandbyView) -> Result<Vec<Concern>> {
+    let found = exposure::find(&mut source.etcd, &mut standby.client)?;
+    if found.is_empty() || !exposure::wait_for_waiver(&mut standby.client)? {
+        return Ok(found.into_iter().map(|text| Check::Exposure.warning(text)).collect());
+    }
+
+    // The waiver may have arrived during the wait.
+    let found = exposure::find(&mut source.etcd, &mut standby.client)?;
+    Ok(found.into_iter().map(|text| Check::Exposure.failure(text)).collect())
 }

@@ -724,6 +724,14 @@ fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirro
     standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
     let (_, _, said) = dry_run(&standby);
     assert!(said.contains(&warning), "{said}");
+
+    // A running mirror tells a restarted node only at its next inspection, which the check awaits.
+    let mirror = Process::spawn(&mut files.mirror(&source, &standby));
+    mirror.wait_for_log(&warning);
+    standby.stop(1);
+    standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
+    let (code, _, said) = dry_run(&standby);
+    assert!(code == Some(2) && said.contains(&extra) && !said.contains(&warning), "{said}");
 }
 
 #[test]
