@@ -18,7 +18,8 @@ pub(super) fn collect(linked: &BTreeSet<Crate>, triple: &str) -> Result<String, 
         .context(|| "cargo cannot list the dependencies".into())?;
 
     let third_party = metadata.packages.iter().filter(|package| {
-        let (name, version) = (package.name.to_string(), package.version.to_string());
+        let name = package.name.to_string();
+        let version = package.version.to_string();
         linked.contains(&Crate { name, version, is_local: false })
     });
 
