@@ -42,6 +42,7 @@ use crate::handshake::{Details, Hello, Identity, Protocol, Purpose, inquiry_for,
 use crate::inquiry;
 use crate::link::Link;
 use crate::network_state::NetworkState;
+use crate::removal::{Conclusion, RemovalEvidence, Sighting};
 use crate::security::Security;
 use crate::strangers::MAX_STRANGERS;
 use crate::sync::{SocketShutdown, lock};
@@ -55,9 +56,6 @@ const MAX_ROUND_PAUSE: Duration = Duration::from_secs(2);
 /// How long the application has to make a guest a peer after this node has caught up, and how long
 /// a guest may be unreachable.
 const GUEST_GRACE: Duration = Duration::from_secs(2);
-
-/// How long a node must be missing from the rosters before it counts as removed.
-const REMOVAL_GRACE: Duration = Duration::from_secs(5);
 
 /// What a network needs to find its peers: see [`Network::start_discovering`].
 ///
@@ -184,6 +182,7 @@ impl Progress {
     /// Records the latest configuration of the cluster.
     pub fn note_members(&self, members: Arc<ClusterConfig>) {
         if let Some(discoverer) = &self.0.discoverer {
+            discoverer.was_member.fetch_or(members.is_member(self.0.me.node_id), Ordering::Relaxed);
             lock(&discoverer.state).members = Some(members);
         }
     }
@@ -217,13 +216,17 @@ pub(crate) struct Discoverer {
     founder: Option<Intent>,
     /// See [`Progress::note_unwritten`].
     is_unwritten: AtomicBool,
+    /// Whether a configuration has listed this node since its start.
+    was_member: AtomicBool,
+    /// See [`Self::note_denial`].
+    has_new_denial: AtomicBool,
     /// The callers that were not admitted since the last round, by their addresses.
     callers: Mutex<BTreeMap<String, Caller>>,
     addresses: AddressFile,
     last_at_start: Position,
     on_finding: Box<dyn Fn(Finding) + Send + Sync>,
     socket_shutdown: SocketShutdown,
-    stopped: Condvar,
+    wake_up: Condvar,
 }
 
 /// A node that is connected without being a peer.
@@ -271,16 +274,19 @@ impl Discoverer {
             records: &records,
         };
 
+        let is_member = state.members.as_ref().is_some_and(|it| it.is_member(config.node_id));
         Self {
             founder: is_founder.then_some(intent),
             is_unwritten: AtomicBool::new(false),
+            was_member: AtomicBool::new(is_member),
+            has_new_denial: AtomicBool::new(false),
             callers: Mutex::default(),
             addresses: AddressFile::open(directory, &addresses),
             last_at_start: state.last,
             state: Mutex::new(state),
             on_finding,
             socket_shutdown: SocketShutdown::default(),
-            stopped: Condvar::new(),
+            wake_up: Condvar::new(),
         }
     }
 
@@ -317,7 +323,15 @@ impl Discoverer {
     pub(crate) fn stop(&self) {
         self.socket_shutdown.trigger();
         let _state = lock(&self.state);
-        self.stopped.notify_all();
+        self.wake_up.notify_all();
+    }
+
+    /// Shortens the pause before the next round, because a peer has begun to deny that this node
+    /// is a member.
+    pub(crate) fn note_denial(&self) {
+        self.has_new_denial.store(true, Ordering::Relaxed);
+        let _state = lock(&self.state);
+        self.wake_up.notify_all();
     }
 
     /// Returns the addresses that were given for `peer` at the start.
@@ -441,7 +455,7 @@ impl Discoverer {
         let is_inviting = is_successor(&lock(&self.state));
         let max_pause = if is_inviting { shared.timing.backoff_max } else { MAX_ROUND_PAUSE };
         let mut backoff = Backoff::new(MIN_ROUND_PAUSE.min(max_pause), max_pause);
-        let mut missing_since = None;
+        let mut removal = RemovalEvidence::default();
 
         while self.pause(shared, backoff.next_wait()) {
             self.drop_guests(shared);
@@ -452,7 +466,7 @@ impl Discoverer {
             let addresses = self.addresses_to_ask(&links);
             if addresses.is_empty() && callers.is_empty() {
                 backoff.reset();
-                missing_since = None;
+                removal = RemovalEvidence::default();
                 continue;
             }
 
@@ -466,33 +480,43 @@ impl Discoverer {
                     backoff.reset();
                 }
             }
-            self.look_for_removal(shared, &rosters, &mut missing_since);
+
+            if self.look_for_removal(shared, &rosters, &mut removal) == Conclusion::Confirm {
+                backoff.reset();
+            }
         }
     }
 
-    /// Reports [`Finding::Removed`] once rosters have lacked this node for [`REMOVAL_GRACE`].
+    /// Reports [`Finding::Removed`] once the rosters prove that this node was removed.
     fn look_for_removal(
         &self,
         shared: &NetworkState,
         rosters: &[&Roster],
-        missing_since: &mut Option<Instant>,
-    ) {
+        evidence: &mut RemovalEvidence,
+    ) -> Conclusion {
         // A new member is missing from some rosters too, but at least one peer accepts it.
-        let is_alone = !shared.links.all().iter().any(|link| link.is_connected());
+        let links = shared.links.all();
+        let is_alone = !links.iter().any(|link| link.is_connected());
         let timeline = shared.known_peers.profile().timeline;
         let last = lock(&self.state).last;
 
-        let evidence = rosters
+        // A node may have responded at several addresses.
+        let witnesses: BTreeSet<NodeId> = rosters
             .iter()
-            .find(|roster| is_alone && shows_removal(roster, shared.me.node_id, timeline, last));
-        let Some(roster) = evidence else {
-            *missing_since = None;
-            return;
+            .filter(|roster| is_alone && shows_removal(roster, shared.me.node_id, timeline, last))
+            .map(|roster| roster.node_id)
+            .collect();
+        let Some(&peer) = witnesses.first() else {
+            return evidence.add(Sighting::Present, Instant::now());
         };
 
-        if missing_since.get_or_insert_with(Instant::now).elapsed() >= REMOVAL_GRACE {
-            (self.on_finding)(Finding::Removed { peer: roster.node_id });
+        let was_member = self.was_member.load(Ordering::Relaxed);
+        let sighting = Sighting::of_removal(witnesses.len(), links.len(), was_member);
+        let conclusion = evidence.add(sighting, Instant::now());
+        if conclusion == Conclusion::Removed {
+            (self.on_finding)(Finding::Removed { peer });
         }
+        conclusion
     }
 
     /// Stops a changed flag from overriding a peer's recorded address, once the peer is found
@@ -567,8 +591,15 @@ impl Discoverer {
 
     /// Waits for the next round. Returns false if the network stops.
     fn pause(&self, shared: &NetworkState, pause: Duration) -> bool {
-        let state = lock(&self.state);
-        drop(self.stopped.wait_timeout_while(state, pause, |_| !shared.is_stopped()));
+        let wait = |time: Duration, ends_early: &dyn Fn() -> bool| {
+            let goes_on = |_: &mut Discovery| !shared.is_stopped() && !ends_early();
+            drop(self.wake_up.wait_timeout_while(lock(&self.state), time, goes_on));
+        };
+
+        // Two rounds that confirm each other must be some time apart.
+        let minimum = pause.min(MIN_ROUND_PAUSE);
+        wait(minimum, &|| false);
+        wait(pause.saturating_sub(minimum), &|| self.has_new_denial.swap(false, Ordering::Relaxed));
         !shared.is_stopped()
     }
 

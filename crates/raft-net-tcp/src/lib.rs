@@ -124,6 +124,7 @@ mod platform;
 mod problem;
 mod read_progress;
 mod reception;
+mod removal;
 mod requests;
 mod resolver;
 mod security;

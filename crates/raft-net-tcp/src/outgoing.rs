@@ -76,7 +76,7 @@ pub(crate) fn run(shared: &NetworkState, link: &Link) {
         }
 
         let is_denied = matches!(&end, AttemptEnd::Refused(it) if it.code == RefusalCode::Sender);
-        link.denies_membership.store(is_denied, Ordering::Relaxed);
+        let was_denied = link.denies_membership.swap(is_denied, Ordering::Relaxed);
 
         report(shared, link, &address, &end);
         let refusal = match &end {
@@ -84,6 +84,9 @@ pub(crate) fn run(shared: &NetworkState, link: &Link) {
             AttemptEnd::Lost { .. } | AttemptEnd::NotReached(_) => None,
         };
         link.refuses.store(refusal.is_some(), Ordering::Relaxed);
+        if let Some(discoverer) = shared.discoverer.as_ref().filter(|_| is_denied && !was_denied) {
+            discoverer.note_denial();
+        }
         if refusal == Some(RefusalCode::Cluster) {
             lock(&shared.strangers).note_foreign(link.peer, &address);
         }
