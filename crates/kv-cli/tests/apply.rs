@@ -429,15 +429,17 @@ fn any_file_is_reached_in_one_run_and_left_by_the_printed_way_back() {
 fn an_export_does_not_empty_another_prefix_and_the_error_names_the_promotion() {
     let desk = Desk::new();
     desk.sh("kv put env/staging/db/host new; kv put prod/db/host old; kv put prod/db/gone x");
-    desk.sh("kv put env/staging-old/other x");
+    desk.sh("kv put env/staging_old/db/host stale");
 
     let start = revision(&desk);
     let listing = "kv get env/staging/ --prefix -o json | kv apply - --prefix prod/ --prune";
     desk.fails(listing, 2, "an export has whole keys");
 
     // Without its final slash, the prefix also covers a second folder.
-    let both = "kv export env/staging | kv apply - --prefix prod/ --prune";
-    desk.fails(both, 2, "an export has whole keys");
+    let both = desk.sh("kv export env/staging | kv apply - --prefix prod/ --prune");
+    assert!(both.code == 2 && both.err.contains("an export has whole keys"), "{both:?}");
+    assert!(!both.err.contains("run: "), "only the user knows which folder is meant: {both:?}");
+
     let run = desk.sh("kv export env/staging/ | kv apply - --prefix prod/ --prune");
     assert_eq!((run.code, revision(&desk)), (2, start), "{run:?}");
 

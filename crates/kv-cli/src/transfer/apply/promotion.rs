@@ -33,39 +33,62 @@ pub(super) fn expect_overlap(
 
     let is_replacement = created.len() == exported_keys;
     let Some(example) = created.first().filter(|_| is_replacement) else { return Ok(()) };
-    let Some(source) = source(&created, &deleted, &args.separator) else { return Ok(()) };
+    let matches = count_matches(&created, &deleted, &args.separator);
+    if matches.is_empty() {
+        return Ok(());
+    }
 
+    // A command for a part of the export might promote the wrong folder, and prune the rest.
+    let holds_all = |folder: &[u8]| created.iter().all(|name| name.starts_with(folder));
+    let sources = matches.into_iter().filter(|(folder, _)| holds_all(folder));
+    let advice = match sources.max_by_key(|(_, count)| *count) {
+        Some((source, _)) => promotion(source, args, invocation),
+        None => {
+            "the export has several folders: to promote one, export only that folder, and give \
+                 both commands --format yaml"
+                .to_owned()
+        }
+    };
+
+    Err(Failure::Usage(format!(
+        "nothing was changed: an export has whole keys, so this would create keys such as {}, and \
+         delete {} of the existing keys; if you mean that, apply it without --prune first\n{advice}",
+        escape::abridged(&[prefix, example].concat()),
+        deleted.len(),
+    )))
+}
+
+/// Returns the advice with the commands that promote the folder `source`.
+fn promotion(source: &[u8], args: &ApplyArgs, invocation: &Invocation) -> String {
     let mut flags = "--format yaml".to_owned();
     if args.separator != "/" {
         flags = format!("{flags} --separator={}", invocation.quote(args.separator.as_bytes()));
     }
     let dashes = if source.starts_with(b"-") { "-- " } else { "" };
     let export = format!("export {flags} {dashes}{}", invocation.quote(source));
+
     // The suggestion must not write if the user has only asked for a preview.
     let dry_run = if args.dry_run { " --dry-run" } else { "" };
     let check = if args.check { " --check" } else { "" };
-    let apply =
-        format!("apply - {flags} --prefix={} --prune{dry_run}{check}", invocation.quote(prefix));
+    let prefix = invocation.quote(args.prefix.as_bytes());
+    let apply = format!("apply - {flags} --prefix={prefix} --prune{dry_run}{check}");
 
-    Err(Failure::Usage(format!(
-        "nothing was changed: an export has whole keys, so this would create keys such as {}, and \
-         delete {} of the existing keys; if you mean that, apply it without --prune first\n\
-         to promote the current keys of {} in this cluster instead of this file, run: {} | {}",
-        escape::abridged(&[prefix, example].concat()),
-        deleted.len(),
+    format!(
+        "to promote the current keys of {} in this cluster instead of this file, run: {} | {}",
         escape::abridged(source),
         invocation.command(&export),
         invocation.command(&apply)
-    )))
+    )
 }
 
-/// Returns the folder of the export without which the most of its keys match those of the target.
-fn source<'a>(
+/// Returns each folder of the export without which keys match those of the target, with their
+/// number.
+fn count_matches<'a>(
     exported: &BTreeSet<&'a [u8]>,
     stored: &BTreeSet<&[u8]>,
     separator: &str,
-) -> Option<&'a [u8]> {
-    let mut matches = BTreeMap::<_, usize>::new();
+) -> BTreeMap<&'a [u8], usize> {
+    let mut matches = BTreeMap::new();
     for name in exported {
         for (folder, rest) in (1..name.len()).map(|length| name.split_at(length)) {
             if is_folder(folder, separator) && stored.contains(rest) {
@@ -73,5 +96,5 @@ fn source<'a>(
             }
         }
     }
-    matches.into_iter().max_by_key(|(_, count)| *count).map(|(folder, _)| folder)
+    matches
 }
