@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use etcd_messages::RangeResponse;
-use kv_client::kv_proto::standby::{Exposure, Listener, Notes, Problem, Protection};
+use kv_client::kv_proto::standby::{Exposure, Listener, Notes, Phase, Problem, Protection};
 use kv_client::tls::{ClientTls, Options};
 use kv_client::{Client, Config};
 
@@ -50,16 +50,21 @@ pub fn find(source: &mut Etcd, standby: &mut Client) -> Result<Vec<String>> {
 
 /// Waits until a node knows whether the mirror runs with `--allow-more-open`, which a node forgets
 /// at a restart. Returns false if none learns that: version 0.4.0 does not exchange it.
-pub(crate) fn wait_for_waiver(standby: &mut Client) -> Result<bool> {
+pub(crate) fn wait_for_waiver(standby: &mut Client, phase: Phase) -> Result<bool> {
+    // During a switch, the mirror inspects nothing, and the source's writers are waiting.
+    let patience = if phase == Phase::Mirroring { WAIVER_PATIENCE } else { Duration::ZERO };
+
     let began = Instant::now();
-    while began.elapsed() < WAIVER_PATIENCE {
+    loop {
         let nodes = nodes::ask(standby, Notes::default())?;
         if nodes.iter().any(|node| node.report.notes.exposure.is_some()) {
             return Ok(true);
         }
+        if began.elapsed() >= patience {
+            return Ok(false);
+        }
         thread::sleep(WAIVER_POLL_INTERVAL);
     }
-    Ok(false)
 }
 
 fn find_all(source: &mut Etcd, standby: &mut Client, nodes: &[Node]) -> Result<Vec<String>> {

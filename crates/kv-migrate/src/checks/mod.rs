@@ -172,7 +172,7 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
 /// An exposure is only a warning if the mirror may have a waiver that no node knows of.
 fn exposures(source: &mut SourceView, standby: &mut StandbyView) -> Result<Vec<Concern>> {
     let found = exposure::find(&mut source.etcd, &mut standby.client)?;
-    if found.is_empty() || !exposure::wait_for_waiver(&mut standby.client)? {
+    if found.is_empty() || !exposure::wait_for_waiver(&mut standby.client, standby.state.phase)? {
         return Ok(found.into_iter().map(|text| Check::Exposure.warning(text)).collect());
     }
 
