@@ -52,7 +52,8 @@ pub(super) fn expect_overlap(
 
     Err(Failure::Usage(format!(
         "nothing was changed: an export has whole keys, so this would create keys such as {}, and \
-         delete {} of the existing keys; if you mean that, apply it without --prune first\n{advice}",
+         delete {} of the existing keys; if you mean that, apply it without --prune first\n\
+         {advice}",
         escape::abridged(&[prefix, example].concat()),
         deleted.len(),
     )))
