@@ -32,7 +32,7 @@ pub(crate) fn test() -> Result<(), Failure> {
 /// Returns an npm command for the package in this directory of the repository.
 pub(crate) fn npm(package: &str) -> Command {
     // The minimum for both Playwright and ESLint.
-    require(Need::Version("node --version", "20.9"));
+    require(Need::Version("node --version", "26"));
     require(Need::Tool("npm"));
 
     let mut npm = Command::new("npm");
