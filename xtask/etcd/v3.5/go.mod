@@ -1,6 +1,6 @@
 module etcdctl35
 
-go 1.26.8
+go 1.27
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
