@@ -185,7 +185,7 @@ func TestSoftwareJetcd(t *testing.T) {
 	run(t, installed(t, "mvn"), "--batch-mode", "--file", "java-client",
 		"dependency:copy-dependencies", "-DoutputDirectory="+jars)
 
-	testLibrary(t, "java", "-cp", jars+"/*", "java-client/src/main/java/Main.java")
+	testLibrary(t, "java", "-cp", jars+"/*", "java-client/src/main/java/quorate/Main.java")
 }
 
 func TestSoftwareEtcd3OfNpm(t *testing.T) {

@@ -69,7 +69,7 @@ pub(crate) fn lint_clients() -> Result<(), Failure> {
     succeed(npm(package).args(["ci", "--ignore-scripts", "--prefer-offline"]))?;
     succeed(npm(package).args(["run", "check"]))?;
 
-    require(Need::Tool("mvn"));
+    require(Need::Version("mvn --version", "3.10"));
     let mut maven = Command::new("mvn");
     maven.current_dir(source_path("xtask/etcd/java-client"));
     succeed(maven.args(["--batch-mode", "--no-transfer-progress", "checkstyle:check"]))

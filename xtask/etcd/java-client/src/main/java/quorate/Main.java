@@ -1,3 +1,5 @@
+package quorate;
+
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.etcd.jetcd.ByteSequence;
@@ -16,7 +18,7 @@ final class Main {
   private static final long TTL_SECONDS = 600;
   private static final GetOption PREFIX = GetOption.builder().isPrefix(true).build();
 
-  public static void main(String[] endpoints) throws Exception {
+  static void main(String[] endpoints) throws Exception {
     try (Client client = Client.builder().endpoints(endpoints).build()) {
       checkTransactions(client.getKVClient());
       checkLeases(client);
@@ -74,10 +76,10 @@ final class Main {
     var options = WatchOption.builder().withCreateNotify(true).build();
     client.getWatchClient().watch(bytes("signal"), options, response -> {
       if (response.isCreatedNotify()) {
-        System.out.println("watching");
+        IO.println("watching");
       }
       for (var event : response.getEvents()) {
-        System.out.println("event: " + event.getKeyValue().getValue().toString(UTF_8));
+        IO.println("event: " + event.getKeyValue().getValue().toString(UTF_8));
       }
     });
 
