@@ -40,7 +40,8 @@ jobs:
         with:
           init-shell: none
       # Pinned, because lints and instruction counts change with the compiler.
-      - run: rustup toolchain install 1.95 --component clippy,rustfmt && rustup default 1.95
+      - run: rustup toolchain install 1.100 --component clippy,rustfmt && rustup default 1.100
+      - run: rustup target add aarch64-apple-darwin aarch64-unknown-linux-gnu
       # The steps need root, and some tests run the binaries as another user.
       - run: chmod o+x "$HOME"
       - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run ${{ matrix.steps }}

@@ -1,7 +1,8 @@
-//! `cargo xtask macos`: type-checks for macOS, without a Mac, and with the minimum Rust version.
+//! `cargo xtask macos`: type-checks for macOS, without a Mac.
 //!
-//! Another target shares no build with the tests, so the older compiler costs no extra time. That
-//! compiler does not see Linux-only code, where clippy reports newer items of the standard library.
+//! A machine that cannot add the target with rustup can name another Rust in `$XTASK_MACOS_RUST`.
+//! Distributions lag behind, so that Rust may be older than the workspace's `rust-version`. Nothing
+//! that it compiles is run.
 //!
 //! `cargo check` needs no linker, but it runs build scripts, and that of `aws-lc-sys` compiles C
 //! against Apple's SDK. So this command overrides that one script with the output that Rust needs.
@@ -21,7 +22,6 @@
 //! `cargo test` skips the tests that need `/proc`, `setsid` or Linux's listen queue.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use xtask::failure::{Context, Failure};
@@ -29,8 +29,11 @@ use xtask::{toolchain, workspace};
 
 const TARGET: &str = "aarch64-apple-darwin";
 
-/// The `rust-version` of the workspace.
-const MINIMUM_RUST: &str = env!("CARGO_PKG_RUST_VERSION");
+/// The variable with the installation directory of a Rust that has [`TARGET`].
+const OTHER_RUST: &str = "XTASK_MACOS_RUST";
+
+/// The stable features that the workspace uses, and that are still unstable in Rust 1.96.
+const RECENT_FEATURES: &str = "result_option_map_or_default,uint_bit_width";
 
 /// The packages that need not compile for macOS.
 const LINUX_TOOLS: [&str; 3] = ["system-tests", "hot-paths", "xtask-*"];
@@ -43,8 +46,8 @@ Usage: cargo xtask macos [--all-targets]
 Options:
       --all-targets  Also check their tests and examples
 
-Needs the minimum Rust version, with the target aarch64-apple-darwin, from rustup or in
-$XTASK_TOOLCHAIN. Nothing is linked or run.";
+Needs `rustup target add aarch64-apple-darwin`, or Rust 1.96 or later with that target in
+$XTASK_MACOS_RUST. Nothing is linked or run.";
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if crate::wants_help(arguments) {
@@ -59,43 +62,31 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     check(arguments)
 }
 
-/// Fails unless the compiler has the minimum version, and the standard library for macOS.
+/// Fails unless the compiler has the standard library for macOS.
 fn require_compiler() -> Result<(), Failure> {
-    let version = rustc_output(&["--version"]);
-    let library = rustc_output(&["--print", "target-libdir", "--target", TARGET]);
-    if version.starts_with(&format!("rustc {MINIMUM_RUST}.")) && Path::new(&library).is_dir() {
-        println!("checking with {version}");
+    if toolchain::has_target(rust_tool("rustc"), TARGET) {
         return Ok(());
     }
-
-    let needs = format!(
-        "Rust {MINIMUM_RUST}, and no other version in $XTASK_TOOLCHAIN: \
-         `rustup toolchain install {MINIMUM_RUST} --target {TARGET}`"
-    );
-    Err(Failure::not_run("the check for macOS", &needs))
+    Err(Failure::not_run("the check for macOS", &format!("`rustup target add {TARGET}`")))
 }
 
-/// Returns what the compiler prints, which is nothing if it is not installed.
-fn rustc_output(args: &[&str]) -> String {
-    let mut rustc = toolchain::command("rustc");
-    select_minimum_rust(&mut rustc);
-
-    let printed = rustc.args(args).output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&printed).trim().to_owned()
-}
-
-fn select_minimum_rust(command: &mut Command) {
-    command.env("RUSTUP_TOOLCHAIN", MINIMUM_RUST).env("RUSTUP_AUTO_INSTALL", "0");
+fn rust_tool(name: &str) -> Command {
+    let mut command = toolchain::command_from(OTHER_RUST, name);
     // Cargo would prefer a compiler that the user's environment or configuration names.
     command.env("RUSTC", "rustc");
+    command
 }
 
 fn check(targets: &[String]) -> Result<(), Failure> {
-    let mut cargo = toolchain::cargo(&["check", "--locked", "--keep-going", "--target", TARGET]);
-    select_minimum_rust(&mut cargo);
+    let check = ["check", "--locked", "--keep-going", "--target", TARGET];
+    let mut cargo = workspace::at_root(rust_tool("cargo"), &check);
     cargo.arg("--workspace").args(LINUX_TOOLS.iter().flat_map(|tool| ["--exclude", tool]));
     // Without the tests, nothing would enable these.
     cargo.args(["--features", "kv-client/async,raft-core/serde"]).args(targets);
+
+    // Lets an older compiler accept the code. The usual build reports the warnings.
+    let flags = format!("-Zcrate-attr=feature({RECENT_FEATURES}) --cap-lints=allow");
+    cargo.arg("--ignore-rust-version").env("RUSTC_BOOTSTRAP", "1").env("RUSTFLAGS", flags);
 
     // A directory of its own has a lock of its own, so other builds can run concurrently.
     cargo.arg("--target-dir").arg(workspace::target_directory()?.join("macos"));

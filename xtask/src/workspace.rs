@@ -136,7 +136,7 @@ pub fn cargo(args: &[&str]) -> Command {
 }
 
 /// Prepares a `command` whose program is some cargo to run at the root of the workspace.
-pub(crate) fn at_root(mut command: Command, args: &[&str]) -> Command {
+pub fn at_root(mut command: Command, args: &[&str]) -> Command {
     command.args(args).current_dir(root());
 
     // A relative path refers to the user's working directory.

@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn localhost_is_resolved() {
         let found = resolve("localhost:80", Duration::from_mins(1)).expect("every machine has it");
-        assert!(!found.is_empty());
+        assert!(!found.is_empty(), "no address was found");
         assert!(found.iter().all(|address| address.ip().is_loopback() && address.port() == 80));
     }
 }

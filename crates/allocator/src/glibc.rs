@@ -91,7 +91,7 @@ fn trim_regularly() {
 
         if overhead.should_trim(usage) {
             trim();
-            overhead = Usage::now().map(Overhead::of).unwrap_or_default();
+            overhead = Usage::now().map_or_default(Overhead::of);
         }
     }
 }

@@ -92,7 +92,7 @@ fn spelling(arg: &Arg) -> String {
 }
 
 fn meaning(arg: &Arg) -> String {
-    let help = arg.get_long_help().or(arg.get_help()).map(escape).unwrap_or_default();
+    let help = arg.get_long_help().or(arg.get_help()).map_or_default(escape);
     let mut parts = vec![help.replace("\n\n", ". ").replace('\n', " ").replace(".. ", ". ")];
 
     if arg.get_action().takes_values() {

@@ -140,7 +140,7 @@ fn nearest(all: &[Candidate<'_>], target: Target, zone: &Zone) -> Failure {
         }
         (Some(last), None) => format!("is after the newest moment, {}{OMIT_TARGET}", text(last)),
         (None, first) => {
-            format!("is before the oldest moment, {}", first.map(text).unwrap_or_default())
+            format!("is before the oldest moment, {}", first.map_or_default(text))
         }
     };
     Failure::not_found(format!("{what} {why}"))

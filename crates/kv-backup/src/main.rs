@@ -48,6 +48,8 @@ use std::process::ExitCode;
 
 use env_logger::Env;
 use rustix::fs::Mode;
+// Only selects the features of other dependencies.
+use shared_features as _;
 
 use crate::archive::encryption;
 use crate::args::{Action, Args};

@@ -449,7 +449,7 @@ fn replay_to(
         && asked != revision
     {
         let cause = if replay.store().standby().is_some() { "the standby" } else { "an import" };
-        let remedy = complete.map(|it| instead(replay.series, it, zone)).unwrap_or_default();
+        let remedy = complete.map_or_default(|it| instead(replay.series, it, zone));
         return Err(Failure::not_found(format!(
             "the cluster never had revision {asked}: {cause} has skipped from an earlier one to \
              {revision}{remedy}"

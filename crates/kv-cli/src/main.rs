@@ -33,6 +33,8 @@ use std::io::{self, IsTerminal};
 use std::process;
 
 use kv_client::kv_proto::ExitCode;
+// Only selects the features of other dependencies.
+use shared_features as _;
 
 use crate::args::{Args, config, context};
 use crate::failure::Failure;

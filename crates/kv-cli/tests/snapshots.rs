@@ -196,7 +196,7 @@ fn a_directory_is_never_replaced() {
     let (code, _, err) = save(&sends(pieces(5)), dir.path(), &["--force"]);
     assert_eq!(code, 2, "{err}");
     assert!(err.contains("is a directory"), "{err}");
-    assert!(names(&dir).is_empty());
+    assert_eq!(names(&dir), Vec::<String>::new());
 }
 
 /// A damaged backup must not be saved, and must not replace a valid one.

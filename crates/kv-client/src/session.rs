@@ -265,7 +265,7 @@ impl Session {
         // Another cluster has never seen the write, and would report it as not applied.
         let pin = &self.shared.connector.pin;
         if pin.admit(cluster_id, timeline.or(pin.timeline())).is_err() {
-            let timeline = timeline.map(|id| format!(", timeline {id:x}")).unwrap_or_default();
+            let timeline = timeline.map_or_default(|id| format!(", timeline {id:x}"));
             let reason =
                 format!("the write was sent to cluster {cluster_id:x}{timeline}: resolve it there");
             return Err(RpcError::invalid(reason).into());

@@ -192,7 +192,7 @@ impl Found {
 pub(crate) fn page(node: &impl Node, Timeline { selection, until, after }: &Timeline) -> Result {
     let past = Past::open(node)?;
     let newest = past.newest().min(until.map_or(Revision::new(u64::MAX), Number::revision));
-    let after = after.map(Number::revision).unwrap_or_default();
+    let after = after.map_or_default(Number::revision);
     let (entries, rest) = search(&past, selection, (after, newest), PAGE_REVISIONS)?;
 
     let deadline = Instant::now() + SEARCH_TIME;

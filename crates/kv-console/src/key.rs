@@ -65,7 +65,7 @@ pub(crate) struct Restore {
 pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known, secrets }: &Get) -> Result {
     // The page polls, so the value is read only if the page does not have it.
     let mut pair = if known.is_some() { read_metadata(node, key)? } else { read(node, key, None)? };
-    let revision = pair.as_ref().map(|pair| pair.mod_revision).unwrap_or_default();
+    let revision = pair.as_ref().map_or_default(|pair| pair.mod_revision);
     let is_unchanged = known.is_some_and(|known| known.revision() == revision);
     if known.is_some() && !is_unchanged {
         pair = read(node, key, None)?;
@@ -147,7 +147,7 @@ pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
         "lease": lease,
         "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *secrets),
         "deletes": new.is_none(),
-        "expected": current.map(|pair| pair.mod_revision).unwrap_or_default().to_string(),
+        "expected": current.map_or_default(|pair| pair.mod_revision).to_string(),
         "seen": seen.to_string(),
     }))
 }

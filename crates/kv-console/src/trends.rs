@@ -36,7 +36,7 @@ pub(crate) fn combine(reports: Map<String, Value>, unix_millis: u64) -> Value {
     let mut points = Map::new();
     let mut lists = Vec::new();
     for (id, mut report) in reports {
-        let mut take = |field| report.get_mut(field).map(Value::take).unwrap_or_default();
+        let mut take = |field| report.get_mut(field).map_or_default(Value::take);
         points.insert(id, take("points"));
 
         let list: Vec<Value> = serde_json::from_value(take("events")).unwrap_or_default();

@@ -112,7 +112,7 @@ impl Survey {
         clusters.retain(|(id, timeline), _| timeline.is_some() || !with_timeline.contains(id));
 
         let described = clusters.iter().map(|((id, timeline), nodes)| {
-            let timeline = timeline.map(|it| format!(", timeline {it:016x}")).unwrap_or_default();
+            let timeline = timeline.map_or_default(|it| format!(", timeline {it:016x}"));
             format!("{} (cluster {id:016x}{timeline})", nodes.join(", "))
         });
         let foreign = self.foreign.iter().map(|at| format!("the node at {at} (another cluster)"));

@@ -257,7 +257,7 @@ impl Origin {
     #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let (principal, rest) = bytes.split_at(bytes.len().min(Principal::BYTES));
-        let source = rest.first_chunk().copied().map(Source).unwrap_or_default();
+        let source = rest.first_chunk().copied().map_or_default(Source);
         let time = rest.get(Source::BYTES..).and_then(<[u8]>::first_chunk).copied();
 
         let principal = Principal::from_bytes(principal);

@@ -311,7 +311,7 @@ impl fmt::Display for RpcError {
             ),
             Self::LimitExceeded { limit, actual, maximum } => {
                 let (quantity, remedy, setting) = limit.describe();
-                let actual = actual.map(|actual| format!(" ({actual})")).unwrap_or_default();
+                let actual = actual.map_or_default(|actual| format!(" ({actual})"));
                 write!(f, "{quantity}{actual} exceeds the limit of {maximum}: {remedy}")?;
                 match setting {
                     "" => Ok(()),

@@ -131,7 +131,7 @@ fn repeated_crashes_under_load_lose_no_write_and_leave_equal_states() {
         drop(stop);
         writer.join().unwrap()
     });
-    assert!(!acknowledged.is_empty());
+    assert!(!acknowledged.is_empty(), "no write was acknowledged");
     let mut client = cluster.client();
     for number in acknowledged {
         let found = client.get(&key(number)).unwrap().reply.map(|kv| kv.value.to_vec());

@@ -763,7 +763,7 @@ impl Store {
 
     /// Plans to read at most `max_bytes` of the files into the page cache.
     pub fn read_ahead(&self, max_bytes: u64) -> ReadAhead {
-        self.disk().map(|disk| ReadAhead::new(&disk.sources.view(), max_bytes)).unwrap_or_default()
+        self.disk().map_or_default(|disk| ReadAhead::new(&disk.sources.view(), max_bytes))
     }
 
     /// The size of the files; 0 for a store in memory.
@@ -808,7 +808,7 @@ impl Store {
     }
 
     pub fn scrub_progress(&self) -> ScrubProgress {
-        self.disk().map(|disk| disk.sources.chores.scrub_progress()).unwrap_or_default()
+        self.disk().map_or_default(|disk| disk.sources.chores.scrub_progress())
     }
 
     /// Has all garbage removed from the files, in the background. Returns `None` while compacted

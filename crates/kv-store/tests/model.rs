@@ -102,7 +102,7 @@ impl Model {
             key: key.into(),
             value: match (value, &old) {
                 (Some(value), _) => value.into(),
-                (None, old) => old.as_ref().map(|old| old.value.clone()).unwrap_or_default(),
+                (None, old) => old.as_ref().map_or_default(|old| old.value.clone()),
             },
             create_revision: old.as_ref().map_or(now, |old| old.create_revision),
             mod_revision: now,

@@ -108,7 +108,7 @@ fn small_reads_are_cached_and_large_ones_are_not() {
         let pending = store.find(range).expect("it can be read");
         let missing = pending.missing();
         let reply = pending.complete().expect("the disk works");
-        assert!(!reply.kvs.is_empty());
+        assert!(!reply.kvs.is_empty(), "the page is empty");
         assert!(reply.kvs.iter().all(|kv| *kv.value == [kv.key[1]; 5_000]));
         missing
     };

@@ -156,7 +156,7 @@ impl Plan {
             .collect();
 
         self.steps.sort_by_cached_key(|step| {
-            let value = step.pairs().next().map(|pair| pair.value.clone()).unwrap_or_default();
+            let value = step.pairs().next().map_or_default(|pair| pair.value.clone());
             let is_discarded = !restored.contains(&value);
             let is_deletion = step.before.is_none();
             (is_discarded, value, is_deletion)

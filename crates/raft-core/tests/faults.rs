@@ -350,10 +350,10 @@ fn what_was_read_from_a_log_that_is_no_more_is_not_used() {
         let entries = log_of_terms(terms).into_iter().collect();
         Input::LogRead(LogRead { purpose: ReadPurpose::Apply, first: Index::new(1), entries })
     };
-    assert!(step(&mut raft, Time::ZERO, answer(&[1, 1])).is_empty());
+    assert_eq!(step(&mut raft, Time::ZERO, answer(&[1, 1])), Vec::<String>::new());
 
     // The node retries the read, but only after a pause.
-    assert!(step(&mut raft, Time::ZERO, Input::Wake).is_empty());
+    assert_eq!(step(&mut raft, Time::ZERO, Input::Wake), Vec::<String>::new());
     let later = raft.deadline();
     assert_eq!(later, Time::from_millis(50), "long before an election is due");
     assert_eq!(step(&mut raft, later, Input::Wake)[0], "read log 1..=2 to apply");

@@ -215,7 +215,7 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
         cluster.deliver_kind(kind);
         cluster.persist_everywhere();
     }
-    assert!(cluster.nodes[&n(1)].applied.is_empty());
+    assert_eq!(cluster.nodes[&n(1)].applied, []);
 
     cluster.send_snapshot(n(2), n(1));
     cluster.deliver_kind("Snapshot");

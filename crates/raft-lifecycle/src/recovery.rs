@@ -66,7 +66,7 @@ impl Recoveries {
     /// cluster: Quorate 0.2.0 leaves the file in place when it replaces the log.
     pub fn from_record(text: &str, cluster_id: u64) -> Self {
         let header = Self::default().to_record(cluster_id);
-        text.strip_prefix(&header).map(Self::parse).unwrap_or_default()
+        text.strip_prefix(&header).map_or_default(Self::parse)
     }
 
     /// Returns the record of a node whose recoveries have led to the cluster with this id.

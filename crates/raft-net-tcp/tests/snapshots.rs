@@ -539,7 +539,10 @@ fn a_shutdown_aborts_all_transfers() {
     one.network.shutdown();
     two.network.shutdown();
 
-    assert!(!collected.recv_timeout(TIMEOUT).expect("it is given up").is_empty());
+    assert!(
+        !collected.recv_timeout(TIMEOUT).expect("it is given up").is_empty(),
+        "no piece has arrived"
+    );
     assert!(one.events.try_iter().all(|event| !matches!(event, NetEvent::SnapshotSent { .. })));
     sender.send(snapshot(1, 2), numbers(1, 1));
 }

@@ -36,7 +36,8 @@ impl DiskMap {
     }
 
     pub(crate) fn get(&self, key: &str) -> Result<Option<String>, redb::Error> {
-        let value = self.0.begin_read()?.open_table(PAIRS)?.get(key)?;
+        let pairs = self.0.begin_read()?.open_table(PAIRS)?;
+        let value = pairs.get(key)?;
         Ok(value.map(|value| value.value().to_owned()))
     }
 
@@ -118,7 +119,8 @@ impl StateStore for DiskMap {
 
     fn stored_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
         with_io_error(|| {
-            let checkpoint = self.0.begin_read()?.open_table(CHECKPOINT)?.get(())?;
+            let table = self.0.begin_read()?.open_table(CHECKPOINT)?;
+            let checkpoint = table.get(())?;
             Ok(checkpoint.map(|checkpoint| checkpoint.value().to_vec()))
         })
     }

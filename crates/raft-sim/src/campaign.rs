@@ -87,7 +87,7 @@ pub(crate) fn for_each_seed(
         while begin.elapsed() < time {
             // Not `fetch_add`: without a limit, the end is the last number, and it would wrap.
             let take = |seed| (seed < seeds.end).then(|| seed + 1);
-            let Ok(seed) = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) else {
+            let Ok(seed) = next.try_update(Ordering::Relaxed, Ordering::Relaxed, take) else {
                 break;
             };
             if !passes(seed) {

@@ -184,7 +184,7 @@ impl World {
         let is_told = !self.snapshot_sender.rng.chance(UNTOLD_PER_MILLE);
         let told_at = self.now
             + self.snapshot_sender.rng.between(Duration::ZERO, self.scenario.network.delay_max);
-        let arrived = Some(content.applied).filter(|_| is_there && is_told);
+        let arrived = (is_there && is_told).then_some(content.applied);
         self.send_receipt(told_at, transfer, arrived);
         if !is_there {
             self.coverage.reach(Mark::SnapshotLost);

@@ -122,7 +122,7 @@ fn true_history(seed: u64, clients: usize, length: usize) -> Vec<Operation> {
             1 => Call::Write(Some(effect)),
             _ => Call::Write(None),
         };
-        let answer = Some(Answer { at, value: state }).filter(|_| numbers.below(8) > 0);
+        let answer = (numbers.below(8) > 0).then_some(Answer { at, value: state });
         if let Call::Write(value) = call {
             state = value;
         }

@@ -139,7 +139,7 @@ impl Collector {
         Recovered {
             hard_state: hard_state_copy::merge(
                 scanned.tail.hard_state,
-                copy.map(|copy| copy.hard_state).unwrap_or_default(),
+                copy.map_or_default(|copy| copy.hard_state),
             ),
             start,
             term_starts: self.index.term_starts().to_vec(),

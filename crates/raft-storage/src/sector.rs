@@ -206,7 +206,7 @@ pub(crate) fn pad(out: &mut Vec<u8>) {
 /// the CRC-32C of their checksums.
 pub(crate) fn finish_rest(log_id: u64, first: SectorAddress, others: &mut [u8]) -> u32 {
     let mut checksums = 0;
-    for (ordinal, bytes) in (1..).zip(others.chunks_exact_mut(SECTOR_BYTES)) {
+    for (ordinal, bytes) in (1..).zip(others.as_chunks_mut::<SECTOR_BYTES>().0) {
         let address = SectorAddress::new(first.segment, first.sector + ordinal);
         checksums = add_checksum(checksums, finish_sector(log_id, address, ordinal, bytes));
     }

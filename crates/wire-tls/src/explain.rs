@@ -98,10 +98,9 @@ pub(crate) fn unfit_issuer(
     } else if !issuer.issues_for(purpose) {
         let usage = purpose.usage();
         format!("lacks the extended key usage {usage}: use another authority, or add that usage")
-    } else if let Some(max) = issuer.max_intermediates().filter(|max| below > *max) {
-        format!("allows only {max} intermediate authorities (pathlen): use a shorter chain")
     } else {
-        return None;
+        let max = issuer.max_intermediates().filter(|max| below > *max)?;
+        format!("allows only {max} intermediate authorities (pathlen): use a shorter chain")
     };
 
     Some(format!("depends on the issuer {subject}, which {what}"))
@@ -125,7 +124,7 @@ pub(crate) fn untrusted(
         Rejection::Issuer(what) => return about(leaf, what),
     };
 
-    let issuer = Certificate::parse(leaf).map(|leaf| leaf.issuer.to_string()).unwrap_or_default();
+    let issuer = Certificate::parse(leaf).map_or_default(|leaf| leaf.issuer.to_string());
     let file = trust.authorities.path.display();
     let is_version_1 = trust.version_1.applies_to(leaf);
 
@@ -168,7 +167,7 @@ pub(crate) fn untrusted(
 }
 
 pub(crate) fn wrong_host(leaf: &[u8], wanted: &str) -> String {
-    let mut hosts = Certificate::parse(leaf).map(|leaf| leaf.hosts()).unwrap_or_default();
+    let mut hosts = Certificate::parse(leaf).map_or_default(|leaf| leaf.hosts());
     hosts.truncate(MAX_LISTED_HOSTS);
 
     let what = if hosts.is_empty() {

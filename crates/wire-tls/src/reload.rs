@@ -194,7 +194,7 @@ impl Files {
         }
 
         let authorities = self.authorities.as_ref().filter(|_| !self.ignores_authority_dates);
-        let trusted = authorities.map(|it| it.value.stored()).unwrap_or_default();
+        let trusted = authorities.map_or_default(|it| it.value.stored());
 
         let mut dates = Dates::default();
         dates.add_trusted(&trusted);

@@ -139,7 +139,7 @@ impl Stream {
     pub fn peer_hosts(&self) -> Vec<String> {
         let session = lock(&self.session);
         let leaf = session.peer_certificates().and_then(<[_]>::first);
-        leaf.and_then(|leaf| Certificate::parse(leaf)).map(|it| it.hosts()).unwrap_or_default()
+        leaf.and_then(|leaf| Certificate::parse(leaf)).map_or_default(|it| it.hosts())
     }
 
     fn of_peer(&self, field: fn(&Name<'_>) -> Option<String>) -> Option<String> {

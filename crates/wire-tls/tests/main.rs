@@ -61,7 +61,7 @@ fn connect(client: &ClientTls, server: &ServerTls) -> Result<[Arc<Stream>; 2], [
     });
     match ends {
         [Ok(client), Ok(server)] => Ok([client, server]),
-        ends => Err(ends.map(|end| end.err().map(|why| why.to_string()).unwrap_or_default())),
+        ends => Err(ends.map(|end| end.err().map_or_default(|why| why.to_string()))),
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) fn key(number: u64) -> [u8; 16] {
 /// Returns a value, half of which is compressible.
 pub(crate) fn value(number: u64) -> [u8; VALUE_BYTES] {
     let mut value = [7; VALUE_BYTES];
-    for (place, piece) in (1..).zip(value[..VALUE_BYTES / 2].chunks_exact_mut(8)) {
+    for (place, piece) in (1..).zip(value[..VALUE_BYTES / 2].as_chunks_mut::<8>().0) {
         let scattered = (number ^ (place << 40)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         piece.copy_from_slice(&scattered.to_le_bytes());
     }

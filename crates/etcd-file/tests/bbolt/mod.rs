@@ -65,7 +65,7 @@ impl<'a> Checker<'a> {
             let [flags, offset, key_bytes, value_bytes] =
                 [0, 4, 8, 12].map(|field| number(page, at + field, 4));
             let (key, value) = page[at + offset..][..key_bytes + value_bytes].split_at(key_bytes);
-            assert!(!key.is_empty());
+            assert!(!key.is_empty(), "bbolt has no empty keys");
             keys.push(key);
 
             if flags == 1 {

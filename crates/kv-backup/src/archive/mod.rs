@@ -193,7 +193,7 @@ fn decode_segment(compressed: &[u8]) -> Option<Vec<Batch>> {
         return None;
     }
 
-    let plain = lz4_flex::decompress_size_prepended(compressed).ok()?;
+    let plain = lz4_flex::block::decompress_size_prepended(compressed).ok()?;
     Batch::decode_all(&plain)
 }
 

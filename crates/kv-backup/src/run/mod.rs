@@ -172,7 +172,7 @@ impl<'a> Archiver<'a> {
 
         let status = Status::new(self.health.clone());
         let (sender, receiver) = queue();
-        let resumed = Some(tip).filter(|_| !is_new);
+        let resumed = (!is_new).then_some(tip);
         let follower = Follower::new(&self.cluster, resumed, sender, &status, self.args);
         let uploader = Uploader {
             archive: &self.archive,

@@ -118,7 +118,7 @@ impl OpenSegment {
     /// Returns the compressed batches, and begins the next segment.
     pub(super) fn close(&mut self) -> Vec<u8> {
         self.keep_idle();
-        let compressed = lz4_flex::compress_prepend_size(&self.bytes);
+        let compressed = lz4_flex::block::compress_prepend_size(&self.bytes);
 
         self.bytes.clear();
         self.number += 1;
@@ -179,7 +179,7 @@ mod tests {
         for second in 0..1000 {
             segment.add(batch(second, 5, 5, b""));
         }
-        assert_eq!(lz4_flex::decompress_size_prepended(&segment.close()).unwrap().len(), 48);
+        assert_eq!(lz4_flex::block::decompress_size_prepended(&segment.close()).unwrap().len(), 48);
     }
 
     #[test]

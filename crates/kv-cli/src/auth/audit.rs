@@ -222,7 +222,7 @@ fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
 
 fn row(record: &AuditRecord<'_>) -> [String; 7] {
     let cell = |text: &str| escape::cell(text.as_bytes());
-    let optional = |text: &Option<_>| text.as_deref().map(cell).unwrap_or_default();
+    let optional = |text: &Option<_>| text.as_deref().map_or_default(cell);
 
     let mut key = optional(&record.key);
     if let Some(last) = &record.last_key {
@@ -241,7 +241,7 @@ fn row(record: &AuditRecord<'_>) -> [String; 7] {
         optional(&record.user),
         optional(&record.address),
         cell(&record.action),
-        record.revision.map(|revision| revision.to_string()).unwrap_or_default(),
+        record.revision.map_or_default(|revision| revision.to_string()),
         key,
         notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
     ]

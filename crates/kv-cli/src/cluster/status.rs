@@ -277,7 +277,7 @@ impl From<&NodeRow> for JsonNode {
             version: status.map(|status| status.version.clone()),
             disk: status.map(|status| status.disk.name()),
             state_digest: status.map(|status| format!("{:016x}", status.state_digest)),
-            sending: status.map(|status| status.sending.clone()).unwrap_or_default(),
+            sending: status.map_or_default(|status| status.sending.clone()),
             differs_from: row.difference.as_ref().map(|difference| difference.others.clone()),
             is_outvoted: row.difference.as_ref().map(|difference| difference.is_outvoted),
             reason: row.status.as_ref().err().cloned(),

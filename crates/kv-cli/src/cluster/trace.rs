@@ -94,7 +94,7 @@ fn print_table(trace: &Trace, out: &mut impl Write) -> io::Result<()> {
             millis(stage.after_micros),
             stage.event.into(),
             stage.node.unwrap_or(trace.leader).to_string(),
-            stage.disk_micros.map(millis).unwrap_or_default(),
+            stage.disk_micros.map_or_default(millis),
         ]
     });
     let round_trip =

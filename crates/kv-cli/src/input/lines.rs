@@ -90,7 +90,7 @@ impl<R: BufRead> Lines<R> {
         if !self.bytes.len().is_multiple_of(2) {
             self.input.by_ref().take(1).read_to_end(&mut self.bytes)?;
         }
-        Ok(self.bytes.chunks_exact(2).next_back().is_some_and(|last| last == newline))
+        Ok(self.bytes.as_chunks::<2>().0.last() == Some(newline))
     }
 }
 

@@ -60,7 +60,7 @@ impl Zone {
 
     /// Formats a time so that [`parse`](Self::parse) reads it exactly, in any zone.
     pub fn text(&self, millis: u64) -> String {
-        let time = timestamp(millis).to_zoned(self.0.clone());
+        let time = timestamp(millis).to_zoned_datetime(self.0.clone());
         time.strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
     }
 

@@ -129,8 +129,8 @@ fn expiry_text(limit: &Limit, remaining_seconds: Option<u64>) -> String {
         Resource::UserCertificate => "the certificate of a user",
         _ => "the certificate",
     };
-    let subject = limit.subject.as_ref().map(|it| format!(" \"{it}\"")).unwrap_or_default();
-    let port = limit.port.as_ref().map(|it| format!(" of the {it} port")).unwrap_or_default();
+    let subject = limit.subject.as_ref().map_or_default(|it| format!(" \"{it}\""));
+    let port = limit.port.as_ref().map_or_default(|it| format!(" of the {it} port"));
 
     let Some(seconds) = remaining_seconds else {
         return format!("{what}{subject}{port} has expired");

@@ -7,7 +7,7 @@ use crate::metrics::Metrics;
 use crate::observation::{Details, Observation};
 
 pub(crate) fn table_of(node: &Details, seen: &Observation) -> Vec<Limit> {
-    let exported = node.metrics.as_ref().map(exported).unwrap_or_default();
+    let exported = node.metrics.as_ref().map_or_default(exported);
     if exported.is_empty() { reconstructed(node, seen) } else { exported }
 }
 

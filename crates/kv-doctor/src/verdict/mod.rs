@@ -276,7 +276,7 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
         );
     }
 
-    let table = seen.details_of(id).map(|it| table_of(it, seen)).unwrap_or_default();
+    let table = seen.details_of(id).map_or_default(|it| table_of(it, seen));
     let connections = table.iter().find(|it| it.resource == Resource::Connections);
     if let Some((open, max)) = connections.and_then(Limit::used_and_max)
         && open >= max

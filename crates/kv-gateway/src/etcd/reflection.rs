@@ -249,7 +249,10 @@ mod tests {
     #[test]
     fn every_package_is_described() {
         for package in packages() {
-            assert!(!files(&Query::FileByFilename(format!("{package}.proto"))).is_empty());
+            assert!(
+                !files(&Query::FileByFilename(format!("{package}.proto"))).is_empty(),
+                "{package} has no file"
+            );
         }
         assert!(find(&Query::FileByFilename("other.proto".to_owned())).is_none());
     }

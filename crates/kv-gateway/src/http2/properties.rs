@@ -116,7 +116,7 @@ impl Model {
             }
         }
 
-        assert!(output.is_empty());
+        assert_eq!(output, Vec::<u8>::new());
         self.checked_bytes = self.session.output().len();
     }
 

@@ -369,7 +369,7 @@ fn a_window_probe_is_acknowledged_when_either_window_is_used_up() {
         session.receive(&input, &mut Vec::new()).unwrap();
 
         session.send_data(1, vec![0; 40_000].into());
-        assert!(acknowledged_pings(&session).is_empty());
+        assert_eq!(acknowledged_pings(&session), Vec::<&[u8]>::new());
 
         session.send_data(1, vec![0; 40_000].into());
         assert_eq!(acknowledged_pings(&session), [WINDOW_PROBE]);

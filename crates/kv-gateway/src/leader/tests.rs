@@ -163,7 +163,7 @@ fn an_abandoned_request_counts_as_in_flight_until_its_response() {
     backlog.fail_callbacks();
 
     let _next = push(&backlog, 1, 10);
-    assert!(next_batch(&backlog, 1).is_empty());
+    assert_eq!(next_batch(&backlog, 1), Vec::<u64>::new());
 
     backlog.respond(1, Err(RpcError::Busy));
     assert_eq!(next_batch(&backlog, 1), [2]);

@@ -151,7 +151,7 @@ impl Switch {
         self.wait_for_mirror()?;
 
         let health = self.follower.standby.call(|it| it.health(it.endpoints().current()))?;
-        preconditions::alarms(&health.reply.map(|health| health.alarms).unwrap_or_default())?;
+        preconditions::alarms(&health.reply.map_or_default(|health| health.alarms))?;
 
         let mut standby = StandbyView::of(self.follower.standby.client(), self.state()?, observe)?;
         let cluster = self.source.clone();
@@ -364,12 +364,12 @@ impl Switch {
 
     /// Returns where each address of the source has led at the last survey or wait.
     pub fn old_addresses(&self) -> Vec<OldAddress> {
-        self.fence.as_ref().map(Fence::old_addresses).unwrap_or_default()
+        self.fence.as_ref().map_or_default(Fence::old_addresses)
     }
 
     /// Returns the IDs of the members that have responded then. `None` is a learner.
     pub fn responding_members(&self) -> BTreeSet<Option<u64>> {
-        self.fence.as_ref().map(Fence::responding_members).unwrap_or_default()
+        self.fence.as_ref().map_or_default(Fence::responding_members)
     }
 
     /// Discards the drain of an earlier process, and fails, if its alarm has been disarmed, or if

@@ -53,7 +53,7 @@ mod tests {
     fn only_large_or_slow_entries_cause_a_commit() {
         let usual = LogRetention::default();
 
-        assert!(requests(usual, 500, 1).is_empty());
+        assert_eq!(requests(usual, 500, 1), Vec::<u32>::new());
         assert_eq!(requests(usual, 32 << 10, 1), [32, 64, 96]);
         assert_eq!(requests(usual, 500, 5), [50, 100]);
     }

@@ -131,7 +131,7 @@ impl<F: AuditFiles> AuditWriter<F> {
             reason: format!("cannot read the audit log: {why}"),
         })?;
 
-        let mut page = slice.map(|slice| search(query, &slice)).unwrap_or_default();
+        let mut page = slice.map_or_default(|slice| search(query, &slice));
         page.recorded_index = recorded_index;
         Ok(page)
     }

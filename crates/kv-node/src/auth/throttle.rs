@@ -124,7 +124,7 @@ impl<T> Throttle<T> {
         }
 
         let recent = self.failures.remove(&source).filter(|failures| failures.are_recent(now));
-        let (count, mut names) = recent.map(|it| (it.count, it.names)).unwrap_or_default();
+        let (count, mut names) = recent.map_or_default(|it| (it.count, it.names));
 
         // Move the name to the end, and forget the oldest if there are too many.
         let name = self.hasher.hash_one(name);

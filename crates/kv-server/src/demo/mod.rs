@@ -261,7 +261,7 @@ fn start(
     let Ports { console, clients, raft } = Ports::choose(options.port)?;
     let front = Front::start(console, clients.clone())?;
     let timing = options.timing_mode.to_possible_value();
-    let timing = timing.map(|it| it.get_name().to_owned()).unwrap_or_default();
+    let timing = timing.map_or_default(|it| it.get_name().to_owned());
 
     let console = front.address;
     let cluster = Cluster(Arc::new(Mutex::new(Nodes::new(front))));

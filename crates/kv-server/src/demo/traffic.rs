@@ -33,7 +33,7 @@ pub(super) fn start(mut client: Client, mode: TimingMode) {
 
     thread::spawn(move || {
         let mut written = BTreeMap::new();
-        for step in 0.. {
+        for step in 0..=u64::MAX {
             thread::sleep(pause);
             let (name, content) = change(step);
             let key = format!("{PREFIX}{name}");

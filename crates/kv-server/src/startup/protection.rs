@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_port_beyond_loopback_is_unprotected_without_verified_tls() {
-        assert!(unprotected("--bind [::1]:8080").is_empty());
+        assert_eq!(unprotected("--bind [::1]:8080"), Vec::<&str>::new());
         assert_eq!(unprotected("--bind 0.0.0.0:8080"), ["client", "raft"]);
         assert_eq!(unprotected("--client-bind 127.0.0.1:1,192.0.2.1:1"), ["client"]);
         let self_signed = "--bind 192.0.2.1:8080 --client-bind 127.0.0.1:1 --peer-auto-tls";

@@ -23,7 +23,7 @@ pub(crate) fn put_all(store: &mut Store, keys: u64, name: impl Fn(u64) -> u64) -
 pub(crate) fn put(name: u64, seed: u64) -> Vec<u8> {
     // Half of it can be packed.
     let mut value = [7; VALUE_BYTES];
-    for (place, piece) in (1..).zip(value[..VALUE_BYTES / 2].chunks_exact_mut(8)) {
+    for (place, piece) in (1..).zip(value[..VALUE_BYTES / 2].as_chunks_mut::<8>().0) {
         piece.copy_from_slice(&scatter(seed ^ (place << 40)).to_le_bytes());
     }
     let mut bytes = Vec::new();

@@ -84,7 +84,7 @@ impl QuotaTable {
     }
 
     pub(crate) fn state(&self, prefix: &[u8]) -> PrefixState {
-        self.closed.get(prefix).map(|closed| closed.state).unwrap_or_default()
+        self.closed.get(prefix).map_or_default(|closed| closed.state)
     }
 
     /// Returns the revision since which a prefix that is not open has its fullness.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::value_log::{StateFile, in_memory};
 
@@ -14,24 +14,24 @@ const PAGE_BYTES: u64 = 4096;
 pub(super) struct Writable(pub(super) StateFile);
 
 impl StorageBackend for Writable {
-    fn len(&self) -> io::Result<u64> {
-        self.0.file.size_bytes()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.file.size_bytes()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.file.read_at(out, offset)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.file.read_at(out, offset)?)
     }
 
-    fn set_len(&self, size_bytes: u64) -> io::Result<()> {
-        self.0.file.set_size(size_bytes)
+    fn set_len(&self, size_bytes: u64) -> Result<(), BackendError> {
+        Ok(self.0.file.set_size(size_bytes)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.file.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.file.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.file.write_at(data, offset)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.file.write_at(data, offset)?)
     }
 }
 
@@ -87,19 +87,19 @@ impl Unchanged {
 }
 
 impl StorageBackend for Unchanged {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.changes().size_bytes)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let changes = self.changes();
         if offset.saturating_add(out.len() as u64) > changes.size_bytes {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(BackendError::Io(io::ErrorKind::UnexpectedEof.into()));
         }
-        self.read_changed(&changes, offset, out)
+        Ok(self.read_changed(&changes, offset, out)?)
     }
 
-    fn set_len(&self, size_bytes: u64) -> io::Result<()> {
+    fn set_len(&self, size_bytes: u64) -> Result<(), BackendError> {
         let mut changes = self.changes();
         changes.size_bytes = size_bytes;
         changes.stored_bytes = changes.stored_bytes.min(size_bytes);
@@ -107,11 +107,11 @@ impl StorageBackend for Unchanged {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut changes = self.changes();
         let start = offset - offset % PAGE_BYTES;
         let end = offset + data.len() as u64;

@@ -356,7 +356,7 @@ mod tests {
 
         files.remove_segments(|_, _| true).unwrap();
         drop(second_user);
-        assert!(files.names().unwrap().is_empty());
+        assert_eq!(files.names().unwrap(), Vec::<String>::new());
         assert!(files.open(&segment_name(1, 4), Access::Read).is_err());
 
         for (number, segment) in (0..).zip(&segments) {

@@ -113,7 +113,7 @@ impl Reader<'_> {
         match self.values {
             // Every live record with a value is in the map.
             Values::Memory(values) => {
-                Some(values.get(&seq).map(|put| put.value.clone()).unwrap_or_default())
+                Some(values.get(&seq).map_or_default(|put| put.value.clone()))
             }
             Values::Disk(disk) => disk.in_memory(seq),
         }

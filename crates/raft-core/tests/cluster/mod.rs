@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     pub(crate) fn take_transcript(&mut self) -> String {
-        self.transcript.as_mut().map(core::mem::take).unwrap_or_default()
+        self.transcript.as_mut().map_or_default(core::mem::take)
     }
 
     /// Notes what a test does with messages by itself.

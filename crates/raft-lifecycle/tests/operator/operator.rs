@@ -121,7 +121,7 @@ impl Operator {
             let mut intent = Intent::new(id(place), hash(&list), listed);
             intent.is_id_derived = matches!(style, Style::Pods | Style::Etcd);
             intent.is_cluster_id_derived = true;
-            intent.address = Some(address(offset + place)).filter(|_| style != Style::Container);
+            intent.address = (style != Style::Container).then_some(address(offset + place));
             intent.name = match style {
                 Style::Pods => Some(format!("kv-{place}")),
                 Style::Etcd => Some(format!("{label}-{place}")),

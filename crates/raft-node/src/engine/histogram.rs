@@ -23,7 +23,7 @@ impl Histogram {
     pub fn add(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         // The number of doublings that reach the duration. A limit counts as reached.
-        let steps = u64::BITS - (nanos.saturating_sub(1) / FIRST_NANOS).leading_zeros();
+        let steps = (nanos.saturating_sub(1) / FIRST_NANOS).bit_width();
         self.counts[LIMITS.min(steps as usize)].fetch_add(1, Ordering::Relaxed);
         self.total_nanos.fetch_add(nanos, Ordering::Relaxed);
     }

@@ -175,7 +175,7 @@ impl Settings {
 
     /// Returns the address at which the others reach this node; empty if there is none.
     pub(crate) fn own_address(&self) -> String {
-        self.members.get(&self.id).map(|own| own.address.clone()).unwrap_or_default()
+        self.members.get(&self.id).map_or_default(|own| own.address.clone())
     }
 
     /// Returns the settings of the network with these peers, without the data directory.

@@ -282,7 +282,7 @@ fn restore_replica<S: StateStore>(
 
     let may_found = !settings.joins && raft.status().last.index == Index::ZERO;
     *first = may_found.then(|| FirstState::of(state)).transpose()?;
-    let first_state = first.as_ref().map(FirstState::encode).unwrap_or_default();
+    let first_state = first.as_ref().map_or_default(FirstState::encode);
     let application =
         InLoop::new(seed(settings.id), first_state, Arc::clone(levels), Arc::clone(&published));
 

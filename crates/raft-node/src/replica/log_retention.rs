@@ -175,6 +175,6 @@ mod tests {
         size.written_bytes = MAX_SAMPLES as u64;
         written(&mut size, MAX_SAMPLES as u64 + 1, MAX_SAMPLES as u64 + 4);
         assert_eq!(size.samples.len(), MAX_SAMPLES);
-        assert!(size.start_of_last(u64::MAX) == Index::ZERO);
+        assert_eq!(size.start_of_last(u64::MAX), Index::ZERO);
     }
 }

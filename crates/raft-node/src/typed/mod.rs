@@ -513,7 +513,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_reported_as_such() {
-        let error = Typed::new(Sum(1)).save(&mut &mut [0; 1][..]).unwrap_err();
+        let mut one_byte: &mut [u8] = &mut [0];
+        let error = Typed::new(Sum(1)).save(&mut one_byte).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::WriteZero, "the kind of the writer's error");
     }
 }

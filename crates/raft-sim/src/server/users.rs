@@ -256,7 +256,7 @@ impl World {
     /// Returns a user as if it had just logged in, for requests that must not wait for that.
     pub(super) fn logged_in(&self, user: u8) -> (Caller, Sender) {
         let known = self.ledger.copy().auth().user(NAMES[usize::from(user)]);
-        let principal = known.map(|user| user.0).unwrap_or_default();
+        let principal = known.map_or_default(|user| user.0);
 
         let password = self.ledger.rights().passwords(user).next();
         let sender = password.map(|password| (user, Credential::Password(password)));

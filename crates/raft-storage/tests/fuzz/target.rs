@@ -29,7 +29,7 @@ const SIZE: (usize, usize) = (0, 46);
 /// The edits that a string stands for, four bytes each: which sector, where in it (in halves of
 /// what it holds), and what is there afterwards.
 fn edits(bytes: &[u8]) -> impl Iterator<Item = (usize, usize, u8)> {
-    let edits = bytes.chunks_exact(4).map(|edit| {
+    let edits = bytes.as_chunks::<4>().0.iter().map(|edit| {
         let place = usize::from(u16::from_le_bytes([edit[1], edit[2]])) % CONTENT_BYTES;
         (usize::from(edit[0]) % USED, place, edit[3])
     });

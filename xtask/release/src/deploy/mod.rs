@@ -91,7 +91,7 @@ pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
     }
 
     for part in parts {
-        let name = part.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();
+        let name = part.to_possible_value().map_or_default(|it| it.get_name().to_owned());
         println!("\n--- {name}");
         if !runs_image(part) {
             if *part == Part::Chart { values::check() } else { monitoring::check() }?;

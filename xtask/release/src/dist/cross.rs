@@ -59,7 +59,7 @@ impl CrossToolchain {
         }
 
         let triple = architecture.triple();
-        if !toolchain::has_target(&triple) {
+        if !toolchain::has_target(toolchain::command("rustc"), &triple) {
             return Err(missing(&format!("'rustup target add {triple}'")));
         }
 

@@ -56,8 +56,7 @@ To install the toolchain on an x86-64 machine with Debian or Ubuntu:
       gcc_impl_linux-aarch64 sysroot_linux-aarch64=2.28
 
 Only arm64 needs the Rust target and QEMU, under which its binaries print their man
-pages. On Ubuntu 25.10 or later, QEMU's package is qemu-user. Without rustup, add
-rust=1.93 and rust-std-aarch64-unknown-linux-gnu=1.93 to the last command."#;
+pages. On Ubuntu 25.10 or later, QEMU's package is qemu-user."#;
 
 /// The options of `cargo xtask dist`.
 #[derive(Args, Clone, Debug, Default)]

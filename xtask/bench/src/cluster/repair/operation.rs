@@ -75,7 +75,7 @@ pub(super) fn check(options: &Options) -> Result<(), Failure> {
 
 impl Operation {
     pub(super) fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|value| value.get_name().to_owned())
     }
 
     /// Returns the operation that has the same purpose with etcd.

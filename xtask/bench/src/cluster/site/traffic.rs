@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn both_writes_and_events_must_stay_below_a_second() {
-        assert!(outcome(999.0, 999.0).violations().is_empty());
+        assert_eq!(outcome(999.0, 999.0).violations(), Vec::<String>::new());
         assert_eq!(outcome(1000.0, 5.0).violations(), ["writes take 1000 ms at p99"]);
         assert_eq!(outcome(5.0, 1000.0).violations(), ["events take 1000 ms at p99"]);
         assert_eq!(Outcome::default().violations().len(), 2);

@@ -77,7 +77,7 @@ enum Habit {
 
 impl Habit {
     fn name(self) -> String {
-        self.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|it| it.get_name().to_owned())
     }
 
     fn takes_space(self) -> bool {
