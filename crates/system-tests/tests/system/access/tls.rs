@@ -688,7 +688,7 @@ fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirro
     };
     let mut etcd = kv_migrate::Etcd::new(&source.endpoints(), &access).unwrap();
     let mut exposures = || kv_migrate::exposure::find(&mut etcd, &mut bob).unwrap();
-    assert!(exposures().is_empty());
+    assert_eq!(exposures(), Vec::<String>::new());
 
     let extra = free_address();
     standby.stop(1);
@@ -716,7 +716,7 @@ fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirro
     mirror.kill();
     let mut mirror = Process::spawn(command.arg("--allow-more-open"));
     wait_until("the waiver", || get(&extra, "/metrics").1.contains("kv_standby_more_open 0"));
-    assert!(exposures().is_empty());
+    assert_eq!(exposures(), Vec::<String>::new());
 
     // A restart forgets the waiver. Neither nodes nor mirrors of version 0.4.0 ever report it.
     mirror.kill();

@@ -217,7 +217,7 @@ fn no_value_is_copied_while_the_users_are_known_to_be_outdated() {
 
     drop(proceed);
     stores.assert_equal_at(secret);
-    assert!(!stores.standby.client().users().unwrap().is_empty());
+    assert!(!stores.standby.client().users().unwrap().is_empty(), "no user was copied");
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_change_that_did_not_fit_is_logged_and_remembered_across_restarts() {
     source.put(OVERSIZED_KEY, b"1").unwrap();
     source.delete(OVERSIZED_KEY).unwrap();
     let seen = |stores: &Stores| kv_migrate::misfits::seen(&mut stores.standby.client()).unwrap();
-    assert!(seen(&stores).is_empty());
+    assert_eq!(seen(&stores), Vec::<String>::new());
 
     let proxy = SourceProxy::start(stores.source.client_address(1), drop);
     let mut mirror = mirror_through(&stores, &proxy);

@@ -62,7 +62,7 @@ fn the_doctor_reports_a_member_without_the_safety_options_of_the_others() {
     };
 
     wait_until("the note", || doctor(&cluster)["notes"].to_string().contains("--production"));
-    assert!(warned(&cluster).is_empty());
+    assert_eq!(warned(&cluster), Vec::<u64>::new());
 
     // Cron would mail the note after every run.
     let (_, _, err) = run(programs::cli(&cluster.endpoints()).arg("doctor"));

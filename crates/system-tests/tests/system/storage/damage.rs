@@ -304,7 +304,7 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
         cluster.stop(1);
         let files = fs::read_dir(cluster.data_dir(1)).unwrap().map(|it| it.unwrap().path());
         let segments: Vec<_> = files.filter(|it| it.extension() == Some("log".as_ref())).collect();
-        assert!(!segments.is_empty());
+        assert!(!segments.is_empty(), "the log has no segment");
         for segment in segments {
             let bytes = segment.metadata().unwrap().len();
             assert!(bytes < 20_000_000, "the whole log was copied into {}", segment.display());

@@ -36,7 +36,7 @@ fn fill_segments(cluster: &Cluster) {
 fn assert_segments_end_in(dir: &Path, extension: &str) {
     let other = if extension == "log" { "raft" } else { "log" };
     assert_eq!(find(dir, other), Vec::<PathBuf>::new());
-    assert!(!find(dir, extension).is_empty());
+    assert!(!find(dir, extension).is_empty(), "no file ends in {extension}");
 }
 
 #[test]

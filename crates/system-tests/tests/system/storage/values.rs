@@ -94,7 +94,7 @@ fn reads_of_values_on_disk_are_correct_while_all_values_are_overwritten() {
             assert_eq!(page.count, u64::from(KEYS));
             // The writer updates the keys in order, so a consistent page has at most two rounds.
             let found: Vec<u32> = page.kvs.iter().map(round_of).collect();
-            assert!(!found.is_empty());
+            assert!(!found.is_empty(), "the page is empty");
             assert!(found.is_sorted_by(|one, next| one >= next), "{found:?}");
             assert!(found.iter().zip(&minimum).all(|(found, minimum)| found >= minimum));
         }

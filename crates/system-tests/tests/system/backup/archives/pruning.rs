@@ -31,8 +31,8 @@ fn old_backups_go_while_every_kept_moment_stays() {
     assert_eq!(archive.restore_revision(oldest).unwrap().pairs(), pairs_at(&mut client, oldest));
 
     assert_eq!(archive.restore_revision(first).err().unwrap().0, 1);
-    assert!(archive.objects("/log/000000000001").is_empty());
-    assert!(archive.objects("/full/0000000001").is_empty());
+    assert_eq!(archive.objects("/log/000000000001"), Vec::<String>::new());
+    assert_eq!(archive.objects("/full/0000000001"), Vec::<String>::new());
     archive.assert_intact();
 
     let flags = ["--keep", "7", "--endpoints", &cluster.client_address(1)];

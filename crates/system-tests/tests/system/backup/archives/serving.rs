@@ -99,11 +99,11 @@ fn a_served_moment_is_isolated_keeps_its_leases_and_is_removed() {
     assert_eq!(mode & 0o777, 0o700);
 
     served.process.stop();
-    assert!(work_directories(&archive).is_empty());
+    assert_eq!(work_directories(&archive), Vec::<PathBuf>::new());
 
     let (code, _, said) = run(&mut archive.command("serve", &["--revision", "1000"]));
     assert_eq!(code, Some(1), "{said}");
-    assert!(work_directories(&archive).is_empty());
+    assert_eq!(work_directories(&archive), Vec::<PathBuf>::new());
 }
 
 #[test]
