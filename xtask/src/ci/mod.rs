@@ -179,6 +179,19 @@ mod tests {
     }
 
     #[test]
+    fn the_workflows_and_the_containerfile_use_the_required_rust() {
+        let version = env!("CARGO_PKG_RUST_VERSION");
+        for (file, prefix) in [
+            (".github/workflows/ci.yml", "rustup default "),
+            (".github/workflows/release.yml", "rustup default "),
+            ("packaging/Containerfile", "/rust:"),
+        ] {
+            let text = std::fs::read_to_string(workspace::source_path(file)).expect(file);
+            assert!(text.contains(&format!("{prefix}{version}")), "{file} needs Rust {version}");
+        }
+    }
+
+    #[test]
     fn the_crates_that_cargo_test_omits_are_tested_with_its_build() {
         let rows = selected("slow-crates").expect("it exists");
         let words: Vec<_> = rows[0].2.split(' ').collect();
