@@ -19,7 +19,7 @@ const LARGEST_PART: usize = 16;
 /// The approximate overhead of a value: its reference count, and its entry in the cache.
 const OVERHEAD_BYTES: usize = 96;
 
-/// The assumed size of a value, to choose the initial capacity.
+/// The assumed size of a value, so that a small cache gets fewer shards.
 const USUAL_BYTES: usize = 512;
 
 /// Beyond this size, a value is cached only when it is read for the second time. Kubernetes reads
@@ -67,8 +67,7 @@ impl ReadCache {
     /// Changes the memory limit, and evicts the values beyond it.
     pub(crate) fn resize(&self, max_bytes: usize) {
         self.max_bytes.store(max_bytes, Ordering::Relaxed);
-        // The cache scales its parts by the ratio to the last limit, which 0 would lose.
-        self.values.set_capacity(max_bytes.max(SHARDS * USUAL_BYTES) as u64);
+        self.values.set_capacity(max_bytes as u64);
     }
 
     /// Returns the value of the record `seq` if it is cached.
