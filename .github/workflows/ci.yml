@@ -39,12 +39,30 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: xtask/etcd/go.mod
+          cache: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - name: Install Maven
+        env:
+          MAVEN: apache-maven-3.10.3
+        run: |
+          releases=https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven
+          curl --fail --silent --show-error "$releases/${MAVEN##*-}/$MAVEN-bin.tar.gz" | tar -xzC "$RUNNER_TEMP"
+          echo "$RUNNER_TEMP/$MAVEN/bin" >>"$GITHUB_PATH"
       # Pinned, because lints and instruction counts change with the compiler.
       - run: rustup toolchain install 1.100 --component clippy,rustfmt && rustup default 1.100
-      - run: rustup target add aarch64-apple-darwin aarch64-unknown-linux-gnu
+      - run: rustup target add aarch64-apple-darwin
       # The steps need root, and some tests run the binaries as another user.
       - run: chmod o+x "$HOME"
-      - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run ${{ matrix.steps }}
+      - run: sudo env "PATH=$PATH" "JAVA_HOME=$JAVA_HOME" "RUSTUP_HOME=$HOME/.rustup" .ci/run ${{ matrix.steps }}
 
   release:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -23,7 +23,11 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: rustup toolchain install 1.100 --target aarch64-unknown-linux-gnu && rustup default 1.100
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: xtask/etcd/go.mod
+          cache: false
+      - run: rustup toolchain install 1.100 && rustup default 1.100
       # The test of the packages needs root, and runs the binaries as another user.
       - run: chmod o+x "$HOME"
       - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run architectures assets

@@ -39,7 +39,7 @@ const COMMANDS: [(&str, Handler, &str); 27] = [
     ("ci", BuiltIn(ci::run), "Run everything that a change has to pass"),
     ("stress", Tool("xtask-stress"), "Repeat tests, to find those that fail by chance"),
     ("tidy", Tool("xtask-tidy"), "Check crate dependencies, pure code, leftovers and links"),
-    ("macos", BuiltIn(macos::run), "Type-check for macOS, with the minimum Rust version"),
+    ("macos", BuiltIn(macos::run), "Type-check for macOS, without a Mac"),
     ("sim", Tool("xtask-sim"), "Run deterministic simulations, one per seed"),
     ("model", Tool("xtask-sim"), "Model-check every reachable state of a small cluster"),
     ("system-tests", BuiltIn(system_tests::run), "Test the binaries as processes, under faults"),
