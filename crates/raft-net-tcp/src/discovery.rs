@@ -105,6 +105,9 @@ pub struct Discovery {
     pub members: Option<Arc<ClusterConfig>>,
     /// How all connections of the network are protected.
     pub security: Security,
+    /// Whether to report [`Finding::Removed`] as soon as most peers have confirmed the removal. By
+    /// default, the finding takes five seconds, in which a program can stop the node by itself.
+    pub reports_removal_early: bool,
     /// What the flags say about this node, if that is more than its configuration.
     #[doc(hidden)]
     pub intent: Option<Intent>,
@@ -498,7 +501,7 @@ impl Discoverer {
         let links = shared.links.all();
         let is_alone = !links.iter().any(|link| link.is_connected());
         let timeline = shared.known_peers.profile().timeline;
-        let last = lock(&self.state).last;
+        let Discovery { last, reports_removal_early, .. } = *lock(&self.state);
 
         // A node may have responded at several addresses.
         let witnesses: BTreeSet<NodeId> = rosters
@@ -511,7 +514,12 @@ impl Discoverer {
         };
 
         let was_member = self.was_member.load(Ordering::Relaxed);
-        let sighting = Sighting::of_removal(witnesses.len(), links.len(), was_member);
+        let sighting = if reports_removal_early {
+            Sighting::of_removal(witnesses.len(), links.len(), was_member)
+        } else {
+            Sighting::Missing
+        };
+
         let conclusion = evidence.add(sighting, Instant::now());
         if conclusion == Conclusion::Removed {
             (self.on_finding)(Finding::Removed { peer });

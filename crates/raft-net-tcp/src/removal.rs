@@ -3,6 +3,9 @@
 //! A removed node must stop soon, because its clients keep sending requests that it cannot serve.
 //! But a roster can lack a member for a while: the member is new, or the roster's node has just
 //! installed a snapshot.
+//!
+//! Only a program that [asks for it](crate::Discovery::reports_removal_early) gets the early
+//! conclusion. Others remove a node and then stop it, and must not be halted in between.
 
 use std::time::{Duration, Instant};
 

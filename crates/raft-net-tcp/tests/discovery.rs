@@ -1,9 +1,10 @@
 //! Nodes that find each other, or find that they must not.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
+use std::{io, thread};
 
 use raft_core::{Index, Position, Term};
 use raft_lifecycle::{Intent, RecoveryPoint, Response};
@@ -113,6 +114,71 @@ fn an_unknown_caller_that_knows_no_more_was_removed_and_finds_that_out() {
     let removed = start(2, &[(1, member.node.address())], 7, 10);
     assert_eq!(refusal(&removed.node), RefusalCode::Sender);
     assert_eq!(removed.findings.recv_timeout(TIMEOUT), Ok(Finding::Removed { peer: id(1) }));
+}
+
+/// Starts a relay to `target` that drops every third inquiry. The receiver is told of each loss.
+fn relay_that_loses_inquiries(target: SocketAddr) -> (SocketAddr, Receiver<()>) {
+    let (listener, address) = listener();
+    let (lost, losses) = channel();
+
+    thread::spawn(move || {
+        let mut inquiries = 0;
+        for caller in listener.incoming().flatten() {
+            // A hello is written as a whole, and has the magic number of its purpose.
+            let mut hello = [0; 64];
+            let _ = caller.peek(&mut hello);
+            if hello.windows(8).any(|magic| magic == b"raft-ask") {
+                inquiries += 1;
+                if inquiries % 3 == 0 {
+                    let _ = lost.send(());
+                    continue;
+                }
+            }
+
+            let Ok(called) = TcpStream::connect(target) else { return };
+            forward(&caller, &called);
+            forward(&called, &caller);
+        }
+    });
+    (address, losses)
+}
+
+fn forward(from: &TcpStream, to: &TcpStream) {
+    let [mut from, mut to] = [from, to].map(|stream| stream.try_clone().unwrap());
+    thread::spawn(move || {
+        let _ = io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Write);
+    });
+}
+
+/// Starts node 2 with a configuration in which it votes beside node 1.
+fn start_former_member(mut discovery: Discovery, peer: SocketAddr) -> Discovering {
+    discovery.members = Some(raft_core::ClusterConfig::of_voters([id(1), id(2)]).into());
+    start_with(discovery, listener().0, 2, &[(1, peer)], 7, 10)
+}
+
+#[test]
+fn a_former_member_can_find_out_in_two_rounds_that_it_was_removed() {
+    // Each lost inquiry restarts the grace period, so only the rule of two rounds can decide.
+    let member = start(1, &[], 7, 10);
+    let (relay, _) = relay_that_loses_inquiries(member.node.address());
+
+    let mut discovery = Discovery::default();
+    discovery.reports_removal_early = true;
+    let removed = start_former_member(discovery, relay);
+
+    assert_eq!(removed.findings.recv_timeout(TIMEOUT), Ok(Finding::Removed { peer: id(1) }));
+}
+
+#[test]
+fn by_default_a_program_has_the_grace_period_to_stop_its_removed_node() {
+    let member = start(1, &[], 7, 10);
+    let (relay, losses) = relay_that_loses_inquiries(member.node.address());
+    let removed = start_former_member(Discovery::default(), relay);
+
+    // The third round has begun, so two have shown the removal.
+    losses.recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(removed.findings.try_recv().ok(), None);
 }
 
 #[test]

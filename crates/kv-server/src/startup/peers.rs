@@ -87,6 +87,9 @@ pub(crate) fn discovery(
         discovery.security = agent.add_enrolment(discovery.security);
     }
 
+    // While a removed node runs, its clients wait for it instead of using another one.
+    discovery.reports_removal_early = true;
+
     // Where to look for peers. The flags list a host that has joined again under its old id, so
     // this node's own address is left out.
     let hints = settings.listed.iter().flat_map(|listed| listed.others(own));
