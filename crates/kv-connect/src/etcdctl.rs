@@ -2,7 +2,7 @@
 //!
 //! They are often left over from another cluster. So they count only where `etcdctl` would have
 //! sent them: to `ETCDCTL_ENDPOINTS`, or to the addresses on the command line. Without either,
-//! those that a job has changed count for the cluster that the job inherits.
+//! an identity that a job has changed counts for the cluster that the job inherits.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -65,19 +65,6 @@ impl Changes {
         (self.has("CERT") || self.has("KEY")) && variable("CERT").is_some()
     }
 
-    /// Returns the variables as a context for `endpoints`, which the variables do not name. Trust
-    /// that the script has not chosen may be left over from another cluster.
-    pub(crate) fn at(&self, endpoints: &str) -> Context {
-        let files = tls_files();
-        Context {
-            endpoints: endpoints.into(),
-            cacert: files.cacert.filter(|_| self.has("CACERT")),
-            insecure_skip_tls_verify: self.has("INSECURE_SKIP_TLS_VERIFY") && skips_verification(),
-            user: user(),
-            ..files
-        }
-    }
-
     /// Reduces the `context` of all variables to what the script has chosen. An unchanged identity
     /// belongs to the parent's cluster. Returns `None` if no change affects the context.
     pub(crate) fn select(&self, mut context: Context) -> Option<Context> {
@@ -87,7 +74,8 @@ impl Changes {
         }
         context.user = context.user.and_then(|_| self.user());
 
-        let has_trust = self.has("CACERT") || self.has("INSECURE_SKIP_TLS_VERIFY");
+        let has_trust = (self.has("CACERT") && context.cacert.is_some())
+            || (self.has("INSECURE_SKIP_TLS_VERIFY") && context.insecure_skip_tls_verify);
         let has_identity = context.cert.is_some() || context.user.is_some();
         (self.has_endpoints() || has_trust || has_identity).then_some(context)
     }
@@ -124,6 +112,12 @@ pub(crate) fn cluster() -> Option<Context> {
     // Like etcdctl, ignore the files for http:// addresses.
     let files = if endpoints.contains("http://") { Context::default() } else { tls_files() };
     Some(Context { endpoints, insecure_skip_tls_verify, user, ..files })
+}
+
+/// Returns the identity in the variables as a context for `endpoints`, which the variables do not
+/// name. The CA is left out, because a job may have set it for a call of `etcdctl --endpoints`.
+pub(crate) fn identity_at(endpoints: &str) -> Context {
+    Context { endpoints: endpoints.into(), cacert: None, user: user(), ..tls_files() }
 }
 
 /// Returns the files for the addresses of `--endpoints`, unless they are of another cluster.

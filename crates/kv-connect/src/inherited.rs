@@ -189,7 +189,7 @@ impl Inherited {
                 // Addresses that the parent has passed over still belong to another cluster.
                 Some(_) if !changes.has_endpoints() && self.has_foreign_etcdctl() => return None,
                 Some(context) => context,
-                None if self.uses_addresses(own) => changes.at(&self.record.urls),
+                None if self.uses_addresses(own) => etcdctl::identity_at(&self.record.urls),
                 None => return None,
             },
         };

@@ -259,6 +259,15 @@ fn a_changed_identity_of_etcdctl_wins_or_the_command_fails() {
 }
 
 #[test]
+fn a_ca_that_the_job_has_set_for_etcdctl_leaves_the_inherited_cluster_alone() {
+    let site = Site::new();
+    let job = "@ --context prod lock a -- env ETCDCTL_CACERT=staging/ca.crt";
+
+    site.expect(&format!("{job} @"), "prod", "root");
+    site.expect(&format!("{job} ETCDCTL_USER=bob:of-prod @"), "prod", "bob");
+}
+
+#[test]
 fn a_nested_command_says_that_it_ignores_the_endpoints_of_another_cluster() {
     let site = Site::new();
     let prod = site.prod.client_address(1);
