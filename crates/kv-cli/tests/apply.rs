@@ -449,6 +449,27 @@ fn an_export_does_not_empty_another_prefix_and_the_error_names_the_promotion() {
 }
 
 #[test]
+fn no_promotion_is_suggested_that_could_change_other_keys_than_the_user_meant() {
+    let desk = Desk::new();
+    desk.sh("kv put staging/db/host new; kv put prod/db/host old; kv export staging/ > saved");
+
+    let expect_no_command = |export: &str, why: &str| {
+        let run = desk.sh(&format!("{export} | kv apply - --prefix prod/ --prune"));
+        assert!(run.code == 2 && run.err.contains("--format yaml"), "{why}: {run:?}");
+        assert!(!run.err.contains("run: "), "{why}: {run:?}");
+    };
+
+    desk.sh("kv put prod/host web");
+    expect_no_command("kv export staging/", "staging/db/ fits as well as staging/");
+
+    desk.sh("kv delete prod/host; kv put staging/flags/debug true");
+    expect_no_command("kv export staging/db/", "staging/ has more than the export");
+
+    desk.sh("kv delete staging/db/host");
+    expect_no_command("cat saved", "the export is from another cluster or time");
+}
+
+#[test]
 fn an_export_keeps_a_copy_up_to_date_and_a_document_may_replace_every_key() {
     let desk = desk();
     let copy = "kv export app/ | kv apply - --prefix copy/ --prune";

@@ -76,7 +76,7 @@ pub(crate) fn run(
         None => Plan::default(),
     };
     if let Some(keys) = exported_keys {
-        promotion::expect_overlap(&plan, keys, args, invocation)?;
+        promotion::expect_overlap(&plan, keys, args, kv, invocation)?;
     }
 
     let batches = divide(&plan, client)?;

@@ -4,9 +4,11 @@
 //! `prod/host` with `prod/staging/host`. The same command can also keep a copy up to date, so only
 //! that pattern is rejected: keys would be deleted that the export has below a folder.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 
+use kv_client::Kv;
+use kv_client::kv_proto::Range;
 use kv_undo::{Difference, Plan};
 
 use crate::args::apply::ApplyArgs;
@@ -21,6 +23,7 @@ pub(super) fn expect_overlap(
     plan: &Plan,
     exported_keys: usize,
     args: &ApplyArgs,
+    kv: &Kv,
     invocation: &Invocation,
 ) -> Result<(), Failure> {
     let prefix = args.prefix.as_bytes();
@@ -33,21 +36,17 @@ pub(super) fn expect_overlap(
 
     let is_replacement = created.len() == exported_keys;
     let Some(example) = created.first().filter(|_| is_replacement) else { return Ok(()) };
-    let matches = count_matches(&created, &deleted, &args.separator);
-    if matches.is_empty() {
+    let folders = folders_with_counterparts(&created, &deleted, &args.separator);
+    if folders.is_empty() {
         return Ok(());
     }
 
-    // A command for a part of the export might promote the wrong folder, and prune the rest.
-    let holds_all = |folder: &[u8]| created.iter().all(|name| name.starts_with(folder));
-    let sources = matches.into_iter().filter(|(folder, _)| holds_all(folder));
-    let advice = match sources.max_by_key(|(_, count)| *count) {
-        Some((source, _)) => promotion(source, args, invocation),
-        None => {
-            "the export has several folders: to promote one, export only that folder, and give \
-                 both commands --format yaml"
-                .to_owned()
-        }
+    // A command for a wrong folder would overwrite and prune keys that the user has not meant.
+    let sources: Vec<_> = folders.into_iter().filter(|it| has_exactly(it, &created, kv)).collect();
+    let advice = match sources[..] {
+        [source] => promotion(source, args, invocation),
+        _ => "to promote a folder, export only that folder, and give both commands --format yaml"
+            .to_owned(),
     };
 
     Err(Failure::Usage(format!(
@@ -82,20 +81,35 @@ fn promotion(source: &[u8], args: &ApplyArgs, invocation: &Invocation) -> String
     )
 }
 
-/// Returns each folder of the export without which keys match those of the target, with their
-/// number.
-fn count_matches<'a>(
+/// Returns each folder of the export without which some key matches one of the target.
+fn folders_with_counterparts<'a>(
     exported: &BTreeSet<&'a [u8]>,
     stored: &BTreeSet<&[u8]>,
     separator: &str,
-) -> BTreeMap<&'a [u8], usize> {
-    let mut matches = BTreeMap::new();
+) -> BTreeSet<&'a [u8]> {
+    let mut folders = BTreeSet::new();
     for name in exported {
         for (folder, rest) in (1..name.len()).map(|length| name.split_at(length)) {
             if is_folder(folder, separator) && stored.contains(rest) {
-                *matches.entry(folder).or_default() += 1;
+                folders.insert(folder);
             }
         }
     }
-    matches
+    folders
+}
+
+/// Returns true if `folder` of this cluster has the exported keys, and no others. A folder that
+/// cannot be read does not count.
+fn has_exactly(folder: &[u8], exported: &BTreeSet<&[u8]>, kv: &Kv) -> bool {
+    // An export of many folders must not cost a request for each.
+    if !exported.iter().all(|name| name.starts_with(folder)) {
+        return false;
+    }
+
+    let mut range = Range::prefix(folder);
+    range.options.keys_only = true;
+
+    let mut missing = exported.clone();
+    let is_subset = kv.pairs(range).all(|pair| pair.is_ok_and(|it| missing.remove(&*it.key)));
+    is_subset && missing.is_empty()
 }
