@@ -20,6 +20,11 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
+{{/* Not empty if extraArgs has --production. Unlike "has", "range" also accepts a map. */}}
+{{- define "quorate.hasProductionArg" -}}
+{{- range .Values.extraArgs }}{{ if eq (toString .) "--production" }}true{{ end }}{{ end -}}
+{{- end -}}
+
 {{- define "quorate.founders" -}}
 {{- $addresses := list -}}
 {{- range until (int .Values.founders) -}}

@@ -75,7 +75,7 @@ spec:
             - --client-bind={{ .Values.listenAddress }}:2379
             - --metrics-bind={{ .Values.listenAddress }}:2381
             - --data-dir=/var/lib/quorate/data
-            {{- if and .Values.production (not (has "--production" (.Values.extraArgs | default list))) }}
+            {{- if and .Values.production (not (include "quorate.hasProductionArg" .)) }}
             - --production
             {{- end }}
             {{- if .Values.tls.enabled }}

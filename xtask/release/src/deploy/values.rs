@@ -36,6 +36,9 @@ const CASES: &[(&[&str], Expected)] = &[
     (&["production=true"], Renders("- --production")),
     (&["production=null"], Lacks("--production")),
     (&["production=no"], Rejects("boolean")),
+    (&["extraArgs={--production}"], Renders("- \"--production\"")),
+    // Unlike a list, a map is merged from several files of values.
+    (&["production=true,extraArgs.keep=--keep-time=1h"], Renders("--keep-time=1h")),
     (&["updateStrategy=null"], Lacks("updateStrategy")),
     (&["updateStrategy=OnDelete"], Renders("type: OnDelete")),
     (&["updateStrategy=ondelete"], Rejects("RollingUpdate or OnDelete")),
