@@ -175,6 +175,13 @@ impl ConnectArgs {
             return Some(why.into());
         }
 
+        let of_job = self.of_etcdctl.as_ref().and_then(|context| context.cert.as_ref());
+        if of_job.is_some() && of_job == self.tls.cert.as_ref() {
+            let why = "the job has set ETCDCTL_CERT, so this command uses TLS with that \
+                       certificate: if the variable is only for etcdctl, do not export it";
+            return Some(why.into());
+        }
+
         (!self.ignored.is_empty()).then(|| {
             format!(
                 "not used: {}; etcdctl's variables apply to ETCDCTL_ENDPOINTS, and its files \

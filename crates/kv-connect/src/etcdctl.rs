@@ -66,7 +66,7 @@ impl Changes {
     }
 
     /// Reduces the `context` of all variables to what the script has chosen. An unchanged identity
-    /// belongs to the parent's cluster. Returns `None` if no change affects the context.
+    /// belongs to the parent's cluster. Returns `None` without a new cluster or identity.
     pub(crate) fn select(&self, mut context: Context) -> Option<Context> {
         if !self.has_certificate() {
             context.cert = None;
@@ -74,10 +74,9 @@ impl Changes {
         }
         context.user = context.user.and_then(|_| self.user());
 
-        let has_trust = (self.has("CACERT") && context.cacert.is_some())
-            || (self.has("INSECURE_SKIP_TLS_VERIFY") && context.insecure_skip_tls_verify);
+        // A CA alone chooses nothing. The script may have set it for its own calls of `etcdctl`.
         let has_identity = context.cert.is_some() || context.user.is_some();
-        (self.has_endpoints() || has_trust || has_identity).then_some(context)
+        (self.has_endpoints() || has_identity).then_some(context)
     }
 
     /// Returns the user that the script has chosen. An unchanged password goes to no new addresses.

@@ -265,6 +265,17 @@ fn a_ca_that_the_job_has_set_for_etcdctl_leaves_the_inherited_cluster_alone() {
 
     site.expect(&format!("{job} @"), "prod", "root");
     site.expect(&format!("{job} ETCDCTL_USER=bob:of-prod @"), "prod", "bob");
+    site.expect(&format!("{job} @ --endpoints https://$PROD"), "prod", "root");
+    site.expect(&format!("ETCDCTL_ENDPOINTS=$PROD {job} @"), "prod", "root");
+}
+
+#[test]
+fn a_failure_names_the_certificate_that_the_job_has_set_for_etcdctl() {
+    let site = Site::new();
+    let job = "@ --context prod lock a -- env ETCDCTL_CERT=staging/client.pem";
+
+    let (code, _, err) = run(&mut site.shell(&format!("{job} @ --timeout 1s put k v")));
+    assert!(code != Some(0) && err.contains("the job has set ETCDCTL_CERT"), "{err}");
 }
 
 #[test]
