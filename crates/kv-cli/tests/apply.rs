@@ -438,25 +438,28 @@ fn an_export_does_not_empty_another_prefix_and_the_error_names_the_promotion() {
     // Without its final slash, the prefix also covers a second folder.
     let both = desk.sh("kv export env/staging | kv apply - --prefix prod/ --prune");
     assert!(both.code == 2 && both.err.contains("an export has whole keys"), "{both:?}");
-    assert!(!both.err.contains("run: "), "only the user knows which folder is meant: {both:?}");
+    assert!(!both.err.contains(" | "), "only the user knows which folder is meant: {both:?}");
 
     let run = desk.sh("kv export env/staging/ | kv apply - --prefix prod/ --prune");
     assert_eq!((run.code, revision(&desk)), (2, start), "{run:?}");
 
-    let (_, promotion) = run.err.split_once("run: ").unwrap();
-    desk.sh(&promotion.replace("kv-cli ", "kv "));
+    let (_, promotion) = run.err.split_once("--dry-run: ").unwrap();
+    let preview = promotion.replace("kv-cli ", "kv ");
+    assert_eq!((desk.sh(&preview).code, revision(&desk)), (0, start), "the folder is a guess");
+
+    desk.sh(&preview.replace(" --dry-run", ""));
     desk.expect("kv list prod/ --values", "prod/db/host\tnew\n");
 }
 
 #[test]
-fn no_promotion_is_suggested_that_could_change_other_keys_than_the_user_meant() {
+fn a_promotion_is_suggested_only_if_one_folder_has_just_the_exported_keys() {
     let desk = Desk::new();
     desk.sh("kv put staging/db/host new; kv put prod/db/host old; kv export staging/ > saved");
 
     let expect_no_command = |export: &str, why: &str| {
         let run = desk.sh(&format!("{export} | kv apply - --prefix prod/ --prune"));
         assert!(run.code == 2 && run.err.contains("--format yaml"), "{why}: {run:?}");
-        assert!(!run.err.contains("run: "), "{why}: {run:?}");
+        assert!(!run.err.contains(" | "), "{why}: {run:?}");
     };
 
     desk.sh("kv put prod/host web");
@@ -466,7 +469,7 @@ fn no_promotion_is_suggested_that_could_change_other_keys_than_the_user_meant() 
     expect_no_command("kv export staging/db/", "staging/ has more than the export");
 
     desk.sh("kv delete staging/db/host");
-    expect_no_command("cat saved", "the export is from another cluster or time");
+    expect_no_command("cat saved", "staging/ lacks an exported key");
 }
 
 #[test]

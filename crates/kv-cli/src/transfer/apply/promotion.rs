@@ -45,7 +45,8 @@ pub(super) fn expect_overlap(
     let sources: Vec<_> = folders.into_iter().filter(|it| has_exactly(it, &created, kv)).collect();
     let advice = match sources[..] {
         [source] => promotion(source, args, invocation),
-        _ => "to promote a folder, export only that folder, and give both commands --format yaml"
+        _ => "to promote a folder, export only that folder, give both commands --format yaml, \
+              set --prefix to the folder that it replaces, and try that with --dry-run first"
             .to_owned(),
     };
 
@@ -58,7 +59,7 @@ pub(super) fn expect_overlap(
     )))
 }
 
-/// Returns the advice with the commands that promote the folder `source`.
+/// Returns the advice with the commands that preview a promotion of the folder `source`.
 fn promotion(source: &[u8], args: &ApplyArgs, invocation: &Invocation) -> String {
     let mut flags = "--format yaml".to_owned();
     if args.separator != "/" {
@@ -67,14 +68,13 @@ fn promotion(source: &[u8], args: &ApplyArgs, invocation: &Invocation) -> String
     let dashes = if source.starts_with(b"-") { "-- " } else { "" };
     let export = format!("export {flags} {dashes}{}", invocation.quote(source));
 
-    // The suggestion must not write if the user has only asked for a preview.
-    let dry_run = if args.dry_run { " --dry-run" } else { "" };
-    let check = if args.check { " --check" } else { "" };
+    // An export does not name its prefix, so the folder is a guess that the user has to confirm.
     let prefix = invocation.quote(args.prefix.as_bytes());
-    let apply = format!("apply - {flags} --prefix={prefix} --prune{dry_run}{check}");
+    let apply = format!("apply - {flags} --prefix={prefix} --prune --dry-run");
 
     format!(
-        "to promote the current keys of {} in this cluster instead of this file, run: {} | {}",
+        "to promote the current keys of {} in this cluster instead of this file, read the output \
+         of this command, and repeat it without --dry-run: {} | {}",
         escape::abridged(source),
         invocation.command(&export),
         invocation.command(&apply)
