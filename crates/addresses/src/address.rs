@@ -49,6 +49,32 @@ impl Address {
     pub fn to_socket_addr(&self) -> Option<SocketAddr> {
         self.to_string().parse().ok()
     }
+
+    /// Returns true if the host is a loopback address or `localhost`.
+    ///
+    /// No name is resolved. Debian maps a machine's own name to loopback, although other machines
+    /// reach it under that name.
+    ///
+    /// ```
+    /// use addresses::Address;
+    ///
+    /// for local in ["127.0.1.1:1", "[::1]:1", "localhost:1", "kv1.LOCALHOST:1"] {
+    ///     assert!(local.parse::<Address>()?.is_loopback());
+    /// }
+    /// for remote in ["0.0.0.0:1", "10.0.0.1:1", "kv1:1", "localhost.example:1"] {
+    ///     assert!(!remote.parse::<Address>()?.is_loopback());
+    /// }
+    /// # Ok::<(), addresses::AddressError>(())
+    /// ```
+    pub fn is_loopback(&self) -> bool {
+        if let Some(address) = self.to_socket_addr() {
+            return address.ip().to_canonical().is_loopback();
+        }
+
+        // RFC 6761 reserves the whole domain.
+        let mut labels = self.host.trim_end_matches('.').rsplit('.');
+        labels.next().is_some_and(|top| top.eq_ignore_ascii_case("localhost"))
+    }
 }
 
 impl fmt::Display for Address {

@@ -11,7 +11,7 @@ use raft_core::NodeId;
 use crate::claim::{Claim, Presence, claims};
 use crate::cluster::{Cluster, Standing, clusters};
 use crate::former_members::FormerMembers;
-use crate::intent::{Bootstrap, Intent, differ};
+use crate::intent::{Intent, differ};
 use crate::marks::{Former, Marks, Resolution};
 use crate::reason::Reason;
 use crate::roster::{DirectoryId, Lineage, RosterPeer};
@@ -348,7 +348,7 @@ impl<'a> EmptyNode<'a> {
 
         let plan = if let Err(reason) = cluster.check_state() {
             Plan::Wait(reason)
-        } else if intent.bootstrap != Bootstrap::Majority && !silent.is_empty() {
+        } else if !silent.is_empty() {
             Plan::Wait(Reason::SeatUnconfirmed(silent))
         } else if is_founder && source.lineage.predecessors.is_empty() {
             let Place { marks, .. } = self.place_in((cluster, member));
@@ -394,7 +394,11 @@ impl<'a> EmptyNode<'a> {
         if intent.is_added {
             return Plan::Enter(self.place_in_flags());
         }
-        if let Some(reason) = self.sign_of_cluster() {
+
+        // Founders that all have a record must not merely point at each other.
+        let is_held = intent.is_held_by_record(self.marks);
+        let is_echo = |it: &Reason| is_held && matches!(it, Reason::PeerWasMember { .. });
+        if let Some(reason) = self.sign_of_cluster().filter(|it| !is_echo(it)) {
             return Plan::Wait(reason);
         }
 
@@ -402,25 +406,38 @@ impl<'a> EmptyNode<'a> {
             return Plan::Wait(Reason::NoClusterToRejoin);
         }
 
-        let bootstrap = match intent.bootstrap {
-            Bootstrap::Never if self.marks.may_bootstrap => Bootstrap::All,
-            policy => policy,
-        };
+        if let Some(reason) = self.obstacle_to_founding() {
+            return Plan::Wait(reason);
+        }
+
+        // A crash may come before the log exists.
+        let mut place = self.place_in_flags();
+        place.marks.may_bootstrap = self.marks.may_bootstrap;
+        Plan::Found(place)
+    }
+
+    /// Returns what a founding lacks, although nothing suggests that a cluster runs.
+    fn obstacle_to_founding(&self) -> Option<Reason> {
+        let Self { intent, marks, survey, .. } = *self;
+        if intent.is_held_by_record(marks) {
+            return Some(if survey.has_listened { Reason::HasRecord } else { Reason::Asking });
+        }
+
         let mut silent = intent.listed.clone();
         silent.retain(|id, address| !self.is_new(*id, address));
-
-        match bootstrap {
-            Bootstrap::All if !silent.is_empty() => Plan::Wait(Reason::FoundersSilent(silent)),
-            // Until then, the operator must not be invited to permit a bootstrap either.
-            _ if !self.survey.has_listened => Plan::Wait(Reason::Asking),
-            Bootstrap::Never => Plan::Wait(Reason::NoCluster),
-            _ => {
-                // A crash may come before the log exists.
-                let mut place = self.place_in_flags();
-                place.marks.may_bootstrap = self.marks.may_bootstrap;
-                Plan::Found(place)
-            }
+        if !silent.is_empty() {
+            return Some(Reason::FoundersSilent(silent));
         }
+
+        // Until then, the operator must not be invited to permit a bootstrap either.
+        if !survey.has_listened {
+            return Some(Reason::Asking);
+        }
+
+        // A founder that runs already had the permission, which counts for all of them.
+        let runs = |address| matches!(survey.current.get(address), Some(Response::Running(_)));
+        let is_permitted = marks.may_bootstrap || intent.listed.values().any(runs);
+        (intent.needs_permission && !is_permitted).then_some(Reason::NoPermission)
     }
 
     /// Decides for a node that was a member, although no roster says so.

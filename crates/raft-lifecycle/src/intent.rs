@@ -1,47 +1,11 @@
 //! [`Intent`]: what the flags or settings of a node say about its place.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::str::FromStr;
 
 use raft_core::NodeId;
 
+use crate::marks::Marks;
 use crate::recovery::PreviousStart;
-
-/// When a node with an empty data directory may found a cluster, if no other node knows of one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Bootstrap {
-    /// With a majority of the founders. If that many lose their data while the rest are down, they
-    /// found a second cluster.
-    #[default]
-    Majority,
-    /// Only when every founder has responded that it is new.
-    All,
-    /// Never: the node only becomes a member of a cluster that exists.
-    Never,
-}
-
-impl fmt::Display for Bootstrap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Majority => "majority",
-            Self::All => "all",
-            Self::Never => "never",
-        })
-    }
-}
-
-impl FromStr for Bootstrap {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        [Self::Majority, Self::All, Self::Never]
-            .into_iter()
-            .find(|it| text.trim().eq_ignore_ascii_case(&it.to_string()))
-            .ok_or_else(|| "expected majority, all or never".to_owned())
-    }
-}
 
 /// The place that a node takes if nothing contradicts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +29,12 @@ pub struct Intent {
     pub token: Option<u64>,
     /// The other nodes in the list of founders or members.
     pub listed: BTreeMap<NodeId, String>,
-    /// When the node may found the cluster.
-    pub bootstrap: Bootstrap,
+    /// A founding needs the operator's [permission](crate::Marks::may_bootstrap), because no
+    /// evidence tells a new installation from one that has lost all its volumes.
+    pub needs_permission: bool,
+    /// A record outside the data directory shows that the node has been a member before. It keeps
+    /// all founders from founding, until this node has a permission of its own.
+    pub has_record: bool,
     /// The node is known to have lost its data directory.
     pub rejoins: bool,
     /// The node may replace a lost data directory without the operator's confirmation.
@@ -95,15 +63,21 @@ impl Intent {
             name: None,
             token: None,
             listed,
-            bootstrap: Bootstrap::default(),
+            needs_permission: true,
+            has_record: false,
             rejoins: false,
-            may_rejoin: true,
+            may_rejoin: false,
             is_added: false,
             can_join: false,
             joins: false,
             recovers: false,
             previous_start: PreviousStart::default(),
         }
+    }
+
+    /// Returns true if the node's record stands against a founding.
+    pub(crate) fn is_held_by_record(&self, marks: &Marks) -> bool {
+        self.has_record && !marks.may_bootstrap
     }
 
     pub(crate) fn lists(&self, address: &str) -> bool {

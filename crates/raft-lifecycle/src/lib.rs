@@ -67,7 +67,7 @@ pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
 pub use claim::{Claim, Presence};
 pub use decision::{Contents, Decision, Place, Plan, decide};
 pub use former_members::FormerMembers;
-pub use intent::{Bootstrap, Intent};
+pub use intent::Intent;
 pub use joining::{HOST_GENERATION, WantedId, choose_id};
 pub use marks::{Former, Marks, Resolution};
 pub use reason::Reason;

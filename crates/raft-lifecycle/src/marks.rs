@@ -20,9 +20,8 @@ pub struct Marks {
     pub former_members: Option<FormerMembers>,
     /// The operator's decision about a cluster that claims the node.
     pub resolution: Option<Resolution>,
-    /// The operator lets the node bootstrap a cluster once, despite
-    /// [`Bootstrap::Never`](crate::Bootstrap::Never). The permission ends when the node has a log,
-    /// takes a place in an existing cluster, or learns that a cluster expects it.
+    /// The operator lets the node bootstrap a cluster once. The permission ends when the node has a
+    /// log, takes a place in an existing cluster, or learns that a cluster expects it.
     pub may_bootstrap: bool,
     /// The timeline that the node has entered. Without it, a node would follow any timeline until
     /// it has received its state.

@@ -12,10 +12,12 @@ use raft_core::NodeId;
 pub enum Reason {
     /// The node has not asked everyone yet, or still listens for callers.
     Asking,
-    /// The node may found only with all founders, and these have not responded that they are new.
+    /// A founding needs all founders, and these have not responded that they are new.
     FoundersSilent(BTreeMap<NodeId, String>),
-    /// The node may not found, and no cluster has a place for it.
-    NoCluster,
+    /// All founders are new, and none has a permission to found the cluster.
+    NoPermission,
+    /// The node has a [record](crate::Intent::has_record), and no cluster has a place for it.
+    HasRecord,
     /// The operator has confirmed a rejoin, and no cluster has a place for the node.
     NoClusterToRejoin,
     /// The node has lost its data directory, and these members have not responded.
@@ -91,11 +93,15 @@ impl fmt::Display for Reason {
             Self::Asking => write!(f, "it is asking the other nodes whether a cluster exists"),
             Self::FoundersSilent(silent) => write!(
                 f,
-                "founding requires every founder to respond that it is new, but {} did not",
+                "a new cluster forms when all initial members have started, but {} did not \
+                 respond as a new member",
                 list(silent)
             ),
-            Self::NoCluster => {
-                write!(f, "it must not found a cluster, and no running cluster lists it")
+            Self::NoPermission => {
+                write!(f, "no running cluster lists it, and a new cluster needs a permission")
+            }
+            Self::HasRecord => {
+                write!(f, "it has been a member before, and no running cluster lists it")
             }
             Self::NoClusterToRejoin => {
                 write!(f, "it was told to rejoin, and no running cluster lists it")
@@ -168,7 +174,7 @@ impl fmt::Display for Reason {
             ),
             Self::RejoinUnconfirmed => write!(
                 f,
-                "it was a member of an existing cluster, and automatic rejoins are turned off"
+                "it was a member of an existing cluster, and a rejoin needs a confirmation"
             ),
             Self::SupersededByRecovery => write!(f, "a recovery has replaced its cluster"),
             Self::Suspended => write!(

@@ -39,7 +39,7 @@ pub enum Response {
     Secured,
     /// The connection was refused, failed, or timed out.
     Silence,
-    /// A node that has lost its data directory, and forgets its cluster if all members are empty.
+    /// A node that has lost its data directory, and does not insist on a particular cluster.
     Emptied,
 }
 
@@ -48,6 +48,9 @@ impl Response {
     pub fn before_start(intent: &Intent, contents: Contents, marks: &Marks) -> Self {
         match contents {
             Contents::Empty if !intent.rejoins && marks.former.is_none() => {
+                if intent.is_held_by_record(marks) {
+                    return Self::Emptied;
+                }
                 Self::New { id: intent.id, cluster_id: intent.cluster_id, token: intent.token }
             }
             Contents::Empty if may_forget(intent, marks) => Self::Emptied,

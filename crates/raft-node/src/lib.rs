@@ -62,7 +62,6 @@ pub use node::{
 };
 pub use problem::{Problem, ProblemHandler};
 pub use raft_core::{Command, Index, NodeId, RoleKind, Term};
-pub use raft_lifecycle::Bootstrap;
 pub use raft_net_tcp::Security;
 #[cfg(feature = "tls")]
 pub use raft_net_tcp::tls;

@@ -8,7 +8,6 @@ use clap::{ArgAction, Args};
 use flags::{Size, whole};
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, Setting};
-use raft_node::Bootstrap;
 use raft_node::replica::LogRetention;
 
 use super::announcement::AnnouncementOptions;
@@ -38,12 +37,6 @@ pub struct NodeOptions {
     /// if the other nodes run version 0.1.1 or earlier [default: a hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
-
-    /// When a node with an empty data directory may found the cluster, if no other node knows of
-    /// one: with a 'majority' of the nodes in --cluster, only when 'all' of them are new, or
-    /// 'never' without the permission of 'kv-server resolve --bootstrap'
-    #[arg(long, value_name = "WHEN", default_value_t)]
-    pub bootstrap: Bootstrap,
 
     /// Text that tells this cluster from others with the same --cluster
     #[arg(long, value_name = "TEXT", hide = true)]

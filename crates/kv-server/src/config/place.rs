@@ -30,7 +30,7 @@ impl Settings {
         intent.name = profile.map(|profile| profile.name.clone());
         // After `member add`, a node may have any token, and must still recognize its cluster.
         intent.token = self.token_hash().filter(|_| self.contacts.is_empty());
-        intent.bootstrap = self.bootstrap;
+        intent.needs_permission = self.is_production && !self.has_etcd_layout();
         intent.can_join = true;
         intent.joins = !self.contacts.is_empty();
         intent.recovers = self.etcd.force_new_cluster;

@@ -10,8 +10,7 @@ use super::options::TimingOptions;
 
 const SWITCH: &str = "production";
 
-const DEFAULTS: [(&str, &str); 5] = [
-    ("bootstrap", "never"),
+const DEFAULTS: [(&str, &str); 4] = [
     ("auto-rejoin", "false"),
     ("open-join", "false"),
     ("wait-for-leader", "forever"),

@@ -12,7 +12,6 @@ use kv_node::members::Members;
 use kv_proto::{ClusterSettings, NewMember};
 use kv_store::{MANIFEST_FILE, Retention, released};
 use raft_core::ClusterConfig;
-use raft_node::Bootstrap;
 use raft_node::life_cycle::Markers;
 use raft_node::replica::LogRetention;
 
@@ -40,8 +39,6 @@ pub struct Settings {
     pub(crate) contacts: Vec<Address>,
     /// The role that the node asks for when it joins.
     pub(crate) role: NewMember,
-    /// When the node may bootstrap the cluster.
-    pub(crate) bootstrap: Bootstrap,
     /// The id comes from a host name, so the node may take another one if it was removed.
     pub(crate) is_id_of_host: bool,
     pub(crate) is_cluster_id_given: bool,
@@ -335,7 +332,6 @@ impl Settings {
                 None if options.learner => NewMember::Learner,
                 None => NewMember::Voter,
             },
-            bootstrap: options.bootstrap,
             is_id_of_host,
             is_cluster_id_given: options.cluster_id.is_some(),
             cluster_token: options.cluster_token,

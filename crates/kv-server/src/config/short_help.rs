@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-const FLAGS: [(&str, &str); 15] = [
+const FLAGS: [(&str, &str); 14] = [
     ("production", "Use the defaults that are safe for production"),
     ("data-dir", "Directory for the data"),
     ("cluster", "Raft addresses of all members"),
@@ -10,7 +10,6 @@ const FLAGS: [(&str, &str); 15] = [
     ("bind", "Address to listen on for other nodes"),
     ("client-bind", "Address to listen on for clients"),
     ("metrics-bind", "Address for metrics and probes, without TLS"),
-    ("bootstrap", "When to bootstrap: majority, all or never"),
     ("join", "Join the cluster at these Raft addresses"),
     ("secure", "Use automatic TLS, and require a login"),
     ("join-token", "Join a secure cluster with this token"),

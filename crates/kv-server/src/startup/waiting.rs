@@ -135,10 +135,10 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
             0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
             .into(),
         // The directory only seems to be empty, and a permission in it has no effect either.
-        Reason::NoCluster if is_forbidden(&settings.data_dir) => {
+        Reason::NoPermission if is_forbidden(&settings.data_dir) => {
             format!("This process may not read {dir}: check the owner of it and of its parents")
         }
-        Reason::NoCluster => {
+        Reason::NoPermission => {
             let is_alone = settings.members.iter().count() == 1;
             format!(
                 "If the cluster has run before, check that {dir} is the right directory and that \

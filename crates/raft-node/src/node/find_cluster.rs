@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 use pacing::LogThrottle;
-use raft_lifecycle::{Bootstrap, Contents, Marks, Plan, Reason};
+use raft_lifecycle::{Contents, Marks, Plan, Reason};
 use raft_storage::Options;
 
 use super::envelope::Envelope;
@@ -60,7 +60,7 @@ pub(super) fn find_cluster(
     let mut inquirer =
         Inquirer::start(Some(&listener), &settings.security, settings.heartbeat_interval)?;
     // Only these settings let a program start its nodes in turn.
-    inquirer.skips_reserved_ports = !settings.rejoins && settings.bootstrap == Bootstrap::Majority;
+    inquirer.skips_reserved_ports = !settings.rejoins;
 
     let timeout = RESPONSE_TIMEOUTS * settings.election_timeout.1;
     let begun = Instant::now();
@@ -76,7 +76,7 @@ pub(super) fn find_cluster(
         let is_restored = contents == Contents::Empty && file.path().exists();
         let mut marks = markers.evidence(&intent)?;
         if is_restored {
-            intent.bootstrap = Bootstrap::Majority;
+            intent.needs_permission = false;
             marks.former.take_if(|former| former.cluster_id != intent.cluster_id);
         }
 
@@ -190,7 +190,7 @@ fn waits_indefinitely(reason: &Reason) -> bool {
         reason,
         Reason::Asking
             | Reason::FoundersSilent(_)
-            | Reason::NoCluster
+            | Reason::NoPermission
             | Reason::NoClusterToRejoin
             | Reason::SeatUnconfirmed(_)
     )

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, Config, NodeId};
-use raft_lifecycle::{Bootstrap, Intent};
+use raft_lifecycle::Intent;
 use raft_net_tcp::Security;
 use raft_storage::Options;
 
@@ -42,10 +42,6 @@ pub struct Settings {
     /// [`Rejoin`](crate::Rejoin). Ignored if there is a log. A node detects this automatically if
     /// another member is running.
     pub rejoins: bool,
-    /// When a node with an empty data directory may found the cluster. With anything but the
-    /// default, [`start`](crate::Node::start) blocks until the other nodes allow it, so start each
-    /// node on its own thread. Use [`Bootstrap::All`] wherever volumes can be lost.
-    pub bootstrap: Bootstrap,
     /// Whether this voter leaves leadership to the others, for example at a small third site. It
     /// declines transfers, and is elected only if the others elect nobody, usually because they
     /// lack entries that it has. It then leads until one of them has caught up.
@@ -108,7 +104,6 @@ impl Settings {
             listener: None,
             joins: false,
             rejoins: false,
-            bootstrap: Bootstrap::default(),
             never_leads: false,
             may_have_old_members: true,
             timeout: Duration::from_secs(5),
@@ -161,7 +156,7 @@ impl Settings {
         let is_wildcard =
             |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
         intent.address = Some(self.own_address()).filter(|address| !is_wildcard(address));
-        intent.bootstrap = self.bootstrap;
+        intent.needs_permission = false;
         intent.rejoins = self.rejoins;
         intent.is_added = self.joins;
         intent
