@@ -1,9 +1,10 @@
 image:
   # Where you have pushed the image of 'cargo xtask dist'.
   repository: quorate
-  # The default is the chart's appVersion.
+  # The default is the chart's appVersion. Quote a tag that looks like a number.
   tag: ""
   pullPolicy: IfNotPresent
+  # Names, or entries with a name as in a pod.
   pullSecrets: []
 
 # The number of pods. Before you lower it, remove their members.
@@ -11,10 +12,6 @@ replicas: 3
 
 # The number of pods that found the cluster. It cannot be changed after the installation.
 founders: 3
-
-# Start the nodes with --production. A pod with an empty volume then waits until you confirm the
-# loss, and a new pod until you admit it. Set this in every new installation.
-production: false
 
 # Before Kubernetes 1.37, RollingUpdate may stop a pod while another is down. With OnDelete, a pod is
 # updated only when you evict or delete it, and the disruption budget rejects an unsafe eviction.
@@ -27,8 +24,10 @@ storage:
   className: ""
 
 tls:
-  # Use TLS on both ports, and require a certificate from every client.
-  enabled: false
+  # Use TLS on both ports, and require a certificate from every client. With false, any pod that
+  # reaches the ports can read and change all data. If this is not set, a new release has TLS, and
+  # an upgrade keeps the running mode. Argo CD and 'helm template' cannot see that, and need a value.
+  enabled: null
   # The names of your own secrets, each with tls.crt, tls.key and ca.crt. Without one, the chart
   # generates it at the installation.
   serverSecret: ""

@@ -20,9 +20,41 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
-{{/* Not empty if extraArgs has --production. Unlike "has", "range" also accepts a map. */}}
-{{- define "quorate.hasProductionArg" -}}
-{{- range .Values.extraArgs }}{{ if eq (toString .) "--production" }}true{{ end }}{{ end -}}
+{{/* Empty under Argo CD and 'helm template'. With a cluster, even an empty list has some fields. */}}
+{{- define "quorate.seesCluster" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end -}}
+
+{{/* "tls" or "plaintext" for the existing nodes, and empty if none is visible. */}}
+{{- define "quorate.runningMode" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $pod := ((lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec).template -}}
+{{- /* The pods outlive their StatefulSet while the volumes are enlarged. */ -}}
+{{- if and (not $pod) .Release.IsUpgrade -}}
+{{- $pod = lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name) -}}
+{{- end -}}
+{{- with $pod -}}
+{{- $mode := "plaintext" -}}
+{{- range .spec.volumes }}{{ if eq .name "peer" }}{{ $mode = "tls" }}{{ end }}{{ end -}}
+{{ $mode }}
+{{- end -}}
+{{- end -}}
+
+{{/* Not empty with TLS. It never guesses, because nodes with and without TLS cannot connect. */}}
+{{- define "quorate.tls" -}}
+{{- if kindIs "bool" .Values.tls.enabled -}}
+{{- if .Values.tls.enabled }}true{{ end -}}
+{{- else -}}
+{{- $running := include "quorate.runningMode" . -}}
+{{- if and (not $running) (or .Release.IsUpgrade (not (include "quorate.seesCluster" .))) -}}
+{{- fail "cannot see whether this release already runs with TLS: set tls.enabled to true for a new release, and otherwise to the mode that its pods have" -}}
+{{- end -}}
+{{- if ne $running "plaintext" }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "quorate.serverSecret" -}}
+{{ .Values.tls.serverSecret | default (printf "%s-server" (include "quorate.name" .)) }}
 {{- end -}}
 
 {{- define "quorate.founders" -}}
@@ -56,8 +88,15 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
+{{- define "quorate.initLabels" -}}
+app.kubernetes.io/name: quorate-init
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
 {{- define "quorate.image" -}}
-{{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 {{- end -}}
 
 {{/* The fields that all pods share, indented for a pod template. */}}
@@ -65,7 +104,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
-        - name: {{ . | quote }}
+        - name: {{ if kindIs "map" . }}{{ .name | quote }}{{ else }}{{ . | quote }}{{ end }}
         {{- end }}
       {{- end }}
       {{- with .Values.nodeSelector }}

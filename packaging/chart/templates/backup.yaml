@@ -2,6 +2,7 @@
 {{- $backup := .Values.backup | default dict }}
 {{- if $backup.enabled }}
 {{- $name := include "quorate.name" . }}
+{{- $tls := include "quorate.tls" . }}
 {{- $url := $backup.url | default "" | toString }}
 {{- if regexMatch "^s3://[^/]" $url }}
 {{- if eq (empty $backup.s3Secret) (empty $backup.instanceCredentials) }}
@@ -19,7 +20,7 @@
 {{- if not (regexMatch "^(age1[a-z0-9]+(,age1[a-z0-9]+)*)?$" $recipient) }}
 {{- fail "backup.recipient must be public keys (age1...), separated by commas: the secret key is needed only for a restore" }}
 {{- end }}
-{{- if and .Values.tls.enabled .Values.tls.serverSecret (not $backup.clientSecret) }}
+{{- if and $tls .Values.tls.serverSecret (not $backup.clientSecret) }}
 {{- fail "with tls.serverSecret, the chart generates no client certificate for the backup: set backup.clientSecret" }}
 {{- end }}
 {{- $variables := dict "KV_BACKUP_URL" $url "KV_BACKUP_RECIPIENT" $recipient "KV_BACKUP_KEEP" $backup.keep }}
@@ -29,7 +30,7 @@
 {{- /* The archiver learns the other members from the founders, which always exist. */}}
 {{- $_ := set $variables "KV_ENDPOINTS" (include "quorate.founders" . | replace ":2380" ":2379") }}
 {{- $secrets := dict }}
-{{- if .Values.tls.enabled }}
+{{- if $tls }}
 {{- $_ := set $secrets "client" ($backup.clientSecret | default (printf "%s-client" $name)) }}
 {{- $_ := set $variables "KV_CACERT" "/etc/quorate/client/ca.crt" }}
 {{- $_ := set $variables "KV_CERT" "/etc/quorate/client/tls.crt" }}

@@ -2,16 +2,17 @@
 {{- $mirror := .Values.mirror | default dict }}
 {{- if $mirror.enabled }}
 {{- $name := include "quorate.name" . }}
+{{- $tls := include "quorate.tls" . }}
 {{- if not $mirror.source }}
 {{- fail "mirror.source must be the client URLs of etcd, such as http://RELEASE-etcd:2379" }}
 {{- end }}
-{{- if and .Values.tls.enabled .Values.tls.serverSecret (not $mirror.clientSecret) }}
+{{- if and $tls .Values.tls.serverSecret (not $mirror.clientSecret) }}
 {{- fail "with tls.serverSecret, the chart generates no client certificate for the mirror: set mirror.clientSecret" }}
 {{- end }}
 {{- $variables := dict "KV_MIGRATE_FROM_ETCD" (join "," $mirror.source) }}
 {{- $_ := set $variables "KV_ENDPOINTS" (include "quorate.founders" . | replace ":2380" ":2379") }}
 {{- $secrets := dict }}
-{{- if .Values.tls.enabled }}
+{{- if $tls }}
 {{- $_ := set $secrets "client" ($mirror.clientSecret | default (printf "%s-client" $name)) }}
 {{- $_ := set $variables "KV_CACERT" "/etc/quorate/client/ca.crt" }}
 {{- $_ := set $variables "KV_CERT" "/etc/quorate/client/tls.crt" }}

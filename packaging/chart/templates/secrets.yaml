@@ -2,7 +2,7 @@
 Certificates for ten years, from one authority for clients and another for the nodes: whoever has a
 certificate from the second can act as a node. The keys of the authorities are discarded.
 */}}
-{{- if .Values.tls.enabled }}
+{{- if include "quorate.tls" . }}
 {{- $name := include "quorate.name" . }}
 {{- $pods := printf "*.%s" (include "quorate.domain" .) }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
@@ -11,14 +11,18 @@ certificate from the second can act as a node. The keys of the authorities are d
 {{- if not .Values.tls.serverSecret }}{{ $groups = append $groups (list "server" "client") }}{{ end }}
 {{- if not .Values.tls.peerSecret }}{{ $groups = append $groups (list "peer") }}{{ end }}
 {{- range $kinds := $groups }}
-{{- /* An upgrade keeps the certificates of an authority, unless one of them was deleted. */}}
 {{- $data := dict }}
 {{- range $kinds }}
 {{- with lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $name .) }}
 {{- $_ := set $data .metadata.name .data }}
 {{- end }}
 {{- end }}
-{{- if lt (len $data) (len $kinds) }}
+{{- /* Running nodes and their clients would not trust a new authority. */}}
+{{- $mounted := printf "%s-%s" $name (first $kinds) }}
+{{- if not (hasKey $data $mounted) }}
+{{- if eq (include "quorate.runningMode" $) "tls" }}
+{{- fail (printf "the nodes run with TLS, but the secret %s does not exist: restore it, or set tls.%sSecret to your own" $mounted (first $kinds)) }}
+{{- end }}
 {{- $authority := genCA (printf "quorate-%s-ca" (first $kinds)) 3650 }}
 {{- range $kinds }}
 {{- $user := ternary "root" (printf "quorate-%s" .) (eq . "client") }}
@@ -32,6 +36,10 @@ certificate from the second can act as a node. The keys of the authorities are d
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/tls
+{{- if not (include "quorate.seesCluster" $) }}
+# Each such rendering has a new authority, which must not replace the one in use.
+immutable: true
+{{- end }}
 metadata:
   name: {{ $secret }}
   labels:

@@ -1,4 +1,5 @@
 {{- $name := include "quorate.name" . }}
+{{- $tls := include "quorate.tls" . }}
 {{- $host := printf "$(POD_NAME).%s" (include "quorate.domain" .) }}
 {{- if lt (int .Values.founders) 1 }}
 {{- fail (printf "founders is %v: it must be a number of at least 1" .Values.founders) }}
@@ -8,7 +9,7 @@
 {{- fail (printf "replicas is %v, but founders is %v: raise replicas, or install a new cluster with fewer founders" .Values.replicas .Values.founders) }}
 {{- end }}
 {{- if and (gt (int .Values.replicas) 1) (eq (int .Values.founders) 1) }}
-{{- fail "a cluster with one founder cannot grow, because that pod could found a second cluster after losing its volume: install a new one with founders=3" }}
+{{- fail "a cluster with one founder cannot grow, because that pod would know no member to rejoin after losing its volume: install a new one with founders=3" }}
 {{- end }}
 {{- $strategy := .Values.updateStrategy | default "RollingUpdate" }}
 {{- if not (has $strategy (list "RollingUpdate" "OnDelete")) }}
@@ -35,8 +36,7 @@ spec:
   selector:
     matchLabels:
       {{- include "quorate.selector" . | nindent 6 }}
-      # Kubernetes rejects a changed selector. With more founders, new pods could found a second
-      # cluster.
+      # Kubernetes rejects a changed selector, which keeps the list of initial members fixed.
       quorate/founders: {{ int .Values.founders | quote }}
   template:
     metadata:
@@ -64,8 +64,8 @@ spec:
           image: {{ include "quorate.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [kv-server]
-          # The same for every pod and every start: a pod beyond --cluster joins, and one with an
-          # empty volume rejoins.
+          # The same for every pod and every start: a pod with an empty volume waits until it is
+          # admitted, or until 'kv-cli init' bootstraps the cluster.
           args:
             - --node-id=$(POD_NAME)
             - --name=$(POD_NAME)
@@ -75,10 +75,7 @@ spec:
             - --client-bind={{ .Values.listenAddress }}:2379
             - --metrics-bind={{ .Values.listenAddress }}:2381
             - --data-dir=/var/lib/quorate/data
-            {{- if and .Values.production (not (include "quorate.hasProductionArg" .)) }}
-            - --production
-            {{- end }}
-            {{- if .Values.tls.enabled }}
+            {{- if $tls }}
             - --cert-file=/etc/quorate/server/tls.crt
             - --key-file=/etc/quorate/server/tls.key
             - --trusted-ca-file=/etc/quorate/server/ca.crt
@@ -95,21 +92,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # A variable, because releases up to 0.1.2 reject the flag.
-            - name: KV_BOOTSTRAP
-              value: all
-            # Shared disks and CPU limits cause longer pauses than the default timing allows for.
-            # These are variables so that extraArgs can override them.
-            - name: KV_HEARTBEAT_INTERVAL
-              value: 100ms
-            - name: KV_ELECTION_TIMEOUT_MIN
-              value: 1s
-            - name: KV_ELECTION_TIMEOUT_MAX
-              value: 2s
+            {{- if not $tls }}
+            - name: KV_INSECURE
+              value: "true"
+            {{- end }}
             # The rest is for kv-cli under 'kubectl exec'.
             - name: KV_ENDPOINTS
               value: {{ $host }}:2379
-            {{- if .Values.tls.enabled }}
+            {{- if $tls }}
             - name: KV_CACERT
               value: /etc/quorate/server/ca.crt
             - name: KV_CERT
@@ -125,14 +115,13 @@ spec:
             - name: metrics
               containerPort: 2381
           # The port opens first, so a node that waits for its cluster or reads its data is live.
-          # Releases up to 0.1.2 open it only afterwards, and need the high threshold.
           startupProbe:
             httpGet:
               path: /livez
               port: metrics
             periodSeconds: 2
             timeoutSeconds: 10
-            failureThreshold: 900
+            failureThreshold: 60
           # It does not depend on a quorum, because a restart would not bring one back.
           livenessProbe:
             httpGet:
@@ -160,7 +149,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/quorate
-            {{- if .Values.tls.enabled }}
+            {{- if $tls }}
             - name: server
               mountPath: /etc/quorate/server
               readOnly: true
@@ -168,11 +157,11 @@ spec:
               mountPath: /etc/quorate/peer
               readOnly: true
             {{- end }}
-      {{- if .Values.tls.enabled }}
+      {{- if $tls }}
       volumes:
         - name: server
           secret:
-            secretName: {{ .Values.tls.serverSecret | default (printf "%s-server" $name) }}
+            secretName: {{ include "quorate.serverSecret" . }}
         - name: peer
           secret:
             secretName: {{ .Values.tls.peerSecret | default (printf "%s-peer" $name) }}

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use xtask::failure::{Context, Failure};
+use xtask::releases::LATEST;
 use xtask::workspace::{self, source_path, succeed};
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -11,9 +12,6 @@ use self::Expected::{Lacks, Rejects, Renders};
 use crate::dist::{extract, output_of, temporary_directory};
 
 const CHART: &str = "packaging/chart";
-
-/// The releases that have a chart, oldest first.
-const RELEASES: [&str; 4] = ["182acb7d", "07a055ed", "231a0418", "aff31de1"];
 
 const BACKUP: &str = "backup.enabled=true";
 const S3: &str = "backup.enabled=true,backup.url=s3://bucket/kv";
@@ -33,12 +31,20 @@ enum Expected {
 
 /// `null` is what `helm upgrade --reuse-values` makes of a release without that value.
 const CASES: &[(&[&str], Expected)] = &[
-    (&["production=true"], Renders("- --production")),
-    (&["production=null"], Lacks("--production")),
-    (&["production=no"], Rejects("boolean")),
-    (&["extraArgs={--production}"], Renders("- \"--production\"")),
+    // Like Argo CD, `helm template` sees no cluster, and renders an installation each time.
+    (&["tls.enabled=null"], Rejects("set tls.enabled")),
+    (&["tls.enabled=no"], Rejects("boolean")),
+    (&["tls.enabled=false"], Renders("KV_INSECURE")),
+    (&["tls.enabled=true"], Lacks("KV_INSECURE")),
+    (&["tls.enabled=true"], Renders("immutable: true")),
+    (&["tls.enabled=true"], Lacks("kind: Job")),
+    (&["tls.enabled=true"], Lacks("helm.sh/hook")),
+    // Helm turns a number in a file into a float, which loses digits.
+    (&["image.tag=20270108"], Rejects("string")),
+    (&["image.pullSecrets={registry}"], Renders("- name: \"registry\"")),
+    (&["image.pullSecrets[0].name=registry"], Renders("- name: \"registry\"")),
     // Unlike a list, a map is merged from several files of values.
-    (&["production=true,extraArgs.keep=--keep-time=1h"], Renders("--keep-time=1h")),
+    (&["extraArgs.keep=--keep-time=1h"], Renders("--keep-time=1h")),
     (&["updateStrategy=null"], Lacks("updateStrategy")),
     (&["updateStrategy=OnDelete"], Renders("type: OnDelete")),
     (&["updateStrategy=ondelete"], Rejects("RollingUpdate or OnDelete")),
@@ -78,7 +84,8 @@ pub(super) fn check() -> Result<(), Failure> {
 
     for (values, expected) in CASES {
         let values = values.join(",");
-        let result = output_of(template(&source_path(CHART)).args(["--set", &values]));
+        let mut helm = template(&source_path(CHART));
+        let result = output_of(helm.args(["--set", "tls.enabled=false", "--set", &values]));
         let is_right = match (&result, *expected) {
             (Ok(output), Renders(part)) => output.contains(part),
             (Ok(output), Lacks(part)) => !output.contains(part),
@@ -94,40 +101,37 @@ pub(super) fn check() -> Result<(), Failure> {
     check_released_values()
 }
 
-/// The values file of each release must render the same nodes as with the last release's chart.
+/// `helm upgrade --reuse-values` passes on the whole values file of the latest release. Kubernetes
+/// must accept the StatefulSet that results from it.
 fn check_released_values() -> Result<(), Failure> {
     let work = temporary_directory()?;
-    let chart_of = |release: &str| work.path().join(release).join(CHART);
-    for release in RELEASES {
-        let archive = work.path().join("chart.tar");
-        let mut git = Command::new("git");
-        git.current_dir(workspace::root()).args(["archive", "--output"]).arg(&archive);
-        succeed(git.args([release, CHART]))?;
-        extract(&archive, &work.path().join(release))?;
-    }
+    let archive = work.path().join("chart.tar");
+    let mut git = Command::new("git");
+    git.current_dir(workspace::root()).args(["archive", "--output"]).arg(&archive);
+    succeed(git.args([LATEST, CHART]))?;
+    extract(&archive, work.path())?;
 
-    let [.., last] = RELEASES;
-    for release in RELEASES {
-        let values = chart_of(release).join("values.yaml");
-        for tls in ["tls.enabled=false", "tls.enabled=true"] {
-            if nodes(&source_path(CHART), &values, tls)? != nodes(&chart_of(last), &values, tls)? {
-                return Err(Failure::new(format!("the values of {release} render other nodes")));
-            }
+    let released = work.path().join(CHART);
+    let file = released.join("values.yaml");
+    for values in ["tls.enabled=false", "tls.enabled=true,production=true"] {
+        let before = immutable_fields(&released, &file, values)?;
+        if immutable_fields(&source_path(CHART), &file, values)? != before {
+            return Err(Failure::new(format!("an upgrade with {values} changes {before:?}")));
         }
     }
-    println!("the values files of {} releases render the same nodes as before", RELEASES.len());
+    println!("the values of the latest release change no immutable field of its StatefulSet");
     Ok(())
 }
 
-/// Returns the specification of the nodes' pods and volumes, apart from the version.
-fn nodes(chart: &Path, values_file: &Path, values: &str) -> Result<[Yaml; 2], Failure> {
+fn immutable_fields(chart: &Path, values_file: &Path, values: &str) -> Result<[Yaml; 4], Failure> {
     let mut helm = template(chart);
-    helm.arg("--values").arg(values_file).args(["--set", values, "--set", "image.tag=same"]);
+    helm.arg("--values").arg(values_file).args(["--set", values]);
     let rendered = output_of(helm.args(["--show-only", "templates/statefulset.yaml"]))?;
 
     let objects = YamlLoader::load_from_str(&rendered).context(|| "Helm's output".into())?;
     let spec = &objects.first().ok_or_else(|| Failure::new("Helm renders no nodes"))?["spec"];
-    Ok([spec["template"]["spec"].clone(), spec["volumeClaimTemplates"].clone()])
+    let fields = ["serviceName", "podManagementPolicy", "selector", "volumeClaimTemplates"];
+    Ok(fields.map(|field| spec[field].clone()))
 }
 
 fn template(chart: &Path) -> Command {

@@ -73,7 +73,7 @@ fn lose_volume(node: &Node) -> Result<(), Failure> {
     let (lose, confirm) = script.split_once('\n').unwrap_or_default();
     node.follow(lose)?;
 
-    // With the value `production`, the pod names the command that it waits for.
+    // The pod names the command that it waits for.
     node.wait_until(&format!("{KUBECTL} logs kv-quorate-1 | grep -e --rejoin"))?;
     node.expect_failure(&format!("{CLI} status --require members"))?;
     node.follow(confirm).map(drop)

@@ -3,15 +3,17 @@
 //! [`node`] lets kubeadm create that cluster on etcd, with containerd, a kubelet, kube-proxy and
 //! CoreDNS. It has no route to other machines, and its [`images`] are built from local programs.
 //!
-//! Three scenarios run the commands of the manual, each beside an [`application`]:
+//! The first three scenarios run the commands of the manual, each beside an [`application`]:
 //!
 //! 1. [`takeover`] replaces the etcd of the control plane.
 //! 2. [`bundled_etcd`] switches an application from the etcd in its chart to ours.
 //! 3. [`chart`] installs, updates, scales, disrupts and restores our chart.
+//! 4. [`bootstrap`] checks that only an installation of the chart bootstraps a cluster.
 //!
 //! What this does not do: it has one node, local volumes, IPv4, and no NetworkPolicies.
 
 mod application;
+mod bootstrap;
 mod bundled_etcd;
 mod chart;
 mod images;
@@ -109,7 +111,8 @@ pub(super) fn run(image: &Path, work: &Path) -> Result<(), Failure> {
     bundled_etcd::install_application(&node)?;
     takeover::run(&node, &bundled_etcd::CLIENTS)?;
     bundled_etcd::run(&node)?;
-    chart::run(&node)
+    chart::run(&node)?;
+    bootstrap::run(&node)
 }
 
 fn go_programs() -> Result<PathBuf, Failure> {

@@ -60,7 +60,7 @@ const KUBE_PROXY: &str = "kube-proxy --kubeconfig $KUBECONFIG --proxy-mode nftab
                           --cluster-cidr 10.244.0.0/24 --conntrack-max-per-core 0";
 
 /// More than the scenarios claim. A released volume is not used again.
-const VOLUMES: usize = 24;
+const VOLUMES: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Node {

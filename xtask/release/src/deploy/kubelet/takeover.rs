@@ -15,8 +15,7 @@ const PAGE: &str = "docs/from-etcd/kubernetes-control-plane.md";
 const EDITOR: &str = r"#!/bin/sh
 sed -i '/^        dataDir: /a\
         imageRepository: registry.example/quorate\
-        imageTag: 3.7.4-quorate\
-        extraEnvs: [{name: KV_PRODUCTION, value: \x22true\x22}]' $1";
+        imageTag: 3.7.4-quorate' $1";
 
 /// Lists every running container of the workload.
 const CONTAINERS: &str = "kubectl get pods --namespace shop --output \
@@ -39,6 +38,8 @@ pub(super) fn run(node: &Node, workload: &[Application]) -> Result<(), Failure> 
     println!("kubeadm's takeover: the API accepts a write {seconds:.0} s after step 4 has begun");
 
     node.run("curl -fs http://127.0.0.1:2381/metrics | grep -c ^kv_")?;
+    // The record of the member needs a writable mount, in a directory that `kubeadm reset` clears.
+    node.wait_until("ls /etc/kubernetes/pki/etcd/quorate-member-*")?;
     node.expect(CONTAINERS, &containers)?;
     for application in workload {
         println!("  the workload {}: {}", application.pod, application.check(node)?);
