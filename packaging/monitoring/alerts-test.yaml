@@ -248,19 +248,18 @@ tests:
   # Only a lasting difference within one cluster counts, and only for the node without the option.
   - interval: 1m
     input_series:
-      - { series: 'kv_safety_option{job="mixed", instance="a", option="open-join=false"}', values: 1x90 }
-      - { series: 'kv_safety_option{job="mixed", instance="b", option="open-join=false"}', values: 0x90 }
-      - { series: 'kv_safety_option{job="mixed", instance="a", option="production"}', values: 0x90 }
-      - { series: 'kv_safety_option{job="mixed", instance="b", option="production"}', values: 0x90 }
-      - { series: 'kv_build_info{job="mixed", instance="released"}', values: 1x90 }
-      - { series: 'kv_safety_option{job="open", instance="a", option="open-join=false"}', values: 0x90 }
-      - { series: 'kv_safety_option{job="rolling", instance="a", option="production"}', values: 1x90 }
-      - { series: 'kv_safety_option{job="rolling", instance="b", option="production"}', values: 0x50 1x39 }
+      - { series: 'kv_safety_option{job="mixed", instance="a", option="auto-rejoin=false"}', values: 1x90 }
+      - { series: 'kv_safety_option{job="mixed", instance="b", option="auto-rejoin=false"}', values: 0x90 }
+      - { series: 'kv_safety_option{job="mixed", instance="a", option="core-dumps=false"}', values: 0x90 }
+      - { series: 'kv_safety_option{job="mixed", instance="b", option="core-dumps=false"}', values: 0x90 }
+      - { series: 'kv_safety_option{job="alone", instance="a", option="auto-rejoin=false"}', values: 0x90 }
+      - { series: 'kv_safety_option{job="rolling", instance="a", option="core-dumps=false"}', values: 1x90 }
+      - { series: 'kv_safety_option{job="rolling", instance="b", option="core-dumps=false"}', values: 0x50 1x39 }
     promql_expr_test:
       - expr: count by (alertname, job, instance, option) (count_over_time(ALERTS{alertstate="firing"}[90m]))
         eval_time: 90m
         exp_samples:
-          - labels: '{alertname="QuorateSafetyOptionsDiffer", job="mixed", instance="b", option="open-join=false"}'
+          - labels: '{alertname="QuorateSafetyOptionsDiffer", job="mixed", instance="b", option="auto-rejoin=false"}'
             value: 1
 
   # A busy disk that is slow for two minutes in every four, and one that was slow only once.

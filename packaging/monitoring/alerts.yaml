@@ -199,7 +199,7 @@ groups:
           description: >-
             Check its volume before you restart any node. If the rejoin was intended, delete the file `rejoined` in its
             data directory.
-      # The delay leaves time for a rolling restart. Releases up to 0.4.0 export no options.
+      # The delay leaves time for a rolling restart.
       - alert: QuorateSafetyOptionsDiffer
         expr: kv_safety_option == 0 and on (job, option) kv_safety_option == 1
         for: 1h

@@ -83,6 +83,7 @@ fn check_packages(dist: &Path, architecture: Architecture, work: &Path) -> Resul
 fn run_cluster(site: &mut Site) -> Result<(), Failure> {
     let mut pods = [pod(1, Cpu::Emulated), pod(2, Cpu::Native), pod(3, Cpu::Native)];
     start_all(site, &pods)?;
+    site.wait("the permission", |site| site.exec(&pods[1], &format!("{CLI} init")))?;
     for pod in &pods {
         // `localhost` is in /etc/hosts, and only the name server knows the peers.
         let status = format!("{CLI} --endpoints localhost:2379 status");
@@ -106,6 +107,8 @@ fn run_cluster(site: &mut Site) -> Result<(), Failure> {
         site.empty_volume(pod)?;
         let earlier_log = site.log_text(&pod.name).len();
         site.start(pod, follower)?;
+        let confirm = "kv-server resolve /var/lib/etcd/data --rejoin";
+        site.wait("the confirmation", |site| site.exec(pod, confirm))?;
 
         let digest = compare(site, &pods, round)?;
         if !site.log_text(&pod.name)[earlier_log..].contains("installed a snapshot") {
@@ -154,7 +157,7 @@ fn pod(id: usize, cpu: Cpu) -> Pod {
     // The timing allows for the emulator. With a short log, an emptied node needs a snapshot.
     let command = format!(
         "kv-server --node-id={id} --cluster=kv1.test:2380,kv2.test:2380,kv3.test:2380 \
-         --bootstrap=all --bind=0.0.0.0:2380 --client-bind=0.0.0.0:2379 --peer-auto-tls \
+         --insecure --bind=0.0.0.0:2380 --client-bind=0.0.0.0:2379 --peer-auto-tls \
          --data-dir=/var/lib/etcd/data --log-keep-entries=1 --heartbeat-interval=300ms \
          --election-timeout-min=3s --election-timeout-max=6s"
     );

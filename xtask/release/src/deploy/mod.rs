@@ -43,6 +43,9 @@ pub(crate) struct Options {
     /// Test the packages in this directory, from `cargo xtask dist`, instead of debug builds
     #[arg(long, value_name = "DIR")]
     dist: Option<PathBuf>,
+    /// Package kv-server, kv-cli and kv-backup from this directory instead of building them
+    #[arg(long, value_name = "DIR", conflicts_with = "dist")]
+    binaries: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -62,7 +65,7 @@ enum Part {
 }
 
 /// Runs the wanted parts, or the default ones.
-pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
+pub(crate) fn run(Options { parts, dist, binaries }: &Options) -> Result<(), Failure> {
     // The variable alone must not be enough to change this machine's mounts and network, so the
     // process must also be the first one of a PID namespace.
     let is_isolated = std::env::var_os(ISOLATED).is_some() && std::process::id() == 1;
@@ -85,9 +88,12 @@ pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
     let runs_image = |part: &Part| !matches!(part, Part::Monitoring | Part::Chart);
     let built = temporary_directory()?;
     if dist.is_none() && parts.contains(&Part::Architectures) {
+        if binaries.is_some() {
+            return Err(Failure::new("--binaries has only one architecture: use --dist instead"));
+        }
         dist::package_all_targets(built.path())?;
     } else if dist.is_none() && parts.iter().any(runs_image) {
-        dist::package_for_test(None, built.path())?;
+        dist::package_for_test(binaries.as_deref(), built.path())?;
     }
 
     for part in parts {
@@ -140,7 +146,7 @@ pub(crate) fn run_briefly() -> Result<(), Failure> {
     }
 
     if !parts.is_empty() {
-        run(&Options { parts, dist: None })?;
+        run(&Options { parts, dist: None, binaries: None })?;
     }
     if !missing.is_empty() {
         return Err(Failure::not_run("the step packages", &missing.join("; ")));

@@ -29,6 +29,7 @@ pub(super) fn compose() -> Result<Vec<Pod>, Failure> {
             command: items(&service["command"]).map(text).collect(),
             variables: variables.map(|(name, value)| (name, text(value))).collect(),
             volume: text(&service["volumes"][0]["target"]),
+            shared_volume: service["volumes"][1]["target"].as_str().map(str::to_owned),
             health_check: check,
             ..Pod::default()
         })

@@ -80,7 +80,35 @@ pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
         outcome.err().ok_or_else(|| Failure::new("it passes without a quorum"))
     })?;
     println!("the health check passes with users, and fails without a quorum");
-    Ok(())
+
+    lose_all_volumes(&mut run, pods)
+}
+
+/// Empty pods must wait while their records exist, and start anew after `down --volumes`.
+fn lose_all_volumes(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
+    let remedies = |site: &Site| site.log_text(&pods[0].name).matches("--bootstrap").count();
+    let empty_all = |run: &mut Run<'_>| {
+        run.kill_all(pods)?;
+        pods.iter().try_for_each(|pod| run.site.empty_volume(pod))
+    };
+
+    empty_all(run)?;
+    let remedies_before = remedies(run.site);
+    run.start_all(pods)?;
+    run.site.wait("the remedy in the log", |site| {
+        if remedies(site) > remedies_before { Ok(()) } else { Err(Failure::new("it has none")) }
+    })?;
+    if run.site.exec(&pods[0], "kv-cli --timeout 10s put no no").is_ok() {
+        return Err(run.site.failure("the pods have bootstrapped an empty cluster"));
+    }
+    println!("pods that have lost all data wait");
+
+    run.step("without their records, the pods found a new cluster", pods, |run| {
+        empty_all(run)?;
+        run.site.empty_shared_volume()?;
+        run.keys = 0;
+        run.start_all(pods)
+    })
 }
 
 /// Bootstraps a cluster from three pods, and disrupts it.

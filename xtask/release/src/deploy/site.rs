@@ -43,6 +43,8 @@ pub(super) struct Pod {
     pub(super) variables: Vec<(String, String)>,
     /// The mount point of the persistent volume.
     pub(super) volume: String,
+    /// The mount point of a second volume, which all pods share.
+    pub(super) shared_volume: Option<String>,
     pub(super) health_check: Vec<String>,
     pub(super) cpu: Cpu,
 }
@@ -132,6 +134,7 @@ impl Site {
         self.connect(pod, number)?;
         // A new ext4 volume is not empty either.
         make_directory(&self.volume(pod).join("lost+found"))?;
+        make_directory(&self.shared_volume())?;
 
         let child = self.spawn(pod)?;
         self.running.insert(pod.name.clone(), child);
@@ -215,6 +218,10 @@ impl Site {
         fs::remove_dir_all(self.volume(pod)).context(|| format!("cannot empty {}", pod.name))
     }
 
+    pub(super) fn empty_shared_volume(&self) -> Result<(), Failure> {
+        fs::remove_dir_all(self.shared_volume()).context(|| "cannot empty the shared volume".into())
+    }
+
     /// Runs a command in a running pod, as `kubectl exec` does, and returns its output.
     pub(super) fn exec(&self, pod: &Pod, line: &str) -> Result<String, Failure> {
         let words = pod.cpu.command_line(line.split(' ').map(str::to_owned).collect());
@@ -283,6 +290,15 @@ impl Site {
         let command =
             if pod.command.is_empty() { &strings(&self.config["Cmd"]) } else { &pod.command };
 
+        let bind = |at, source| json!({ "destination": at, "source": source, "options": ["bind"] });
+        let mut mounts = vec![
+            json!({ "destination": "/proc", "type": "proc", "source": "proc" }),
+            json!({ "destination": "/dev", "type": "tmpfs", "source": "tmpfs" }),
+            json!({ "destination": "/sys/fs/cgroup", "type": "cgroup", "options": ["ro"] }),
+            bind(&pod.volume, self.volume(pod)),
+        ];
+        mounts.extend(pod.shared_volume.iter().map(|at| bind(at, self.shared_volume())));
+
         json!({
             "ociVersion": "1.0.2",
             "root": { "path": pod.cpu.root(&self.work), "readonly": true },
@@ -294,12 +310,7 @@ impl Site {
                 "capabilities": {},
                 "noNewPrivileges": true,
             },
-            "mounts": [
-                { "destination": "/proc", "type": "proc", "source": "proc" },
-                { "destination": "/dev", "type": "tmpfs", "source": "tmpfs" },
-                { "destination": "/sys/fs/cgroup", "type": "cgroup", "options": ["ro"] },
-                { "destination": pod.volume, "source": self.volume(pod), "options": ["bind"] },
-            ],
+            "mounts": mounts,
             "linux": {
                 "resources": { "memory": { "limit": pod.cpu.memory_mib() << 20 } },
                 "namespaces": [
@@ -320,6 +331,10 @@ impl Site {
     /// Returns the directory of a pod's volume, outside of the container.
     pub(super) fn volume(&self, pod: &Pod) -> PathBuf {
         self.work.join("volumes").join(&pod.name)
+    }
+
+    fn shared_volume(&self) -> PathBuf {
+        self.work.join("shared")
     }
 
     fn log_path(&self, name: &str) -> PathBuf {

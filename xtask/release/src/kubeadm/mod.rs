@@ -5,8 +5,8 @@
 //! writes, unchanged, and registers the pod. Nothing outside the namespaces is changed.
 //!
 //! The task joins two members, kills and restarts the first, upgrades one, restores all three from
-//! an archive, and resets the third. No controller manager takes part. `--server` also accepts etcd
-//! 3.6, for comparison.
+//! an archive, and resets the third. It also starts the first member without its volume. No
+//! controller manager takes part. `--server` also accepts etcd 3.6, for comparison.
 //!
 //! `node` has the machines, and `restore` recovers a deleted namespace with `kv-backup`.
 
@@ -34,7 +34,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR", conflicts_with = "server")]
     binaries: Option<PathBuf>,
 
-    /// Test this kv-server or etcd, and skip the point-in-time restore
+    /// Test this kv-server or etcd, and skip the lost volume and the point-in-time restore
     #[arg(long, value_name = "BINARY")]
     server: Option<PathBuf>,
 
@@ -100,6 +100,9 @@ fn check(server: &Path, backup: Option<&Path>, work: &Path) -> Result<(), Failur
     let [first, second, third] = [first?, second?, third?];
 
     let (mut first_member, api_server) = init_control_plane(&first)?;
+    if backup.is_some() {
+        first_member = start_without_volume(&first, first_member)?;
+    }
     let second_member = second.join(&first)?;
     let third_member = third.join(&first)?;
 
@@ -139,8 +142,7 @@ fn init_control_plane(first: &Node) -> Result<(Child, Child), Failure> {
         init(phase)?;
     }
 
-    // The guide removes this variable after `kubeadm init`, so no other start has it.
-    let member = first.start_pod_with("etcd", &["KV_BOOTSTRAP=all"])?;
+    let member = first.start_pod("etcd")?;
     let api_server = first.start_pod("kube-apiserver")?;
     first.retry(&format!("{KUBECTL} get --raw /readyz"))?;
 
@@ -152,6 +154,26 @@ fn init_control_plane(first: &Node) -> Result<(Child, Child), Failure> {
     first.sh(&format!("{KUBECTL} create configmap before --from-literal=members=1"))?;
     println!("kubeadm {version}: the first member carries an API server");
     Ok((member, api_server))
+}
+
+/// The manifest of the only member still asks for a new cluster, so only its record can stop it.
+/// Returns the member's process after the return of its volume.
+fn start_without_volume(first: &Node, mut member: Child) -> Result<Child, Failure> {
+    first.retry("ls /etc/kubernetes/pki/etcd/quorate-member-*")?;
+    first.stop(&mut member)?;
+    first.sh("mv /var/lib/etcd /var/lib/volume; : >$HOME/etcd.log")?;
+
+    let mut emptied = first.start_pod("etcd")?;
+    first.retry("grep -e --bootstrap $HOME/etcd.log")?;
+    first.retry("curl -fsS http://127.0.0.1:2381/livez")?;
+    first.sh("! curl -fsS --retry 3 http://127.0.0.1:2381/readyz")?;
+    first.stop(&mut emptied)?;
+
+    first.sh("rm -rf /var/lib/etcd; mv /var/lib/volume /var/lib/etcd")?;
+    let member = first.start_pod("etcd")?;
+    first.retry(&format!("{KUBECTL} get configmap before"))?;
+    println!("without its volume, the first member waits, and serves no empty store");
+    Ok(member)
 }
 
 /// Lets kubeadm remove the third member, and checks that two voters and the objects remain.

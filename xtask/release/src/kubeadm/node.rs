@@ -68,8 +68,6 @@ impl Node {
         let path = env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}/..:{path}", self.dir.display())).env("HOME", &self.dir);
         command.env("NO_PROXY", "*").env("no_proxy", "*").stdin(Stdio::null());
-        // The guide sets this in `extraEnvs`, and it changes what kubeadm's checks see.
-        command.env("KV_PRODUCTION", "true");
         command
     }
 
@@ -117,16 +115,11 @@ impl Node {
 
     /// Waits for the manifest of a static pod, and runs its command.
     pub(super) fn start_pod(&self, name: &str) -> Result<Child, Failure> {
-        self.start_pod_with(name, &[])
-    }
-
-    /// Like [`start_pod`](Self::start_pod), with further variables in the form `NAME=VALUE`.
-    pub(super) fn start_pod_with(&self, name: &str, variables: &[&str]) -> Result<Child, Failure> {
         // Unlike `cat`, `grep` fails while the file is still empty.
         let manifest = self.retry(&format!("grep '' /etc/kubernetes/manifests/{name}.yaml"))?;
         let command = manifest.lines().skip_while(|line| *line != "  - command:").skip(1);
         let command = command.map_while(|line| line.strip_prefix("    - "));
-        self.start(name, ["env"].into_iter().chain(variables.iter().copied()).chain(command))
+        self.start(name, command)
     }
 
     /// Creates a mirror pod, in whose annotations kubeadm finds the addresses of this node.

@@ -45,6 +45,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("late-other-disk", units::late_other_disk),
     ("stays-stopped", units::stays_stopped),
     ("drop-ins", units::drop_ins),
+    ("open-port", units::open_port),
     ("no-quorum", units::no_quorum),
     ("sandbox", units::sandbox),
     ("reload", units::reload),

@@ -46,7 +46,8 @@ pub(super) fn upgrade(site: &Site) -> Result<(), Failure> {
         let configuration = node.run("cat /etc/kv-server.toml")?;
 
         // This fails if dpkg asks about the configuration file, as an unattended upgrade would.
-        node.run("dpkg --install /packages/quorate.deb")?;
+        node.run("dpkg --install /packages/quorate.deb 2>warnings")?;
+        node.expect("cat warnings", "")?;
         node.expect(SERVER_PID, &pid)?;
         node.expect("cat /etc/kv-server.toml", &configuration)?;
     }
@@ -98,17 +99,10 @@ impl<'a> Cluster<'a> {
 
         let first = &cluster.nodes[0];
         cluster.configure(1, "secure = true")?;
-        first.run(match package {
-            Package::Current => {
-                "kv-server resolve /var/lib/kv-server --bootstrap
-                systemctl enable --now kv-server"
-            }
-            Package::Previous => {
-                r#"systemctl enable --now kv-server
-                echo 'bootstrap = "never"' >>/etc/kv-server.toml
-                systemctl restart kv-server"#
-            }
-        })?;
+        first.run(
+            "kv-server resolve /var/lib/kv-server --bootstrap
+            systemctl enable --now kv-server",
+        )?;
         first.expect(&format!("{CLI} auth status"), "authentication is enabled; you are root")?;
         cluster.add_other_nodes()?;
 
@@ -143,18 +137,12 @@ impl<'a> Cluster<'a> {
     }
 
     fn configure(&self, number: usize, more_options: &str) -> Result<(), Failure> {
-        let safety_options = match self.package {
-            Package::Current => "production = true",
-            Package::Previous => {
-                r#"auto-rejoin = false
-                wait-for-leader = "forever"
-                heartbeat-interval = "100ms"
-                election-timeout-min = "1s"
-                election-timeout-max = "2s""#
-            }
+        let switch = match self.package {
+            Package::Current => "",
+            Package::Previous => "production = true",
         };
         let options = format!(
-            r#"{safety_options}
+            r#"{switch}
             bind = "10.0.0.{number}:8080"
             metrics-bind = "10.0.0.{number}:9081"
             {more_options}"#

@@ -168,9 +168,9 @@ fn start_standby(site: &Site) -> Result<Container<'_>, Failure> {
     standby.run("dpkg --install /packages/quorate.deb")?;
     standby.write(
         "/etc/kv-server.toml",
-        "client-bind = '0.0.0.0:9080'\nclient-advertise = '10.0.0.1:9080'",
+        "insecure = true\nclient-bind = '0.0.0.0:9080'\nclient-advertise = '10.0.0.1:9080'",
     )?;
-    standby.run("systemctl start kv-server")?;
+    standby.run("kv-server resolve /var/lib/kv-server --bootstrap; systemctl start kv-server")?;
 
     standby.write("/srv/stop-etcd.sh", &script_below("## Switch")?)?;
     standby.write("~root/.ssh/config", "StrictHostKeyChecking accept-new")?;

@@ -38,7 +38,8 @@ fn await_restarts(node: &Container<'_>, unit: &str, count: u32) -> Result<(), Fa
 }
 
 pub(super) fn late_address(site: &Site) -> Result<(), Failure> {
-    let node = install(site, "bind = '192.0.2.1:8080'")?;
+    let node = install(site, "secure = true\nbind = '192.0.2.1:8080'")?;
+    node.run("kv-server resolve /var/lib/kv-server --bootstrap")?;
     node.write(DROP_IN, "[Service]\nRestartSec=0.1")?;
     node.run("systemctl daemon-reload; systemctl start --no-block kv-server")?;
     await_restarts(&node, "kv-server", 15)?;
@@ -148,6 +149,28 @@ pub(super) fn drop_ins(site: &Site) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The previous release opened a port without TLS to the network, which now needs consent.
+pub(super) fn open_port(site: &Site) -> Result<(), Failure> {
+    const UPGRADE: &str = "dpkg -i /packages/quorate.deb 2>&1 >/dev/null";
+
+    let node = site.boot("node")?;
+    node.run("dpkg -i /packages/previous.deb")?;
+    node.write(CONFIG, "client-bind = '0.0.0.0:9080'")?;
+    node.run(&format!("systemctl start kv-server; {PUT}"))?;
+
+    let warning = node.run(UPGRADE)?;
+    let Some((_, drop_in)) = warning.split_once("and add:\n") else {
+        return Err(node.failure(&format!("the upgrade names no step: {warning}")));
+    };
+    node.write(DROP_IN, drop_in)?;
+    node.expect(UPGRADE, "")?;
+
+    node.run("systemctl restart kv-server; systemctl reload kv-server")?;
+    node.expect(GET, "green")?;
+    println!("an upgrade prints the step that an open port needs, until it has been taken");
+    Ok(())
+}
+
 pub(super) fn no_quorum(site: &Site) -> Result<(), Failure> {
     let mut node = install(site, "cluster = '127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082'")?;
     node.run("systemctl enable kv-server")?;
@@ -164,6 +187,7 @@ pub(super) fn sandbox(site: &Site) -> Result<(), Failure> {
     node.write("/etc/kv-backup.env", "KV_BACKUP_URL=/var/tmp/archive")?;
     node.run(
         "ip address add 192.0.2.1/32 dev lo
+        runuser -u kv-server -- kv-server resolve /var/tmp/kv --bootstrap
         systemctl start kv-server
         systemctl stop kv-server
         test -f /var/tmp/kv/meta
