@@ -118,12 +118,22 @@ func connect(t *testing.T, addresses ...string) *clientv3.Client {
 	return client
 }
 
-func startNode(t *testing.T, flags ...string) *node {
+// spawnNode does not wait for the node, which may need other members to become ready.
+func spawnNode(t *testing.T, flags ...string) *node {
 	address := freeAddress()
 	common := []string{kvServer, "--client-bind", address, "--data-dir", t.TempDir()}
-	server := start(t, append(common, flags...)...)
-	server.waitToSay(t, "ready")
-	return &node{connect(t, address), server, address}
+	return &node{process: start(t, append(common, flags...)...), address: address}
+}
+
+func (n *node) connectWhenReady(t *testing.T) {
+	n.process.waitToSay(t, "ready")
+	n.Client = connect(t, n.address)
+}
+
+func startNode(t *testing.T, flags ...string) *node {
+	started := spawnNode(t, flags...)
+	started.connectWhenReady(t)
+	return started
 }
 
 // startCluster returns nodes with the ids 1, 2 and so on.
@@ -134,7 +144,10 @@ func startCluster(t *testing.T, size int, flags ...string) (nodes []*node) {
 	}
 	for i := range size {
 		own := []string{"--node-id", fmt.Sprint(i + 1), "--cluster", strings.Join(members, ",")}
-		nodes = append(nodes, startNode(t, append(own, flags...)...))
+		nodes = append(nodes, spawnNode(t, append(own, flags...)...))
+	}
+	for _, started := range nodes {
+		started.connectWhenReady(t)
 	}
 	nodes[0].waitToServe(t)
 	return nodes

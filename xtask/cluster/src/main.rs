@@ -70,7 +70,7 @@ struct Options {
 /// The timing presets of `kv-server`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum TimingMode {
-    /// Production timing
+    /// The default on loopback
     Fast,
     /// Ten times slower
     Debug,

@@ -15,8 +15,6 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	. "etcdclients/harness"
 )
 
 const (
@@ -79,9 +77,6 @@ func (c *cluster) bootstrap(initial server) {
 	}
 
 	for _, m := range c.members {
-		if initial.needsPermission {
-			Must(exec.Command(*initial.path, "resolve", m.dataDir, "--bootstrap").Output())
-		}
 		c.start(m)
 	}
 	c.waitUntilReady()

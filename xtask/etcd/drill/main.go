@@ -5,7 +5,7 @@
 // the cluster as an operator would. The applications (app_*.go) know nothing about it: they keep
 // working, and each writes what it notices in a record. The verdict follows from those records.
 //
-// Quorate runs with etcd's flags and KV_PRODUCTION=true. Every application knows all three
+// Quorate runs with etcd's flags, and with no option of its own. Every application knows all three
 // endpoints. A call has a timeout of five seconds, and only the retries of its client library. The
 // next member is stopped five seconds after all members pass /readyz. Use an otherwise idle
 // machine, because a lack of CPU time also makes calls time out.

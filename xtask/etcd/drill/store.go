@@ -35,26 +35,17 @@ type server struct {
 	environment []string
 	// This precedes the names of the flags that are stable only since etcd 3.6.
 	experimentalPrefix string
-	// Whether an empty member needs `kv-server resolve --bootstrap` to bootstrap a cluster.
-	needsPermission bool
 }
 
 func quorate(b binary) server {
-	return server{
-		binary:          b,
-		arguments:       []string{"etcd"},
-		environment:     []string{"KV_PRODUCTION=true"},
-		needsPermission: true,
-	}
+	return server{binary: b, arguments: []string{"etcd"}}
 }
 
-// previousQuorate follows the guide of the latest release, which has no --production.
+// previousQuorate needs a variable for what is now the default.
 func previousQuorate(b binary) server {
-	return server{
-		binary:      b,
-		arguments:   []string{"etcd"},
-		environment: []string{"KV_WAIT_FOR_LEADER=forever"},
-	}
+	s := quorate(b)
+	s.environment = []string{"KV_WAIT_FOR_LEADER=forever"}
+	return s
 }
 
 // A binary gets its path from the flag of the same name.

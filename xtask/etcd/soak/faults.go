@@ -93,7 +93,7 @@ func (c *chaos) flipBits(victim *machine) func() {
 	m := c.failingOr(victim)
 	m.isFailing = true
 	files := Must(filepath.Glob(filepath.Join(m.data(), "state.*")))
-	files = append(files, Must(filepath.Glob(filepath.Join(m.data(), "*.log")))...)
+	files = append(files, Must(filepath.Glob(filepath.Join(m.data(), "*.raft")))...)
 	for range 3 {
 		name, place := files[c.random.IntN(len(files))], c.random.Float64()
 		// The node may have just removed it.

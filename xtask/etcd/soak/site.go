@@ -48,6 +48,7 @@ func (s *site) found() {
 	s.spare, s.archiver = s.all[3], s.all[4]
 
 	s.add(s.all[0], "--secure")
+	Must(Run(*serverBinary, "resolve", s.all[0].data(), "--bootstrap"))
 	s.waitFor("root's credentials", func() error {
 		_, err := Run(*cliBinary, "--credentials", path("m1/data/credentials"),
 			"cert", "client", "root", "--out", path("root"))

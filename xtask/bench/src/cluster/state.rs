@@ -31,8 +31,9 @@ const CLIENTS: u64 = 8;
 const PUTS_PER_WRITE: u64 = 32;
 
 /// etcd's timing, because the nodes share a busy disk. Little history and a short log, so that the
-/// figures are those of the state.
-const FLAGS: [&str; 6] = [
+/// figures are those of the state. The emptied follower's rejoin is timed without an operator.
+const FLAGS: [&str; 7] = [
+    "--auto-rejoin",
     "--heartbeat-interval=100ms",
     "--election-timeout-min=1s",
     "--election-timeout-max=2s",
@@ -170,7 +171,7 @@ impl Bench {
         // Otherwise the start would also finish a garbage collection.
         thread::sleep(Duration::from_secs(2));
         self.cluster.kill(self.follower);
-        let [state, log] = ["state.", ".log"].map(|name| self.file_bytes(self.follower, name));
+        let [state, log] = ["state.", ".raft"].map(|name| self.file_bytes(self.follower, name));
 
         let seconds = self.restart_follower()?.as_secs_f64();
 
