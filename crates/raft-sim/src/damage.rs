@@ -141,7 +141,7 @@ fn segments(disk: &SimDisk) -> Vec<(String, usize)> {
         disk.look(*file, |bytes| Some(u32::from_le_bytes(bytes.get(40..44)?.try_into().ok()?)))
     });
     let is_kept = |(name, _): &(String, usize)| segment_number(name) >= first;
-    disk.files(".log").into_iter().filter(is_kept).collect()
+    disk.files(".raft").into_iter().filter(is_kept).collect()
 }
 
 fn segment_number(name: &str) -> Option<u32> {

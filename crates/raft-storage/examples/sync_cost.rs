@@ -133,7 +133,7 @@ impl Appender {
 
     /// Returns the used length of the segment, whose remainder is zeros.
     fn written(&self) -> Result<usize, Box<dyn Error>> {
-        let bytes = std::fs::read(self.path.join("00000001.log"))?;
+        let bytes = std::fs::read(self.path.join("00000001.raft"))?;
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         Ok(used)
     }
@@ -180,7 +180,7 @@ fn segments_bytes(path: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
     for file in std::fs::read_dir(path)? {
         let file = file?;
-        if file.path().extension().is_some_and(|extension| extension == "log") {
+        if file.path().extension().is_some_and(|extension| extension == "raft") {
             bytes += file.metadata()?.len();
         }
     }

@@ -27,8 +27,7 @@
 //! `preallocated_segments` (files created ahead of use), `room` (space on a full disk), `index` and
 //! `log` (reading back). `queue` orders requests, `work` executes them, and [`thread`] does so on a
 //! dedicated thread, with group commit. [`inspect`](mod@inspect) prints a log, [`verify()`] only
-//! checks it, [`rename_segments`] hides it from jobs that delete `*.log`, and [`MemoryLog`] is for
-//! tests. `docs/internals/formats/log.md` describes every byte.
+//! checks it, and [`MemoryLog`] is for tests. `docs/internals/formats/log.md` describes every byte.
 //!
 //! ```
 //! use raft_core::{Entries, Entry, HardState, Index, NodeId, Payload, PersistId, Position, Term};
@@ -103,7 +102,7 @@ pub use crate::file_disk::FileDisk;
 pub use crate::log::Log;
 pub use crate::memory::MemoryLog;
 pub use crate::meta::{FILE as META_FILE, MAX_DESCRIPTION_BYTES};
-pub use crate::names::{SegmentExtension, is_segment_file, rename_segments};
+pub use crate::names::is_segment_file;
 pub use crate::open::{LOCK_FILE, is_file_of_log};
 pub use crate::options::Options;
 pub use crate::preallocation::RESERVE_FILE;

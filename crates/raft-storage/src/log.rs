@@ -11,7 +11,6 @@ use crate::hard_state_copy;
 use crate::index::{LogIndex, Slot};
 use crate::lock::LockGuard;
 use crate::meta::{self, Meta};
-use crate::names::SegmentExtension;
 use crate::open;
 use crate::options::Options;
 use crate::record::{Header, decode_metas, entries_from};
@@ -61,7 +60,8 @@ impl<D: Disk> Log<D> {
     /// contents.
     ///
     /// A corrupt log is left unchanged. [`Recovered::damage`] describes the corruption, and only
-    /// the intact entries can be read.
+    /// the intact entries can be read. In any other log, segments that end in `.log` are renamed to
+    /// `.raft`, as far as the disk has space for that.
     ///
     /// # Errors
     ///
@@ -112,12 +112,6 @@ impl<D: Disk> Log<D> {
     /// lost its log therefore has a different id afterwards.
     pub fn id(&self) -> u64 {
         self.meta.identity.log
-    }
-
-    /// Returns true if all present and future segments have this extension. Otherwise, close the
-    /// log and call [`rename_segments`](crate::rename_segments).
-    pub fn has_extension(&self, extension: SegmentExtension) -> bool {
-        self.meta.names.all_have(extension)
     }
 
     /// Makes all of `writes` durable, in order, with one sync, and one more for each segment that

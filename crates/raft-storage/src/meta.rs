@@ -3,7 +3,7 @@
 //! ```text
 //! offset  size  what
 //!      0     8  "RAFTLOG" and a zero
-//!      8     4  version of the format: 1, or 2 if segments may end in `.raft` (see `names`)
+//!      8     4  version of the format: 2, or 1 if the segments end in `.log` (see `names`)
 //!     12     4  CRC-32C of the 12 bytes before
 //!     16     8  id of the log: random, another one each time a log is made
 //!     24     8  id of the cluster

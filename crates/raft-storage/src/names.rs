@@ -1,10 +1,9 @@
-//! The file names of segments, and [`rename_segments`], which changes their extension.
+//! The file names of segments, and [`rename_segments`], which brings those of an old log up to date.
 //!
-//! Segments end in `.log` by default, and jobs that clean up text logs delete such files. So a log
-//! can use `.raft` instead. Earlier releases would miss those segments, and "repair" the log. The
-//! version of the `meta` file keeps them out, because they reject any version but 1:
+//! Segments end in `.raft`, because jobs that clean up text logs delete `*.log`. The version of the
+//! `meta` file says which names a log may have:
 //!
-//! - With version 1, every segment ends in `.log`.
+//! - With version 1, every segment ends in `.log`. No new log has this version.
 //! - With version 2, a new segment ends in `.raft`, and an existing one has either extension.
 //!
 //! Segments are renamed only under version 2. So a log is complete after a crash at any moment.
@@ -15,21 +14,20 @@ use std::sync::Arc;
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::meta::Meta;
-use crate::open::lock;
+use crate::room::is_full;
 
 /// The extension of the files that hold a log's entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum SegmentExtension {
-    /// `00000001.log`, as in every new log.
-    #[default]
+pub(crate) enum SegmentExtension {
+    /// `00000001.log`, as in version 1.
     Log,
-    /// `00000001.raft`. Versions up to 0.1.5 of this crate reject such a log, and do not change it.
+    /// `00000001.raft`.
+    #[default]
     Raft,
 }
 
 impl SegmentExtension {
-    fn file_name(self, number: u32) -> String {
+    pub(crate) fn file_name(self, number: u32) -> String {
         match self {
             Self::Log => format!("{number:08}.log"),
             Self::Raft => format!("{number:08}.raft"),
@@ -39,13 +37,6 @@ impl SegmentExtension {
     fn number_of(self, name: &str) -> Option<u32> {
         let number = name.split_once('.')?.0.parse().ok()?;
         (self.file_name(number) == name && number > 0).then_some(number)
-    }
-
-    fn other(self) -> Self {
-        match self {
-            Self::Log => Self::Raft,
-            Self::Raft => Self::Log,
-        }
     }
 }
 
@@ -60,7 +51,7 @@ pub fn is_segment_file(name: &str) -> bool {
 pub(crate) struct SegmentNames {
     /// The extension that the `meta` file specifies.
     pub(crate) extension: SegmentExtension,
-    /// The segments that an interrupted renaming has left with the other extension.
+    /// The segments that an interrupted renaming has left with the extension `.log`.
     exceptions: Arc<BTreeSet<u32>>,
 }
 
@@ -78,7 +69,7 @@ impl SegmentNames {
     /// Returns the name of a segment's file.
     pub(crate) fn of(&self, number: u32) -> String {
         let is_exception = self.exceptions.contains(&number);
-        let extension = if is_exception { self.extension.other() } else { self.extension };
+        let extension = if is_exception { SegmentExtension::Log } else { self.extension };
         extension.file_name(number)
     }
 
@@ -95,30 +86,35 @@ impl SegmentNames {
         let number = name.split_once('.')?.0.parse().ok()?;
         (self.of(number) == name && number > 0).then_some(number)
     }
+}
 
-    /// Returns true if all segments have this extension, and new ones get it.
-    pub(crate) fn all_have(&self, extension: SegmentExtension) -> bool {
-        self.extension == extension && self.exceptions.is_empty()
+/// Gives all present and future segments of a locked log the extension `.raft`, and returns its
+/// `meta` file as it is then.
+///
+/// A full disk only postpones this to the next call, because the node must start to free space.
+pub(crate) fn rename_segments<D: Disk>(disk: &D, meta: Meta) -> Result<Meta, OpenError> {
+    let renamed = Meta { names: SegmentNames::default(), ..meta.clone() };
+    if meta == renamed {
+        return Ok(meta);
+    }
+
+    match rename_all(disk, &meta.names, &renamed) {
+        Ok(()) => Ok(renamed),
+        Err(OpenError::Io(error)) if is_full(&error.source) => {
+            log::warn!("the segments of the Raft log are not renamed to *.raft yet: {error}");
+            // Only the directory knows how far the attempt got.
+            Meta::read(disk)?.ok_or(OpenError::Io(error))
+        }
+        Err(error) => Err(error),
     }
 }
 
-/// Gives all present and future segments of the log in `disk` this extension. Does nothing if there
-/// is no log.
-///
-/// The log can be opened after a failure or a crash at any moment. Call this again to finish.
-///
-/// # Errors
-///
-/// If the log is open, its `meta` file is unusable, the directory has segments that are not part of
-/// the log, or the disk fails or is full.
-pub fn rename_segments<D: Disk>(disk: &D, extension: SegmentExtension) -> Result<(), OpenError> {
-    let _lock = lock(disk)?;
-    let Some(meta) = Meta::read(disk)? else { return Ok(()) };
+fn rename_all<D: Disk>(disk: &D, old: &SegmentNames, renamed: &Meta) -> Result<(), OpenError> {
     let failed = |error| OpenError::io("rename the segments in", &disk.directory(), error);
 
     // Such a file would replace a segment, or become one.
     let files = disk.list().map_err(failed)?;
-    let is_foreign = |name: &&String| is_segment_file(name) && meta.names.number_of(name).is_none();
+    let is_foreign = |name: &&String| is_segment_file(name) && old.number_of(name).is_none();
     if let Some(name) = files.iter().find(is_foreign) {
         let file = disk.path(name);
         let sentence = format!("{file} is not part of the log in that directory: move it away");
@@ -127,23 +123,14 @@ pub fn rename_segments<D: Disk>(disk: &D, extension: SegmentExtension) -> Result
 
     // Version 2 must be durable before any segment ends in `.raft`. An earlier call may have been
     // killed before its sync.
-    let renamed = Meta { names: SegmentNames::new(extension, &[]), ..meta };
-    if extension == SegmentExtension::Raft {
-        renamed.replace(disk)?;
-    }
+    renamed.replace(disk)?;
 
     for name in &files {
-        if let Some(number) = extension.other().number_of(name) {
-            disk.rename(name, &extension.file_name(number)).map_err(failed)?;
+        if let Some(number) = SegmentExtension::Log.number_of(name) {
+            disk.rename(name, &renamed.names.of(number)).map_err(failed)?;
         }
     }
-    disk.sync_directory().map_err(failed)?;
-
-    // Version 1 admits earlier releases, so it comes last.
-    if extension == SegmentExtension::Log {
-        renamed.replace(disk)?;
-    }
-    Ok(())
+    disk.sync_directory().map_err(failed)
 }
 
 #[cfg(test)]
@@ -153,13 +140,13 @@ mod tests {
     #[test]
     fn only_the_names_we_make_are_segments() {
         let names = SegmentNames::default();
-        assert_eq!(names.number_of("00000012.log"), Some(12));
+        assert_eq!(names.number_of("00000012.raft"), Some(12));
         assert_eq!(names.number_of(&names.of(u32::MAX)), Some(u32::MAX));
         assert!(is_segment_file("00000012.log") && is_segment_file("00000012.raft"));
 
-        for name in ["12.log", "00000000.log", "+0000012.log", "00000012.log.tmp", "meta"] {
+        for name in ["12.raft", "00000000.raft", "+0000012.raft", "00000012.raft.tmp", "meta"] {
             assert_eq!(names.number_of(name), None, "{name}");
-            assert!(!is_segment_file(name) && !is_segment_file(&name.replace("log", "raft")));
+            assert!(!is_segment_file(name) && !is_segment_file(&name.replace("raft", "log")));
         }
     }
 

@@ -3,7 +3,7 @@
 //! The order of the steps makes it safe:
 //!
 //! 1. Take the lock, check the identity, and scan the log, without changing a byte. A damaged
-//!    log is left like this.
+//!    log is left like this. In any other, segments that end in `.log` are renamed.
 //! 2. Fill the remains of a torn write with zeros, so that they cannot be taken for a later write.
 //! 3. Write the last batch again, unchanged, and sync it. A killed process may have left it in
 //!    memory only, and after a failed sync the system may hold pages that it believes to be on
@@ -16,7 +16,7 @@ use crate::hard_state_copy::{self, HardStateCopy, HardStateCopyWriter};
 use crate::lock::LockGuard;
 use crate::log::{Expendable, Log};
 use crate::meta::{self, Identity, Meta};
-use crate::names::{SegmentNames, is_segment_file};
+use crate::names::{SegmentExtension, SegmentNames, is_segment_file, rename_segments};
 use crate::options::Options;
 use crate::preallocated_segments::{ExistingFiles, PreallocatedSegments};
 use crate::preallocation::{
@@ -58,6 +58,7 @@ pub(crate) fn open<D: Disk>(
 
     let mut collector = Collector::default();
     let (scanned, copy) = examine_in(&disk, &meta, mode, &mut collector)?;
+    let meta = if scanned.damage.is_none() { rename_segments(&disk, meta)? } else { meta };
     let recovered = collector.recovered(&disk, &meta, &scanned, copy);
 
     let writer = match &scanned.damage {
@@ -214,17 +215,24 @@ pub(crate) fn check_identity<D: Disk>(
 fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
     let failed = |error| OpenError::io("create a log in", &disk.directory(), error);
     let names = SegmentNames::default();
-    let first = names.of(FIRST_SEGMENT);
+    let old_first = SegmentExtension::Log.file_name(FIRST_SEGMENT);
 
     if hard_state_copy::shows_earlier_use(disk).map_err(failed)? {
         return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
     }
-    for name in disk.list().map_err(failed)? {
-        let is_log = is_segment_file(&name);
-        let is_begun = || is_written(&disk.open(&name, Access::Read)?);
-        if is_log && (name != first || is_begun().map_err(failed)?) {
+    let files = disk.list().map_err(failed)?;
+    for name in &files {
+        let is_log = is_segment_file(name);
+        let is_begun = || is_written(&disk.open(name, Access::Read)?);
+        let is_first = *name == names.of(FIRST_SEGMENT) || *name == old_first;
+        if is_log && (!is_first || is_begun().map_err(failed)?) {
             return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
         }
+    }
+
+    // The new first segment replaces that of an unfinished attempt only if it has the same name.
+    if files.contains(&old_first) {
+        disk.remove(&old_first).map_err(failed)?;
     }
 
     preallocation::make_with(disk, &names, FIRST_SEGMENT, options.segment_sectors(), |_| Ok(()))

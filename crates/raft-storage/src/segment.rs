@@ -345,6 +345,6 @@ mod tests {
     #[test]
     fn only_the_names_we_make_are_unfinished_segments() {
         assert!(is_unfinished("00000012.tmp"));
-        assert!(!is_unfinished("meta.tmp") && !is_unfinished("00000012.log"));
+        assert!(!is_unfinished("meta.tmp") && !is_unfinished("00000012.raft"));
     }
 }

@@ -8,7 +8,7 @@ use crate::common::{
     options, write,
 };
 
-const FIRST: &str = "00000001.log";
+const FIRST: &str = "00000001.raft";
 
 /// Batches of writes: one entry, several records at once, a vote alone, a truncation, a large
 /// record, a configuration.
@@ -98,7 +98,7 @@ fn the_power_may_fail_while_segments_are_only_reserved() {
 
         let whole = fresh();
         run(&whole, &options, &batches);
-        reserved += whole.preallocated_sectors(".log");
+        reserved += whole.preallocated_sectors(".raft");
 
         for moment in 0..=whole.changes() + 2 {
             let disk = fresh();
@@ -136,7 +136,7 @@ fn every_subset_of_the_sectors_of_the_last_batch_may_be_there() {
     let (mut log, _) = open(&disk, &options);
     log.append(&batches[0]).expect("the first batch");
 
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     log.append(&batches[1]).expect_err("the sync fails");
     let count = disk.unsynced().len();
     assert_eq!(count, 13, "twelve sectors of the log, and the copy of the new term");
@@ -161,7 +161,7 @@ fn remains_of_a_torn_batch_never_become_part_of_a_later_one() {
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![])]).expect("something before");
 
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     log.append(&[a.clone(), b]).expect_err("the sync fails");
     drop(log);
 
@@ -187,7 +187,7 @@ fn recovery_itself_may_be_cut_short_at_every_change() {
         log.append(batch).expect("written");
     }
 
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     log.append(&batches[4]).expect_err("the sync fails");
     drop(log);
 
@@ -226,7 +226,7 @@ fn opening_syncs_everything_that_a_killed_start_left_unsynced() {
             run(&disk, &options, &story());
             let disk = disk.crash(|nth| nth % 2 == 1, disk.unsynced_names());
 
-            disk.fail_next("sync", ".log");
+            disk.fail_next("sync", ".raft");
             assert!(Log::open(disk.clone(), &options).is_err(), "killed before the sync");
 
             drop(open(&disk, &options));
@@ -243,7 +243,7 @@ fn recovered_writes_are_durable_even_if_they_were_never_synced_before() {
     let options = options(16);
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect_err("killed before the sync");
     drop(log);
 
@@ -293,7 +293,7 @@ fn every_cut_of_the_file_keeps_a_prefix_and_is_reported() {
 
         let (mut log, recovered) = open(&after, &options);
         let damage = recovered.damage.clone().expect("segments never get shorter");
-        assert!(damage.to_string().contains("00000001.log"), "{damage}");
+        assert!(damage.to_string().contains("00000001.raft"), "{damage}");
         let is_prefix =
             (0..=writes.len()).any(|n| matches(&mut log, &recovered, &model_of(&writes[..n])));
         assert!(is_prefix, "cut at {cut}");
@@ -371,7 +371,7 @@ fn the_hard_state_copy_is_durable_after_opening() {
 
 #[test]
 fn the_two_copies_of_a_vote_are_synced_independently_and_both_are_needed() {
-    for failing_file in [".log", "witness"] {
+    for failing_file in [".raft", "witness"] {
         let options = Options { background: true, reserve_bytes: 0, ..options(16) };
         let disk = new_disk();
         let (mut log, _) = open(&disk, &options);

@@ -11,8 +11,8 @@ use crate::common::{
     options, write,
 };
 
-const FIRST: &str = "00000001.log";
-const SECOND: &str = "00000002.log";
+const FIRST: &str = "00000001.raft";
+const SECOND: &str = "00000002.raft";
 
 /// Four batches, each with its own writes; the third has two records, the last one two sectors.
 fn batches() -> Vec<Vec<Write>> {
@@ -70,7 +70,7 @@ fn every_flipped_bit_of_a_log_is_damage_and_never_wrong_data() {
         let sector = bit / 8 / SECTOR * SECTOR;
         assert_eq!(
             (damage.file.as_str(), damage.offset_bytes),
-            ("data/00000001.log", sector as u64)
+            ("data/00000001.raft", sector as u64)
         );
         disk.corrupt(FIRST, flip);
     }
@@ -175,7 +175,7 @@ fn a_lost_write_that_leaves_a_stale_record_breaks_the_chain() {
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect("written");
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     log.append(&[write(1, 1, vec![command(1, 2, b"stale")])]).expect_err("the sync fails");
     drop(log);
 
@@ -205,7 +205,7 @@ fn a_stale_sector_within_a_record_does_not_belong_to_it() {
     let options = options(16);
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     log.append(&[write(1, 0, vec![filler(1, 1, 700)])]).expect_err("the sync fails");
     drop(log);
 
@@ -237,7 +237,7 @@ fn four_segments() -> (SimDisk, Options, Vec<Write>) {
 fn every_sector_of_a_log_of_many_segments_may_be_zeroed() {
     let (good, options, writes) = four_segments();
     for number in 1..=4 {
-        let name = format!("0000000{number}.log");
+        let name = format!("0000000{number}.raft");
         for sector in 0..5 {
             let disk = good.copy();
             disk.corrupt(&name, |bytes| bytes[sector * SECTOR..][..SECTOR].fill(0));
@@ -278,7 +278,7 @@ fn anything_written_behind_a_torn_batch_in_a_later_segment_is_damage() {
     disk.corrupt(SECOND, |bytes| bytes[..2 * SECTOR].fill(0));
 
     let damage = damage_of(&disk, &options, &batches.concat());
-    assert_eq!((damage.file.as_str(), damage.fault), ("data/00000002.log", Fault::BehindTheEnd));
+    assert_eq!((damage.file.as_str(), damage.fault), ("data/00000002.raft", Fault::BehindTheEnd));
 }
 
 #[test]
@@ -286,10 +286,10 @@ fn a_missing_segment_is_damage_and_is_named() {
     let (good, options, writes) = four_segments();
     for number in 1..=3 {
         let disk = good.copy();
-        raft_storage::Disk::remove(&disk, &format!("0000000{number}.log")).expect("removed");
+        raft_storage::Disk::remove(&disk, &format!("0000000{number}.raft")).expect("removed");
         let damage = damage_of(&disk, &options, &writes);
         assert_eq!(damage.fault, Fault::MissingFile);
-        assert_eq!(damage.file, format!("data/0000000{number}.log"));
+        assert_eq!(damage.file, format!("data/0000000{number}.raft"));
     }
 
     let empty = written(&options, &[]);

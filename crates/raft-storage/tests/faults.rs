@@ -194,7 +194,7 @@ fn every_call_of_a_repair_may_fail() {
     }
     drop(log);
 
-    good.corrupt("00000002.log", |bytes| bytes[2 * SECTOR + 3] ^= 8);
+    good.corrupt("00000002.raft", |bytes| bytes[2 * SECTOR + 3] ^= 8);
     let whole = good.copy();
     let kept = repair(&whole, &options).expect("repaired").expect("it was damaged").kept;
 
@@ -297,8 +297,8 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
 fn a_record_from_another_place_in_the_log_is_reported_as_misplaced() {
     let (good, options, _) = large();
     let disk = good.copy();
-    let second = good.bytes("00000002.log");
-    disk.corrupt("00000001.log", |bytes| {
+    let second = good.bytes("00000002.raft");
+    disk.corrupt("00000001.raft", |bytes| {
         bytes[4 * SECTOR..5 * SECTOR].copy_from_slice(&second[4 * SECTOR..5 * SECTOR]);
     });
     let (_, recovered) = open(&disk, &options);

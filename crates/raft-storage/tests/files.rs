@@ -37,7 +37,7 @@ fn cut_log() -> (TempDir, Log<FileDisk>) {
 /// Returns the paths of all segments, including preallocated ones.
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
-    paths.filter(|path| path.extension().is_some_and(|it| it == "log")).collect()
+    paths.filter(|path| path.extension().is_some_and(|it| it == "raft")).collect()
 }
 
 fn ends_after(what: &str, remove: impl Fn(&Path)) {
@@ -79,7 +79,7 @@ fn the_next_segment_is_filled_with_zeros_only_for_small_batches() {
         }
         // That waits for the next segment.
         drop(log);
-        let next = fs::File::open(folder.path().join("00000002.log")).unwrap();
+        let next = fs::File::open(folder.path().join("00000002.raft")).unwrap();
         assert_eq!(rustix::fs::seek(&next, rustix::fs::SeekFrom::Data(0)).is_ok(), has_zeros);
     }
 }

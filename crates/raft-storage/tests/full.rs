@@ -58,12 +58,12 @@ fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
     };
 
     assert!(matches!(refused, WriteError::NoSpace { written: 0, .. }), "{refused}");
-    assert!(refused.to_string().contains("00000003.log"), "{refused}");
+    assert!(refused.to_string().contains("00000003.raft"), "{refused}");
     // Seven sectors of the first segment, and seven of the one that the reserve became.
     assert_eq!(next, 15);
     assert_eq!(rooms[..7], [Room::Ample; 7]);
     assert_eq!(rooms[7..], [vec![Room::Low; 2], vec![Room::Scarce; 5]].concat());
-    assert!(!exists(&disk, "reserve") && exists(&disk, "00000002.log"));
+    assert!(!exists(&disk, "reserve") && exists(&disk, "00000002.raft"));
 
     let writes: Vec<Write> = (1..=14).map(small).collect();
     drop(log);
@@ -156,7 +156,7 @@ fn compaction_on_a_full_disk_uses_the_reserve_and_restores_it() {
     log.compact(Index::new(14)).expect("compacted");
 
     assert_eq!(log.start().index, Index::new(14));
-    assert!(!exists(&disk, "00000001.log") && !exists(&disk, "00000002.log"));
+    assert!(!exists(&disk, "00000001.raft") && !exists(&disk, "00000002.raft"));
     assert!(exists(&disk, "reserve"), "made again of what was freed");
     assert_eq!(log.room(), Room::Ample);
 }

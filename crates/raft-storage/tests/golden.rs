@@ -78,7 +78,7 @@ fn bytes_of(dump: &str) -> Vec<u8> {
     bytes
 }
 
-const FILES: [&str; 4] = ["meta", "witness", "00000001.log", "00000002.log"];
+const FILES: [&str; 4] = ["meta", "witness", "00000001.raft", "00000002.raft"];
 
 #[test]
 fn the_bytes_of_a_small_log_are_what_they_have_always_been() {
@@ -99,10 +99,15 @@ fn the_bytes_of_a_small_log_are_what_they_have_always_been() {
 fn a_log_of_version_1_is_read_as_it_was_written() {
     let disk = new_disk();
     for name in FILES {
-        let dump = std::fs::read_to_string(golden(&format!("{name}.hex"))).expect("it is there");
-        disk.create(name).expect("made");
-        disk.corrupt(name, |bytes| *bytes = bytes_of(&dump));
+        // Version 1 differs only in the `meta` file, and in the names of the segments.
+        let source = if name == "meta" { "meta-version-1" } else { name };
+        let dump = std::fs::read_to_string(golden(&format!("{source}.hex"))).expect("it is there");
+
+        let name = name.replace(".raft", ".log");
+        disk.create(&name).expect("made");
+        disk.corrupt(&name, |bytes| *bytes = bytes_of(&dump));
     }
+
     let (mut log, recovered) = open(&disk, &options(4));
     assert_eq!(recovered, model_of(&writes()).recovered());
     let mut model = model_of(&writes());

@@ -26,7 +26,7 @@ fn an_intact_log_is_shown_with_one_line_for_each_record_and_a_summary() {
     let expected = "\
 log of node n1 in cluster 000000000000004d, created as '1=a:1,2=b:2,3=c:3'
 
-00000001.log: 3072 bytes, starts after record 0 and entry 0/0
+00000001.raft: 3072 bytes, starts after record 0 and entry 0/0
       byte    record   durable            entries   terms    term    vote    commit    bytes
        512         1         0                  1     0>1       1      n1         0       12
       1024         2         0                  2       1       1      n1         0       19
@@ -52,17 +52,17 @@ fn counts_of_one_are_in_the_singular() {
 fn damage_is_shown_with_the_readable_rest() {
     let disk = disk();
     let before = disk.content();
-    disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
+    disk.corrupt("00000001.raft", |bytes| bytes[1500] ^= 4);
 
     let printed = print(&disk);
     let lines: Vec<&str> = printed.lines().collect();
     assert_eq!(
         lines[5],
-        "DAMAGE: data/00000001.log is damaged at byte 1024: the checksum of this sector does not \
+        "DAMAGE: data/00000001.raft is damaged at byte 1024: the checksum of this sector does not \
          match its contents"
     );
     assert!(lines[6].starts_with("      1536         3         2"), "{}", lines[6]);
-    assert!(lines[6].ends_with("intact, after the damage, 00000001.log"), "{}", lines[6]);
+    assert!(lines[6].ends_with("intact, after the damage, 00000001.raft"), "{}", lines[6]);
     assert!(lines[7].starts_with("      2048         4"), "{}", lines[7]);
     assert!(
         lines[9].ends_with("DAMAGED; the figures cover the part before the damage"),
@@ -70,14 +70,14 @@ fn damage_is_shown_with_the_readable_rest() {
         lines[9]
     );
 
-    disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
+    disk.corrupt("00000001.raft", |bytes| bytes[1500] ^= 4);
     assert_eq!(disk.content(), before, "inspecting changes nothing");
 }
 
 #[test]
 fn an_interrupted_write_is_shown_as_such() {
     let disk = disk();
-    disk.corrupt("00000001.log", |bytes| bytes[2560..].fill(0));
+    disk.corrupt("00000001.raft", |bytes| bytes[2560..].fill(0));
     let printed = print(&disk);
     assert!(printed.contains("\n      2048  torn write, occupying 512 bytes"), "{printed}");
     assert!(printed.ends_with(": sound\n"), "{printed}");
@@ -105,11 +105,11 @@ fn verify_counts_the_same_records_and_changes_nothing() {
     assert_eq!((sound.recovered.last.index.get(), sound.recovered.damage), (4, None));
     assert_eq!(disk.content(), before);
 
-    disk.corrupt("00000001.log", |bytes| bytes[1500] ^= 4);
+    disk.corrupt("00000001.raft", |bytes| bytes[1500] ^= 4);
     let damaged = verify(&disk).expect("it can be read");
     assert_eq!(damaged.records, 1, "the part before the damage");
     let damage = damaged.recovered.damage.expect("it is found").to_string();
-    assert!(damage.contains("00000001.log is damaged at byte 1024"), "{damage}");
+    assert!(damage.contains("00000001.raft is damaged at byte 1024"), "{damage}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn only_the_owner_can_read_the_files() {
         std::fs::metadata(path).expect("it is there").permissions().mode() & 0o777
     };
     assert_eq!(mode(&path), 0o700);
-    for name in ["meta", "lock", "00000001.log"] {
+    for name in ["meta", "lock", "00000001.raft"] {
         assert_eq!(mode(&path.join(name)), 0o600, "{name}");
     }
 }
@@ -177,8 +177,8 @@ fn a_batch_is_synced_once_and_before_the_next_one_is_written() {
 
     log.append(&[write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![noop(1, 2)])]).expect("written");
     log.append(&[write(1, 2, vec![])]).expect("written");
-    let once = ["write 00000001.log", "sync 00000001.log"];
-    let first = ["write 00000001.log", "write witness", "sync 00000001.log", "sync witness"];
+    let once = ["write 00000001.raft", "sync 00000001.raft"];
+    let first = ["write 00000001.raft", "write witness", "sync 00000001.raft", "sync witness"];
     assert_eq!(disk.take_history(), [&first[..], &once].concat(), "the hard state is new once");
 
     log.append(&[]).expect("nothing to do");
@@ -199,11 +199,11 @@ fn the_name_of_a_new_file_is_durable_before_data_is_written() {
         "create 00000002.tmp",
         "write 00000002.tmp",
         "sync 00000002.tmp",
-        "rename 00000002.tmp 00000002.log",
+        "rename 00000002.tmp 00000002.raft",
         "sync directory",
-        "write 00000002.log",
+        "write 00000002.raft",
         "write witness",
-        "sync 00000002.log",
+        "sync 00000002.raft",
         "sync witness",
     ];
     assert_eq!(disk.take_history(), expected);
@@ -226,8 +226,8 @@ fn a_write_larger_than_a_segment_gets_a_larger_segment() {
     let (mut log, recovered) = open(&disk, &options);
     assert_eq!(recovered, model_of(&writes).recovered());
     assert_eq!(all_entries(&mut log)[2], filler(1, 3, 20_000));
-    assert!(disk.bytes("00000002.log").len() > 20_000);
-    assert_eq!(disk.bytes("00000003.log").len(), 4 * 512);
+    assert!(disk.bytes("00000002.raft").len() > 20_000);
+    assert_eq!(disk.bytes("00000003.raft").len(), 4 * 512);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn the_first_write_may_be_larger_than_the_first_segment() {
         let (mut log, recovered) = open(&disk, &options(4));
         assert_eq!(recovered, model_of(&writes).recovered(), "{size} bytes");
         assert_eq!(all_entries(&mut log).len(), 2);
-        assert_eq!(disk.bytes("00000001.log").len() % 512, 0);
+        assert_eq!(disk.bytes("00000001.raft").len() % 512, 0);
     }
 }
 
@@ -346,7 +346,7 @@ fn compaction_works_after_entries_were_replaced_across_segments() {
 #[test]
 fn a_failed_write_or_sync_is_final() {
     let one = || write(1, 0, vec![noop(1, 1)]);
-    let files = ["00000001.log", "witness"];
+    let files = ["00000001.raft", "witness"];
     for (operation, file) in files.into_iter().flat_map(|it| [("write", it), ("sync", it)]) {
         let disk = new_disk();
         let (mut log, _) = open(&disk, &options(8));
@@ -462,14 +462,14 @@ fn a_preallocated_segment_is_used_after_a_restart() {
     drop(log);
 
     let disk = disk.crash(|_| false, 0);
-    assert_eq!(disk.bytes("00000002.log"), vec![0; 4 * 512]);
+    assert_eq!(disk.bytes("00000002.raft"), vec![0; 4 * 512]);
 
     let (mut log, _) = open(&disk, &options);
     disk.take_history();
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect("written");
     assert_eq!(
         disk.take_history(),
-        ["write 00000002.log", "write witness", "sync 00000002.log", "sync witness"]
+        ["write 00000002.raft", "write witness", "sync 00000002.raft", "sync witness"]
     );
 }
 

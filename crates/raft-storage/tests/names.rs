@@ -1,9 +1,8 @@
-//! Tests [`rename_segments`], and logs whose segments end in `.raft`.
+//! Tests that segments end in `.raft`, and that opening a log renames those that end in `.log`.
 
 use raft_core::{Index, Write};
 use raft_node_sim::parts::disk::WhenFull;
-use raft_storage::SegmentExtension::{self, Log as DotLog, Raft as DotRaft};
-use raft_storage::{Disk, OpenError, Options, discard_damage, rename_segments, repair, verify};
+use raft_storage::{Disk, Log, Options, discard_damage, repair, verify};
 
 use crate::common::{
     Random, SECTOR, SimDisk, at, filler, matches, model_of, new_disk, open, options, write,
@@ -11,15 +10,30 @@ use crate::common::{
 
 const SEGMENT_SECTORS: usize = 8;
 
+/// The offset of the version in the `meta` file. Its checksum follows.
+const VERSION_AT: usize = 8;
+
 /// Seven of these writes fill a segment.
 fn writes(count: u64) -> Vec<Write> {
     (1..=count).map(|index| write(1, index - 1, vec![filler(1, index, 100)])).collect()
 }
 
-fn disk_with(extension: SegmentExtension, count: u64) -> SimDisk {
+/// Returns a log of 20 writes in version 1 of the format, whose segments end in `.log`.
+fn disk_of_version_1() -> SimDisk {
     let disk = new_disk();
-    open(&disk, &options(SEGMENT_SECTORS)).0.append(&writes(count)).unwrap();
-    rename_segments(&disk, extension).unwrap();
+    open(&disk, &options(SEGMENT_SECTORS)).0.append(&writes(20)).unwrap();
+
+    for name in disk.list().unwrap().iter().filter(|name| name.contains(".raft")) {
+        disk.rename(name, &name.replace(".raft", ".log")).unwrap();
+    }
+    disk.corrupt("meta", |bytes| {
+        bytes[VERSION_AT] = 1;
+        for end in [VERSION_AT + 4, bytes.len() - 4] {
+            let checksum = wire::checksum(&bytes[..end]);
+            bytes[end..end + 4].copy_from_slice(&checksum.to_le_bytes());
+        }
+    });
+    disk.sync_directory().unwrap();
     disk
 }
 
@@ -27,35 +41,30 @@ fn has_suffix(disk: &SimDisk, suffix: &str) -> bool {
     disk.list().unwrap().iter().any(|name| name.ends_with(suffix))
 }
 
-/// Earlier releases open only version 1, and look only for `*.log`.
-fn admits_earlier_releases(disk: &SimDisk) -> bool {
-    disk.bytes("meta")[8] == 1
+fn has_version_1(disk: &SimDisk) -> bool {
+    disk.bytes("meta")[VERSION_AT] == 1
 }
 
-/// Checks that the log of 20 writes is complete and usable, and can get either extension.
+/// Checks that the log of 20 writes is complete, and that opening it finishes the renaming.
 fn assert_usable(disk: &SimDisk) {
-    assert!(!(admits_earlier_releases(disk) && has_suffix(disk, ".raft")));
+    assert!(!(has_version_1(disk) && has_suffix(disk, ".raft")));
     assert_eq!(verify(disk).unwrap().recovered, model_of(&writes(20)).recovered());
 
-    for (extension, gone) in [(DotLog, ".raft"), (DotRaft, ".log")] {
-        let disk = disk.copy();
-        open(&disk, &options(SEGMENT_SECTORS)).0.append(&writes(40)[20..]).unwrap();
-        rename_segments(&disk, extension).unwrap();
+    let disk = disk.copy();
+    open(&disk, &options(SEGMENT_SECTORS)).0.append(&writes(40)[20..]).unwrap();
+    assert!(!has_version_1(&disk) && !has_suffix(&disk, ".log"));
 
-        let (mut log, recovered) = open(&disk, &options(SEGMENT_SECTORS));
-        assert!(matches(&mut log, &recovered, &model_of(&writes(40))));
-        assert!(log.has_extension(extension) && !has_suffix(&disk, gone));
-        assert_eq!(admits_earlier_releases(&disk), extension == DotLog);
-    }
+    let (mut log, recovered) = open(&disk, &options(SEGMENT_SECTORS));
+    assert!(matches(&mut log, &recovered, &model_of(&writes(40))));
 }
 
-/// Returns what is left of `disk` after each step of a renaming, if the process is killed there.
-fn interrupted(disk: &SimDisk, extension: SegmentExtension) -> Vec<SimDisk> {
+/// Returns what is left of `disk` after each step of opening it, if the process is killed there.
+fn interrupted(disk: &SimDisk) -> Vec<SimDisk> {
     let mut disks = Vec::new();
     for step in 0.. {
         let disk = disk.copy();
         disk.fail_once_at(disk.changes() + step, false);
-        if rename_segments(&disk, extension).is_ok() {
+        if Log::open(disk.clone(), &options(SEGMENT_SECTORS)).is_ok() {
             break;
         }
         disks.push(disk.copy());
@@ -64,7 +73,7 @@ fn interrupted(disk: &SimDisk, extension: SegmentExtension) -> Vec<SimDisk> {
 }
 
 #[test]
-fn a_crash_at_any_step_leaves_a_complete_log_that_no_earlier_release_misreads() {
+fn a_crash_at_any_step_of_the_renaming_leaves_a_complete_log() {
     let mut random = Random(1);
     let mut assert_survives = |disk: &SimDisk| {
         assert_usable(disk);
@@ -74,36 +83,62 @@ fn a_crash_at_any_step_leaves_a_complete_log_that_no_earlier_release_misreads() 
         }
     };
 
-    for (from, to) in [(DotLog, DotRaft), (DotRaft, DotLog)] {
-        let killed = interrupted(&disk_with(from, 20), to);
-        assert!(killed.len() > 6, "{} steps", killed.len());
+    let killed = interrupted(&disk_of_version_1());
+    assert!(killed.iter().any(|disk| has_suffix(disk, ".log") && has_suffix(disk, ".raft")));
 
-        for disk in killed {
-            assert_survives(&disk);
-            // The next start may go either way, and be interrupted too.
-            [from, to].iter().flat_map(|it| interrupted(&disk, *it)).for_each(|it| {
-                assert_survives(&it);
-            });
-        }
+    for disk in killed {
+        assert_survives(&disk);
+        // The next start may be interrupted too.
+        interrupted(&disk).iter().for_each(&mut assert_survives);
     }
 }
 
 #[test]
 fn a_completed_renaming_is_durable() {
-    for (from, to) in [(DotLog, DotRaft), (DotRaft, DotLog)] {
-        let disk = disk_with(from, 20);
-        rename_segments(&disk, to).unwrap();
+    let disk = disk_of_version_1();
+    drop(open(&disk, &options(SEGMENT_SECTORS)));
 
-        let disk = disk.crash(|_| false, 0);
-        assert!(open(&disk, &options(SEGMENT_SECTORS)).0.has_extension(to));
-    }
+    let disk = disk.crash(|_| false, 0);
+    assert!(!has_version_1(&disk) && !has_suffix(&disk, ".log"));
 }
 
 #[test]
-fn no_later_file_ends_in_log() {
-    let disk = disk_with(DotRaft, 0);
+fn a_full_disk_only_postpones_the_renaming() {
+    let disk = disk_of_version_1();
+    disk.set_quota(Some(0));
+
+    let (mut log, recovered) = open(&disk, &options(SEGMENT_SECTORS));
+    assert!(matches(&mut log, &recovered, &model_of(&writes(20))));
+    assert!(has_version_1(&disk));
+    drop(log);
+
+    disk.set_quota(None);
+    assert_usable(&disk);
+}
+
+#[test]
+fn a_damaged_log_is_not_renamed() {
+    let disk = disk_of_version_1();
+    disk.corrupt("00000002.log", |bytes| bytes[2 * SECTOR] ^= 1);
+    let before = disk.content();
+
+    assert!(open(&disk, &options(SEGMENT_SECTORS)).1.damage.is_some());
+    assert!(disk.content() == before);
+}
+
+#[test]
+fn an_unfinished_log_of_version_1_is_created_again() {
+    let disk = new_disk();
+    disk.create("00000001.log").unwrap();
+
+    open(&disk, &options(SEGMENT_SECTORS)).0.append(&writes(1)).unwrap();
+    assert!(!has_suffix(&disk, ".log"));
+}
+
+#[test]
+fn no_file_of_a_new_log_ever_ends_in_log() {
+    let disk = new_disk();
     let options = Options { reserve_bytes: (8 * SECTOR) as u64, ..options(SEGMENT_SECTORS) };
-    disk.take_history();
 
     // Segments are created, recycled, and made from the reserve.
     let (mut log, _) = open(&disk, &options);
@@ -123,32 +158,21 @@ fn no_later_file_ends_in_log() {
     assert!(damage.file.ends_with("00000004.raft"), "{damage}");
 
     for disk in [disk, repaired] {
-        let (log, recovered) = open(&disk, &options);
-        assert!(log.has_extension(DotRaft) && recovered.damage.is_none());
+        assert!(open(&disk, &options).1.damage.is_none());
         assert!(!disk.take_history().iter().any(|change| change.contains(".log")));
     }
 }
 
 #[test]
 fn a_segment_of_another_log_neither_replaces_a_segment_nor_becomes_one() {
-    for (from, to, foreign) in [
-        (DotLog, DotRaft, "00000001.raft"),
-        (DotLog, DotRaft, "00000009.raft"),
-        (DotRaft, DotLog, "00000001.log"),
-    ] {
-        let disk = disk_with(from, 20);
+    for foreign in ["00000001.raft", "00000009.raft"] {
+        let disk = disk_of_version_1();
         disk.create(foreign).unwrap();
 
-        let error = rename_segments(&disk, to).unwrap_err();
+        let error = Log::open(disk.clone(), &options(SEGMENT_SECTORS)).map(drop).unwrap_err();
         assert!(error.to_string().contains(foreign), "{error}");
-        let (mut log, recovered) = open(&disk, &options(SEGMENT_SECTORS));
-        assert!(matches(&mut log, &recovered, &model_of(&writes(20))));
-    }
-}
 
-#[test]
-fn an_open_log_is_not_renamed() {
-    let disk = disk_with(DotLog, 1);
-    let _open = open(&disk, &options(SEGMENT_SECTORS));
-    assert!(matches!(rename_segments(&disk, DotRaft), Err(OpenError::Locked { .. })));
+        disk.remove(foreign).unwrap();
+        assert_usable(&disk);
+    }
 }

@@ -104,7 +104,7 @@ fn the_log_is_the_same_as_after_a_full_check() {
 #[test]
 fn a_damaged_old_segment_counts_as_compacted() {
     let disk = disk_with(SEGMENT_SECTORS, &small_writes(70));
-    disk.corrupt("00000003.log", |bytes| bytes[4 * SECTOR] ^= 1);
+    disk.corrupt("00000003.raft", |bytes| bytes[4 * SECTOR] ^= 1);
     let (mut log, recovered) = open_recent(&disk, SEGMENT_SECTORS);
     assert_eq!(recovered.damage, None);
 
@@ -133,10 +133,10 @@ fn entries_that_a_snapshot_has_replaced_count_as_compacted() {
 #[test]
 fn damage_in_a_recent_segment_causes_a_full_check() {
     let disk = disk_with(SEGMENT_SECTORS, &small_writes(70));
-    for file in ["00000003.log", "00000010.log"] {
+    for file in ["00000003.raft", "00000010.raft"] {
         disk.corrupt(file, |bytes| bytes[4 * SECTOR] ^= 1);
     }
 
     let (_, recovered) = open_recent(&disk, SEGMENT_SECTORS);
-    assert!(recovered.damage.unwrap().file.ends_with("00000003.log"));
+    assert!(recovered.damage.unwrap().file.ends_with("00000003.raft"));
 }

@@ -13,7 +13,7 @@ use crate::common::{
     options, write,
 };
 
-const FIRST: &str = "00000001.log";
+const FIRST: &str = "00000001.raft";
 
 /// Returns a log of three small segments, with votes in between. The last write is of term 3.
 fn written() -> (SimDisk, Options, Vec<Write>) {
@@ -287,7 +287,7 @@ fn no_damage_is_discarded_for_another_history_or_if_the_end_is_lost_too() {
         assert!(!discard_damage(&good, &options, applied).expect("no error"));
     }
 
-    for name in ["00000003.log", "witness"] {
+    for name in ["00000003.raft", "witness"] {
         let disk = good.copy();
         Disk::remove(&disk, name).expect("removed");
         assert!(!discard_damage(&disk, &options, at(2, 7)).expect("no error"), "{name}");
@@ -318,7 +318,7 @@ fn damage_where_nothing_was_written_costs_no_entry() {
     // The last record is in sector 1. The next one could have been in sector 2.
     for (sector, is_harmless) in [(2, false), (3, true), (5, true)] {
         let disk = good.copy();
-        disk.corrupt("00000003.log", |bytes| bytes[sector * SECTOR + 7] ^= 1);
+        disk.corrupt("00000003.raft", |bytes| bytes[sector * SECTOR + 7] ^= 1);
         assert_eq!(discard_damage(&disk, &options, at(0, 0)).expect("no error"), is_harmless);
         if is_harmless {
             check_discarded(&disk.crash(|_| false, 0), &options, &writes, 0);
@@ -326,7 +326,7 @@ fn damage_where_nothing_was_written_costs_no_entry() {
     }
 
     // Anything but a flipped bit may be what is left of acknowledged records.
-    good.corrupt("00000003.log", |bytes| bytes[3 * SECTOR..4 * SECTOR].fill(0x55));
+    good.corrupt("00000003.raft", |bytes| bytes[3 * SECTOR..4 * SECTOR].fill(0x55));
     assert!(!discard_damage(&good, &options, at(2, 7)).expect("no error"));
 }
 
@@ -342,7 +342,7 @@ fn a_damaged_first_header_costs_no_entry_even_without_a_state() {
 #[test]
 fn discarding_damage_may_be_interrupted_at_every_change() {
     let (good, options, writes) = written();
-    for name in [FIRST, "00000002.log"] {
+    for name in [FIRST, "00000002.raft"] {
         good.corrupt(name, |bytes| bytes[2 * SECTOR + 7] ^= 1);
     }
 

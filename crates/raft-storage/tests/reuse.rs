@@ -57,7 +57,7 @@ fn is_of(number: u32, sector: &[u8]) -> bool {
 }
 
 fn segments(disk: &SimDisk) -> Vec<(String, u32)> {
-    let number = |name: &str| name.strip_suffix(".log")?.parse().ok();
+    let number = |name: &str| name.strip_suffix(".raft")?.parse().ok();
     let names = disk.content().into_keys();
     names.filter_map(|name| number(&name).map(|number| (name, number))).collect()
 }

@@ -24,7 +24,7 @@ fn log_on<D: Disk>(disk: D, stored: u64) -> Log<D> {
 
 fn flip_entry(disk: &SimDisk, index: u64) {
     let nth = usize::try_from(index - 1).unwrap();
-    let name = format!("{:08}.log", nth / 7 + 1);
+    let name = format!("{:08}.raft", nth / 7 + 1);
     disk.corrupt(&name, |bytes| bytes[(nth % 7 + 1) * SECTOR + 100] ^= 1);
 }
 
@@ -80,7 +80,7 @@ fn a_damaged_segment_is_removed_instead_of_recycled() {
     flip_entry(&disk, 7);
 
     assert!(read_all(&mut log).is_err());
-    assert!(!disk.list().unwrap().contains(&"00000001.log".to_owned()));
+    assert!(!disk.list().unwrap().contains(&"00000001.raft".to_owned()));
     assert_eq!(log.start(), at(1, 7));
 }
 
@@ -105,7 +105,7 @@ fn a_deleted_segment_is_a_compaction_whoever_notices_it() {
     for notice in noticers {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log_on(FileDisk::create(dir.path()).unwrap(), 14);
-        fs::remove_file(dir.path().join("00000002.log")).unwrap();
+        fs::remove_file(dir.path().join("00000002.raft")).unwrap();
 
         notice(&mut log);
         assert_eq!(log.start(), at(1, 14));
@@ -117,12 +117,12 @@ fn a_deleted_segment_is_a_compaction_whoever_notices_it() {
 fn a_deleted_segment_stops_the_log_if_the_state_lacks_one_of_its_entries() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = log_on(FileDisk::create(dir.path()).unwrap(), 13);
-    for name in ["00000001.log", "00000002.log"] {
+    for name in ["00000001.raft", "00000002.raft"] {
         fs::remove_file(dir.path().join(name)).unwrap();
     }
 
     let error = log.check_files().unwrap_err();
-    assert!(error.to_string().contains("00000002.log"), "{error}");
+    assert!(error.to_string().contains("00000002.raft"), "{error}");
 }
 
 #[test]
@@ -131,6 +131,6 @@ fn a_segment_may_be_deleted_while_it_waits_to_be_recycled() {
     let mut log = log_on(FileDisk::create(dir.path()).unwrap(), 14);
     log.compact(Index::new(14)).unwrap();
 
-    fs::remove_file(dir.path().join("00000001.log")).unwrap();
+    fs::remove_file(dir.path().join("00000001.raft")).unwrap();
     assert_goes_on(&mut log);
 }

@@ -87,7 +87,7 @@ fn a_full_queue_is_synced_once() {
     let (thread, seen) = start_with(&disk, requests);
     thread.finish().expect("it ended well");
     let answers = seen.iter().count();
-    let syncs = disk.take_history().iter().filter(|it| *it == "sync 00000001.log").count();
+    let syncs = disk.take_history().iter().filter(|it| *it == "sync 00000001.raft").count();
     assert!(answers < 50, "{answers} answers to 50 writes");
     // One sync when the log was opened.
     assert_eq!(syncs, answers + 1, "one sync an answer");
@@ -133,7 +133,7 @@ fn told(event: &LogEvent) -> String {
 fn a_failed_sync_is_reported_once_and_ends_the_thread() {
     let disk = new_disk();
     let (log, _) = open(&disk, &options(64));
-    disk.fail_next("sync", ".log");
+    disk.fail_next("sync", ".raft");
     let (events, seen) = unbounded();
     let thread = LogThread::spawn(log, Some(4), move |event| {
         let _ = events.send(event);

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 
 use kv_store::released;
-use raft_storage::{META_FILE, SegmentExtension, Tree};
+use raft_storage::{META_FILE, Tree};
 
 use super::OfflineError;
 
@@ -19,12 +19,8 @@ pub fn run(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     meta.metadata().map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
 
     let tree = Tree::new(dir);
-    let lock = tree.lock_log()?;
+    let _lock = tree.lock_log()?;
     let done = if released::downgrade(dir)? { "now has" } else { "already has" };
-
-    // Renaming takes the lock itself.
-    drop(lock);
-    raft_storage::rename_segments(&tree, SegmentExtension::Log)?;
 
     Ok(writeln!(
         out,

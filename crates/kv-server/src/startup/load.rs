@@ -21,7 +21,7 @@ use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
 use raft_node::{Clock, ReservedThread, seed};
-use raft_storage::{FileDisk, Log, LogIdentity, OpenError, Recovered, SegmentExtension, Tree};
+use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Tree};
 
 use super::damaged_log;
 use super::start_error::StartError;
@@ -370,16 +370,12 @@ fn open_recent_log(settings: &Settings, recent_bytes: u64) -> Result<OpenedLog, 
     let disk = FileDisk::create(&settings.data_dir)?;
     let options = log_options(settings, &disk)?;
 
-    let open_intact = || {
-        let (log, recovered) = Log::open_recent(disk.clone(), &options, recent_bytes)?;
-        if recovered.damage.is_none() {
-            return Ok((log, recovered));
-        }
+    let (mut log, mut recovered) = Log::open_recent(disk.clone(), &options, recent_bytes)?;
+    if recovered.damage.is_some() {
         damaged_log::repair(settings, &disk, &options, log, &recovered)?;
-        Ok::<_, StartError>(Log::open(disk.clone(), &options)?)
-    };
+        (log, recovered) = Log::open(disk.clone(), &options)?;
+    }
 
-    let (mut log, mut recovered) = open_intact()?;
     if let Some(torn) = &recovered.torn {
         info!(
             "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
@@ -387,31 +383,8 @@ fn open_recent_log(settings: &Settings, recent_bytes: u64) -> Result<OpenedLog, 
         );
     }
 
-    // Every log passes here before it takes an entry, whichever procedure has created it.
-    let extension =
-        if settings.is_production { SegmentExtension::Raft } else { SegmentExtension::Log };
-    if !log.has_extension(extension) {
-        // The open log holds the lock of the directory.
-        drop(log);
-        rename_segments(&disk, extension)?;
-        (log, recovered) = open_intact()?;
-    }
-
     disk.wait_for_descriptors();
     Ok(OpenedLog { cluster_id: options.cluster_id, log, recovered })
-}
-
-/// A full disk only postpones the renaming, because the node must start to free space.
-fn rename_segments(disk: &FileDisk, extension: SegmentExtension) -> Result<(), OpenError> {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-
-    match raft_storage::rename_segments(disk, extension) {
-        Err(OpenError::Io(error)) if matches!(error.source.kind(), StorageFull | QuotaExceeded) => {
-            warn!("the segments of the Raft log are not renamed yet: {error}");
-            Ok(())
-        }
-        renamed => renamed,
-    }
 }
 
 #[cfg(test)]

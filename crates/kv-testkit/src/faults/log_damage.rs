@@ -23,7 +23,7 @@ pub fn flip_log_bit(data: &Path, percent: usize) {
 
 /// Damages the sector at this position in the written part of the log.
 pub fn damage_log(data: &Path, percent: usize, how: Damage) {
-    let segment = data.join("00000001.log");
+    let segment = data.join("00000001.raft");
     let mut bytes = fs::read(&segment).unwrap();
 
     let last_used = bytes.chunks(SECTOR_BYTES).rposition(|it| it != [0; SECTOR_BYTES]).unwrap();

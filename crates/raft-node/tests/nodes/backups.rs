@@ -160,7 +160,7 @@ fn damage_to_commands_that_the_state_has_loses_none_of_the_later_ones() {
     cluster.write("saved ");
     cluster.stop(1);
     let state = cluster.dir(1).join("state");
-    let segment = cluster.dir(1).join("00000001.log");
+    let segment = cluster.dir(1).join("00000001.raft");
     let saved = std::fs::read(&state).unwrap();
 
     cluster.start_node(1, |_| {});

@@ -57,7 +57,7 @@ impl World {
         let is_in_state =
             |name: &str| name == MANIFEST_FILE || is_state_file(name) && name.contains(".seg");
         files.retain(|(name, file)| {
-            let is_wanted = if is_in_log { name.contains(".log") } else { is_in_state(name) };
+            let is_wanted = if is_in_log { name.contains(".raft") } else { is_in_state(name) };
             is_wanted && disk.look(*file, <[u8]>::len) > 0
         });
         if files.is_empty() || has_draft {

@@ -47,9 +47,9 @@ fn the_corpus_has_an_edit_of_every_kind() {
 fn finishing_again_changes_nothing() {
     let (disk, _) = target::written();
     let log_id = disk.bytes("meta")[16..24].to_vec();
-    let mut segment = disk.bytes("00000001.log");
+    let mut segment = disk.bytes("00000001.raft");
     target::finish_all(&log_id, &mut segment);
-    assert_eq!(segment, disk.bytes("00000001.log"), "the edits have the checksums of the log");
+    assert_eq!(segment, disk.bytes("00000001.raft"), "the edits have the checksums of the log");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::common::{
     SECTOR, SimDisk, all_entries, at, command, config, filler, new_disk, noop, open, options, write,
 };
 
-const SEGMENT: &str = "00000001.log";
+const SEGMENT: &str = "00000001.raft";
 
 /// Offset of the checksum in a sector. It covers all bytes before it.
 const CHECKSUM_AT: usize = SECTOR - 4;

@@ -271,7 +271,7 @@ impl SimDisk {
         self.state().used_bytes()
     }
 
-    /// Returns the changes since the last call, as in `sync 00000001.log`.
+    /// Returns the changes since the last call, as in `sync 00000001.raft`.
     pub fn take_history(&self) -> Vec<String> {
         std::mem::take(&mut self.state().script().history)
     }

@@ -117,7 +117,7 @@ fn the_intact_part_of_a_damaged_survivor_is_recovered() {
     let cluster = survivor();
     let dir = cluster.data_dir(3);
 
-    let log = dir.join("00000001.log");
+    let log = dir.join("00000001.raft");
     let mut bytes = fs::read(&log).unwrap();
     // The state may cover any record but the last, whose entries are unknown.
     *bytes.iter_mut().rfind(|it| **it != 0).unwrap() ^= 1;
@@ -125,7 +125,7 @@ fn the_intact_part_of_a_damaged_survivor_is_recovered() {
 
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
-    assert!(out.contains("after the damage is lost") && out.contains("00000001.log"), "{out}");
+    assert!(out.contains("after the damage is lost") && out.contains("00000001.raft"), "{out}");
 
     let mut node = start(&out, &cluster.client_address(3));
     cluster.client_of(3).put(b"new", b"life").unwrap();

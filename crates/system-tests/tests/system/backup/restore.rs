@@ -470,13 +470,13 @@ fn a_log_is_verified_in_one_sentence_or_its_damage_is_named() {
     assert!(entries.is_some_and(|(count, _)| count.parse::<u32>().unwrap() >= 54), "{out}");
     assert_eq!(out.lines().count(), 1, "{out}");
 
-    let segment = dir.join("00000001.log");
+    let segment = dir.join("00000001.raft");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[4 * 512 + 100] ^= 1;
     fs::write(&segment, bytes).unwrap();
     let (code, out, err) = verify();
     assert_eq!(code, Some(1), "{out}");
-    assert!(out.contains("DAMAGED") && err.contains("00000001.log"), "{out} {err}");
+    assert!(out.contains("DAMAGED") && err.contains("00000001.raft"), "{out} {err}");
 
     let (code, _, err) = run(server().args(["log", "verify"]).arg(dir.join("nowhere")));
     assert_eq!(code, Some(1));

@@ -214,7 +214,7 @@ fn a_node_does_not_lock_out_its_volume_for_a_rejoin_that_cannot_finish() {
 /// Starts three stopped machines, of which one lacks its volume and one is recovering.
 fn assert_waits_for_its_volume(cluster: &mut Cluster, at: usize, recovering: usize) {
     // Without the end of its log, a node is recovering, as it is while it copies a snapshot.
-    let log = cluster.data_dir(recovering).join("00000001.log");
+    let log = cluster.data_dir(recovering).join("00000001.raft");
     fs::File::options().write(true).open(log).unwrap().set_len(1536).unwrap();
     let volume = cluster.data_dir(at).with_extension("real");
     fs::rename(cluster.data_dir(at), &volume).unwrap();

@@ -156,13 +156,13 @@ fn a_directory_of_another_format_version_is_rejected_and_unchanged() {
 fn a_damaged_log_is_rejected_with_the_command_to_examine_it_and_unchanged() {
     let cluster = stopped_node();
     // Nothing tells which entries the last record had, so the state cannot replace it.
-    corrupt(&cluster.data_dir(1).join("00000001.log"), |bytes| {
+    corrupt(&cluster.data_dir(1).join("00000001.raft"), |bytes| {
         *bytes.iter_mut().rfind(|it| **it != 0).unwrap() ^= 1;
     });
     let before = contents(&cluster.data_dir(1));
 
     let said = start_error(&cluster);
-    assert!(said.contains("00000001.log is damaged at byte "), "{said}");
+    assert!(said.contains("00000001.raft is damaged at byte "), "{said}");
     assert!(said.contains("kv-server log inspect"), "{said}");
     assert_eq!(contents(&cluster.data_dir(1)), before, "the directory was changed");
 

@@ -224,7 +224,7 @@ fn a_prefix_stays_full_through_a_snapshot_and_a_leader_change() {
 
     // A new member gets the rule and the state only from a snapshot.
     let files = fs::read_dir(cluster.data_dir(1)).unwrap().map(|it| it.unwrap().path());
-    let newest = files.filter(|it| it.extension().is_some_and(|it| it == "log")).max().unwrap();
+    let newest = files.filter(|it| it.extension().is_some_and(|it| it == "raft")).max().unwrap();
     wait_until("the log to be compacted", || {
         client.put(b"large", &vec![7; 100 << 10]).unwrap();
         !newest.exists()

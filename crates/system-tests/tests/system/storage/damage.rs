@@ -22,7 +22,7 @@ const SEVERAL_ELECTION_TIMEOUTS: Duration = Duration::from_secs(6);
 
 /// Flips a bit of this value in the first segment of the log, and returns that segment.
 pub(crate) fn damage_entry(data: &Path, value: &[u8]) -> Vec<u8> {
-    let segment = data.join("00000001.log");
+    let segment = data.join("00000001.raft");
     let mut bytes = fs::read(&segment).unwrap();
     let at = bytes.windows(value.len()).position(|it| it == value).unwrap();
     bytes[at] ^= 1;
@@ -143,11 +143,11 @@ fn the_last_voter_of_a_cluster_that_has_shrunk_keeps_its_damaged_log() {
     cluster.stop(1);
 
     flip_log_bit(&cluster.data_dir(1), 100);
-    let log = fs::read(cluster.data_dir(1).join("00000001.log")).unwrap();
+    let log = fs::read(cluster.data_dir(1).join("00000001.raft")).unwrap();
 
     let (code, said) = rejected(&mut cluster.command(1));
     assert!(code == Some(1) && said.contains("kv-server recover"), "{said}");
-    assert!(fs::read(cluster.data_dir(1).join("00000001.log")).unwrap() == log);
+    assert!(fs::read(cluster.data_dir(1).join("00000001.raft")).unwrap() == log);
 }
 
 /// The node's flags name a second voter, and so does its log before the damage.
@@ -174,10 +174,10 @@ fn the_last_voter_keeps_its_damaged_log_beside_a_damaged_manifest() {
         let log = damage_entry(&data, b"damaged entry");
 
         cluster.spawn(1);
-        cluster.wait_for_log(1, "00000001.log");
+        cluster.wait_for_log(1, "00000001.raft");
         cluster.wait_for_log(1, "no other voter");
         cluster.wait_for_exit(1);
-        assert!(fs::read(data.join("00000001.log")).unwrap() == log);
+        assert!(fs::read(data.join("00000001.raft")).unwrap() == log);
     }
 }
 
@@ -212,10 +212,10 @@ fn recover_keeps_the_entries_after_damage_that_the_state_covers() {
     let (_, damaged, _) = run(server().args(["log", "verify"]).arg(&data));
     assert!(damaged.contains(&format!("keeps the log up to {end}\n")), "{intact}{damaged}");
 
-    let log = fs::read(data.join("00000001.log")).unwrap();
+    let log = fs::read(data.join("00000001.raft")).unwrap();
     let (_, said) = rejected(server().args(["recover", "--data-dir"]).arg(&data));
     assert!(said.contains("nothing was changed"), "{said}");
-    assert!(fs::read(data.join("00000001.log")).unwrap() == log);
+    assert!(fs::read(data.join("00000001.raft")).unwrap() == log);
 
     let (code, out, said) = run(server().args(["recover", "--yes", "--data-dir"]).arg(&data));
     assert_eq!(code, Some(0), "{out}{said}");
@@ -303,7 +303,7 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
 
         cluster.stop(1);
         let files = fs::read_dir(cluster.data_dir(1)).unwrap().map(|it| it.unwrap().path());
-        let segments: Vec<_> = files.filter(|it| it.extension() == Some("log".as_ref())).collect();
+        let segments: Vec<_> = files.filter(|it| it.extension() == Some("raft".as_ref())).collect();
         assert!(!segments.is_empty(), "the log has no segment");
         for segment in segments {
             let bytes = segment.metadata().unwrap().len();

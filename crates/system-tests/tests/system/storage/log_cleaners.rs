@@ -1,4 +1,4 @@
-//! With `--production`, a job that deletes `*.log` finds nothing in a data directory.
+//! A job that deletes `*.log` finds nothing in a data directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,6 @@ use kv_testkit::{Cluster, run};
 
 use crate::backup::recover::recover;
 
-const PRODUCTION: [&str; 3] = ["--production", "--bootstrap", "majority"];
 const SMALL_SEGMENTS: [&str; 2] = ["--log-segment-size", "1MiB"];
 
 /// Returns the files with this extension in `dir` and its subdirectories.
@@ -33,15 +32,14 @@ fn fill_segments(cluster: &Cluster) {
 }
 
 #[track_caller]
-fn assert_segments_end_in(dir: &Path, extension: &str) {
-    let other = if extension == "log" { "raft" } else { "log" };
-    assert_eq!(find(dir, other), Vec::<PathBuf>::new());
-    assert!(!find(dir, extension).is_empty(), "no file ends in {extension}");
+fn assert_segments_end_in_raft(dir: &Path) {
+    assert_eq!(find(dir, "log"), Vec::<PathBuf>::new());
+    assert!(!find(dir, "raft").is_empty(), "no file ends in .raft");
 }
 
 #[test]
 fn deleting_all_log_files_and_killing_all_nodes_loses_nothing() {
-    let mut cluster = Cluster::start_with(3, &[&PRODUCTION[..], &SMALL_SEGMENTS].concat());
+    let mut cluster = Cluster::start_with(3, &SMALL_SEGMENTS);
     fill_segments(&cluster);
     put_all(&cluster, 0, 50);
 
@@ -55,29 +53,8 @@ fn deleting_all_log_files_and_killing_all_nodes_loses_nothing() {
 }
 
 #[test]
-fn a_rolling_restart_adopts_the_names_and_another_drops_them() {
-    let mut cluster = Cluster::start_with(3, &SMALL_SEGMENTS);
-    let mut written = 0;
-
-    for (flags, extension) in [(&PRODUCTION[..], "raft"), (&[], "log")] {
-        for node in cluster.numbers() {
-            cluster.stop(node);
-            cluster.restart_with(node, flags);
-            fill_segments(&cluster);
-            put_all(&cluster, written, written + 5);
-            written += 5;
-
-            cluster.wait_until_equal();
-            assert_segments_end_in(&cluster.data_dir(node), extension);
-            assert!(!cluster.latest_log(node).contains("damaged"), "{}", cluster.log(node));
-        }
-    }
-    assert_all_there(&cluster, written);
-}
-
-#[test]
 fn a_node_that_has_rejoined_has_no_log_file() {
-    let mut cluster = Cluster::start_with(3, &PRODUCTION);
+    let mut cluster = Cluster::start(3);
     put_all(&cluster, 0, 5);
     cluster.wait_until_equal();
 
@@ -85,12 +62,12 @@ fn a_node_that_has_rejoined_has_no_log_file() {
     cluster.wipe(3);
     cluster.restart_with(3, &["--rejoin"]);
     cluster.wait_until_equal();
-    assert_segments_end_in(&cluster.data_dir(3), "raft");
+    assert_segments_end_in_raft(&cluster.data_dir(3));
 }
 
 #[test]
-fn the_offline_tools_read_renamed_segments() {
-    let mut cluster = Cluster::start_with(1, &PRODUCTION);
+fn the_offline_tools_read_and_write_segments_that_end_in_raft() {
+    let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, 5);
     cluster.kill(1);
     let dir = cluster.data_dir(1);
@@ -102,9 +79,9 @@ fn the_offline_tools_read_renamed_segments() {
 
     let recovered = run(&mut recover(&dir, &["--yes"]));
     assert_eq!(recovered.0, Some(0), "{recovered:?}");
-    assert_segments_end_in(&dir.join("before-recovery-1"), "raft");
+    assert_segments_end_in_raft(&dir.join("before-recovery-1"));
 
     cluster.restart(1);
     assert_all_there(&cluster, 5);
-    assert_segments_end_in(&dir, "raft");
+    assert_segments_end_in_raft(&dir);
 }

@@ -79,7 +79,7 @@ fn damage_that_a_start_has_skipped_costs_a_snapshot_and_stops_no_node() {
     put_mebibytes(&cluster, 64);
 
     restart_majority(&mut cluster, |cluster, node| {
-        let path = cluster.data_dir(node).join("00000003.log");
+        let path = cluster.data_dir(node).join("00000003.raft");
         File::options().write(true).open(path).unwrap().write_all_at(b"rot", 1 << 20).unwrap();
     });
     let has_found_damage = |cluster: &Cluster| {
@@ -104,7 +104,7 @@ fn catches_up_despite(harm: impl Fn(&Path)) {
     // A start checks all of so short a log, and the state has all of it.
     restart_majority(&mut cluster, |_, _| {});
     for node in [1, 2] {
-        harm(&cluster.data_dir(node).join("00000002.log"));
+        harm(&cluster.data_dir(node).join("00000002.raft"));
     }
 
     cluster.restart(3);

@@ -104,7 +104,7 @@ fn every_file_name_is_durable_before_a_new_node_is_ready() {
     let calls = calls(&trace);
     let ready = find(&calls, "line that says ready", |call| call.line.contains("ready: raft"));
     let (created, mut unsynced) = names(&calls[..ready], cluster.directory());
-    for file in ["meta", "witness", "00000001.log", "state.manifest"] {
+    for file in ["meta", "witness", "00000001.raft", "state.manifest"] {
         assert!(created.contains(&data.join(file)), "{file} was made before: {created:?}");
     }
     assert!(created.contains(&data), "{created:?}");

@@ -16,7 +16,7 @@ fn a_node_whose_files_are_removed_stops_and_names_the_file() {
         // The node may create a file meanwhile.
         scope.spawn(|| stops_after("", |dir| while fs::remove_dir_all(dir).is_err() {}));
         scope.spawn(|| stops_after("", |dir| fs::rename(dir, dir.with_extension("old")).unwrap()));
-        scope.spawn(|| stops_after(".log", remove_segments));
+        scope.spawn(|| stops_after(".raft", remove_segments));
         scope.spawn(|| {
             stops_after("state.manifest", |dir| {
                 fs::remove_file(dir.join("state.manifest")).unwrap();
@@ -50,7 +50,7 @@ fn a_node_whose_log_is_removed_commits_its_state_before_it_stops() {
 
 fn remove_segments(dir: &Path) {
     let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
-    let segments = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    let segments = files.filter(|path| path.extension().is_some_and(|it| it == "raft"));
     segments.for_each(|path| fs::remove_file(path).unwrap());
 }
 

@@ -131,7 +131,7 @@ fn a_state_without_a_manifest_stays_beside_a_log_that_has_lost_everything() {
     let dir = cluster.data_dir(1);
     fs::remove_file(dir.join("state.manifest")).unwrap();
     let files = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path());
-    let log: Vec<_> = files.filter(|it| it.extension() == Some("log".as_ref())).collect();
+    let log: Vec<_> = files.filter(|it| it.extension() == Some("raft".as_ref())).collect();
     assert!(!log.is_empty(), "the log has no segment");
     for segment in log {
         fs::write(segment, [1; 1024]).unwrap();

@@ -280,7 +280,7 @@ fn a_snapshot_arrives_despite_crashes_of_its_receiver_and_sender() {
 
 fn last_log_file(cluster: &Cluster, id: usize) -> u32 {
     let names = fs::read_dir(cluster.data_dir(id)).unwrap();
-    let number = |name: &str| name.strip_suffix(".log")?.parse().ok();
+    let number = |name: &str| name.strip_suffix(".raft")?.parse().ok();
     names.filter_map(|it| number(it.ok()?.file_name().to_str()?)).max().unwrap()
 }
 

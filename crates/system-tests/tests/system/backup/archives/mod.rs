@@ -194,7 +194,7 @@ fn revision(client: &mut Client) -> u64 {
 /// Writes until node 1 has removed all log entries that it has now.
 fn remove_log(cluster: &Cluster, client: &mut Client) {
     let files = fs::read_dir(cluster.data_dir(1)).unwrap().map(|it| it.unwrap().path());
-    let newest = files.filter(|it| it.extension().is_some_and(|it| it == "log")).max().unwrap();
+    let newest = files.filter(|it| it.extension().is_some_and(|it| it == "raft")).max().unwrap();
     wait_for("the compaction", || {
         client.put(b"large", &vec![7; 200 << 10]).unwrap();
         (!newest.exists()).then_some(())
