@@ -9,18 +9,22 @@ use crate::support::workload::{Stepped, assert_same, forgetful, raise, reference
 
 const LAST: u64 = 600;
 
+/// Written once by `downgrade_on` of version 0.5.0, from the first [`LAST`] entries of the
+/// workload. It is an LZ4 block behind its size. Never write it again with a later version.
+const DATABASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/state.redb.lz4");
+
 fn current() -> Image {
     let disk = new_disk();
     Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST).unwrap();
     disk.content()
 }
 
+/// Returns the state of [`current`] as a database of the releases before 0.1.2. It is stored, so
+/// that these tests do not depend on code that writes that format.
 fn database() -> Image {
-    let disk = disk_with(current());
-    assert!(downgrade_on(disk.clone()).unwrap());
-    assert!(!downgrade_on(disk.clone()).unwrap(), "there is nothing left to do");
-    assert!(disk.content().keys().eq([released::FILE]));
-    disk.content()
+    let compressed = std::fs::read(DATABASE).unwrap();
+    let bytes = lz4_flex::block::decompress_size_prepended(&compressed).unwrap();
+    Image::from([(released::FILE.to_owned(), bytes)])
 }
 
 fn open(disk: &SimDisk) -> Result<Store, StoreError> {
@@ -101,6 +105,16 @@ fn a_damaged_database_is_refused_and_stays_as_it_is() {
         }
     }
     assert!(noticed > 5, "{noticed}");
+}
+
+#[test]
+fn a_downgrade_leaves_only_a_database_with_the_same_state() {
+    let disk = disk_with(current());
+    assert!(downgrade_on(disk.clone()).unwrap());
+    assert!(!downgrade_on(disk.clone()).unwrap(), "there is nothing left to do");
+
+    assert!(disk.content().keys().eq([released::FILE]));
+    assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
 }
 
 #[test]
