@@ -1,15 +1,16 @@
-//! Typed states of released versions, which every later version must open completely.
+//! States of released versions, which every later version must open completely.
 //! `tests/released/README.md` lists the commands that wrote them.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
+use std::io::{self, Read};
 
 use flate2::read::GzDecoder;
-use raft_node::{Node, RequestError, Typed, TypedState};
+use raft_node::{Batch, Node, RequestError, Settings, StateStore, Typed, TypedState, View};
 use serde::{Deserialize, Serialize};
 
 use crate::backups::restored;
-use crate::{Cluster, TIMEOUT};
+use crate::{Cluster, TIMEOUT, Text};
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
 
@@ -46,14 +47,22 @@ fn deposit(account: &str, amount: u64) -> Order {
     Order::Deposit { account: account.into(), amount }
 }
 
-/// Returns a stopped cluster with the sample's directory and `backup`.
-fn unpack(version: &str) -> Cluster<Typed<Bank>> {
-    let cluster = Cluster::unstarted(1, |_| Typed::new(Bank::default()));
-    let sample = File::open(format!("{SAMPLES}/typed-{version}.tar.gz")).unwrap();
+/// Returns a stopped cluster with the files of a sample.
+fn unpack_sample<S: StateStore>(
+    name: &str,
+    open: impl Fn(&Settings) -> S + Send + Sync + 'static,
+) -> Cluster<S> {
+    let cluster = Cluster::unstarted(1, open);
+    let sample = File::open(format!("{SAMPLES}/{name}.tar.gz")).unwrap();
 
     // Until its exec, a child process would hold the directory locks of all concurrent tests.
     tar::Archive::new(GzDecoder::new(sample)).unpack(cluster.dir.path()).unwrap();
     cluster
+}
+
+/// Returns a stopped cluster with a typed sample's directory and `backup`.
+fn unpack(version: &str) -> Cluster<Typed<Bank>> {
+    unpack_sample(&format!("typed-{version}"), |_| Typed::new(Bank::default()))
 }
 
 /// Checks that retries return the release's results and change nothing, and then the balances.
@@ -119,4 +128,95 @@ fn a_typed_state_of_version_0_4_0_opens_with_its_snapshot_and_its_log() {
 #[test]
 fn a_typed_backup_of_version_0_4_0_becomes_a_new_cluster() {
     assert_backup_restores("0.4.0");
+}
+
+#[test]
+fn a_typed_state_of_version_0_5_0_opens_with_its_snapshot_and_its_log() {
+    assert_directory_opens("0.5.0");
+}
+
+#[test]
+fn a_typed_backup_of_version_0_5_0_becomes_a_new_cluster() {
+    assert_backup_restores("0.5.0");
+}
+
+/// Returns the first `count` commands of the untyped and durable samples.
+fn numbers(count: usize) -> Vec<u8> {
+    (0..count).flat_map(|number| format!("{number} ").into_bytes()).collect()
+}
+
+fn assert_untyped_state_opens(version: &str) {
+    let mut cluster = unpack_sample(&format!("untyped-{version}"), |_| Text::default());
+    cluster.start_node(1, |settings| settings.timeout = TIMEOUT);
+    cluster.write("510 ");
+    assert_eq!(cluster.leader().read(|text| text.0.clone()), Ok(numbers(511)));
+}
+
+#[test]
+fn an_untyped_state_of_version_0_1_1_opens_with_its_snapshot_and_its_log() {
+    assert_untyped_state_opens("0.1.1");
+}
+
+#[test]
+fn an_untyped_state_of_version_0_5_0_opens_with_its_snapshot_and_its_log() {
+    assert_untyped_state_opens("0.5.0");
+}
+
+/// A database with all commands, one after the other. It lies beside the node's directory.
+struct Database {
+    text: Vec<u8>,
+    checkpoint: Vec<u8>,
+}
+
+impl Database {
+    fn open(settings: &Settings) -> Self {
+        let read = |name| fs::read(settings.dir.with_file_name(name)).unwrap();
+        Self { text: read("text"), checkpoint: read("checkpoint") }
+    }
+}
+
+impl StateStore for Database {
+    type Output = ();
+    const IS_DURABLE: bool = true;
+
+    fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<()>> {
+        self.checkpoint = batch.checkpoint().to_vec();
+        Ok(batch.commands().map(|(_, command)| self.text.extend_from_slice(command)).collect())
+    }
+
+    fn view(&self) -> io::Result<View<'_>> {
+        Ok(View::blocking(|file| file.write_all(&self.text)))
+    }
+
+    fn load(&mut self, _: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+        Err(io::Error::other("a node with a valid checkpoint needs no snapshot"))
+    }
+
+    // No test opens the database twice.
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn stored_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        Ok(Some(self.checkpoint.clone()))
+    }
+}
+
+/// A checkpoint that was misread would skip commands, or apply some twice.
+fn assert_checkpoint_is_continued(version: &str) {
+    let mut cluster = unpack_sample(&format!("durable-{version}"), Database::open);
+    assert_eq!(fs::read(cluster.dir.path().join("text")).unwrap(), numbers(500));
+
+    cluster.start_node(1, |settings| settings.timeout = TIMEOUT);
+    assert_eq!(cluster.leader().read(|database| database.text.clone()), Ok(numbers(510)));
+}
+
+#[test]
+fn a_database_of_version_0_2_0_continues_from_its_checkpoint() {
+    assert_checkpoint_is_continued("0.2.0");
+}
+
+#[test]
+fn a_database_of_version_0_5_0_continues_from_its_checkpoint() {
+    assert_checkpoint_is_continued("0.5.0");
 }
