@@ -34,7 +34,9 @@ mod whole;
 
 pub use bare_number::{bare_duration_warning, bare_size_warning};
 pub use compressed::{SIGNATURE_BYTES, check_uncompressed};
-pub use configuration::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
+pub use configuration::{
+    Configuration, ConfigurationError, ConfigurationFlags, Misspelling, Origin, resembles,
+};
 pub use directory::directory;
 pub use duration::{duration, duration_text, time_text};
 pub use generate::Generated;

@@ -55,7 +55,7 @@ impl Connector {
         address: &str,
         deadline: &Deadline,
     ) -> Result<Connection, ConnectionError> {
-        Connection::connect(address, &self.config, deadline)
+        Connection::connect(address, ClientHello::default(), &self.config, deadline)
     }
 
     /// Runs `call` on a connection from [`greet`](Self::greet). Logs in only if the node matches
@@ -154,7 +154,7 @@ impl Connection {
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let mut connection = Self::connect(address, config, deadline)?;
+        let mut connection = Self::connect(address, ClientHello::default(), config, deadline)?;
 
         let pin = config.pin.clone().unwrap_or_default();
         match pin.admit(connection.welcome.cluster_id, connection.timeline) {
@@ -183,8 +183,9 @@ impl Connection {
         }
     }
 
-    fn connect(
+    pub(crate) fn connect(
         address: &str,
+        hello: ClientHello,
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
@@ -192,13 +193,14 @@ impl Connection {
         let deadline = deadline.at_most(config.connect_timeout.unwrap_or(Duration::MAX));
         let resolved = addresses::resolve(address, deadline.next_wait().unwrap_or_default())
             .map_err(|error| ConnectionError::Unreachable(error.to_string()))?;
-        Self::open_first(address, &resolved, config, &deadline)
+        Self::open_first(address, &resolved, hello, config, &deadline)
     }
 
     /// Connects to the first of the `resolved` addresses whose server accepts this client.
     fn open_first(
         address: &str,
         resolved: &[SocketAddr],
+        hello: ClientHello,
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
@@ -210,7 +212,9 @@ impl Connection {
 
             let opened = connect(*socket_address, &deadline)
                 .and_then(|socket| secure(socket, address, config, &deadline))
-                .and_then(|stream| Self::handshake(address.into(), stream, config, &deadline));
+                .and_then(|stream| {
+                    Self::handshake(address.into(), stream, hello, config, &deadline)
+                });
             match opened {
                 Ok(connection) => return Ok(connection),
                 // A server's response explains more than the silence of another address.
@@ -231,6 +235,7 @@ impl Connection {
         Self::handshake(
             stream.socket().peer_addr()?.to_string(),
             stream,
+            ClientHello::default(),
             &Config::default(),
             deadline,
         )
@@ -240,6 +245,7 @@ impl Connection {
     fn handshake(
         address: String,
         stream: Arc<dyn Transport>,
+        hello: ClientHello,
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
@@ -250,7 +256,7 @@ impl Connection {
 
         let mut frames = FrameReader::new(MAX_HELLO_BYTES);
         let mut out = Vec::new();
-        ClientHello::default().write(&mut out).map_err(ConnectionError::Refused)?;
+        hello.write(&mut out).map_err(ConnectionError::Refused)?;
         write_all(&*stream, &mut out, deadline)?;
 
         let (hello, timeline) =
@@ -707,6 +713,7 @@ mod tests {
         let opened = Connection::open_first(
             "kv.test:1",
             &[silent_at, full, free],
+            ClientHello::default(),
             &Config::default(),
             &deadline,
         );
@@ -760,6 +767,7 @@ mod tests {
         let opened = Connection::open_first(
             "kv.test:1",
             &addresses,
+            ClientHello::default(),
             &Config::default(),
             &Deadline::after(TIMEOUT),
         );

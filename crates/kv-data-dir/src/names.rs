@@ -17,6 +17,7 @@ pub const CHANGE_TIMES: &str = "change-times";
 pub const FLAGS: &str = "flags";
 pub const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
 pub const INCOMPLETE: &str = "incomplete";
+pub const LOCAL_ONLY: &str = "local-only";
 pub const PEER_URLS: &str = "peer-urls";
 pub const REJOINED: &str = "rejoined";
 pub const RESET_AUTHORITY: &str = "reset-authority";
@@ -108,6 +109,7 @@ const TABLE: &[(Pattern, Role)] = &[
     (Exact(FLAGS), Role::Record),
     (Exact(FORCE_NEW_CLUSTER), Role::Note),
     (Exact(INCOMPLETE), Role::Record),
+    (Exact(LOCAL_ONLY), Role::Note),
     (Exact(PEER_URLS), Role::Record),
     (Exact(REJOINED), Role::Record),
     (Exact(RESET_AUTHORITY), Role::Record),

@@ -143,12 +143,11 @@ fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
 
 /// Looks for settings without a cluster-wide value, whose flags differ between the nodes.
 fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
-    let in_production = details.iter().filter(|it| safety::is_in_production(it)).count();
-    let is_adopting_production = (1..details.len()).contains(&in_production);
+    let is_upgrading = details.iter().any(safety::has_former_defaults);
 
     for &setting in Setting::ALL {
-        // The switch explains this difference, and a stored value would override the switch.
-        if setting == Setting::KeepTime && is_adopting_production {
+        // The upgrade explains this difference, and a stored value would outlast it.
+        if setting == Setting::KeepTime && is_upgrading {
             continue;
         }
 
@@ -196,10 +195,9 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let rejoins = details.iter().filter_map(recent_rejoin);
     let backup = backup::warning(details);
     let starts = details.iter().filter_map(catching_up);
-    let joins = details.iter().filter_map(unprotected_joins);
 
     let of_nodes = starts.chain(hidden_ports).chain(rejoins);
-    let openings = unprotected_ports(details).into_iter().chain(joins);
+    let openings = unprotected_ports(details);
     of_nodes.chain(backup).chain(openings).chain(safety::differences(details)).collect()
 }
 
@@ -270,18 +268,6 @@ fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
         }
     }
     findings
-}
-
-fn unprotected_joins(node: &Details) -> Option<Finding> {
-    let is_unprotected = node.metrics.as_ref()?.number("kv_join_unprotected")? > 0.0;
-    is_unprotected.then(|| {
-        Finding::new(
-            Some(node.id),
-            "warning: authentication is enabled, but a server can join without root's consent",
-            "protect the Raft port with --secure, a separate peer CA or --peer-cert-allowed-cn or, \
-             if you add members with 'etcdctl member add', set --open-join=false",
-        )
-    })
 }
 
 fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {

@@ -26,7 +26,6 @@ pub use metrics::{Metrics, Offset};
 pub use observation::{Details, Leader, Observation};
 pub use quotas::overcommitted_quotas;
 pub use raised_limits::inactive_limits;
-pub use safety::{has_closed_joins, is_in_production, notes};
 pub use standby::StandbyReport;
 pub use survey::{Endpoint, Survey};
 pub use units::size_text;

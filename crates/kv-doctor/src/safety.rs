@@ -9,8 +9,6 @@ use crate::finding::Finding;
 use crate::metrics::Metrics;
 use crate::observation::Details;
 
-const PRODUCTION: &str = "production";
-
 /// Warns of each node that lacks an option of another one. That is no failure, because every
 /// rolling change of an option passes through this state.
 pub(crate) fn differences(details: &[Details]) -> Vec<Finding> {
@@ -32,29 +30,9 @@ pub(crate) fn differences(details: &[Details]) -> Vec<Finding> {
     details.iter().filter_map(difference).collect()
 }
 
-/// Returns true if a node reports that it has `--production`.
-pub fn is_in_production(node: &Details) -> bool {
-    options(node).any(|option| option == (PRODUCTION, true))
-}
-
-/// Returns true if a node reports that it has `--open-join=false`.
-pub fn has_closed_joins(node: &Details) -> bool {
-    options(node).any(|option| option == ("open-join=false", true))
-}
-
-/// Returns suggestions, which are neither problems nor risks.
-pub fn notes(details: &[Details]) -> Vec<Finding> {
-    let could_adopt = |node| options(node).any(|option| option == (PRODUCTION, false));
-    let mut reporting = details.iter().filter(|node| node.metrics.is_some()).peekable();
-    if reporting.peek().is_none() || !reporting.all(could_adopt) {
-        return Vec::new();
-    }
-
-    vec![Finding::new(
-        None,
-        "the nodes run without --production, which selects safer defaults",
-        "if this cluster's data matters, add it to every node in a rolling restart",
-    )]
+/// Returns true for a node of 0.5.0 without `--production`, whose defaults differ from today's.
+pub(crate) fn has_former_defaults(node: &Details) -> bool {
+    options(node).any(|option| option == ("production", false))
 }
 
 /// Returns the options that a node reports, and whether it has each.
@@ -70,19 +48,19 @@ fn options(node: &Details) -> impl Iterator<Item = (&str, bool)> {
 mod tests {
     use super::*;
 
-    const WITH: &str = "kv_safety_option{option=\"production\"} 1";
-    const WITHOUT: &str = "kv_safety_option{option=\"production\"} 0";
+    const WITH: &str = "kv_safety_option{option=\"tls=require\"} 1";
+    const WITHOUT: &str = "kv_safety_option{option=\"tls=require\"} 0";
     const RELEASED: &str = "kv_raft_has_leader 1";
 
     #[test]
     fn only_the_nodes_that_report_an_option_are_judged_by_it() {
-        for (pages, warned, has_note) in [
-            ([WITH, WITH], None, false),
-            ([WITH, WITHOUT], Some(2), false),
-            ([WITHOUT, WITHOUT], None, true),
-            ([WITH, RELEASED], None, false),
-            ([WITHOUT, RELEASED], None, false),
-            ([RELEASED, RELEASED], None, false),
+        for (pages, warned) in [
+            ([WITH, WITH], None),
+            ([WITH, WITHOUT], Some(2)),
+            ([WITHOUT, WITHOUT], None),
+            ([WITH, RELEASED], None),
+            ([WITHOUT, RELEASED], None),
+            ([RELEASED, RELEASED], None),
         ] {
             let node = |(id, page)| Details {
                 id,
@@ -93,8 +71,6 @@ mod tests {
 
             let places: Vec<_> = differences(&nodes).iter().filter_map(|it| it.node).collect();
             assert_eq!(places, warned.as_slice(), "{pages:?}");
-            assert_eq!(!notes(&nodes).is_empty(), has_note, "{pages:?}");
         }
-        assert_eq!(notes(&[Details::default()]), []);
     }
 }

@@ -105,7 +105,6 @@ impl Collector for Numbers {
 
         page.clients(clients, &self.meters)?;
         page.calls(&self.meters)?;
-        page.joins(&self.report)?;
         page.ports(&self.report.ports)?;
         page.backup(&self.report)?;
         page.standby(&self.report.standby, self.report.exposure)?;
@@ -464,11 +463,6 @@ impl Page<'_> {
         gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;
         let help = "Whether a changed TLS file is invalid, so that its old contents are in use";
         gauge("kv_tls_files_invalid", help, |it| it.has_invalid_files.map(u64::from))
-    }
-
-    fn joins(&mut self, report: &Report) -> fmt::Result {
-        let help = "Whether a server can join without root's consent, despite authentication";
-        self.gauge(&["kv_join_unprotected"], help, u64::from(report.has_unprotected_joins))
     }
 
     fn capped_flags(&mut self, report: &Report) -> fmt::Result {

@@ -52,8 +52,6 @@ pub struct Report {
     /// The certificates, CAs and revocation lists in use: at most one of each for a port.
     pub port_expiries: Vec<Limit>,
     pub recent: RecentReport,
-    /// Authentication is enabled, but a server can join without root's consent.
-    pub has_unprotected_joins: bool,
     /// The options that every member should share, and whether the node has each.
     pub safety_options: Vec<(&'static str, bool)>,
     /// If the cluster issues certificates: when its CA expires, in seconds since 1970.

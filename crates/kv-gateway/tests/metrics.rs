@@ -165,7 +165,7 @@ fn complete_report() -> Report {
     report.raft.awaited_members = vec![2];
     report.rejoined_at = Some(1);
     report.capped_flags = vec!["max-request-bytes"];
-    report.safety_options = vec![("production", true)];
+    report.safety_options = vec![("tls=require", true)];
     report.foreign_nodes = vec![(9, "10.0.0.9:8080".into())];
 
     let expires_at_unix_seconds = Some(1);

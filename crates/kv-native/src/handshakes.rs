@@ -14,6 +14,7 @@
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Read};
+use std::mem;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
@@ -21,6 +22,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use kv_gateway::NO_ADDRESS;
 use kv_proto::auth::{CertifiedUser, ROOT};
 use kv_proto::{RpcError, ServerHello};
 use kv_store::SharedAuth;
@@ -55,6 +57,10 @@ const WAKER: Token = Token(0);
 
 pub const REQUIRES_TLS: &str =
     "this port requires TLS: connect with https://, and specify the authority with --cacert";
+
+pub const LOCAL_ONLY: &str = "this node serves only its own machine until authentication is \
+    enabled: run 'kv-cli user add root' and 'kv-cli auth enable' there, or start it with \
+    --trusted-ca-file or --insecure";
 
 /// A client that is ready for its protocol.
 #[derive(Debug)]
@@ -190,6 +196,9 @@ enum Stage {
     /// The first bytes have not arrived.
     Silent,
     Tls(Box<Handshake>),
+    /// The client is on another machine, which is not served yet. Its first bytes will tell in which
+    /// protocol to say so.
+    Remote(Arc<wire_tls::Stream>),
     /// The client was told why it is rejected, and may send this many more bytes. Closing a socket
     /// with unread input would reset the connection, and the client could lose the reason.
     Rejected(u64),
@@ -264,6 +273,9 @@ impl HandshakeThread {
     fn advance(&mut self, id: usize) {
         let Some(mut pending) = self.pending.remove(&id) else { return };
         let mut outcome = pending.advance(&self.tls);
+        if outcome.is_ok() && self.is_local_only() && !pending.is_local() {
+            outcome = pending.turn_away(&self.tls);
+        }
         if let Err(why) = &outcome
             && why.kind() == ErrorKind::InvalidData
         {
@@ -288,6 +300,14 @@ impl HandshakeThread {
                 }
             }
         }
+    }
+
+    fn is_local_only(&self) -> bool {
+        let Some(local_only) = &self.tls.local_only else { return false };
+        if self.auth.get().is_enabled() {
+            local_only.store(false, Ordering::Relaxed);
+        }
+        local_only.load(Ordering::Relaxed)
     }
 
     /// Returns the user that the certificate of a client names.
@@ -333,7 +353,7 @@ impl HandshakeThread {
                 (stream, user)
             }
             Stage::Silent if accepts_plaintext || self.tls.accepts_plaintext => (socket, None),
-            Stage::Silent | Stage::Rejected(_) => return Ok(()),
+            Stage::Silent | Stage::Remote(_) | Stage::Rejected(_) => return Ok(()),
         };
 
         let opened = Opened { stream, peer, certified: user.map(Arc::new), permit: Some(permit) };
@@ -377,11 +397,19 @@ impl Pending {
                 if self.accepts_plaintext || tls.accepts_plaintext {
                     return Ok(());
                 }
-                self.socket.send_now(&plaintext_rejection(protocol))?;
+                self.socket.send_now(&rejection(protocol, REQUIRES_TLS))?;
                 let why = "it does not use TLS: let it connect with https://";
                 Err(io::Error::new(ErrorKind::InvalidData, why))
             }
             Stage::Tls(handshake) => handshake.advance(),
+            Stage::Remote(stream) => {
+                let mut first = [0; 32];
+                let count = stream.receive(&mut first)?;
+                let protocol = protocol(&first[..count]).ok_or(ErrorKind::UnexpectedEof)?;
+
+                stream.send_now(&rejection(protocol, LOCAL_ONLY))?;
+                Err(io::Error::new(ErrorKind::InvalidData, LOCAL_ONLY))
+            }
             Stage::Rejected(allowed) => {
                 let mut input = (&*self.socket).take(*allowed);
                 let ignored = io::copy(&mut input, &mut io::sink());
@@ -390,22 +418,38 @@ impl Pending {
             }
         }
     }
+
+    /// Returns true for a client on this machine. One that connects to a network address of its own
+    /// machine has that address as its source.
+    fn is_local(&self) -> bool {
+        let source = self.peer.ip().to_canonical();
+        let is_own = self.socket.local_addr().is_ok_and(|own| own.ip().to_canonical() == source);
+        self.peer == NO_ADDRESS || source.is_loopback() || is_own
+    }
+
+    /// Goes on to reject a client that has completed its handshake.
+    fn turn_away(&mut self, tls: &ClientPortTls) -> io::Result<()> {
+        let Stage::Tls(handshake) = mem::replace(&mut self.stage, Stage::Rejected(0)) else {
+            return Ok(());
+        };
+        self.stage = Stage::Remote(handshake.into_stream()?);
+        self.advance(tls)
+    }
 }
 
-/// Tells a client in its own protocol that it must use TLS.
-pub fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
+/// Tells a client in its own protocol why it is not served.
+pub fn rejection(protocol: Protocol, why: &'static str) -> Vec<u8> {
     match protocol {
         Protocol::Native => {
             let mut frame = Vec::new();
             // Writing fails only for a message that is too long, and this one is constant.
-            let _ = ServerHello::Refused(RpcError::invalid(REQUIRES_TLS).into()).write(&mut frame);
+            let _ = ServerHello::Refused(RpcError::invalid(why).into()).write(&mut frame);
             frame
         }
         // Also for HTTP/2: gRPC takes a GOAWAY for a shutdown, and does not show its reason.
         Protocol::Http(_) => {
             let head = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain";
-            format!("{head}\r\ncontent-length: {}\r\n\r\n{REQUIRES_TLS}\n", REQUIRES_TLS.len() + 1)
-                .into()
+            format!("{head}\r\ncontent-length: {}\r\n\r\n{why}\n", why.len() + 1).into()
         }
     }
 }

@@ -85,7 +85,7 @@ pub use bounds::{Bounds, FREE_HELD_BYTES, MIN_CLIENTS};
 pub use connection::HELLO_TIMEOUT;
 pub use counters::ClientCounters;
 pub use first_bytes::{Protocol, protocol};
-pub use handshakes::{REQUIRES_TLS, plaintext_rejection};
+pub use handshakes::{LOCAL_ONLY, REQUIRES_TLS, rejection};
 pub use joins::JoinCheck;
 pub use listener::{ListenAddress, Listener};
 pub use slow_requests::SlowRequests;

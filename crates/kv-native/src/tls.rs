@@ -1,5 +1,8 @@
 //! [`ClientPortTls`]: how the client port encrypts connections, and identifies their users.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use kv_proto::certificates::IssuedCertificate;
 use wire_tls::{ServerTls, Stream};
 
@@ -16,6 +19,9 @@ pub struct ClientPortTls {
     pub is_automatic: bool,
     /// Takes the certificates that clients present, and of which the cluster has no record.
     pub unrecorded: Option<crossbeam_channel::Sender<IssuedCertificate>>,
+    /// While this is set, only clients on the node's machine are served. It is cleared once
+    /// authentication is enabled.
+    pub local_only: Option<Arc<AtomicBool>>,
 }
 
 /// Reads the certificate that the cluster has issued to the other side of a connection.

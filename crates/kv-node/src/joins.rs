@@ -39,7 +39,7 @@ pub enum Seat {
 /// What a cluster demands of new members.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JoinRules {
-    /// `--open-join=false`.
+    /// False only on loopback, without TLS and users.
     pub needs_invitation: bool,
     /// The hash of the token with which the cluster was bootstrapped, if that is known.
     pub cluster_token: Option<u64>,
@@ -70,8 +70,8 @@ impl fmt::Display for JoinRejection<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotInvited => f.write_str(
-                "the cluster runs with --production or --open-join=false, and expects no member at \
-                 the node's address: run 'kv-cli member add ADDRESS' or 'etcdctl member add' first",
+                "the cluster expects no member at the node's address: run 'kv-cli member add \
+                 ADDRESS' or 'etcdctl member add' first",
             ),
             Self::OtherToken => f.write_str(
                 "its --initial-cluster-token is not that of the cluster: correct the token or \

@@ -62,6 +62,9 @@ pub const MAX_HELLO_BYTES: usize = 4 << 10;
 /// First bytes of a client's first frame.
 const MAGIC: [u8; 8] = *b"kv-proto";
 
+/// First bytes of the frame that permits a waiting node to bootstrap its cluster.
+const BOOTSTRAP_MAGIC: [u8; 8] = *b"kv-found";
+
 /// The client's first frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientHello {
@@ -80,6 +83,18 @@ impl Default for ClientHello {
 }
 
 impl ClientHello {
+    /// Returns the hello that permits a waiting node to bootstrap its cluster. The node responds
+    /// that it [waits](ServerHello::write_waiting), or with a denial. A node that runs takes the
+    /// frame for malformed.
+    pub fn permitting_bootstrap() -> Self {
+        Self { magic: BOOTSTRAP_MAGIC, ..Self::default() }
+    }
+
+    /// Returns true if the body of a frame is [that hello](Self::permitting_bootstrap).
+    pub fn permits_bootstrap(body: &[u8]) -> bool {
+        codec::decode_all(body).is_ok_and(|hello: Self| hello.magic == BOOTSTRAP_MAGIC)
+    }
+
     /// Appends the frame to `out`.
     ///
     /// # Errors

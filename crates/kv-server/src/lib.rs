@@ -72,4 +72,4 @@ pub use kv_data_dir::ownership;
 pub use kv_native::ListenAddress;
 pub use output::{logging, stdio};
 pub use server::{Server, SignalThread, Stopper};
-pub use startup::{PreparedStart, StartError, prepare_start, takeover_warnings};
+pub use startup::{PreparedStart, StartError, check_start, prepare_start, takeover_warnings};

@@ -138,7 +138,7 @@ fn check(node: &NodeOptions, configuration: &Configuration) -> ExitCode {
     // files again, and return their findings.
     logging::start(logging::LogFormat::Text, false, Target::Stderr);
     logging::set_quiet();
-    let settings = Settings::try_from(node.clone());
+    let settings = kv_server::check_start(node);
     log::set_max_level(log::LevelFilter::Off);
 
     match settings {

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::{Certificate, Purpose};
 use crate::files::Contents;
-use crate::trust::{self, Authorities, Trust, UnknownExtensions};
+use crate::trust::{self, Authorities, Trust};
 use crate::version_1::Version1;
 use crate::{Error, Options, explain, identity};
 
@@ -58,8 +58,7 @@ pub fn inspect(
     };
     let leaf = &chain[0];
 
-    let authorities = trusted_ca_file
-        .map(|path| Authorities::parse(&Contents::read(path), UnknownExtensions::Ignored));
+    let authorities = trusted_ca_file.map(|path| Authorities::parse(&Contents::read(path)));
     let authorities = authorities.transpose()?.map(Arc::new);
 
     let now = UnixTime::now();

@@ -37,9 +37,6 @@ pub struct Options {
     pub insecure_skip_verify: bool,
     /// Accepts a trusted authority at any time. The dates of all other certificates still count.
     pub ignores_authority_dates: bool,
-    /// Does not trust an authority that has an unknown critical extension. Without this, the
-    /// extension is ignored with a warning. A peer cannot load a certificate from such a CA.
-    pub rejects_unknown_critical_extensions: bool,
     /// Logs reloads only at the debug level, for files that the program writes itself.
     pub reloads_quietly: bool,
     /// The oldest version of TLS. The default is 1.2.

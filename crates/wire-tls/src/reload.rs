@@ -9,7 +9,7 @@ use rustls::sign::CertifiedKey;
 use crate::expiry::{Dates, Stored};
 use crate::files::Contents;
 use crate::revocation::Revocations;
-use crate::trust::{Authorities, Trust, UnknownExtensions};
+use crate::trust::{Authorities, Trust};
 use crate::version_1::Version1;
 use crate::{Error, KeyFiles, Options, identity};
 
@@ -63,7 +63,6 @@ pub(crate) struct Files {
     trust: Option<Arc<Trust>>,
     dates: Arc<Dates>,
     ignores_authority_dates: bool,
-    unknown_extensions: UnknownExtensions,
 }
 
 impl Files {
@@ -80,15 +79,8 @@ impl Files {
         let identity = options.identity.as_ref().map(load_identity).transpose()?;
         let client_identity = options.client_identity.as_ref().map(load_identity).transpose()?;
 
-        let unknown_extensions = if options.rejects_unknown_critical_extensions {
-            UnknownExtensions::Rejected
-        } else {
-            UnknownExtensions::Ignored
-        };
         let authorities = match &options.trusted_ca_file {
-            Some(path) => Some(Loaded::new(&[path], |files| {
-                Authorities::parse(&files[0], unknown_extensions)
-            })?),
+            Some(path) => Some(Loaded::new(&[path], |files| Authorities::parse(&files[0]))?),
             None => None,
         };
 
@@ -120,7 +112,6 @@ impl Files {
             trust: None,
             dates: Arc::default(),
             ignores_authority_dates: options.ignores_authority_dates,
-            unknown_extensions,
         };
         files.update_trust();
         files.update_dates();
@@ -154,9 +145,8 @@ impl Files {
     fn reload_trust(&mut self, level: log::Level) -> bool {
         let provider = &self.provider;
         let Some(authorities) = &mut self.authorities else { return false };
-        let mut has_changed = authorities.reload(level, Reparse::IfChanged, |files| {
-            Authorities::parse(&files[0], self.unknown_extensions)
-        });
+        let mut has_changed =
+            authorities.reload(level, Reparse::IfChanged, |files| Authorities::parse(&files[0]));
 
         if let Some(revocations) = &mut self.revocations {
             // New CAs can make an unchanged list valid, if the list was written before its CA. They

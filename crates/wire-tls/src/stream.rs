@@ -134,6 +134,15 @@ impl Stream {
         Summary::of(lock(&self.session).peer_certificates()?.first()?)
     }
 
+    /// Returns true if the other side was verified with the very certificate of this side, and so
+    /// has the same private key.
+    pub fn peer_has_own_certificate(&self) -> bool {
+        let session = lock(&self.session);
+        let presented = session.peer_certificates().and_then(<[_]>::first);
+        let own = self.identity.as_ref().and_then(|identity| identity.cert.first());
+        self.verified_at.is_some() && presented.is_some() && presented == own
+    }
+
     /// Returns the host names and IP addresses in the other side's certificate, even if that was
     /// not verified.
     pub fn peer_hosts(&self) -> Vec<String> {

@@ -48,38 +48,25 @@ pub(crate) struct Authorities {
     rejected: Vec<CertificateDer<'static>>,
 }
 
-/// What happens to a trusted CA that has an unknown critical extension, besides a warning.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UnknownExtensions {
-    Ignored,
-    Rejected,
-}
-
-impl UnknownExtensions {
-    /// Returns true if the CA may be trusted.
-    fn allow(self, ca: &[u8], file: &Contents) -> bool {
-        if !Certificate::parse(ca).is_some_and(|ca| ca.has_unknown_critical_extension()) {
-            return true;
-        }
-
-        let effect = match self {
-            Self::Ignored => "which is ignored, although it may restrict that CA",
-            Self::Rejected => "so that CA is not trusted",
-        };
-        log::warn!(
-            "the CA {} in {} has an unknown critical extension, {effect}: issue it again without \
-             marking the extension as critical",
-            explain::subject(ca),
-            file.path.display()
-        );
-        self == Self::Ignored
+/// Returns false for a CA whose issuer has restricted it in an unknown way, as X.509 demands.
+fn is_understood(ca: &[u8], file: &Contents) -> bool {
+    if !Certificate::parse(ca).is_some_and(|ca| ca.has_unknown_critical_extension()) {
+        return true;
     }
+
+    log::warn!(
+        "the CA {} in {} has an unknown critical extension, so that CA is not trusted: issue it \
+         again without marking the extension as critical",
+        explain::subject(ca),
+        file.path.display()
+    );
+    false
 }
 
 impl Authorities {
-    pub(crate) fn parse(file: &Contents, unknown: UnknownExtensions) -> Result<Self, Error> {
+    pub(crate) fn parse(file: &Contents) -> Result<Self, Error> {
         let (all, rejected): (Vec<_>, Vec<_>) =
-            file.certificates()?.into_iter().partition(|ca| unknown.allow(ca, file));
+            file.certificates()?.into_iter().partition(|ca| is_understood(ca, file));
         if all.is_empty() {
             return Err(file.error(
                 "contains only authorities with an unknown critical extension: issue the CA \

@@ -312,12 +312,9 @@ fn an_authority_with_an_unknown_critical_extension_is_rejected_on_request() {
     let policies: &[u64] = &[2, 5, 29, 32];
     pki.issue("node", &pki.authority("plain", None));
 
-    for (oid, is_critical, is_strict, is_trusted) in [
-        (unknown, true, true, false),
-        (unknown, true, false, true),
-        (unknown, false, true, true),
-        (policies, true, true, true),
-    ] {
+    for (oid, is_critical, is_trusted) in
+        [(unknown, true, false), (unknown, false, true), (policies, true, true)]
+    {
         let mut extension = CustomExtension::from_oid_content(oid, vec![0x30, 0]);
         extension.set_criticality(is_critical);
         let marked = pki.issue_with("marked", None, |it| {
@@ -327,9 +324,7 @@ fn an_authority_with_an_unknown_critical_extension_is_rejected_on_request() {
         pki.issue("alice", &marked);
         pki.write("ca.crt", pki.read("plain.crt") + &pki.read("marked.crt"));
 
-        let mut files = options(&pki, Some("node"));
-        files.rejects_unknown_critical_extensions = is_strict;
-        let server = ServerTls::load(files).unwrap();
+        let server = ServerTls::load(options(&pki, Some("node"))).unwrap();
         assert_eq!(connect(&client(&pki, "alice"), &server).is_ok(), is_trusted, "{oid:?}");
         assert!(connect(&client(&pki, "node"), &server).is_ok(), "the other CA stays trusted");
     }

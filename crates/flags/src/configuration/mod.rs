@@ -74,8 +74,8 @@ pub enum Origin {
         /// The line, counted from 1.
         line: usize,
     },
-    /// The switch with this name, which [implies](Configuration::imply) the value.
-    Switch(&'static str),
+    /// The defaults with this description, which the program has [implied](Configuration::imply).
+    Implied(&'static str),
 }
 
 impl fmt::Display for Origin {
@@ -84,7 +84,7 @@ impl fmt::Display for Origin {
             Self::Flag => f.write_str("the command line"),
             Self::Variable(name) => f.write_str(name),
             Self::File { path, line } => write!(f, "{}, line {line}", path.display()),
-            Self::Switch(name) => write!(f, "--{name}"),
+            Self::Implied(description) => f.write_str(description),
         }
     }
 }
@@ -111,6 +111,30 @@ pub struct Configuration {
     origins: BTreeMap<String, Origin>,
     /// Warnings about variables that are probably misspelled, and about values without a unit.
     pub warnings: Vec<String>,
+    /// The unknown variables that would set an option, if their names were spelled like it.
+    pub misspellings: Vec<Misspelling>,
+}
+
+/// An environment variable whose name resembles that of an option.
+#[derive(Clone, Debug)]
+pub struct Misspelling {
+    /// The name of the variable.
+    pub variable: String,
+    /// The name of the option's flag.
+    pub option: String,
+}
+
+impl fmt::Display for Misspelling {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let meant = self.option.to_ascii_uppercase().replace('-', "_");
+        write!(f, "unknown environment variable {}: did you mean {PREFIX}{meant}?", self.variable)
+    }
+}
+
+/// Returns true if `name` differs from the `known` one by no more than a slip in typing.
+pub fn resembles(name: &str, known: &str) -> bool {
+    let max_typos = if name.len() < 6 { 1 } else { 2 };
+    damerau_levenshtein(known, name) <= max_typos
 }
 
 /// A value that is not on the command line.
@@ -151,15 +175,17 @@ impl Configuration {
         variables.retain(|(name, _)| name.to_str().is_some_and(|name| name.starts_with(PREFIX)));
         variables.sort();
         let file = typed_file(&typed).or_else(|| path_in_variable(&variables, file_variable));
-        let (from_variables, warnings) = read_variables(&program, variables, file_variable);
+        let (from_variables, misspellings) = read_variables(&program, variables, file_variable);
         let from_file = match file {
             Some(path) => read_file(&program, &path).map_err(ConfigurationError::VariableOrFile)?,
             None => Vec::new(),
         };
 
         // The second pass parses all options together.
+        let warnings = misspellings.iter().map(|it| format!("ignoring {it}")).collect();
+        let added = Vec::new();
         let mut configuration =
-            Self { program, arguments, added: Vec::new(), matches: typed, origins, warnings };
+            Self { program, arguments, added, matches: typed, origins, warnings, misspellings };
         configuration.add_layer(from_variables)?;
         configuration.add_layer(from_file)?;
         configuration.parse()?;
@@ -181,17 +207,17 @@ impl Configuration {
         self.parse()
     }
 
-    /// Adds the defaults that `switch` stands for, by the names of their flags. Every other source
+    /// Adds defaults that depend on other options, by the names of their flags. Every other source
     /// overrides them.
     pub fn imply(
         &mut self,
-        switch: &'static str,
+        description: &'static str,
         defaults: &[(&str, &str)],
     ) -> Result<(), ConfigurationError> {
         let values = defaults.iter().map(|(name, value)| ExternalValue {
             name: (*name).to_owned(),
             value: value.into(),
-            origin: Origin::Switch(switch),
+            origin: Origin::Implied(description),
         });
         self.add_layer(values.collect())?;
         self.parse()
@@ -269,8 +295,8 @@ impl Configuration {
         explain(error, &self.origins)
     }
 
-    /// Returns the names of the options that have other values in `later`. A switch stands for the
-    /// defaults that it implies.
+    /// Returns the names of the options that have other values in `later`, apart from the
+    /// [implied](Self::imply) defaults.
     pub fn changes(&self, later: &Self) -> Vec<String> {
         let options = settable(&self.program, None);
         let differs = |option: &&Arg| self.values(option) != later.values(option);
@@ -280,7 +306,7 @@ impl Configuration {
 
     /// Returns true if a flag, a variable or the file sets this option.
     fn is_explicit(&self, name: &str) -> bool {
-        self.origin(name).is_some_and(|origin| !matches!(origin, Origin::Switch(_)))
+        self.origin(name).is_some_and(|origin| !matches!(origin, Origin::Implied(_)))
     }
 
     /// Returns a warning if `option` is a duration or size that was given without a unit.
@@ -484,15 +510,15 @@ fn normalize(name: &str) -> String {
     name.trim_start_matches('-').to_ascii_lowercase().replace('_', "-")
 }
 
-/// Returns the options in variables, and warnings about misspelled names. Other programs may have
+/// Returns the options in variables, and the misspelled names. Other programs may have
 /// variables with the same beginning, so an unknown name is no error.
 fn read_variables(
     program: &Command,
     variables: Vec<(OsString, OsString)>,
     file_variable: &str,
-) -> (Vec<ExternalValue>, Vec<String>) {
+) -> (Vec<ExternalValue>, Vec<Misspelling>) {
     let mut found = Vec::new();
-    let mut warnings = Vec::new();
+    let mut misspellings = Vec::new();
     let options = settable(program, None);
 
     for (variable, value) in variables {
@@ -500,31 +526,31 @@ fn read_variables(
             continue;
         };
 
-        let name = normalize(&variable[PREFIX.len()..]);
-        if options.iter().any(|option| flag_name(option) == name) {
-            // `${KV_CLUSTER:-}` sets an empty variable.
-            let value = value.to_str().map_or_else(|| value.clone(), |text| text.trim().into());
-            if !value.is_empty() {
-                found.push(ExternalValue {
-                    name,
-                    value,
-                    origin: Origin::Variable(variable.to_owned()),
-                });
-            }
+        // `${KV_CLUSTER:-}` sets an empty variable.
+        let value = value.to_str().map_or_else(|| value.clone(), |text| text.trim().into());
+        if value.is_empty() {
             continue;
         }
 
-        let max_typos = if name.len() < 6 { 1 } else { 2 };
-        let is_meant = |option: &&Arg| damerau_levenshtein(flag_name(option), &name) <= max_typos;
-        if let Some(meant) = options.iter().find(is_meant) {
-            let meant = flag_name(meant).to_ascii_uppercase().replace('-', "_");
-            warnings.push(format!(
-                "ignoring unknown environment variable {variable}: did you mean {PREFIX}{meant}?"
-            ));
+        let name = normalize(&variable[PREFIX.len()..]);
+        let origin = Origin::Variable(variable.to_owned());
+        if options.iter().any(|option| flag_name(option) == name) {
+            found.push(ExternalValue { name, value, origin });
+            continue;
         }
+
+        // The value tells `KV_SECURED=true` from another program's `KV_SECRET`.
+        let is_meant = |option: &&Arg| {
+            resembles(&name, flag_name(option))
+                && matches!(to_argument(program, option, value.clone(), &origin), Ok(Some(_)))
+        };
+        misspellings.extend(options.iter().find(is_meant).map(|option| Misspelling {
+            variable: variable.to_owned(),
+            option: flag_name(option).to_owned(),
+        }));
     }
 
-    (found, warnings)
+    (found, misspellings)
 }
 
 fn read_file(program: &Command, path: &Path) -> Result<Vec<ExternalValue>, String> {

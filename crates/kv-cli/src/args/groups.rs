@@ -13,6 +13,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Cluster",
         &[
+            "init",
             "status",
             "doctor",
             "console",

@@ -1,11 +1,11 @@
 //! `doctor`: prints the cluster's problems and risks, each with a remedy. `kv-doctor` finds them.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 
 use kv_client::Client;
 use kv_doctor::{
-    Availability, Finding, StandbyReport, Verdict, diagnose, inactive_limits, notes,
-    overcommitted_quotas, warnings,
+    Availability, Finding, StandbyReport, Verdict, diagnose, inactive_limits, overcommitted_quotas,
+    warnings,
 };
 use serde::Serialize;
 
@@ -29,16 +29,7 @@ pub(crate) fn run(
     let warnings = &mut warnings(&observation.details);
     warnings.extend(inactive_limits(&observation));
     warnings.extend(overcommitted_quotas(&observation));
-    let suggestions = &notes(&observation.details);
-    print(&Report { nodes, health, standby, findings, warnings, notes: suggestions }, format, out)?;
-
-    // Standard error keeps the notes out of the report, which scripts may compare. They are only
-    // for a terminal, because cron mails whatever a job prints.
-    if format != Format::Json && io::stderr().is_terminal() {
-        for Finding { problem, remedy, .. } in suggestions {
-            output::note(&format!("note: {problem}: {remedy}"));
-        }
-    }
+    print(&Report { nodes, health, standby, findings, warnings }, format, out)?;
 
     match findings.len() {
         0 => Ok(()),
@@ -85,7 +76,4 @@ struct Report<'a> {
     /// Risks, which do not affect the exit code.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     warnings: &'a [Finding],
-    /// Suggestions, which do not affect the exit code either.
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    notes: &'a [Finding],
 }

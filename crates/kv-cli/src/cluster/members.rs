@@ -5,7 +5,7 @@ use std::io::Write;
 use addresses::Address;
 use kv_client::Client;
 use kv_client::kv_proto::{Member, MemberCommand, NewMember, Role};
-use kv_doctor::{Observation, has_closed_joins, is_in_production};
+use kv_doctor::{Details, Observation};
 use serde::Serialize;
 use serde_json::json;
 
@@ -135,14 +135,31 @@ fn print_join_command(
         let members: Vec<_> = nodes.iter().map(|row| &row.member).collect();
         announce(client, address, role, &members)?;
         bind = escape::for_shell(address.to_string().as_bytes());
-    } else if !is_secure && details.iter().any(has_closed_joins) {
+    } else if !is_secure && has_closed_joins(client, nodes.iter().map(|row| &row.member)) {
         output::note("note: this cluster admits a node only if you append its Raft address here");
     }
 
-    let switch = if details.iter().any(is_in_production) { " --production" } else { "" };
+    let switch = if details.iter().any(has_open_raft_port) { " --insecure" } else { "" };
     let command =
         format!("kv-server{switch} --join {contact}{token}{flags} --data-dir DIR --bind {bind}");
     output::result(out, format, &command, &json!({ "command": command }))
+}
+
+/// Returns true unless the cluster is on loopback, without TLS and users.
+fn has_closed_joins<'a>(
+    client: &mut Client,
+    mut members: impl Iterator<Item = &'a Member>,
+) -> bool {
+    let is_local = |it: &Member| it.raft_address.parse().is_ok_and(|at: Address| at.is_loopback());
+    !members.all(is_local)
+        || client.config().tls.is_some()
+        || client.auth_status().is_ok_and(|status| status.is_enabled)
+}
+
+fn has_open_raft_port(node: &Details) -> bool {
+    let metric =
+        node.metrics.as_ref().and_then(|it| it.number("kv_port_unprotected{port=\"raft\"}"));
+    metric > Some(0.0)
 }
 
 /// Records a member that has yet to start, as `etcdctl member add` does.

@@ -6,6 +6,7 @@ pub(crate) mod demo;
 pub(crate) mod doctor;
 pub(crate) mod endpoints_file;
 pub(crate) mod health;
+pub(crate) mod init;
 pub(crate) mod keyring;
 pub(crate) mod leader;
 pub(crate) mod members;

@@ -19,8 +19,8 @@ use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    alarm, certificate, demo, doctor, endpoints_file, keyring, leader, members, quota, refresh,
-    settings, status, top, trace,
+    alarm, certificate, demo, doctor, endpoints_file, init, keyring, leader, members, quota,
+    refresh, settings, status, top, trace,
 };
 use crate::console;
 use crate::coordination::{lease, lock, supervisor};
@@ -264,6 +264,7 @@ impl Session {
             }
 
             Action::Demo { words } => demo::run(&words, &mut out),
+            Action::Init => init::run(client, format, &mut out),
             Action::Doctor => doctor::run(client, format, &mut out),
             Action::Console(args) => {
                 console::run(&args, client, &self.invocation, format, &mut out)

@@ -12,9 +12,6 @@ use crate::Result;
 /// Kubernetes' API servers compact the store themselves, and coordinate that in this key.
 const KUBERNETES_KEY: &str = "compact_rev_key";
 
-/// The `keep-time` of a node without `--production` and without etcd's flags.
-const DEFAULT_KEEP_MILLIS: u64 = 24 * 3_600_000;
-
 /// etcd compacts in steps, so the same retention by time leaves it up to twice the history, and
 /// more after a busy period. By revisions, it leaves any amount more.
 const STEP_FACTOR: u64 = 4;
@@ -37,17 +34,8 @@ pub(super) fn compare(source: &mut SourceView, standby: &StandbyView) -> Result<
         texts.push(format!("{gap}: to keep more, see the keep- settings in 'kv-cli config'"));
     }
 
-    // A retention that the operator has chosen may be etcd's, which has not elapsed yet.
     let keep_time = standby.limit(Setting::KeepTime);
     let is_compacted = oldest > 1;
-    if !is_compacted && keep_time == DEFAULT_KEEP_MILLIS {
-        texts.push(
-            "etcd has kept its whole history so far, but the standby keeps only 24h, which can end \
-             a quiet watch as compacted: start the nodes with --production, or set keep-time"
-                .into(),
-        );
-    }
-
     let keeps_everything = (keep_time == 0 || is_unlimited(standby, Setting::KeepTime))
         && is_unlimited(standby, Setting::KeepRevisions)
         && is_unlimited(standby, Setting::KeepSize);

@@ -10,8 +10,8 @@
 //! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
 //!
 //! For the same reason, a missing `--log-keep-entries` or `--snapshot-rate` is recorded as the
-//! fixed number that was its default in earlier releases. Likewise, the `keep-time` that
-//! `--production` implies is recorded as the default without that switch. An explicit
+//! fixed number that was its default in earlier releases. Likewise, a missing `--keep-time`
+//! is recorded as 24 hours. An explicit
 //! `--snapshot-rate` of that number is a fixed limit, so a further line says whether it was given.
 
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ const MILLIS: &str = "ms";
 /// Begins the line that says whether `--snapshot-rate` was given. Earlier releases skip it.
 const IS_RATE_GIVEN: &str = "snapshot-rate-given";
 
-/// The default of `--keep-time` in the releases that recorded it without a unit, and today's.
+/// The default of `--keep-time` in the releases that recorded it without a unit, and with one.
 const EARLIER_KEEP_TIME_MILLIS: u64 = 5 * 60 * 1000;
 const KEEP_TIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
 

@@ -1,7 +1,7 @@
 //! [`JoinGuard`]: gathers a member's evidence about a server that joins, for [`decide`].
 
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kv_native::{ClientPortTls, JoinCheck};
@@ -10,11 +10,10 @@ use kv_node::joins::{Applicant, JoinRejection, JoinRules, Seat, decide};
 use kv_node::shared::SharedState;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, ClusterCommand, MemberCommand, MemberRecord, Rpc, RpcError};
-use kv_store::{Auth, Need};
+use kv_store::Need;
 use log::warn;
 use pacing::LogThrottle;
 use wire::transport::Transport;
-use wire_tls::{PeerTls, ServerTls, Step};
 
 use crate::config::{Settings, TlsSettings};
 
@@ -24,12 +23,12 @@ const WARNING_PAUSE: Duration = Duration::from_mins(1);
 /// Checks the servers that ask this node for a place in the cluster.
 #[derive(Debug)]
 pub(crate) struct JoinGuard {
-    rules: JoinRules,
+    /// A new member must be admitted, whether or not clients must log in.
+    is_closed: bool,
     tls: TlsSettings,
     client_tls: Option<ClientPortTls>,
     shared: SharedState,
     rejections: Mutex<LogThrottle>,
-    open_join_warning: Once,
 }
 
 impl JoinGuard {
@@ -39,12 +38,11 @@ impl JoinGuard {
         shared: SharedState,
     ) -> Self {
         Self {
-            rules: JoinRules { needs_invitation: !settings.has_open_joins, cluster_token: None },
+            is_closed: settings.has_closed_joins(),
             tls: settings.tls.clone(),
             client_tls: client_tls.cloned(),
             shared,
             rejections: Mutex::new(LogThrottle::new(WARNING_PAUSE)),
-            open_join_warning: Once::new(),
         }
     }
 
@@ -68,9 +66,8 @@ impl JoinGuard {
             return Ok(());
         };
 
-        // An outdated state may lack the announcement, or the user.
-        let needs_state = self.rules.needs_invitation || user.is_some();
-        if needs_state && !self.shared.has_complete_state.load(Ordering::Acquire) {
+        // An outdated state may lack the announcement, or the users.
+        if !self.shared.has_complete_state.load(Ordering::Acquire) {
             return Err(RpcError::Busy);
         }
 
@@ -115,35 +112,9 @@ impl JoinGuard {
         let limited = user.filter(|user| auth.certified(user).is_some_and(lacks_root));
 
         let limited_user = limited.map(|user| user.name.as_str());
-        decide(Applicant { seat, cluster_token: None, limited_user }, self.rules)
-    }
-
-    /// Returns true if a server can get the data by joining, although clients must log in.
-    pub(crate) fn is_unprotected(&self) -> bool {
-        self.bypasses(&self.shared.auth.get())
-    }
-
-    fn bypasses(&self, auth: &Auth) -> bool {
-        let peers = self.tls.peers.as_ref().map(PeerTls::server);
-        let verifies_peers =
-            self.tls.step == Step::Require && peers.is_some_and(ServerTls::requires_certificates);
-        let is_protected = verifies_peers && !self.admits_clients();
-
-        auth.is_enabled() && !self.rules.needs_invitation && !is_protected
-    }
-
-    /// Warns once if open joins bypass authentication.
-    pub(crate) fn warn_of_bypass(&self, auth: &Auth) {
-        if self.bypasses(auth) {
-            self.open_join_warning.call_once(|| {
-                warn!(
-                    "authentication is enabled, but a server can join without root's consent, and \
-                     gets all data: protect the Raft port with --secure, a separate peer CA or \
-                     --peer-cert-allowed-cn or, if you add members with 'etcdctl member add', set \
-                     --open-join=false"
-                );
-            });
-        }
+        let needs_invitation = self.is_closed || auth.is_enabled();
+        let rules = JoinRules { needs_invitation, cluster_token: None };
+        decide(Applicant { seat, cluster_token: None, limited_user }, rules)
     }
 
     fn is_secure(&self) -> bool {
@@ -163,9 +134,7 @@ impl JoinCheck for JoinGuard {
         user: Option<&CertifiedUser>,
         stream: &dyn Transport,
     ) -> Result<(), RpcError> {
-        let may_be_rejected = caller == Caller::Joining || self.rules.needs_invitation;
-        if may_be_rejected
-            && let Rpc::Write(bytes) = call
+        if let Rpc::Write(bytes) = call
             && let Some(ClusterCommand::Members(change)) = operator_command(bytes)
         {
             return self.check_change(&change, caller, user, stream);

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use flags::{Configuration, ConfigurationError, ConfigurationFlags, Origin, whole};
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, Misspelling, Origin, whole};
 use kv_proto::FEATURE_LEVEL;
 
 use super::options::NodeOptions;
@@ -15,6 +15,7 @@ use super::restore::{RestoreArguments, RestoreOptions};
 use super::root_password::RootPasswordVariable;
 use super::service::{STATE_DIR, Service};
 use super::timing::TimingMode;
+use super::tls::TlsOptions;
 use super::{production, short_help};
 
 /// Replaces the default of `--data-dir`. Unlike `KV_DATA_DIR`, it yields to a configuration file,
@@ -99,10 +100,15 @@ impl Options {
             )?;
 
             let mut options: Self = found.options()?;
-            if options.node.production {
-                options = production::apply(&mut found)?;
+            if options.node.is_in_production() {
+                production::imply_timing(&mut found)?;
+                options = found.options()?;
             }
-            options.node.root_password_variable = RootPasswordVariable::find(variables);
+
+            let node = &mut options.node;
+            node.history.is_keep_time_implied = found.origin("keep-time").is_none();
+            node.root_password_variable = RootPasswordVariable::find(variables);
+            node.misspelled_protection = misspelled_protection(&found);
             Ok((options, found))
         };
         let (mut options, found) = load(parser.clone())?;
@@ -135,6 +141,13 @@ impl Options {
         }
         Ok((options, found))
     }
+}
+
+/// Returns a variable that was meant for a protecting option, which nothing else has set.
+fn misspelled_protection(found: &Configuration) -> Option<Misspelling> {
+    let protects = |option: &str| option == "production" || TlsOptions::has_flag(option);
+    let is_missed = |it: &&Misspelling| protects(&it.option) && found.origin(&it.option).is_none();
+    found.misspellings.iter().find(is_missed).cloned()
 }
 
 /// Returns the path in an environment variable, unless the variable is unset or empty.
@@ -260,8 +273,8 @@ pub struct ResolveOptions {
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
 
-    /// The node may bootstrap a new cluster, once. With --production, every initial member needs
-    /// this permission. The directory is created if necessary
+    /// The node may bootstrap a new cluster, once. On a network, one of the initial members
+    /// needs this permission. The directory is created if necessary
     #[arg(long, group = "resolution")]
     pub bootstrap: bool,
 

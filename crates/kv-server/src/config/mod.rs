@@ -5,13 +5,14 @@
 //! `--allow-origin`, and `client_bind` its flag. `timing` has the presets, `memory` the defaults
 //! that follow the machine, and `tls` the certificates. `restore` loads the flags of a member that
 //! is being restored. `service` recognises the packaged service's file, and `loopback_name` a host
-//! name that hides the node from other machines. `production` has the defaults of that switch, and
-//! `root_password` detects a variable that only seems to protect the cluster. `safety` lists the
-//! options that all members should share.
+//! name that hides the node from other machines. `production` tells a network from an experiment,
+//! `exposure` rejects ports that would be open to it, and `root_password` detects a variable that
+//! only seems to protect the cluster. `safety` lists the options that all members should share.
 
 mod announcement;
 mod client_bind;
 mod command_line;
+mod exposure;
 mod loopback_name;
 mod memory;
 mod node_id;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use addresses::Address;
 use clap::{ArgAction, Args};
-use flags::{Size, whole};
+use flags::{Misspelling, Size, whole};
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, Setting};
 use raft_node::replica::LogRetention;
@@ -27,14 +27,18 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub member: MemberOptions,
 
-    /// Use the defaults that are safe for production: etcd's timing, --bootstrap never,
-    /// --auto-rejoin=false, --open-join=false, --wait-for-leader forever and --keep-time 0s. Other
-    /// options override them, and --print-config shows the result
+    /// Treat a node on loopback like one on a network: it has etcd's timing, a new cluster needs a
+    /// permission, and a new member must be admitted
     #[arg(long, switch(false))]
     pub production: bool,
 
-    /// Cluster ID, as shown by 'kv-cli -o json status'. Needed only with an empty data directory,
-    /// if the other nodes run version 0.1.1 or earlier [default: a hash of --cluster]
+    /// Serve other machines without TLS and without a login. Whoever reaches a port can then read
+    /// and change all data
+    #[arg(long, switch(false))]
+    pub insecure: bool,
+
+    /// Cluster ID, as shown by 'kv-cli -o json status'. A node normally learns it from its data
+    /// directory or its peers [default: a hash of --cluster]
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     pub cluster_id: Option<u64>,
 
@@ -99,26 +103,21 @@ pub struct NodeOptions {
     #[arg(value_parser = whole(1..=u16::MAX))]
     pub client_port_offset: u16,
 
-    /// Rejoin after losing the data directory, or exit if another member is down. Usually
-    /// unnecessary, because the other members detect the loss
+    /// Rejoin after losing the data directory, or exit if another member is down. For a
+    /// single start: 'kv-server resolve --rejoin' does the same without a change of the options
     #[arg(long)]
     pub rejoin: bool,
 
-    /// With 'false', a member whose data directory is empty waits for --rejoin or for 'kv-server
-    /// resolve', so that a rollout with a wrong mount stops at its first node [default: true]
-    #[arg(long, switch(true))]
+    /// Rejoin on an empty data directory without --rejoin or 'kv-server resolve'. A rollout with a
+    /// wrong mount then passes, and can lose writes
+    #[arg(long, switch(false))]
     pub auto_rejoin: bool,
-
-    /// With 'false', a new member needs a join token, 'kv-cli member add ADDRESS' or 'etcdctl
-    /// member add'. Set it on every member, because the leader decides [default: true]
-    #[arg(long, switch(true))]
-    pub open_join: bool,
 
     /// After a start, etcd's clients are served once the node has caught up, or has had no leader
     /// for this long. With 'forever', as in etcd, a node that is cut off attracts no clients
-    /// [default: --election-timeout-max, and at least 1s; 1m while the node reaches a majority]
-    #[arg(long, value_name = "TIME", value_parser = duration_or_forever)]
-    pub wait_for_leader: Option<Duration>,
+    #[arg(long, value_name = "TIME", default_value = "forever")]
+    #[arg(value_parser = duration_or_forever)]
+    pub wait_for_leader: Duration,
 
     /// Vote and store the data, but leave leadership to the other members; for a small or distant
     /// site. The node leads only until it has sent them entries that they lack
@@ -130,8 +129,8 @@ pub struct NodeOptions {
     pub throwaway: bool,
 
     /// Join an existing cluster through any of these Raft addresses, waiting until one responds.
-    /// Without TLS and authentication, client addresses work too. The cluster assigns this node an
-    /// ID and sends it the data. Keep the flag when restarting
+    /// Without TLS and authentication, client addresses work too. Admit the node first, with 'kv-cli
+    /// member add' or a --join-token. Keep the flag when restarting
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with_all = ["cluster", "cluster_id"])]
     #[arg(value_delimiter = ',')]
     pub join: Vec<Address>,
@@ -161,6 +160,10 @@ pub struct NodeOptions {
     /// Where a takeover finds etcd's log, if not in the data directory
     #[arg(long, value_name = "DIR", hide = true, requires = "etcd_layout")]
     pub etcd_wal_dir: Option<PathBuf>,
+
+    /// The name of the file that records the node's membership outside its data directory
+    #[arg(long, value_name = "NAME", hide = true, requires = "etcd_layout")]
+    pub member_record: Option<String>,
 
     /// The certificates.
     #[command(flatten)]
@@ -193,6 +196,14 @@ pub struct NodeOptions {
     /// Set if the environment has such a variable.
     #[arg(skip)]
     pub(crate) root_password_variable: Option<RootPasswordVariable>,
+
+    /// A variable that was meant to protect the node.
+    #[arg(skip)]
+    pub(crate) misspelled_protection: Option<Misspelling>,
+
+    /// A member has accepted the `--join-token` during this start.
+    #[arg(skip)]
+    pub(crate) has_redeemed_token: bool,
 }
 
 /// The values that the flags give to the cluster's settings.
@@ -318,10 +329,10 @@ pub struct HistoryOptions {
     pub keep_revisions: Option<u64>,
 
     /// How long to keep past revisions readable; 0 means no time limit
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = flags::duration)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = flags::duration)]
     pub keep_time: Duration,
 
-    /// `keep_time` is the default of `--production`, which must not replace a stored setting.
+    /// `keep_time` is the default, which must not replace a stored setting.
     #[arg(skip)]
     pub(crate) is_keep_time_implied: bool,
 
@@ -391,8 +402,9 @@ impl LogOptions {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Timing (durations: 50ms, 2s; a bare number means milliseconds)")]
 pub struct TimingOptions {
-    /// Timing preset; the flags below override individual values
-    #[arg(long, value_name = "MODE", value_enum, default_value_t)]
+    /// Timing preset; the flags below override individual values [default: fast on loopback;
+    /// otherwise etcd's heartbeat of 100ms and election timeout of 1s to 2s]
+    #[arg(long, value_name = "MODE", value_enum, default_value_t, hide_default_value = true)]
     pub timing_mode: TimingMode,
 
     /// Same as --timing-mode fast

@@ -30,11 +30,18 @@ impl Settings {
         intent.name = profile.map(|profile| profile.name.clone());
         // After `member add`, a node may have any token, and must still recognize its cluster.
         intent.token = self.token_hash().filter(|_| self.contacts.is_empty());
-        intent.needs_permission = self.is_production && !self.has_etcd_layout();
+        intent.needs_permission = self.needs_permission();
+        intent.has_record = self.member_record.as_ref().is_some_and(|it| it.find().is_some());
         intent.can_join = true;
         intent.joins = !self.contacts.is_empty();
         intent.recovers = self.etcd.force_new_cluster;
         intent
+    }
+
+    /// Returns true if a new cluster needs the operator's permission. etcd's flags imply one, until
+    /// the node has a [record](crate::cluster::member_record).
+    pub(crate) fn needs_permission(&self) -> bool {
+        self.is_production && !self.has_etcd_layout()
     }
 
     pub(crate) fn token_hash(&self) -> Option<u64> {

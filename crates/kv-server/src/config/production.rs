@@ -1,22 +1,19 @@
-//! `--production`: the defaults that are safe, but that differ from the released ones.
+//! Whether a node is *in production*, and the timing that follows from that.
 //!
-//! The switch only supplies values for options that nothing else has set. The rest of the server
-//! reads those options as if they had been typed.
+//! Every node has safe defaults. Only three rules would hinder an experiment on one machine, so they
+//! apply only in production: a new cluster needs a permission, a new member must be admitted, and
+//! the timing is etcd's. The node tells from its addresses, and `--production` says so for loopback.
 
+use addresses::Address;
 use flags::{Configuration, ConfigurationError};
+use kv_node::members::Members;
 
+use super::client_bind::ClientBind;
 use super::command_line::Options;
-use super::options::TimingOptions;
+use super::options::{NodeOptions, TimingOptions};
 
-const SWITCH: &str = "production";
-
-const DEFAULTS: [(&str, &str); 4] = [
-    ("auto-rejoin", "false"),
-    ("open-join", "false"),
-    ("wait-for-leader", "forever"),
-    // With a time limit, a watch that was quiet for longer cannot resume after a restart.
-    ("keep-time", "0s"),
-];
+/// The origin of the timing, in errors and in `--print-config`.
+const ORIGIN: &str = "the defaults for production";
 
 /// The timing of etcd.
 const TIMING: [(&str, &str); 3] = [
@@ -25,24 +22,35 @@ const TIMING: [(&str, &str); 3] = [
     ("election-timeout-max", "2s"),
 ];
 
-/// Adds the defaults of the switch to the configuration, and returns the resulting options.
-pub(super) fn apply(found: &mut Configuration) -> Result<Options, ConfigurationError> {
-    let is_keep_time_implied = found.origin("keep-time").is_none();
-    found.imply(SWITCH, &DEFAULTS)?;
+impl NodeOptions {
+    /// Returns true if the options have `--production`, or an address beyond loopback.
+    pub(super) fn is_in_production(&self) -> bool {
+        let member = &self.member;
+        let listed = member.cluster.iter().flat_map(Members::iter).map(|(_, address)| address);
+        let own = member.bind.iter().chain(&member.advertise);
+        let raft = own.chain(listed).chain(&self.join).chain(&self.initial_peers);
 
+        // A throw-away etcd in a container listens for its clients on all addresses.
+        let has_native_flags = !self.etcd.etcd_layout;
+        let clients = self.client_bind.iter().filter(|_| has_native_flags);
+        self.production
+            || !raft.chain(clients.filter_map(ClientBind::tcp)).all(Address::is_loopback)
+    }
+}
+
+/// Adds etcd's timing to the configuration, unless it conflicts with the options that were given.
+pub(super) fn imply_timing(found: &mut Configuration) -> Result<(), ConfigurationError> {
     let mut with_timing = found.clone();
-    with_timing.imply(SWITCH, &TIMING)?;
+    with_timing.imply(ORIGIN, &TIMING)?;
+
     if !yields(found, &with_timing)? {
         *found = with_timing;
     }
-
-    let mut options: Options = found.options()?;
-    options.node.history.is_keep_time_implied = is_keep_time_implied;
-    Ok(options)
+    Ok(())
 }
 
 /// Returns true if etcd's timing conflicts with the timing options that were given. The timing then
-/// yields as a whole, so that a configuration that works without the switch also works with it.
+/// yields as a whole, so that a configuration that works on loopback also works on a network.
 fn yields(given: &Configuration, with_timing: &Configuration) -> Result<bool, ConfigurationError> {
     let options_of = |found: &Configuration| found.options().map(|it: Options| it.node.timing);
     let is_valid = |options: &TimingOptions| options.timing().validate().is_ok();
@@ -58,7 +66,6 @@ mod tests {
     use std::time::Duration;
 
     use kv_proto::Setting;
-    use raft_node::Bootstrap;
 
     use super::*;
     use crate::config::{Settings, TimingMode};
@@ -84,49 +91,51 @@ mod tests {
     }
 
     #[test]
-    fn the_switch_selects_the_safe_defaults_in_every_spelling() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("node.toml");
-        std::fs::write(&file, "production = true\n").unwrap();
-        let etcd_file = dir.path().join("etcd.yaml");
-        std::fs::write(&etcd_file, "name: a\n").unwrap();
-
-        for node in [
-            settings("--production", &[]),
-            settings("", &[("KV_PRODUCTION", "true")]),
-            settings(&format!("--config {}", file.display()), &[]),
-            settings("etcd --production", &[]),
-            settings(&format!("etcd --config-file {} --production", etcd_file.display()), &[]),
-            settings("etcd", &[("KV_PRODUCTION", "1")]),
+    fn an_address_beyond_loopback_puts_a_node_in_production() {
+        for (flags, expected) in [
+            ("", false),
+            ("--cluster 127.0.0.1:1,[::1]:2,localhost:3", false),
+            ("--metrics-bind 0.0.0.0:1", false),
+            ("etcd --listen-client-urls http://0.0.0.0:2379", false),
+            ("--production", true),
+            ("etcd --production", true),
+            ("--bind 0.0.0.0:1 --insecure", true),
+            ("--bind 127.0.0.1:1 --advertise proxy:1", true),
+            ("--cluster 127.0.0.1:1,192.0.2.1:1", true),
+            ("--join kv1:1", true),
+            ("--client-bind 192.0.2.1:1 --insecure", true),
+            ("etcd --listen-peer-urls http://192.0.2.1:2380", true),
+            ("--production=false --join kv1:1", true),
         ] {
-            assert!(node.is_production);
-            assert_eq!(node.bootstrap, Bootstrap::Never);
-            assert!(!node.may_rejoin && !node.has_open_joins);
-            assert_eq!(node.timing.election_timeout_min, Duration::from_secs(1));
-            assert_eq!(node.flags.get(Setting::KeepTime), Some(0));
+            let node = settings(flags, &[]);
+            assert_eq!(node.is_production, expected, "{flags}");
+
+            let has_etcd_flags = flags.starts_with("etcd");
+            let is_fast = node.timing == TimingMode::Fast.timing();
+            assert_eq!(is_fast, !expected && !has_etcd_flags, "{flags}");
+            assert_eq!(node.intent().needs_permission, expected && !has_etcd_flags, "{flags}");
         }
     }
 
     #[test]
-    fn without_the_switch_the_defaults_are_the_released_ones() {
-        for node in [settings("", &[]), settings("--production=false", &[("KV_PRODUCTION", "1")])] {
-            assert_eq!(node.bootstrap, Bootstrap::Majority);
-            assert!(node.may_rejoin && node.has_open_joins);
-            assert_eq!(node.timing, TimingMode::Fast.timing());
-            assert_eq!(node.flags.get(Setting::KeepTime), Some(24 * 60 * 60 * 1000));
+    fn every_node_has_the_safe_defaults() {
+        for flags in ["", "etcd", "--production"] {
+            let node = settings(flags, &[]);
+            assert!(!node.may_rejoin, "{flags}");
+            assert_eq!(node.wait_for_leader, Duration::MAX, "{flags}");
+            assert_eq!(node.flags.get(Setting::KeepTime), Some(0), "{flags}");
         }
     }
 
     #[test]
-    fn an_explicit_option_wins_from_any_source() {
-        let variables = [("KV_BOOTSTRAP", "majority"), ("KV_KEEP_TIME", "24h")];
-        let node = settings("--production --open-join", &variables);
-        assert_eq!(node.bootstrap, Bootstrap::Majority);
-        assert!(node.has_open_joins && !node.may_rejoin);
-        assert_eq!(node.flags.get(Setting::KeepTime), Some(24 * 60 * 60 * 1000));
+    fn the_switch_also_counts_beside_etcds_configuration_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("etcd.yaml");
+        std::fs::write(&file, "name: a\n").unwrap();
 
-        let node = settings("etcd --production --auto-compaction-retention 1", &[]);
-        assert_eq!(node.flags.get(Setting::KeepTime), Some(60 * 60 * 1000));
+        let line = format!("etcd --config-file {}", file.display());
+        assert!(settings(&format!("{line} --production"), &[]).is_production);
+        assert!(settings(&line, &[("KV_PRODUCTION", "1")]).is_production);
     }
 
     #[test]
@@ -145,19 +154,19 @@ mod tests {
     }
 
     #[test]
-    fn a_timing_that_is_invalid_either_way_is_reported_with_the_values_of_the_switch() {
+    fn a_timing_that_is_invalid_either_way_is_reported_with_the_origin_of_its_values() {
         let (options, found) = load("--production --election-timeout-min 3s", &[]);
         let why = found.explain(&Settings::try_from(options.node).unwrap_err().to_string());
-        assert!(why.contains("--election-timeout-max is from --production"), "{why}");
+        assert!(why.contains("--election-timeout-max is from the defaults for"), "{why}");
     }
 
     #[test]
     fn the_printed_configuration_shows_the_defaults_without_making_them_explicit() {
         let printed = load("--production", &[]).1.to_string();
-        for (name, value) in DEFAULTS.into_iter().chain(TIMING) {
+        for (name, value) in TIMING {
             let start = format!("# {name} = ");
             let line = printed.lines().find(|line| line.starts_with(&start)).expect(name);
-            assert!(line.contains(value) && line.ends_with("# --production"), "{line}");
+            assert!(line.contains(value) && line.ends_with(ORIGIN), "{line}");
         }
     }
 

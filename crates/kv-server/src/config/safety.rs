@@ -1,9 +1,6 @@
 //! The options that protect a cluster only if every member has them.
 //!
 //! Each node exports them, and `doctor` and an alert report a member that lacks one of the others'.
-//!
-//! `--bootstrap` is left out, because it differs in correct clusters: a node that has joined needs
-//! none, and a chart gives it only to the initial members.
 
 use std::time::Duration;
 
@@ -12,10 +9,8 @@ use super::options::NodeOptions;
 /// Returns each option in its safe form, and whether the node has it.
 pub(super) fn safety_options(options: &NodeOptions) -> Vec<(&'static str, bool)> {
     let mut all = vec![
-        ("production", options.production),
-        ("open-join=false", !options.open_join),
         ("auto-rejoin=false", !options.auto_rejoin),
-        ("wait-for-leader=forever", options.wait_for_leader == Some(Duration::MAX)),
+        ("wait-for-leader=forever", options.wait_for_leader == Duration::MAX),
         ("core-dumps=false", !options.core_dumps),
     ];
     all.extend(options.tls.safety_options());

@@ -17,6 +17,7 @@ use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
 use super::client_bind::ClientBind;
+use super::exposure;
 use super::loopback_name::{LoopbackName, Port};
 use super::memory::MemorySources;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, SettingFlags};
@@ -24,6 +25,7 @@ use super::root_password::RootPasswordVariable;
 use super::safety::safety_options;
 use super::timing::{Timing, TimingError};
 use super::tls::TlsSettings;
+use crate::cluster::member_record::MemberRecord;
 use crate::output::halt::Halt;
 
 /// The settings of a node. Their values do not contradict each other.
@@ -43,16 +45,18 @@ pub struct Settings {
     pub(crate) is_id_of_host: bool,
     pub(crate) is_cluster_id_given: bool,
     pub(crate) cluster_token: Option<String>,
-    /// A server may join without `member add` or a join token.
-    pub(crate) has_open_joins: bool,
+    /// With etcd's flags in production, the evidence of a membership that outlives the volume.
+    pub(crate) member_record: Option<MemberRecord>,
     /// The other addresses in etcd's `--initial-cluster`, after the first start.
     pub(crate) initial_peers: Vec<Address>,
     /// The distance of the client port from the Raft port, at members before version 0.1.2.
     pub(crate) client_port_offset: u16,
 
     // The process.
-    /// The node has `--production`.
+    /// The node has an address beyond loopback, or `--production`.
     pub is_production: bool,
+    /// Other machines need not prove an identity.
+    pub(crate) is_insecure: bool,
     pub(crate) root_password_variable: Option<RootPasswordVariable>,
     /// The options that every member should share, and whether this node has each.
     pub(crate) safety_options: Vec<(&'static str, bool)>,
@@ -93,8 +97,7 @@ pub struct Settings {
     pub(crate) memory_sources: MemorySources,
     pub(crate) token_max_age: Option<Duration>,
     /// After this time without a leader, a node that has not caught up serves etcd's clients.
-    /// Without it, the time depends on whether the node reaches a majority.
-    pub(crate) wait_for_leader: Option<Duration>,
+    pub(crate) wait_for_leader: Duration,
 
     // Storage and consensus.
     pub data_dir: PathBuf,
@@ -185,9 +188,9 @@ impl Settings {
         is_kept.then(|| self.data_dir.join(CREDENTIALS))
     }
 
-    /// Returns how long a node that reaches no majority keeps etcd's clients away after its start.
-    pub(crate) fn leader_wait(&self) -> Duration {
-        self.wait_for_leader.unwrap_or(self.timing.time_to_find_leader())
+    /// Returns true if a new member needs `member add` or a join token, even without users.
+    pub(crate) fn has_closed_joins(&self) -> bool {
+        self.is_production || self.tls.serves_clients() || self.tls.peers.is_some()
     }
 
     /// Returns true if the node issues its own certificates.
@@ -203,7 +206,7 @@ impl Settings {
 /// Why the flags are rejected: a message with the flag, its value and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct SettingsError(String);
+pub struct SettingsError(pub(crate) String);
 
 impl From<AddressError> for SettingsError {
     fn from(error: AddressError) -> Self {
@@ -247,6 +250,7 @@ impl Settings {
         let listed = options.member.cluster.clone();
         let is_mapped = options.member.advertise.is_some();
         let is_id_of_host = options.member.node_id.is_of_host;
+        let says_production = options.is_in_production();
 
         // A known place overrides the ids in the flags.
         let is_placed = place.is_some();
@@ -271,6 +275,9 @@ impl Settings {
         };
         if client_binds.is_empty() {
             client_binds.push(client_bind.clone().into());
+        }
+        if !options.insecure && !options.etcd.etcd_layout {
+            exposure::check(&bind, &client_binds, &options.tls).map_err(SettingsError)?;
         }
         let client_address = match options.client_advertise {
             Some(address) => address,
@@ -300,6 +307,13 @@ impl Settings {
             addresses.iter().map(|address| resolve("--metrics-bind", address)).collect()
         };
 
+        // The log may have addresses that the flags have left out.
+        let is_production =
+            says_production || members.iter().any(|(_, address)| !address.is_loopback());
+        let record_name = options.member_record.as_deref().filter(|_| is_production);
+        let member_record =
+            record_name.map(|name| MemberRecord::new(name, options.tls.peer_key_file(), &data_dir));
+
         let memory_sources = match options.memory {
             Some(_) => MemorySources::default(),
             None => MemorySources::find(Path::new("/")),
@@ -316,7 +330,7 @@ impl Settings {
             announcement: options.announcement.into(),
             etcd: options.etcd,
             etcd_wal_dir: options.etcd_wal_dir.clone(),
-            tls: options.tls.load(options.production).map_err(SettingsError)?,
+            tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(default_client_threads),
             max_connections: options.max_connections,
@@ -335,10 +349,11 @@ impl Settings {
             is_id_of_host,
             is_cluster_id_given: options.cluster_id.is_some(),
             cluster_token: options.cluster_token,
-            has_open_joins: options.open_join,
+            member_record,
             initial_peers: options.initial_peers,
             client_port_offset: options.client_port_offset,
-            is_production: options.production,
+            is_production,
+            is_insecure: options.insecure,
             root_password_variable: options.root_password_variable,
             safety_options,
             halt: Halt::default(),
@@ -349,7 +364,7 @@ impl Settings {
             is_keep_time_implied,
             timing,
             rejoins: options.rejoin,
-            may_rejoin: options.auto_rejoin || options.rejoin,
+            may_rejoin: options.auto_rejoin || options.rejoin || options.has_redeemed_token,
             never_leads: options.never_lead,
             is_throwaway: options.throwaway,
             log_retention: options.log.retention(),
@@ -545,7 +560,7 @@ mod tests {
     use crate::config::{Options, TimingMode};
 
     fn settings(flags: &str) -> Result<Settings, String> {
-        let words = std::iter::once("kv-server").chain(flags.split_whitespace());
+        let words = ["kv-server", "--insecure"].into_iter().chain(flags.split_whitespace());
         let options = Options::try_parse_from(words).map_err(|error| error.to_string())?;
         Settings::try_from(options.node).map_err(|error| error.to_string())
     }
@@ -571,11 +586,11 @@ mod tests {
     }
 
     #[test]
-    fn revisions_are_kept_for_a_day_by_default() {
+    fn the_history_has_no_limit_of_time_or_revisions_by_default() {
         let keep_time =
             |node: &Settings| Duration::from_millis(node.flags.limit(kv_proto::Setting::KeepTime));
         let kept = |flags| settings(flags).map(|node| (node.keep_revisions, keep_time(&node)));
-        assert_eq!(kept(""), Ok((None, Duration::from_hours(24))));
+        assert_eq!(kept(""), Ok((None, Duration::ZERO)));
         let set = kept("--keep-revisions 7 --keep-time 90s");
         assert_eq!(set, Ok((Some(7), Duration::from_secs(90))));
         assert_eq!(kept("--keep-time 7d"), Ok((None, Duration::from_hours(7 * 24))));

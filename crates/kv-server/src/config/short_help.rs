@@ -3,7 +3,6 @@
 use clap::Command;
 
 const FLAGS: [(&str, &str); 14] = [
-    ("production", "Use the defaults that are safe for production"),
     ("data-dir", "Directory for the data"),
     ("cluster", "Raft addresses of all members"),
     ("node-id", "This node's ID in --cluster"),
@@ -12,6 +11,7 @@ const FLAGS: [(&str, &str); 14] = [
     ("metrics-bind", "Address for metrics and probes, without TLS"),
     ("join", "Join the cluster at these Raft addresses"),
     ("secure", "Use automatic TLS, and require a login"),
+    ("insecure", "Serve other machines without TLS or a login"),
     ("join-token", "Join a secure cluster with this token"),
     ("memory", "Memory that this node may use, such as 2GiB"),
     ("timing-mode", "fast, or slower to watch Raft: debug, demo"),

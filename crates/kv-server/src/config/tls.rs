@@ -219,14 +219,14 @@ enum ClientCertificate {
 }
 
 impl TlsOptions {
-    /// Checks the flags, and reads their files. `--production` rejects a CA that etcd would reject.
-    pub(crate) fn load(&self, is_production: bool) -> Result<TlsSettings, String> {
-        self.loaded.get_or_init(|| self.load_uncached(is_production)).clone()
+    /// Checks the flags, and reads their files.
+    pub(crate) fn load(&self) -> Result<TlsSettings, String> {
+        self.loaded.get_or_init(|| self.load_uncached()).clone()
     }
 
-    fn load_uncached(&self, is_production: bool) -> Result<TlsSettings, String> {
-        let clients = self.load_clients(is_production)?;
-        let peers = self.load_peers(is_production)?;
+    fn load_uncached(&self) -> Result<TlsSettings, String> {
+        let clients = self.load_clients()?;
+        let peers = self.load_peers()?;
         if self.tls.is_some() && peers.is_none() && matches!(clients, ClientCertificate::None) {
             return Err(
                 "--tls needs certificates: add --secure, --cert-file or --peer-cert-file".into()
@@ -279,7 +279,7 @@ impl TlsOptions {
     /// this node has each.
     pub(super) fn safety_options(&self) -> Vec<(&'static str, bool)> {
         let has_tls = self.is_secure() || self.names_certificates();
-        let requires_tls = has_tls && self.tls.unwrap_or_default() == Step::Require;
+        let requires_tls = has_tls && !self.is_moving();
         let mut all = vec![("tls=require", requires_tls)];
 
         // With --secure, the cluster decides the rest for all members.
@@ -295,6 +295,29 @@ impl TlsOptions {
             ]);
         }
         all
+    }
+
+    /// Returns true if one of these flags has this name.
+    pub(super) fn has_flag(name: &str) -> bool {
+        let flags = Self::augment_args(clap::Command::default());
+        flags.get_arguments().any(|flag| flag.get_long() == Some(name))
+    }
+
+    /// Returns true during the steps of `--tls` that still accept plaintext.
+    pub(super) fn is_moving(&self) -> bool {
+        self.tls.unwrap_or_default() != Step::Require
+    }
+
+    pub(super) fn verifies_peers(&self) -> bool {
+        self.is_secure() || self.peer_trusted_ca_file.is_some()
+    }
+
+    pub(super) fn serves_clients(&self) -> bool {
+        self.is_secure() || self.cert_file.is_some() || self.auto_tls
+    }
+
+    pub(super) fn peer_key_file(&self) -> Option<&Path> {
+        self.peer_key_file.as_deref()
     }
 
     fn admits_any_peer_name(&self) -> bool {
@@ -380,7 +403,7 @@ impl TlsOptions {
         options
     }
 
-    fn load_clients(&self, is_production: bool) -> Result<ClientCertificate, String> {
+    fn load_clients(&self) -> Result<ClientCertificate, String> {
         if self.is_secure() {
             return Ok(ClientCertificate::Unprepared);
         }
@@ -395,7 +418,6 @@ impl TlsOptions {
         let mut options = self.for_clients();
         options.identity = key_files(self.cert_file.as_ref(), self.key_file.as_ref());
         options.trusted_ca_file.clone_from(&self.trusted_ca_file);
-        options.rejects_unknown_critical_extensions = is_production;
         options.crl_file.clone_from(&self.client_crl_file);
         options.allowed_hostnames = words(&self.client_cert_allowed_hostname);
 
@@ -409,13 +431,12 @@ impl TlsOptions {
         }
     }
 
-    fn load_peers(&self, is_production: bool) -> Result<Option<PeerTls>, String> {
+    fn load_peers(&self) -> Result<Option<PeerTls>, String> {
         let mut options = self.common();
         options.identity = key_files(self.peer_cert_file.as_ref(), self.peer_key_file.as_ref());
         options.client_identity =
             key_files(self.peer_client_cert_file.as_ref(), self.peer_client_key_file.as_ref());
         options.trusted_ca_file.clone_from(&self.peer_trusted_ca_file);
-        options.rejects_unknown_critical_extensions = is_production;
         options.crl_file.clone_from(&self.peer_crl_file);
         options.allowed_common_names = words(&self.peer_cert_allowed_cn);
         options.allowed_hostnames = words(&self.peer_cert_allowed_hostname);
@@ -520,6 +541,7 @@ impl TlsSettings {
             is_self_signed,
             is_automatic,
             unrecorded: None,
+            local_only: None,
         }))
     }
 }

@@ -27,7 +27,7 @@ const FLAGS: &[(Fate, &str)] = &[
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
          initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config? \
          grpc-keepalive-interval watch-progress-notify-interval snapshot-catchup-entries \
-         wait-for-leader open-join? production?",
+         wait-for-leader production?",
     ),
     (
         Tls("listen-client-urls"),
@@ -107,6 +107,17 @@ pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) is_switch: bool,
     pub(super) fate: Fate,
+}
+
+impl Flag {
+    /// Returns true if this value of the flag says who may connect.
+    pub(super) fn restricts_access(self, value: &str) -> bool {
+        let name = self.name.trim_start_matches("peer-");
+        let is_restriction = matches!(name, "client-cert-auth" | "trusted-ca-file")
+            || name.ends_with("crl-file")
+            || name.contains("cert-allowed-");
+        is_restriction && !matches!(&*value.trim().to_lowercase(), "" | "0" | "false" | "off" | "*")
+    }
 }
 
 pub(super) fn all() -> impl Iterator<Item = Flag> {

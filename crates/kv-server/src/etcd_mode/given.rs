@@ -12,7 +12,7 @@ use super::config_file::{self, Line};
 const ACTIONS: [&str; 4] = ["help", "version", "print-config", "check-config"];
 
 /// etcd lacks these, so a file that was written for etcd must not silently replace them.
-const SAFETY_FLAGS: [&str; 4] = ["production", "auto-rejoin", "open-join", "wait-for-leader"];
+const SAFETY_FLAGS: [&str; 3] = ["production", "auto-rejoin", "wait-for-leader"];
 
 /// The values by the names of their flags. An empty value counts as none.
 #[derive(Debug, Default)]
@@ -20,6 +20,8 @@ pub(super) struct EtcdFlags {
     values: BTreeMap<&'static str, String>,
     /// A sentence for each name that is unknown, where etcd tolerates that.
     pub(super) unknown: Vec<String>,
+    /// A sentence for each restriction of access that was given, but is not among the values.
+    pub(super) lost_restrictions: Vec<String>,
 }
 
 impl EtcdFlags {
@@ -40,6 +42,7 @@ impl EtcdFlags {
         let mut given = Self::default();
         if let Some(path) = config_file {
             given.read_file(path).map_err(|why| format!("{path}: {why}"))?;
+            given.note_replaced_restrictions(&of_flags);
             of_flags.values.retain(|name, _| ACTIONS.contains(name) || SAFETY_FLAGS.contains(name));
         } else {
             given.read_variables(&variables)?;
@@ -75,15 +78,33 @@ impl EtcdFlags {
         }
     }
 
+    /// Notes the restrictions among the `flags` that the configuration file does not repeat.
+    fn note_replaced_restrictions(&mut self, flags: &Self) {
+        for flag in catalogue::all() {
+            let restricts =
+                |source: &Self| source.get(flag.name).is_some_and(|it| flag.restricts_access(it));
+            if restricts(flags) && !restricts(self) {
+                self.lost_restrictions.push(format!(
+                    "--{} has no effect beside a configuration file: move it into the file",
+                    flag.name
+                ));
+            }
+        }
+    }
+
     fn read_variables(&mut self, variables: &[(OsString, OsString)]) -> Result<(), String> {
         for (variable, value) in variables {
             let Some(variable) = variable.to_str() else { continue };
             let Some(name) = variable.strip_prefix("ETCD_") else { continue };
 
             // Images set ETCD_VERSION to say what they contain.
-            match catalogue::find(&name.to_lowercase().replace('_', "-")).filter(is_configurable) {
+            let name = name.to_lowercase().replace('_', "-");
+            match catalogue::find(&name).filter(is_configurable) {
                 Some(flag) => self.set(flag, text(value)?, variable)?,
-                None => self.unknown.push(format!("the variable {variable} has no effect")),
+                None => {
+                    let place = format!("the variable {variable}");
+                    self.note_unknown(&name, &value.to_string_lossy(), &place);
+                }
             }
         }
         Ok(())
@@ -134,11 +155,30 @@ impl EtcdFlags {
                     }
                 }
                 None => {
-                    self.unknown.push(format!("{place:?} in the configuration file has no effect"));
+                    let name = place.replace('_', "-");
+                    self.note_unknown(
+                        &name,
+                        &value,
+                        &format!("{place:?} in the configuration file"),
+                    );
                 }
             }
         }
         Ok(())
+    }
+
+    /// Notes a name that etcd ignores too. `place` says where it stands.
+    fn note_unknown(&mut self, name: &str, value: &str, place: &str) {
+        let is_meant =
+            |flag: &Flag| flag.restricts_access(value) && flags::resembles(name, flag.name);
+
+        match catalogue::all().find(is_meant) {
+            Some(Flag { name, .. }) => {
+                let why = format!("{place} has no effect: if it stands for --{name}, correct it");
+                self.lost_restrictions.push(why);
+            }
+            None => self.unknown.push(format!("{place} has no effect")),
+        }
     }
 
     /// `place` is the flag's name as the user has written it, for error messages.

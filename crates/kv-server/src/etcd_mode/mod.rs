@@ -14,7 +14,7 @@ use std::path::Path;
 
 use kv_proto::FEATURE_LEVEL;
 use raft_node::life_cycle::Markers;
-use raft_storage::{FileDisk, LogIdentity};
+use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
 use self::given::EtcdFlags;
 use self::translate::{Stored, translate, translate_restore};
@@ -91,6 +91,7 @@ pub fn prepare(
         identity: stored_identity(&data_dir).filter(|_| !is_replaced),
         given_urls: GivenUrls::read(&data_dir),
         has_etcd_data: layout::has_etcd_data(&data_dir),
+        has_log: data_dir.join(META_FILE).exists(),
     };
     translate(&given, &stored).map(Start::Node)
 }

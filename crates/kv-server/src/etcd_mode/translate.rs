@@ -21,6 +21,7 @@ use super::Translation;
 use super::catalogue::{self, Fate};
 use super::given::EtcdFlags;
 use crate::cluster::given_urls::GivenUrls;
+use crate::cluster::member_record::MemberRecord;
 use crate::config::is_anywhere;
 
 /// The minimum of the setting for `--max-txn-ops`. etcd has none.
@@ -37,6 +38,7 @@ pub(super) struct Stored {
     pub(super) identity: Option<LogIdentity>,
     pub(super) given_urls: Option<GivenUrls>,
     pub(super) has_etcd_data: bool,
+    pub(super) has_log: bool,
 }
 
 pub(super) fn translate(given: &EtcdFlags, stored: &Stored) -> Result<Translation, String> {
@@ -57,6 +59,7 @@ pub(super) fn translate(given: &EtcdFlags, stored: &Stored) -> Result<Translatio
         translator.switch("strict-reconfig-check");
     }
 
+    translator.restrictions(stored)?;
     translator.by_fate()?;
     translator.actions();
     translator.wal_dir();
@@ -409,6 +412,8 @@ impl<'a> Translator<'a> {
             stored.given_urls.as_ref().filter(|it| stored.identity.is_some() && it.urls == urls);
         self.flag("advertise", last.map_or(&advertised.address, |last| &last.address));
         self.flag("peer-urls", urls);
+        let token = self.given.get("initial-cluster-token").unwrap_or(DEFAULT_TOKEN);
+        self.flag("member-record", MemberRecord::file_name(&advertised.address, token));
         if self.given.is_on("force-new-cluster") {
             self.switch("force-new-cluster");
         }
@@ -520,6 +525,30 @@ impl<'a> Translator<'a> {
         })
     }
 
+    /// Rejects a new node if a restriction of access cannot take effect. A node with data has served
+    /// in the same way before, and an upgrade or a takeover must not stop it.
+    fn restrictions(&mut self, stored: &Stored) -> Result<(), String> {
+        let mut lost = self.given.lost_restrictions.clone();
+        for flag in catalogue::all() {
+            if let Fate::Tls(urls) = flag.fate
+                && self.given.get(flag.name).is_some_and(|value| flag.restricts_access(value))
+                && !self.listeners(urls).into_iter().any(has_tls)
+            {
+                lost.push(format!(
+                    "--{} has no effect, because --{urls} is not https: use https://, or remove \
+                     the flag",
+                    flag.name
+                ));
+            }
+        }
+
+        if !lost.is_empty() && !stored.has_log && !stored.has_etcd_data {
+            return Err(format!("this node would be open to everyone: {}", lost.join("; ")));
+        }
+        self.out.notes.append(&mut lost);
+        Ok(())
+    }
+
     /// Handles the flags that the [`catalogue`] passes through, ignores or rejects.
     fn by_fate(&mut self) -> Result<(), String> {
         for flag in catalogue::all() {
@@ -532,6 +561,7 @@ impl<'a> Translator<'a> {
                     self.flag(name, value);
                 }
                 Fate::Tls(_) | Fate::Rejected(_) if matches!(value, "false" | "off" | "*") => {}
+                Fate::Tls(_) if flag.restricts_access(value) => {}
                 Fate::Tls(urls) => {
                     self.note(name, &format!("has no effect: --{urls} is not https"));
                 }
@@ -540,14 +570,8 @@ impl<'a> Translator<'a> {
             }
         }
 
-        let same_as_native = [
-            "tls-min-version",
-            "tls-max-version",
-            "cipher-suites",
-            "production",
-            "auto-rejoin",
-            "open-join",
-        ];
+        let same_as_native =
+            ["tls-min-version", "tls-max-version", "cipher-suites", "production", "auto-rejoin"];
         for name in same_as_native {
             if let Some(value) = self.given.get(name) {
                 self.flag(name, joined(items(value)));
@@ -815,7 +839,7 @@ mod tests {
 
     #[test]
     fn the_wait_for_a_leader_follows_the_election_timeout_unless_it_is_given() {
-        let wait = |flags| settings(with_variables(flags, &[]).unwrap()).leader_wait();
+        let wait = |flags| settings(with_variables(flags, &[]).unwrap()).wait_for_leader;
 
         assert_eq!(wait("--election-timeout=5000"), Duration::from_secs(10));
         assert_eq!(wait("--wait-for-leader=1m"), Duration::from_mins(1));

@@ -23,7 +23,6 @@ use raft_node::{Histogram, Meters};
 use raft_storage::{Disk, FileDisk, is_segment_file};
 
 use super::Recent;
-use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;
 use crate::secure;
@@ -42,7 +41,6 @@ pub(crate) struct Reporter {
     pub(crate) gate: Gate,
     pub(crate) watches: Watches,
     pub(crate) ports: PortProtection,
-    pub(crate) joins: Arc<JoinGuard>,
     pub(crate) capped_flags: Vec<Setting>,
     pub(crate) safety_options: Vec<(&'static str, bool)>,
     pub(crate) standby_node: SharedStandbyNode,
@@ -84,7 +82,6 @@ impl Reporter {
             port_expiries: self.ports.expiries(),
             recent: self.recent.report(),
             exposure: self.standby_node.get().notes.exposure,
-            has_unprotected_joins: self.joins.is_unprotected(),
             ..Report::default()
         }
     }

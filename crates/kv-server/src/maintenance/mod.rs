@@ -21,7 +21,6 @@ mod connections;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -45,13 +44,13 @@ use self::announce::Announcer;
 use self::connections::Connections;
 use crate::cluster::changed_flags::ChangedFlags;
 use crate::cluster::given_urls::GivenUrls;
-use crate::cluster::join_guard::JoinGuard;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Announcement, MemorySources, RootPasswordVariable, SettingFlags, node_memory};
 use crate::log_messages;
 use crate::output::halt::Halt;
 use crate::secure::reset;
+use crate::startup::LocalOnly;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -69,7 +68,7 @@ pub(crate) struct Maintenance {
     /// The queue of the event loop, for inspecting this node's state.
     pub(crate) events: handoff::Sender<Event>,
     pub(crate) shared: SharedState,
-    pub(crate) joins: Arc<JoinGuard>,
+    pub(crate) local_only: LocalOnly,
     pub(crate) root_password_variable: Option<RootPasswordVariable>,
     /// The artificial delay of responses to clients.
     pub(crate) client_delay: Duration,
@@ -153,7 +152,7 @@ impl Maintenance {
             self.follow_memory();
 
             // A node may learn only after its start that authentication is enabled.
-            self.joins.warn_of_bypass(&self.shared.auth.get());
+            self.local_only.follow(&self.shared.auth.get());
             self.warn_of_open_cluster(&mut open_cluster_warnings);
 
             if let Some(flags) = flags.try_iter().last() {

@@ -10,7 +10,7 @@
 
 use std::io::{BufRead, Write};
 
-use raft_storage::{FileDisk, Tree, is_segment_file};
+use raft_storage::{FileDisk, Tree};
 
 use super::OfflineError;
 use crate::config::RecoverOptions;
@@ -18,11 +18,8 @@ use crate::log_messages;
 use crate::offline::new_cluster::recover::{self, LOSSES_FILE, OnDamage, Survivor};
 use crate::secure::keyring_file;
 
-const JOIN_WITH_FLAGS: &str = "with their usual flags, this release and empty data directories, \
-    they join the new cluster. If this node was no initial member, first give it the addresses of \
-    the initial members in --join. With etcd's flags, --production or --open-join=false, add each \
-    of the others as a new member instead, with 'etcdctl member add' or \
-    'kv-cli member add ADDRESS'.";
+const JOIN_WITH_FLAGS: &str = "add each as a new member, with 'kv-cli member add ADDRESS' or \
+    'etcdctl member add', and start it with an empty data directory.";
 
 /// An emptied member of a secure cluster has lost its certificates too.
 const JOIN_WITH_TOKENS: &str = "start each with an empty data directory, with this node's Raft \
@@ -54,11 +51,6 @@ pub fn run(
         writeln!(out, "the list of what the damage has cost is in {}", losses.display())?;
     }
 
-    // Only the names of the old segments show how the node has run.
-    let is_of_production = |name: &String| is_segment_file(name) && name.contains(".raft");
-    let was_production = Tree::new(&aside).names()?.iter().any(is_of_production);
-    let switch = if was_production { " --production" } else { "" };
-
     let aside = aside.display();
     let new = raft_storage::verify(&FileDisk::existing(dir)?)?;
     let node = new.identity.node_id.get();
@@ -68,8 +60,8 @@ pub fn run(
         out,
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
-         start it with: kv-server{switch} --node-id {node} --bind {address} --data-dir {}\n\
-         Its usual flags work too. Never start the other members on their old data: {joining}",
+         start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
+         Add its usual TLS flags or --insecure, or use all its usual flags. Never start the other members on their old data: {joining}",
         new.identity.cluster_id,
         new.recovered.last,
         flags::shell_path(dir),

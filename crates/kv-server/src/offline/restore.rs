@@ -175,7 +175,7 @@ fn print_next_steps(
     match start {
         MemberStart::Native { arguments, .. } => {
             // A snapshot does not say how its nodes were started.
-            writeln!(out, "The node needs its usual options too, such as --production.")?;
+            writeln!(out, "The node needs its usual options too, such as its TLS flags.")?;
             let words: Vec<_> = arguments.iter().map(|word| shell_word(word)).collect();
             writeln!(out, "start it with: kv-server {}", words.join(" "))
         }

@@ -28,7 +28,7 @@ mod saved;
 pub(crate) use self::agent::{Agent, AgentThread};
 pub(crate) use self::files::has_credentials;
 pub(crate) use self::issue::{now, presented, validity_of};
-pub(crate) use self::prepare::prepare;
+pub(crate) use self::prepare::{follow_keyring, prepare};
 pub(crate) use self::saved::{
     FirstKeyring, has_only_own_authority, keyring_file, newest_authority,
 };

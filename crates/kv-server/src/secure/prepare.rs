@@ -38,23 +38,13 @@ pub(crate) fn prepare(
 ) -> Result<bool, String> {
     let dir = options.member.data_dir.clone();
 
-    // A keyring that the node may not access is not missing. Reading it reports the real cause.
-    let may_have_keyring = keyring_file(&dir)
-        .try_exists()
-        .unwrap_or_else(|_| dir.join(TLS).is_dir() && !options.tls.names_certificates());
-    if !options.tls.is_secure() && !may_have_keyring {
+    follow_keyring(options)?;
+    if !options.tls.is_secure() {
         return Ok(false);
     }
-    if options.tls.names_certificates() {
-        return Err(format!(
-            "{} belongs to a node that issues its own certificates: remove the certificate flags",
-            dir.display()
-        ));
-    }
 
-    options.tls.set_secure();
     // Invalid TLS flags are reported later, with the other flags.
-    let Ok(flags) = options.tls.load(options.production) else { return Ok(false) };
+    let Ok(flags) = options.tls.load() else { return Ok(false) };
 
     let before = SavedKeyring::read(&dir)?;
     let mut saved = before.clone();
@@ -69,6 +59,7 @@ pub(crate) fn prepare(
         }
         let keyring = fetch(options, &token.expose().parse()?, wait)?;
         saved = SavedKeyring { keyring, ..SavedKeyring::default() };
+        options.has_redeemed_token = true;
     }
 
     let mut step = flags.step;
@@ -100,6 +91,28 @@ pub(crate) fn prepare(
     }
     options.tls.use_automatic(&dir, step, bootstraps)?;
     Ok(bootstraps)
+}
+
+/// Makes a node secure if its data directory has a keyring, even without `--secure`.
+pub(crate) fn follow_keyring(options: &mut NodeOptions) -> Result<(), String> {
+    let dir = &options.member.data_dir;
+
+    // A keyring that the node may not access is not missing. Reading it reports the real cause.
+    let may_have_keyring = keyring_file(dir)
+        .try_exists()
+        .unwrap_or_else(|_| dir.join(TLS).is_dir() && !options.tls.names_certificates());
+    if !options.tls.is_secure() && !may_have_keyring {
+        return Ok(());
+    }
+    if options.tls.names_certificates() {
+        return Err(format!(
+            "{} belongs to a node that issues its own certificates: remove the certificate flags",
+            dir.display()
+        ));
+    }
+
+    options.tls.set_secure();
+    Ok(())
 }
 
 /// Returns true if the node has, or had, other members.

@@ -11,7 +11,7 @@ use wire_tls::{ServerTls, Step};
 
 use crate::config::{ClientBind, Settings};
 use crate::secure::Agent;
-use crate::startup::{EarlyPorts, PortProtection, StartError};
+use crate::startup::{EarlyPorts, LocalOnly, PortProtection, StartError};
 
 /// All listening sockets of a node, except for the Raft port.
 pub(super) struct Listeners {
@@ -84,6 +84,7 @@ pub(super) struct PortSecurity {
     pub(super) protection: PortProtection,
     /// Keeps the certificates of a secure cluster current.
     pub(super) agent: Option<Agent>,
+    pub(super) local_only: LocalOnly,
 }
 
 impl PortSecurity {
@@ -99,6 +100,11 @@ impl PortSecurity {
             agent.manage_client_port(tls);
         }
 
+        let local_only = LocalOnly::load(settings, auth);
+        if let Some(tls) = &mut tls {
+            local_only.guard(tls);
+        }
+
         let protection = PortProtection::examine(settings, tls.as_ref());
         for warning in &protection.warnings {
             warn!("{warning}");
@@ -111,6 +117,6 @@ impl PortSecurity {
             warn!("{warning}");
         }
 
-        Ok(Self { tls, protection, agent })
+        Ok(Self { tls, protection, agent, local_only })
     }
 }

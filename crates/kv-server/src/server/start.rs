@@ -3,7 +3,6 @@
 //! This file has the sequence. [`wiring`](super::wiring) has the arguments of each part.
 
 use std::path::Path;
-use std::time::Duration;
 use std::{io, thread};
 
 use kv_node::replica::{Query, Replica, RequestId};
@@ -17,10 +16,6 @@ use crate::config::{Settings, read_ahead_bytes};
 use crate::snapshots::StateFile;
 use crate::startup::{self, EarlyPorts, RaftPort, StartError, descriptors};
 use crate::{incomplete, log_messages};
-
-/// How long a node that reaches a majority waits for a leader by default. Its peers may have cached
-/// its former IP address, for 30 seconds in Kubernetes, and then pause before they reconnect.
-const CONNECTED_LEADER_WAIT: Duration = Duration::from_mins(1);
 
 impl Server {
     /// Starts a node on the ports that were opened before its data directory.
@@ -38,21 +33,26 @@ impl Server {
 
         // 2. Load the log and the store, and what they say about certificates and peers.
         let mut node = startup::load(settings)?;
-        let PortSecurity { tls, protection, agent } = PortSecurity::prepare(settings, &node.store)?;
+        if let Some(record) = &settings.member_record {
+            record.write();
+        }
+        let PortSecurity { tls, protection, agent, local_only } =
+            PortSecurity::prepare(settings, &node.store)?;
         let discovery = startup::discovery(settings, &node.store, agent.as_ref())?;
         let data_description = describe_data(&settings.data_dir, &node.replica);
         start_read_ahead(settings, &node.store)?;
 
         // 3. Create the queues and the shared values that connect the threads.
         let (wiring, queues, gateway_queues) =
-            Wiring::new(settings, &node, &open_files, tls.as_ref());
+            Wiring::new(settings, &node, &open_files, tls.as_ref(), local_only);
         listeners.metrics.pass_to(&wiring.http, tls.as_ref());
 
         // 4. Start the threads of the watches and the clients, to which the core sends results.
         // The watches and the core must know whether the state is complete or has to catch up.
         let completeness =
             incomplete::completeness(&settings.data_dir, &node.store, &mut node.replica);
-        limit_leader_wait(settings, &mut node.replica);
+        let leader_wait = settings.wait_for_leader;
+        node.replica.query_when_leaderless(leader_wait, RequestId::default(), Query::Leaderless);
         let watch_thread = wiring.start_watches(&node.store, completeness)?;
         let watches = watch_thread.watches();
         let clients = wiring.start_clients(listeners.clients, tls, &watches, &queues)?;
@@ -95,14 +95,6 @@ impl Server {
             etcd_dir: etcd_dir(settings),
             data: data_description,
         })
-    }
-}
-
-/// Tells the replica when to admit etcd's clients although it has found no leader.
-fn limit_leader_wait(settings: &Settings, replica: &mut Replica) {
-    replica.query_when_leaderless(settings.leader_wait(), RequestId::default(), Query::Leaderless);
-    if settings.wait_for_leader.is_none() {
-        replica.extend_leader_wait(CONNECTED_LEADER_WAIT);
     }
 }
 

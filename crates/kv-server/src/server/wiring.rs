@@ -48,8 +48,8 @@ use crate::readiness::Readiness;
 use crate::secure::presented;
 use crate::snapshots::{MIN_FLEXIBLE_RATE, StateFile};
 use crate::startup::{
-    LoadedNode, PortProtection, RaftPort, StartError, descriptors, directory, follow_records,
-    layout, network_config, restart_if_superseded,
+    LoadedNode, LocalOnly, PortProtection, RaftPort, StartError, descriptors, directory,
+    follow_records, layout, network_config, restart_if_superseded,
 };
 use crate::system::{SystemClock, unix_millis};
 use crate::threads::{BackendParts, KvBackend, WatchThread};
@@ -65,6 +65,7 @@ pub(super) struct Wiring<'a> {
     identity: Header,
     pub(super) shared: SharedState,
     joins: Arc<JoinGuard>,
+    local_only: LocalOnly,
     bounds: Bounds,
     /// Passes HTTP connections to the gateway.
     pub(super) http: kv_gateway::Connections,
@@ -117,6 +118,7 @@ impl<'a> Wiring<'a> {
         node: &LoadedNode,
         open_files: &descriptors::Shares,
         tls: Option<&ClientPortTls>,
+        local_only: LocalOnly,
     ) -> (Self, CoreQueues, GatewayQueues) {
         let (senders, inbox, steps) = loop_queues(settings);
         let (report_sender, report_receiver) = crossbeam_channel::bounded(MAX_PENDING_REPORTS);
@@ -148,13 +150,23 @@ impl<'a> Wiring<'a> {
         };
 
         let joins = Arc::new(JoinGuard::new(settings, tls, shared.clone()));
-        joins.warn_of_bypass(node.store.auth());
 
         let identity =
             Header { cluster_id: node.cluster_id, node_id: settings.node_id, ..Header::default() };
         let events = senders.inside.clone();
         (
-            Self { settings, identity, shared, joins, bounds, http, gate, readiness, events },
+            Self {
+                settings,
+                identity,
+                shared,
+                joins,
+                local_only,
+                bounds,
+                http,
+                gate,
+                readiness,
+                events,
+            },
             CoreQueues { reports: report_sender, inbox, senders },
             GatewayQueues { inboxes, reports: report_receiver, steps },
         )
@@ -321,7 +333,6 @@ impl<'a> Wiring<'a> {
             gate: self.gate.clone(),
             watches: watches.clone(),
             ports,
-            joins: Arc::clone(&self.joins),
             capped_flags: self.settings.announcement.capped_flags.clone(),
             safety_options,
             standby_node: self.shared.standby_node.clone(),
@@ -402,7 +413,7 @@ impl<'a> Wiring<'a> {
             events: events.clone(),
             given: None,
             memory_sources: settings.memory_sources.clone(),
-            joins: Arc::clone(&self.joins),
+            local_only: self.local_only.clone(),
             root_password_variable: settings.root_password_variable,
             news,
             halt: settings.halt.clone(),

@@ -10,6 +10,7 @@
 //! | a gRPC call | `Unavailable`, with the reason |
 //! | a gRPC client that waits for the server's settings | none, so that it does not use this node |
 //! | a native client | a temporary failure in place of the welcome, so it pins no cluster id |
+//! | `kv-cli init` | the same, and the node's next decision may bootstrap; or a denial |
 //!
 //! Traffic is light, so each connection has a thread. This module never reads the node's state,
 //! and does not log.
@@ -17,13 +18,17 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use kv_gateway::{HttpVersion, Waiting, has_request};
-use kv_native::{ClientPortTls, HELLO_TIMEOUT, Listener, Protocol, plaintext_rejection, protocol};
-use kv_proto::ServerHello;
+use kv_native::{
+    ClientPortTls, HELLO_TIMEOUT, Listener, Protocol, REQUIRES_TLS, protocol, rejection,
+};
+use kv_proto::auth::ROOT;
+use kv_proto::{ClientHello, FrameReader, MAX_HELLO_BYTES, RpcError, ServerHello};
 use mio::{Events, Poll, Token, Waker};
 use wire::transport::Transport;
 
@@ -68,6 +73,38 @@ pub struct EarlyPorts {
 struct Notice {
     reason: Mutex<String>,
     started_at: SystemTime,
+    /// A client has permitted a bootstrap since the last decision.
+    is_bootstrap_permitted: AtomicBool,
+}
+
+/// How one group of listeners treats its clients.
+#[derive(Clone, Debug, Default)]
+struct Rules {
+    tls: Option<ClientPortTls>,
+    permitters: Permitters,
+}
+
+/// Who may permit a bootstrap. A waiting node has no users, and no tenant may create an empty
+/// cluster in place of a lost one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Permitters {
+    /// The listener is for probes, or the node needs no permission.
+    #[default]
+    Nobody,
+    /// Whoever presents root's certificate, or the node's own.
+    Certified,
+    /// With `--insecure`.
+    Anybody,
+}
+
+impl Permitters {
+    fn of(settings: &Settings) -> Self {
+        match (settings.needs_permission(), settings.is_insecure) {
+            (false, _) => Self::Nobody,
+            (true, false) => Self::Certified,
+            (true, true) => Self::Anybody,
+        }
+    }
 }
 
 impl EarlyPorts {
@@ -77,10 +114,15 @@ impl EarlyPorts {
         let probes = probes.collect::<Result<Vec<_>, StartError>>()?;
 
         let reason = Mutex::new(STARTING.to_owned());
-        let notice = Arc::new(Notice { reason, started_at: SystemTime::now() });
+        let notice = Arc::new(Notice {
+            reason,
+            started_at: SystemTime::now(),
+            is_bootstrap_permitted: false.into(),
+        });
 
         let listeners = probes.iter().map(|(_, it)| it.try_clone().map(Listener::from));
-        let acceptor = Acceptor::start(listeners.collect::<Result<_, _>>()?, None, &notice)?;
+        let listeners = listeners.collect::<Result<_, _>>()?;
+        let acceptor = Acceptor::start(listeners, Rules::default(), &notice)?;
         Ok(Self { notice, probes, _probe_acceptor: acceptor, clients: Mutex::default() })
     }
 
@@ -109,8 +151,14 @@ impl EarlyPorts {
             listeners.extend(listen_to_probes(*address).map(Listener::from));
         }
 
-        let acceptor = Acceptor::start(listeners, tls, &self.notice).ok().flatten()?;
+        let rules = Rules { tls, permitters: Permitters::of(settings) };
+        let acceptor = Acceptor::start(listeners, rules, &self.notice).ok().flatten()?;
         Some((binds, acceptor))
+    }
+
+    /// Returns true if a client has permitted a bootstrap since the last call.
+    pub(super) fn take_permission(&self) -> bool {
+        self.notice.is_bootstrap_permitted.swap(false, Ordering::Relaxed)
     }
 
     /// Ends the wait, and closes the client ports so that the node can bind them.
@@ -151,7 +199,7 @@ impl Acceptor {
     /// Returns `None` if there is no listener.
     fn start(
         listeners: Vec<Listener>,
-        tls: Option<ClientPortTls>,
+        rules: Rules,
         notice: &Arc<Notice>,
     ) -> io::Result<Option<Self>> {
         if listeners.is_empty() {
@@ -165,7 +213,7 @@ impl Acceptor {
         let stop = Waker::new(poll.registry(), STOP)?;
 
         let notice = Arc::clone(notice);
-        let run = move || accept(poll, &listeners, tls.as_ref(), &notice);
+        let run = move || accept(poll, &listeners, &rules, &notice);
         let thread = thread::Builder::new().name("lobby".into()).spawn(run)?;
         Ok(Some(Self { stop, thread: Some(thread) }))
     }
@@ -183,12 +231,7 @@ impl Drop for Acceptor {
 }
 
 /// Accepts connections until [`STOP`], and starts a thread for each.
-fn accept(
-    mut poll: Poll,
-    listeners: &[Listener],
-    tls: Option<&ClientPortTls>,
-    notice: &Arc<Notice>,
-) {
+fn accept(mut poll: Poll, listeners: &[Listener], rules: &Rules, notice: &Arc<Notice>) {
     let mut open = OpenConnections::new();
     let mut events = Events::with_capacity(listeners.len() + 1);
     let mut timeout = None;
@@ -217,10 +260,10 @@ fn accept(
 
             let weak = Arc::downgrade(&socket);
             let notice = Arc::clone(notice);
-            let tls = tls.cloned();
-            let accepts_plaintext =
-                listener.accepts_plaintext || tls.as_ref().is_none_or(|tls| tls.accepts_plaintext);
-            let run = move || respond(&socket, tls.as_ref(), accepts_plaintext, &notice);
+            let rules = rules.clone();
+            let accepts_plaintext = listener.accepts_plaintext
+                || rules.tls.as_ref().is_none_or(|tls| tls.accepts_plaintext);
+            let run = move || respond(&socket, &rules, accepts_plaintext, &notice);
 
             // Without a thread the connection is closed, and its client tries again.
             if let Ok(thread) = thread::Builder::new().name("lobby-client".into()).spawn(run) {
@@ -249,7 +292,7 @@ fn close_oldest_if_full(open: &mut OpenConnections) {
 /// Tells one client, in its own protocol, that the node is waiting.
 fn respond(
     socket: &Arc<TcpStream>,
-    tls: Option<&ClientPortTls>,
+    rules: &Rules,
     accepts_plaintext: bool,
     notice: &Notice,
 ) -> io::Result<()> {
@@ -259,23 +302,39 @@ fn respond(
 
     let mut peeked = [0; 32];
     let count = socket.peek(&mut peeked)?;
-    let stream: Arc<dyn Transport> = match tls {
+    let (stream, is_certified): (Arc<dyn Transport>, _) = match &rules.tls {
         Some(tls) if wire_tls::begins_handshake(&peeked[..count]) => {
-            tls.server.accept(Arc::clone(socket))?.complete(HELLO_TIMEOUT)?
+            let stream = tls.server.accept(Arc::clone(socket))?.complete(HELLO_TIMEOUT)?;
+            let is_root = stream.peer_common_name().is_some_and(|name| name == ROOT);
+            let is_certified = is_root || stream.peer_has_own_certificate();
+            (stream, is_certified)
         }
-        _ => Arc::clone(socket) as _,
+        _ => (Arc::clone(socket) as _, false),
     };
 
     let mut input = Vec::new();
     let protocol = read_until(&*stream, &mut input, HELLO_TIMEOUT, protocol)?;
     if !stream.is_encrypted() && !accepts_plaintext {
-        return send_last(&*stream, &plaintext_rejection(protocol));
+        return send_last(&*stream, &rejection(protocol, REQUIRES_TLS));
     }
 
     let reason = lock(&notice.reason).clone();
     let Protocol::Http(http) = protocol else {
+        let permits = read_until(&*stream, &mut input, HELLO_TIMEOUT, permits_bootstrap)?;
         let mut frames = Vec::new();
-        ServerHello::write_waiting(&reason, &mut frames).map_err(io::Error::other)?;
+        let written = match rules.permitters {
+            Permitters::Certified if permits && !is_certified => {
+                let denial = RpcError::NotPermitted;
+                ServerHello::Refused(denial.into()).write(&mut frames)
+            }
+            permitters => {
+                let counts = permits && permitters != Permitters::Nobody;
+                notice.is_bootstrap_permitted.fetch_or(counts, Ordering::Relaxed);
+                ServerHello::write_waiting(&reason, &mut frames)
+            }
+        };
+
+        written.map_err(io::Error::other)?;
         return send_last(&*stream, &frames);
     };
 
@@ -287,6 +346,13 @@ fn respond(
 
     let waiting = Waiting { reason, version: kv_node::VERSION, started_at: notice.started_at };
     waiting.serve(stream, http, input, HELLO_TIMEOUT)
+}
+
+/// Returns whether a native client's hello permits a bootstrap, or `None` if it is incomplete.
+fn permits_bootstrap(mut input: &[u8]) -> Option<bool> {
+    let mut frames = FrameReader::new(MAX_HELLO_BYTES);
+    frames.fill(&mut input).ok()?;
+    frames.next_frame().map_or(Some(false), |body| body.map(ClientHello::permits_bootstrap))
 }
 
 /// Appends to `input` until `find` has a result.

@@ -19,7 +19,8 @@
 //! 5. `load` opens the log and the store, if necessary with the help of `damaged_log`.
 //!
 //! `peers` has the network settings, `descriptors` divides the open file limit, and `protection`
-//! assesses the ports. `start_error` lists the reasons why a node does not start.
+//! assesses the ports. `local_only` keeps other machines from a new port that admits anyone.
+//! `start_error` lists the reasons why a node does not start.
 //!
 //! # Terms of `raft-lifecycle`
 //!
@@ -43,6 +44,7 @@ mod early_ports;
 mod force_flag;
 mod join;
 mod load;
+mod local_only;
 mod peer_names;
 mod peers;
 mod placement;
@@ -59,9 +61,10 @@ mod waiting;
 
 pub use early_ports::EarlyPorts;
 pub(crate) use load::{LoadedNode, OpenedLog, has_peers, load, open_log, raft_config};
+pub(crate) use local_only::LocalOnly;
 pub(crate) use peers::{directory, discovery, follow_records, network_config};
 pub(crate) use protection::PortProtection;
-pub use sequence::{PreparedStart, prepare_start};
+pub use sequence::{PreparedStart, check_start, prepare_start};
 pub(crate) use sequence::{RaftPort, restart_if_superseded};
 pub use start_error::StartError;
 pub(crate) use takeover::layout;

@@ -29,28 +29,44 @@ pub(super) fn settings(
     options: &NodeOptions,
     waiting: &mut Waiting<'_>,
 ) -> Result<Settings, StartError> {
-    let dir = &options.member.data_dir;
-    let contacts = options.contacts();
-    let markers = Markers::new(dir);
-
-    let place = if markers.has_usable_log() {
-        // Opening the log explains in more detail what is wrong with it.
-        let identity = FileDisk::create(dir).and_then(|disk| raft_storage::identity(&disk));
-        identity.ok().flatten().and_then(|identity| place_of_log(options, &identity, &markers))
-    } else if contacts.is_empty() {
-        None
-    } else {
-        // A joining node knows only itself until a contact responds.
-        let id = options.member.node_id.id;
-        Some((id, Members::single(id, await_own_address(options, &contacts, waiting))))
-    };
-
+    let place = place(options, |contacts| Some(await_own_address(options, contacts, waiting)));
     let settings = Settings::new(options.clone(), place).map_err(StartError::Flags)?;
+
     // This warning precedes the wait for the other nodes, which may never reach this one.
     if let Some(problem) = &settings.loopback_name {
         warn!("{problem}");
     }
     Ok(settings)
+}
+
+/// Like [`settings`], but does not wait for a route.
+pub(super) fn preview(options: &NodeOptions) -> Result<Settings, StartError> {
+    let place = place(options, |contacts| address_towards(options, contacts));
+    Settings::new(options.clone(), place).map_err(StartError::Flags)
+}
+
+/// Returns the node's id and the members, unless the flags decide them. `own_address` returns where
+/// the contacts reach a joining node.
+fn place(
+    options: &NodeOptions,
+    own_address: impl FnOnce(&[Address]) -> Option<Address>,
+) -> Option<(u64, Members)> {
+    let dir = &options.member.data_dir;
+    let markers = Markers::new(dir);
+    if markers.has_usable_log() {
+        // Opening the log explains in more detail what is wrong with it.
+        let identity = raft_storage::identity(&FileDisk::existing(dir).ok()?).ok()??;
+        return place_of_log(options, &identity, &markers);
+    }
+
+    let contacts = options.contacts();
+    if contacts.is_empty() {
+        return None;
+    }
+
+    // A joining node knows only itself until a contact responds.
+    let id = options.member.node_id.id;
+    Some((id, Members::single(id, own_address(&contacts)?)))
 }
 
 /// Returns the id and the members of a node that has a log. Returns `None` if the flags count as
@@ -121,23 +137,28 @@ fn own_address(options: &NodeOptions, id: u64, stored: &Members) -> Option<Addre
     Some(before.with_port(port))
 }
 
-/// Returns the address at which the `contacts` reach a node that joins.
+/// Returns the address at which the `contacts` reach a node that joins, if there is a route.
+fn address_towards(options: &NodeOptions, contacts: &[Address]) -> Option<Address> {
+    let given = given_address(options);
+    if let Some(address) = given.filter(|address| !is_anywhere(address)) {
+        return Some(address.clone());
+    }
+
+    let ip = local_ip(contacts.iter().map(Address::to_string))?;
+    Some(SocketAddr::new(ip, given.map_or(DEFAULT_PORT, Address::port)).into())
+}
+
 fn await_own_address(
     options: &NodeOptions,
     contacts: &[Address],
     waiting: &mut Waiting<'_>,
 ) -> Address {
-    let given = given_address(options);
-    if let Some(address) = given.filter(|address| !is_anywhere(address)) {
-        return address.clone();
-    }
-
-    let contacts: Vec<_> = contacts.iter().map(Address::to_string).collect();
     loop {
-        if let Some(ip) = local_ip(contacts.clone()) {
-            return SocketAddr::new(ip, given.map_or(DEFAULT_PORT, Address::port)).into();
+        if let Some(address) = address_towards(options, contacts) {
+            return address;
         }
 
+        let contacts: Vec<_> = contacts.iter().map(Address::to_string).collect();
         let why = format!("waiting to join the cluster: {}: no route to host", contacts.join(", "));
         waiting.because(&why, None);
         thread::sleep(PAUSE);

@@ -1,13 +1,16 @@
 //! [`PortProtection`]: how well TLS protects the client port and the Raft port.
 //!
-//! The assessment goes to the log at every start, and to the metrics. It never rejects a start.
+//! The assessment goes to the log at every start, and to the metrics. A port can be
+//! unprotected only with `--insecure`, with etcd's flags, or during a move to TLS.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use addresses::Address;
 use kv_gateway::PortReport;
 use kv_limits::{Limit, Resource};
-use kv_native::ClientPortTls;
+use kv_native::{ClientPortTls, LOCAL_ONLY};
 use wire_tls::{Expiry, ExpiryKind, ServerTls, Step};
 
 use crate::config::{ClientBind, LoopbackName, Settings, is_anywhere};
@@ -18,6 +21,8 @@ pub(crate) struct PortProtection {
     all: [Port; 2],
     /// The cluster issues its own certificates.
     is_secure: bool,
+    /// While this is set, the client port serves no other machine without a login.
+    local_only: Option<Arc<AtomicBool>>,
     /// The port that listens on loopback because of a host name.
     with_loopback_name: Option<&'static str>,
     /// What the operator should know, a sentence each.
@@ -102,15 +107,23 @@ impl PortProtection {
         }
 
         let with_loopback_name = settings.loopback_name.as_ref().map(LoopbackName::port_name);
-        Self { all, is_secure: settings.is_secure(), with_loopback_name, warnings }
+        let local_only = clients.and_then(|tls| tls.local_only.clone());
+        Self { all, is_secure: settings.is_secure(), local_only, with_loopback_name, warnings }
     }
 
     /// Returns the warning for a node whose cluster has authentication disabled, if it needs one.
     pub(crate) fn warning_without_login(&self) -> Option<&'static str> {
-        self.all.iter().any(|port| port.relies_on_login).then_some(
+        let warning = if self.is_local_only() {
+            LOCAL_ONLY
+        } else {
             "the client port is unprotected: TLS encrypts it, but anyone who reaches it has full \
-             access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file",
-        )
+             access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file"
+        };
+        self.all.iter().any(|port| port.relies_on_login).then_some(warning)
+    }
+
+    fn is_local_only(&self) -> bool {
+        self.local_only.as_ref().is_some_and(|it| it.load(Ordering::Relaxed))
     }
 
     /// Returns the most urgent date of each kind in the TLS files of each port.
@@ -151,7 +164,7 @@ impl PortProtection {
         let report = |port: &Port| PortReport {
             name: port.name,
             is_unprotected: port.warning.is_some(),
-            relies_on_login: port.relies_on_login,
+            relies_on_login: port.relies_on_login && !self.is_local_only(),
             has_loopback_name: self.with_loopback_name == Some(port.name),
             expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
             has_invalid_files: port.tls.as_ref().map(ServerTls::has_invalid_files),
@@ -203,7 +216,8 @@ mod tests {
     use crate::config::Options;
 
     fn unprotected(flags: &str) -> Vec<&'static str> {
-        let options = Options::parse_from(format!("kv-server {flags}").split_whitespace());
+        let options =
+            Options::parse_from(format!("kv-server --insecure {flags}").split_whitespace());
         let ports = PortProtection::examine(&Settings::try_from(options.node).unwrap(), None);
         let found: Vec<_> = ports.report().into_iter().filter(|it| it.is_unprotected).collect();
         assert_eq!(found.len(), ports.warnings.len(), "{:?}", ports.warnings);

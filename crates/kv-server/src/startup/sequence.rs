@@ -25,8 +25,8 @@ use super::superseded::{self, OldData, is_of_client};
 use super::suspension::{explain_conflict, explain_recovery};
 use super::takeover::{self, TakeoverOutcome};
 use super::waiting::{Waiting, explain};
-use super::{EarlyPorts, StartError, force_flag, placement, rejoin, restored_alone};
-use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
+use super::{EarlyPorts, LocalOnly, StartError, force_flag, placement, rejoin, restored_alone};
+use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings, SettingsError};
 use crate::offline::{new_cluster, recover};
 use crate::output::halt::{Halt, restart};
 use crate::output::service_manager;
@@ -78,6 +78,8 @@ impl RaftPort {
 /// If the flags contradict each other, a port is taken, the data directory must not be used, or
 /// the cluster rejects the node.
 pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartError> {
+    check_variables(&options)?;
+
     // Liveness probes must succeed during every wait that follows.
     let early_ports = EarlyPorts::open(&probe_addresses(&options))?;
     let mut waiting = Waiting::new(&early_ports);
@@ -99,6 +101,7 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
         markers: Markers::new(&settings.data_dir),
         intent: settings.intent(),
         settings,
+        early_ports: &early_ports,
         waiting,
         peer_names: PeerNames::default(),
         bootstraps_secure,
@@ -109,6 +112,34 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
 
     restored_alone::check(&settings)?;
     Ok(PreparedStart { settings, early_ports, raft_port })
+}
+
+/// Returns the settings with which the node would start, without waiting or changing anything.
+///
+/// # Errors
+///
+/// If the options alone, or together with the data directory, would stop a start.
+pub fn check_start(options: &NodeOptions) -> Result<Settings, StartError> {
+    check_variables(options)?;
+
+    let mut options = options.clone();
+    secure::follow_keyring(&mut options)?;
+    placement::preview(&options)
+}
+
+/// Rejects a new node whose operator has misspelled a protection. One with data has run without it
+/// before, and only gets the warning.
+fn check_variables(options: &NodeOptions) -> Result<(), StartError> {
+    let dir = &options.member.data_dir;
+    let has_data = || dir.join(META_FILE).exists() || takeover::layout::has_etcd_data(dir);
+
+    match &options.misspelled_protection {
+        Some(misspelling) if !has_data() => Err(StartError::Flags(SettingsError(format!(
+            "{misspelling} A new node does not start without that protection: correct or remove \
+             the variable"
+        )))),
+        _ => Ok(()),
+    }
 }
 
 /// Resolves `--metrics-bind`. An address that fails is reported later, with the other flags.
@@ -126,6 +157,7 @@ struct Sequence<'a> {
     /// What the flags say about the node's id and cluster.
     intent: Intent,
     markers: Markers,
+    early_ports: &'a EarlyPorts,
     waiting: Waiting<'a>,
     peer_names: PeerNames,
     /// If its directory is empty, the node would bootstrap a secure cluster.
@@ -243,6 +275,9 @@ impl Sequence<'_> {
             }
         }
 
+        if contents == Contents::Empty {
+            LocalOnly::mark(&self.settings)?;
+        }
         self.markers.remove_former_members()?;
         force_flag::record(&self.settings);
         Ok((self.settings, port))
@@ -308,19 +343,21 @@ impl Sequence<'_> {
         intent: &Intent,
         contents: Contents,
     ) -> Result<Decision, StartError> {
-        let marks = self.markers.evidence(intent)?;
+        // A client's permission is not stored, so it cannot outlast the moment that it was meant for.
+        let mut marks = self.markers.evidence(intent)?;
+        marks.may_bootstrap |= self.early_ports.take_permission();
+
         let decision = port.inquirer.decide(intent, contents, &marks);
         self.markers.store_evidence(&marks, &decision)?;
         Ok(decision)
     }
 
-    /// Fails if a production cluster would be created without the authentication that its operator
-    /// expects.
+    /// Fails if a cluster would be created without the authentication that its operator expects.
     fn check_root_password(&self, place: &Place) -> Result<(), StartError> {
         let settings = &self.settings;
         // A late initial member learns the timeline from the cluster, which exists already.
         let creates_cluster = place.marks.timeline.is_none();
-        let is_checked = settings.is_production && creates_cluster && !settings.is_secure();
+        let is_checked = creates_cluster && !settings.is_secure();
 
         match settings.root_password_variable {
             Some(variable) if is_checked => Err(variable.rejection().into()),

@@ -9,6 +9,7 @@ use log::warn;
 use raft_lifecycle::Reason;
 
 use super::EarlyPorts;
+use crate::cluster::member_record::MemberRecord;
 use crate::config::Settings;
 use crate::output::service_manager;
 
@@ -112,12 +113,16 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
         format!("run {}", resolve("rejoin"))
     };
     let separate = resolve("separate");
+    let check_volume = format!(
+        "If the cluster has run before, check that {dir} is the right directory and that its \
+         volume is mounted, and start the other members"
+    );
     let has_etcd_flags = settings.has_etcd_layout();
 
     Some(match reason {
-        // etcd's flags have no --rejoin, --bootstrap, --join or --secure.
+        // etcd's flags have no --cluster, --rejoin, --join or --secure.
         Reason::FoundersSilent(_) if has_etcd_flags => {
-            "Start all founders with the same --initial-cluster".into()
+            "Start the other initial members, with the same --initial-cluster".into()
         }
         Reason::NoMember { .. } if has_etcd_flags => format!("To join, {JOIN_AS_ETCD}"),
         Reason::Alone if has_etcd_flags => {
@@ -131,21 +136,30 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
             "Give all nodes the same TLS flags. If that node is gone, restart this one".into()
         }
 
-        Reason::FoundersSilent(_) => "Start all founders with the same list of members. Version \
-            0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
-            .into(),
+        Reason::FoundersSilent(_) => {
+            "Start the other initial members, with the same --cluster".into()
+        }
         // The directory only seems to be empty, and a permission in it has no effect either.
         Reason::NoPermission if is_forbidden(&settings.data_dir) => {
             format!("This process may not read {dir}: check the owner of it and of its parents")
         }
         Reason::NoPermission => {
-            let is_alone = settings.members.iter().count() == 1;
+            // A secure node has no credentials to give out before its cluster exists.
+            let takes_init =
+                settings.is_insecure || (settings.tls.serves_clients() && !settings.is_secure());
             format!(
-                "If the cluster has run before, check that {dir} is the right directory and that \
-                 its volume is mounted, and start the other members. To create a new, empty \
-                 cluster, run {}{}",
+                "{check_volume}. To create a new, empty cluster, run {}{}",
                 resolve("bootstrap"),
-                if is_alone { "" } else { ", and the same for every other initial member" }
+                if takes_init { " or 'kv-cli init'" } else { "" }
+            )
+        }
+        Reason::HasRecord => {
+            let record = settings.member_record.as_ref().and_then(MemberRecord::find);
+            format!(
+                "{check_volume}. If the data is lost, restore a backup. To create a new, empty \
+                 cluster, use another --initial-cluster-token, or run {}{}",
+                resolve("bootstrap"),
+                record.map_or_default(|file| format!(". The evidence is {}", file.display()))
             )
         }
         Reason::NoClusterToRejoin => {
@@ -166,7 +180,10 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
             resolve("rejoin")
         ),
         Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
-        Reason::NoMember { .. } => "To add it as a new member, start it with --join".into(),
+        Reason::NoMember { .. } => {
+            "To add it as a new member, run 'kv-cli member add ADDRESS', and start it with --join"
+                .into()
+        }
         Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),
         Reason::WasMember { .. } => format!(
             "Start that cluster, or stop this node and put its volume back. If the cluster is \
@@ -234,7 +251,7 @@ mod tests {
 
         let peer = NodeId::new(2);
         for (reason, flag) in [
-            (Reason::FoundersSilent(BTreeMap::new()), "--rejoin"),
+            (Reason::FoundersSilent(BTreeMap::new()), " --cluster"),
             (Reason::NoMember { peer }, "--join"),
             (Reason::Alone, "--join"),
             (

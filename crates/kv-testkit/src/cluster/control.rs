@@ -14,8 +14,20 @@ use crate::{Process, Signal, is_free, send_signal, wait_for, wait_until};
 impl Cluster {
     /// Starts every node, and waits until each accepts connections. There may be no leader yet.
     pub fn start_all(&mut self) {
-        for node in self.numbers() {
-            self.restart(node);
+        self.start_together(&self.numbers().collect::<Vec<_>>());
+    }
+
+    /// Like [`start_all`](Self::start_all), for some nodes. No initial member of a new cluster
+    /// accepts connections before all have started.
+    #[track_caller]
+    pub fn start_together(&mut self, nodes: &[usize]) {
+        if self.is_in_process {
+            return nodes.iter().for_each(|node| self.restart(*node));
+        }
+
+        nodes.iter().for_each(|node| self.spawn(*node));
+        for node in nodes {
+            self.wait_until_ready(*node);
         }
     }
 
@@ -71,6 +83,13 @@ impl Cluster {
         let node = self.add(&[&["--join", &self.contacts(contacts)], flags].concat());
         self.spawn(node);
         node
+    }
+
+    /// Waits until an emptied node asks for a confirmation, and runs `kv-server resolve --rejoin`.
+    #[track_caller]
+    pub fn confirm_rejoin(&self, node: usize) {
+        self.wait_for_log(node, "a rejoin needs a confirmation");
+        crate::programs::resolve(&self.data_dir(node), "--rejoin");
     }
 
     /// Waits until a spawned node accepts connections, and returns its node ID.
