@@ -242,6 +242,11 @@ impl<'a> Cluster<'a> {
         self.current.iter().any(|roster| roster.reaches_majority())
     }
 
+    /// Returns true if a node has any directory of this member on record.
+    pub(crate) fn has_met(&self, id: NodeId) -> bool {
+        self.all.iter().filter_map(|roster| roster.peer(id)).any(|peer| peer.was_met)
+    }
+
     /// Returns true if a node has this member on record with a directory that is not this node's.
     pub(crate) fn knows_another_directory(&self, id: NodeId) -> bool {
         let mut records = self.all.iter().filter_map(|roster| roster.peer(id));
@@ -297,10 +302,9 @@ impl<'a> Cluster<'a> {
         // A node that nobody has met cannot have asked for a vote or sent an entry, unless it and
         // the lost directory were a majority by themselves.
         let never_ran = |peer: &RosterPeer| {
-            let was_met = |roster: &&Roster| roster.peer(peer.id).is_some_and(|it| it.was_met);
             peer.is_voter.is_some()
                 && members.get(&peer.id).is_some_and(|address| !is_present(peer.id, address))
-                && !self.all.iter().any(was_met)
+                && !self.has_met(peer.id)
         };
         if !self
             .source

@@ -336,19 +336,21 @@ impl<'a> EmptyNode<'a> {
             return Some(Plan::Join(Some(source.address.clone())).into());
         }
 
-        // A silent member may have met this node. An empty member has no records to ask for.
+        // A silent member may have met this node. So may an empty one that has run before, and the
+        // two may have been the majority that acknowledged a write.
         let mut silent = cluster.members(intent, member.id);
         silent.retain(|id, address| {
             let is_empty = matches!(
                 self.survey.current.get(address),
                 Some(Response::New { .. } | Response::Former | Response::Emptied)
             );
-            !cluster.has_responded(*id) && !is_empty
+            let has_never_run = is_empty && !cluster.has_met(*id);
+            !cluster.has_responded(*id) && !has_never_run
         });
 
         let plan = if let Err(reason) = cluster.check_state() {
             Plan::Wait(reason)
-        } else if !silent.is_empty() {
+        } else if !silent.is_empty() && !intent.is_restored {
             Plan::Wait(Reason::SeatUnconfirmed(silent))
         } else if is_founder && source.lineage.predecessors.is_empty() {
             let Place { marks, .. } = self.place_in((cluster, member));
@@ -419,6 +421,9 @@ impl<'a> EmptyNode<'a> {
     /// Returns what a founding lacks, although nothing suggests that a cluster runs.
     fn obstacle_to_founding(&self) -> Option<Reason> {
         let Self { intent, marks, survey, .. } = *self;
+        if intent.is_restored {
+            return (!survey.has_listened).then_some(Reason::Asking);
+        }
         if intent.is_held_by_record(marks) {
             return Some(if survey.has_listened { Reason::HasRecord } else { Reason::Asking });
         }
@@ -434,10 +439,35 @@ impl<'a> EmptyNode<'a> {
             return Some(Reason::Asking);
         }
 
-        // A founder that runs already had the permission, which counts for all of them.
-        let runs = |address| matches!(survey.current.get(address), Some(Response::Running(_)));
-        let is_permitted = marks.may_bootstrap || intent.listed.values().any(runs);
-        (intent.needs_permission && !is_permitted).then_some(Reason::NoPermission)
+        if !intent.needs_permission || marks.may_bootstrap {
+            return None;
+        }
+        self.obstacle_to_following()
+    }
+
+    /// Returns why a founder without a permission cannot use that of a founder that runs.
+    ///
+    /// An empty log passes the permission on for as long as it stays empty. If the first election
+    /// could take place without it, it would permit a second cluster once the others are emptied.
+    /// So the founders follow in the order of their ids, and only until they are a majority. The
+    /// rest take their seats in the cluster that then exists.
+    fn obstacle_to_following(&self) -> Option<Reason> {
+        let Self { intent, survey, .. } = *self;
+        let is_founding = |address: &&String| match survey.current.get(*address) {
+            Some(Response::Running(roster)) => roster.has_started_as_founder(),
+            _ => false,
+        };
+        let founding: Vec<_> = intent.listed.values().filter(is_founding).collect();
+        let Some(first) = founding.first() else { return Some(Reason::NoPermission) };
+
+        if 2 * founding.len() > intent.listed.len() + 1 {
+            return Some(Reason::Founding { address: (*first).clone() });
+        }
+
+        let is_waiting =
+            |at: &&String| matches!(survey.current.get(*at), Some(Response::New { .. }));
+        let mut lower_ids = intent.listed.range(..intent.id).map(|(_, address)| address);
+        lower_ids.find(is_waiting).map(|address| Reason::Founding { address: address.clone() })
     }
 
     /// Decides for a node that was a member, although no roster says so.
@@ -504,6 +534,8 @@ impl<'a> EmptyNode<'a> {
             let address = address.clone();
             match response {
                 Response::Former | Response::Emptied => Some(Reason::PeerWasMember { address }),
+                // Restored founders respond like this, and must not wait for each other.
+                Response::Starting if self.intent.is_restored => None,
                 Response::Starting => Some(Reason::Unavailable { address }),
                 Response::Secured => Some(Reason::Secured { address }),
                 _ => None,
@@ -548,9 +580,18 @@ impl<'a> EmptyNode<'a> {
 
     /// Returns true if this founder has responded that it takes part in the same founding.
     fn is_new(&self, listed: NodeId, address: &str) -> bool {
+        // An emptied founder responds as new until it has asked the one that has met it.
+        let was_met =
+            self.clusters.iter().any(|it| it.own_member().is_some() && it.has_met(listed));
+
         let (id, cluster_id, token) = match self.survey.current.get(address) {
+            Some(Response::New { .. }) if was_met => return false,
             Some(Response::New { id, cluster_id, token }) => (*id, *cluster_id, *token),
-            Some(Response::Running(it)) => (it.node_id, it.cluster_id, it.lineage.token),
+            // A restarted node shows no history until it has applied its log. If it does not list
+            // this node, it has been founded without it.
+            Some(Response::Running(it)) if it.peer(self.intent.id).is_some() => {
+                (it.node_id, it.cluster_id, it.lineage.token)
+            }
             _ => return false,
         };
         (id, cluster_id) == (listed, self.intent.cluster_id) && !differ(token, self.intent.token)
@@ -585,5 +626,64 @@ impl<'a> EmptyNode<'a> {
     /// Adds the evidence that the node was this member to `plan`, so that it outlives a restart.
     fn as_former((cluster, member): Membership<'_>, plan: Plan) -> Decision {
         Decision { former: Some(cluster.former(member)), ..plan.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::roster::Roster;
+
+    const OWN: NodeId = NodeId::new(1);
+    const OTHER: NodeId = NodeId::new(2);
+    const CLUSTER: u64 = 7;
+
+    fn intent() -> Intent {
+        Intent::new(OWN, CLUSTER, [(OTHER, "b:1".to_owned())].into())
+    }
+
+    fn running_founder() -> Roster {
+        let mut roster = Roster::new(OTHER, "b:1", CLUSTER);
+        roster.is_voter = Some(true);
+        roster.peers.push(RosterPeer::new(OWN, Vec::new()));
+        roster
+    }
+
+    fn plan_beside(intent: &Intent, other: Response) -> Plan {
+        let mut survey = Survey::default();
+        survey.record([("b:1".to_owned(), other)]);
+        survey.finish_listening();
+        decide(intent, Contents::Empty, &Marks::default(), &survey).plan
+    }
+
+    #[test]
+    fn a_node_that_waits_to_be_added_passes_no_permission_on() {
+        let plan = plan_beside(&intent(), Response::Running(running_founder()));
+        assert!(matches!(plan, Plan::Found(_)), "{plan:?}");
+
+        let joining = Roster { is_voter: None, ..running_founder() };
+        let plan = plan_beside(&intent(), Response::Running(joining));
+        assert_eq!(plan, Plan::Wait(Reason::NoPermission));
+    }
+
+    #[test]
+    fn a_single_node_that_has_not_applied_its_log_yet_is_no_fellow_founder() {
+        let alone = Roster { peers: Vec::new(), ..running_founder() };
+        let plan = plan_beside(&intent(), Response::Running(alone));
+        assert_eq!(plan, Plan::Wait(Reason::FoundersSilent(intent().listed)));
+    }
+
+    #[test]
+    fn empty_founders_wait_for_a_restored_one_which_waits_for_nobody() {
+        let restored = Intent { is_restored: true, ..intent() };
+        let response = Response::before_start(&restored, Contents::Empty, &Marks::default());
+
+        let empty = Intent { needs_permission: false, ..intent() };
+        let unavailable = Reason::Unavailable { address: "b:1".to_owned() };
+        assert_eq!(plan_beside(&empty, response.clone()), Plan::Wait(unavailable));
+
+        for other in [response, Response::Silence] {
+            assert!(matches!(plan_beside(&restored, other), Plan::Found(_)));
+        }
     }
 }

@@ -35,6 +35,9 @@ pub struct Intent {
     /// A record outside the data directory shows that the node has been a member before. It keeps
     /// all founders from founding, until this node has a permission of its own.
     pub has_record: bool,
+    /// The node has no log yet, but the state from a backup. The operator has thereby founded its
+    /// cluster, so it waits neither for a permission nor for the other founders.
+    pub is_restored: bool,
     /// The node is known to have lost its data directory.
     pub rejoins: bool,
     /// The node may replace a lost data directory without the operator's confirmation.
@@ -65,6 +68,7 @@ impl Intent {
             listed,
             needs_permission: true,
             has_record: false,
+            is_restored: false,
             rejoins: false,
             may_rejoin: false,
             is_added: false,

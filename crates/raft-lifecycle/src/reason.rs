@@ -16,6 +16,11 @@ pub enum Reason {
     FoundersSilent(BTreeMap<NodeId, String>),
     /// All founders are new, and none has a permission to found the cluster.
     NoPermission,
+    /// Another founder has the permission, and this node's turn to follow it has not come yet.
+    Founding {
+        /// The address of the founder that has to act first.
+        address: String,
+    },
     /// The node has a [record](crate::Intent::has_record), and no cluster has a place for it.
     HasRecord,
     /// The operator has confirmed a rejoin, and no cluster has a place for the node.
@@ -99,6 +104,9 @@ impl fmt::Display for Reason {
             ),
             Self::NoPermission => {
                 write!(f, "no running cluster lists it, and a new cluster needs a permission")
+            }
+            Self::Founding { address } => {
+                write!(f, "a new cluster is forming, and the node at {address} goes first")
             }
             Self::HasRecord => {
                 write!(f, "it has been a member before, and no running cluster lists it")

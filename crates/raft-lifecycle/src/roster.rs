@@ -166,6 +166,12 @@ impl Roster {
         2 * votes > total
     }
 
+    /// For a node without history: returns false if it has entered or rejoined a cluster, which
+    /// takes no permission. Only a founder knows from its flags that it votes.
+    pub(crate) fn has_started_as_founder(&self) -> bool {
+        self.is_voter == Some(true) && !self.is_recovering
+    }
+
     /// Returns false for a founder that still waits for its first leader.
     pub(crate) fn has_history(&self) -> bool {
         self.applied != Position::ORIGIN || self.timeline.is_some()

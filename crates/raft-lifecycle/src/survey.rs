@@ -47,6 +47,8 @@ impl Response {
     /// Returns what a node that does not run yet tells others.
     pub fn before_start(intent: &Intent, contents: Contents, marks: &Marks) -> Self {
         match contents {
+            // Empty founders must not count it as new, and elect a leader without its data.
+            Contents::Empty if intent.is_restored => Self::Starting,
             Contents::Empty if !intent.rejoins && marks.former.is_none() => {
                 if intent.is_held_by_record(marks) {
                     return Self::Emptied;
