@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{NodeId, Position};
 use raft_lifecycle::{
-    AddressBook, Caller, Contents, DirectoryId, Intent, Marks, Party, PreviousStart, Recoveries,
-    Rejections, Routes, Survey, WantedId,
+    AddressBook, Caller, Contents, DirectoryId, Intent, Marks, Party, Place, PreviousStart,
+    Recoveries, Rejections, Routes, Survey, WantedId,
 };
+
+use crate::founding::Founding;
 
 /// The address of a machine is its number.
 pub(crate) fn address(machine: usize) -> String {
@@ -21,6 +23,18 @@ pub(crate) struct Flags {
     pub(crate) list: BTreeMap<NodeId, String>,
     pub(crate) contacts: Vec<String>,
     pub(crate) wanted: WantedId,
+    pub(crate) guard: Guard,
+}
+
+/// What keeps emptied initial members from founding a second cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Guard {
+    /// With native flags on a network.
+    Permission,
+    /// With etcd's flags on a network.
+    Record,
+    /// On loopback, where joins are open too.
+    Nothing,
 }
 
 /// A data directory.
@@ -42,8 +56,8 @@ pub(crate) struct Volume {
 pub(crate) struct Past {
     /// The timelines and the directories from which it was recovered.
     pub(crate) ancestors: Vec<(u64, DirectoryId)>,
-    /// While it is empty: the operator has permitted a bootstrap on it.
-    pub(crate) was_permitted: bool,
+    /// While it is empty: the number of the permission that the operator has given on it.
+    pub(crate) permission: Option<u64>,
     /// Its last start had `--force-new-cluster`.
     pub(crate) was_forced: bool,
     /// The recovered directories that have suspended it.
@@ -136,9 +150,31 @@ pub(crate) struct Machine {
     pub(crate) side: u8,
     /// Its manifest has `--force-new-cluster`.
     pub(crate) is_forced: bool,
+    /// The tokens with which a node has run here. These records are outside the volume.
+    pub(crate) records: BTreeSet<Option<u64>>,
+    /// The records that were lost when the machine was replaced. Only the oracle reads this.
+    pub(crate) lost_records: BTreeSet<Option<u64>>,
+    /// The operator has run `member add` for it, or has given it a join token.
+    pub(crate) is_invited: bool,
+    /// When its node next decides to found, it takes another step to create its log.
+    pub(crate) is_slow: bool,
+    /// The founding that its slow node has decided on. Others may decide meanwhile.
+    pub(crate) pending: Option<(Place, Founding)>,
 }
 
 impl Machine {
+    /// Returns what the flags and the machine's records say.
+    pub(crate) fn intent(&self) -> Intent {
+        let mut intent = self.flags().intent.clone();
+        intent.has_record = self.has_record();
+        intent
+    }
+
+    pub(crate) fn has_record(&self) -> bool {
+        let Flags { intent, guard, .. } = self.flags();
+        *guard == Guard::Record && self.records.contains(&intent.token)
+    }
+
     pub(crate) fn flags(&self) -> &Flags {
         self.flags.as_ref().expect("it was started")
     }
@@ -209,6 +245,11 @@ impl Machine {
 }
 
 impl Volume {
+    pub(crate) fn end_permission(&mut self) {
+        self.marks.may_bootstrap = false;
+        self.past.permission = None;
+    }
+
     /// Returns what a node that does not run finds here.
     pub(crate) fn contents(&self) -> Contents {
         let Some(log) = &self.log else { return Contents::Empty };

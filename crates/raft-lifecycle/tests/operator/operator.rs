@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use raft_core::NodeId;
-use raft_lifecycle::{Bootstrap, DirectoryId, Intent, PreviousStart, Resolution, WantedId};
+use raft_lifecycle::{DirectoryId, Intent, PreviousStart, Resolution, WantedId};
 
-use crate::machine::{ClusterState, Flags, Log, Member, Origin, Process, Volume, address};
+use crate::machine::{
+    ClusterState, Flags, Guard, Log, Machine, Member, Origin, Process, Volume, address,
+};
 use crate::oracle::Checked;
+use crate::setup::Setup;
 use crate::world::World;
 
 /// The machines that the installations share. As many again are for a copy of a cluster.
 pub(crate) const MACHINES: usize = 7;
 
-const BLUNDER_KINDS: usize = 31;
-
-/// These include the blunders that only `--production` withstands.
-const PRODUCTION_BLUNDER_KINDS: usize = 39;
+const BLUNDER_KINDS: usize = 44;
 
 /// The rounds in which a cluster must settle.
 const SETTLING_ROUNDS: usize = 12;
@@ -40,13 +40,10 @@ type Installation = Vec<(usize, Flags)>;
 pub(crate) struct Operator {
     pub(crate) world: World,
     random: u64,
-    /// It makes only this many kinds of blunders, so that a new kind leaves a pinned seed as it is.
-    pub(crate) blunder_kinds: usize,
     installations: [Installation; 2],
     /// Snapshots of volumes.
     shelf: Vec<Volume>,
-    /// All nodes have `--production`.
-    is_production: bool,
+    setup: Setup,
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -56,16 +53,10 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 impl Operator {
-    pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
+    pub(crate) fn new(setup: Setup, seed: u64, is_traced: bool) -> Self {
         let world = World::new(2 * MACHINES, is_traced);
-        let mut operator = Self {
-            world,
-            random: seed,
-            blunder_kinds: BLUNDER_KINDS,
-            installations: [vec![], vec![]],
-            shelf: vec![],
-            is_production: false,
-        };
+        let mut operator =
+            Self { world, random: seed, installations: [vec![], vec![]], shelf: vec![], setup };
 
         let first = operator.plan_installation("a", 0);
         // A second installation of a chart has the very same flags.
@@ -77,24 +68,42 @@ impl Operator {
         operator
     }
 
-    /// Gives `--production` to the nodes of both installations.
-    pub(crate) fn in_production(mut self) -> Self {
-        self.is_production = true;
-        self.blunder_kinds = PRODUCTION_BLUNDER_KINDS;
-        for (_, flags) in self.installations.iter_mut().flatten() {
-            flags.intent.bootstrap = Bootstrap::Never;
-            flags.intent.may_rejoin = false;
-        }
-        self
+    /// Returns the machines of an installation's initial members.
+    fn founders(&self, installation: usize) -> Vec<usize> {
+        let founders = self.installations[installation].iter().filter(|it| !it.1.intent.joins);
+        founders.map(|(machine_index, _)| *machine_index).collect()
     }
 
-    /// Permits a bootstrap on the initial members of an installation, if they need that.
-    fn permit_bootstrap(&mut self, installation: usize) {
-        for (machine_index, flags) in &self.installations[installation] {
-            if self.is_production && !flags.intent.joins {
-                self.world.permit_bootstrap(*machine_index);
-            }
+    fn any_founder(&mut self, installation: usize) -> usize {
+        let founders = self.founders(installation);
+        founders[self.below(founders.len())]
+    }
+
+    /// Permits a bootstrap on every initial member of an installation.
+    fn permit_all(&mut self, installation: usize) {
+        for machine_index in self.founders(installation) {
+            self.world.permit_bootstrap(machine_index);
         }
+    }
+
+    /// Runs `member add` for each node of an installation that is selected.
+    fn invite(&mut self, installation: usize, is_selected: impl Fn(&Flags) -> bool) {
+        for (machine_index, flags) in &self.installations[installation] {
+            self.world.machines[*machine_index].is_invited |= is_selected(flags);
+        }
+    }
+
+    /// Does what the manual asks for before the first start, and no more.
+    fn prepare(&mut self, installation: usize) {
+        self.invite(installation, |flags| flags.intent.joins);
+        if self.guard(installation) == Guard::Permission {
+            let founder = self.any_founder(installation);
+            self.world.permit_bootstrap(founder);
+        }
+    }
+
+    fn guard(&self, installation: usize) -> Guard {
+        self.installations[installation][0].1.guard
     }
 
     /// Draws a number below `limit`, with `SplitMix64`.
@@ -110,7 +119,12 @@ impl Operator {
         let style = [Style::Numbered, Style::Container, Style::Pods, Style::Etcd][self.below(4)];
         let founders = if style == Style::Container { 1 } else { [1, 3, 3, 3, 5][self.below(5)] };
         let size = (founders + self.below(3)).min(MACHINES - offset);
-        let bootstrap = [Bootstrap::Majority, Bootstrap::All][self.below(2)];
+        let guard = match (self.setup, style) {
+            (Setup::Loopback, _) => Guard::Nothing,
+            (_, Style::Etcd) => Guard::Record,
+            _ => Guard::Permission,
+        };
+        let may_rejoin = self.setup == Setup::AutoRejoin;
         let token = (style == Style::Etcd).then_some(hash([label, "default"][self.below(2)]));
 
         let id = |place: usize| NodeId::new(place as u64 + 1);
@@ -128,7 +142,9 @@ impl Operator {
                 Style::Numbered | Style::Container => None,
             };
             intent.token = token.filter(|_| place < founders);
-            intent.bootstrap = bootstrap;
+            // Whatever is not set here is the crate's default.
+            intent.needs_permission &= guard == Guard::Permission;
+            intent.may_rejoin |= may_rejoin;
             intent.can_join = true;
             intent.joins = place >= founders;
 
@@ -140,12 +156,11 @@ impl Operator {
             let contacts = list.values().filter(|_| intent.joins).cloned().collect();
             let has_list = style == Style::Pods || !intent.joins;
             let list = if has_list { list.clone() } else { BTreeMap::new() };
-            (offset + place, Flags { intent, list, contacts, wanted })
+            (offset + place, Flags { intent, list, contacts, wanted, guard })
         };
 
         let installation: Installation = (0..size).map(flags).collect();
-        self.world
-            .trace(offset, || format!("{label}: {style:?}, {founders} of {size}, {bootstrap}"));
+        self.world.trace(offset, || format!("{label}: {style:?}, {founders} of {size}"));
         installation
     }
 
@@ -182,12 +197,95 @@ impl Operator {
         Ok(())
     }
 
-    /// Checks that an installation without blunders forms exactly one cluster of all its nodes.
+    /// Lets the nodes of the first installation take single steps, between crashes and partitions.
+    fn stumble(&mut self, steps: usize) -> Checked {
+        for _ in 0..steps {
+            let place = self.below(self.installations[0].len());
+            let machine_index = self.installations[0][place].0;
+            let kind = self.below(32);
+            let machine = &mut self.world.machines[machine_index];
+
+            match kind {
+                0 => self.world.stop(machine_index),
+                1..=3 => machine.is_slow = true,
+                4..=9 if matches!(machine.process, Process::Stopped) => self.start(0, place),
+                _ => self.step_and_risk_isolation(machine_index)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A node that is cut off just after it has created its log is one that no peer has met.
+    fn step_and_risk_isolation(&mut self, machine_index: usize) -> Checked {
+        let was_running = self.world.machines[machine_index].is_running();
+        self.world.step(machine_index)?;
+        if was_running == self.world.machines[machine_index].is_running() || self.below(2) == 0 {
+            return Ok(());
+        }
+
+        let victim = self.any_founder(0);
+        self.world.trace(victim, || "changes sides".into());
+        self.world.machines[victim].side ^= 1;
+        Ok(())
+    }
+
+    /// Founds a cluster with one permission amid failures, and then empties volumes repeatedly.
+    pub(crate) fn stumble_and_empty(&mut self) -> Checked {
+        let size = self.installations[0].len();
+        self.prepare(0);
+        (0..size).for_each(|place| self.start(0, place));
+
+        for _ in 0..5 {
+            let steps = size * (1 + self.below(12));
+            self.stumble(steps)?;
+            let writer = self.any_founder(0);
+            let write = self.world.unique();
+            self.change(writer, |state| _ = state.writes.insert(write))?;
+
+            // Losing just the newest data leaves the nodes that know the least.
+            self.heal();
+            let last = |it: &Machine| it.volume.log.as_ref().map(|log| log.state.at);
+            let newest = self.world.machines.iter().filter_map(last).max();
+            let has_cluster = !self.world.oracle.histories.is_empty();
+            let kind = self.below(4);
+            for place in 0..size {
+                let machine_index = self.installations[0][place].0;
+                let is_newest = last(&self.world.machines[machine_index]) == newest;
+                if kind == 0 && has_cluster && is_newest || kind == 1 && self.below(3) == 0 {
+                    self.mount(machine_index, Volume::default());
+                }
+                if kind == 2 && self.below(3) == 0 {
+                    self.world.trace(machine_index, || "is cut off".into());
+                    self.world.machines[machine_index].side = 1;
+                }
+                if matches!(self.world.machines[machine_index].process, Process::Stopped) {
+                    self.start(0, place);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that an installation without blunders forms exactly one cluster of all its nodes,
+    /// with one permission, whatever crashes meanwhile.
     pub(crate) fn install_carefully(&mut self) -> Checked {
         let size = self.installations[0].len();
-        self.permit_bootstrap(0);
+        if self.guard(0) == Guard::Permission && self.below(2) == 0 {
+            self.invite(0, |flags| flags.intent.joins);
+            self.start_all(0, size)?;
+            self.run_rounds(5)?;
+            let founder = self.any_founder(0);
+            self.world.init(founder)?;
+        } else {
+            self.prepare(0);
+        }
+
+        let steps = size * self.below(20);
+        self.stumble(steps)?;
+        self.heal();
         self.start_all(0, size)?;
-        self.run_rounds(SETTLING_ROUNDS)?;
+        // The founders follow a permission one at a time.
+        self.run_rounds(SETTLING_ROUNDS + size)?;
 
         match &self.world.oracle.histories[..] {
             [only] if only.state.members.values().filter(|it| !it.is_learner).count() == size => {
@@ -200,9 +298,9 @@ impl Operator {
     /// Installs a cluster, alternates between writes and blunders, and checks what still serves.
     pub(crate) fn run(&mut self) -> Checked {
         let count = self.installations[0].len() - usize::from(self.below(5) == 0);
-        self.permit_bootstrap(0);
+        self.prepare(0);
         self.start_all(0, count)?;
-        self.run_rounds(6)?;
+        self.run_rounds(8)?;
 
         for _ in 0..5 + self.below(25) {
             for _ in 0..2 {
@@ -234,6 +332,7 @@ impl Operator {
         if volume.marks.resolution == Some(Resolution::Rejoin) {
             self.world.oracle.confirmed.insert(machine_index);
         }
+        self.world.oracle.foundings.mounts(&volume);
         std::mem::replace(&mut self.world.machines[machine_index].volume, volume)
     }
 
@@ -252,7 +351,7 @@ impl Operator {
         let machine_index = self.installations[installation][place].0;
         let other = self.below(MACHINES);
 
-        match self.below(self.blunder_kinds) {
+        match self.below(BLUNDER_KINDS) {
             0..=2 => {
                 self.world.trace(machine_index, || "is stopped".into());
                 self.world.stop(machine_index);
@@ -266,7 +365,8 @@ impl Operator {
             }
             // A snapshot of a volume is taken, or any earlier snapshot is mounted.
             10 => self.shelf.push(self.world.machines[machine_index].volume.clone()),
-            11 if !self.shelf.is_empty() => {
+            11 if self.shelf.is_empty() => {}
+            11 => {
                 let snapshot = self.below(self.shelf.len());
                 self.mount(machine_index, self.shelf[snapshot].clone());
                 self.start(installation, place);
@@ -331,16 +431,42 @@ impl Operator {
             29 => self.reinstall(installation)?,
             30 => self.installations[installation][place].1.intent.may_rejoin = false,
             31 => self.roll_out_wrong_path(installation)?,
-            // A script permits a bootstrap without being asked to, on one machine or on all.
+            kind => self.meddle(kind, installation, machine_index)?,
+        }
+        Ok(())
+    }
+
+    /// Gives a permission, an invitation or a confirmation without thinking, or replaces machines.
+    fn meddle(&mut self, kind: usize, installation: usize, machine_index: usize) -> Checked {
+        let size = self.installations[installation].len();
+        match kind {
             32 => self.world.permit_bootstrap(machine_index),
-            33 => self.permit_bootstrap(installation),
+            33 => self.world.init(machine_index)?,
+            // An installation script runs again.
             34 => {
-                self.permit_bootstrap(installation);
+                self.permit_all(installation);
                 self.start_all(installation, size)?;
             }
-            35..=37 => self.world.resolve_empty(machine_index, Resolution::Rejoin),
+            35 => {
+                self.prepare(installation);
+                self.start_all(installation, size)?;
+            }
+            36 | 37 => self.invite(installation, |_| true),
             38 => self.world.resolve_empty(machine_index, Resolution::Separate),
-            _ => {}
+            // Machines are replaced, and their records are lost with their volumes.
+            39 => {
+                let is_total = self.below(2) == 0;
+                for (other, _) in self.installations[installation].clone() {
+                    if is_total || other == machine_index {
+                        self.mount(other, Volume::default());
+                        let machine = &mut self.world.machines[other];
+                        machine.lost_records.append(&mut machine.records);
+                    }
+                }
+                self.start_all(installation, size)?;
+            }
+            40 => self.world.resolve_empty(machine_index, Resolution::Rejoin),
+            _ => (0..MACHINES).for_each(|it| self.world.resolve_empty(it, Resolution::Rejoin)),
         }
         Ok(())
     }
@@ -501,17 +627,30 @@ impl Operator {
         Ok(())
     }
 
-    /// Checks that an installation whose nodes are all emptied forms one new cluster.
+    /// Checks that an installation whose nodes are all emptied forms a new cluster when the
+    /// operator says so.
     pub(crate) fn reinstall_carefully(&mut self) -> Checked {
         self.install_carefully()?;
         let size = self.installations[0].len();
         // One of two members rejoins instead.
-        if size == 2 {
+        if size == 2 && self.setup == Setup::AutoRejoin {
             return Ok(());
         }
 
         self.reinstall(0)?;
         self.run_rounds(SETTLING_ROUNDS)?;
+
+        // With `--auto-rejoin`, the nodes have forgotten their cluster by themselves.
+        if self.setup != Setup::AutoRejoin {
+            (0..MACHINES).for_each(|it| self.world.resolve_empty(it, Resolution::Separate));
+        }
+        // Each record needs its own permission, even that of a member that was added.
+        if self.guard(0) == Guard::Record {
+            (0..size).for_each(|machine_index| self.world.permit_bootstrap(machine_index));
+        }
+        self.prepare(0);
+        self.run_rounds(SETTLING_ROUNDS)?;
+
         match &self.world.oracle.histories[..] {
             [_, new] if new.state.members.len() == size => Ok(()),
             histories => Err(format!("no new cluster of {size} members: {histories:?}")),
@@ -578,8 +717,9 @@ impl Operator {
             listed.remove(&id);
             let mut intent = Intent::new(id, log.cluster_id, listed);
             intent.address = Some(address(machine_index + MACHINES));
-            let flags =
-                Flags { intent, list: list.clone(), contacts: vec![], wanted: WantedId::Any };
+            let wanted = WantedId::Any;
+            let guard = self.world.machines[machine_index].flags().guard;
+            let flags = Flags { intent, list: list.clone(), contacts: vec![], wanted, guard };
 
             self.world.machines[machine_index + MACHINES].flags = Some(flags);
             self.mount(machine_index + MACHINES, volume);
@@ -604,15 +744,12 @@ impl Operator {
         oracle.check_no_split(machines)?;
         for (number, commits) in before.into_iter().enumerate() {
             let Some(intact) = oracle.intact_majority(machines, number) else { continue };
-            if oracle.histories[number].commits != commits {
-                oracle.reach("an intact majority serves");
-            } else if oracle.histories[number].needs_estranged_founder(machines, &intact) {
-                oracle.reach("undetectable: a founder rejects one that has founded again");
-            } else {
+            if oracle.histories[number].commits == commits {
                 return Err(format!(
                     "an intact majority serves: {intact:?} of history {number} do not"
                 ));
             }
+            oracle.reach("an intact majority serves");
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Knows what no node can know, and checks six rules:
+//! Knows what no node can know, and checks seven rules:
 //!
 //! 1. No node with client data is emptied or ended.
 //! 2. No node serves or changes another cluster's data.
@@ -6,60 +6,27 @@
 //! 4. An intact majority serves without an operator.
 //! 5. A recovery supersedes the old cluster, and nothing else does.
 //! 6. An emptied member rejoins or forgets its cluster only when it may.
+//! 7. A cluster is founded only by all its initial members, and only once for each permission.
 //!
 //! Each exception is one of the cases that `docs/internals/design/life-cycle.md` lists as
 //! undetectable. It is recognised from the machines themselves, never from what a node has
-//! concluded, and it is counted. With `--production`, no exception applies to an emptied volume or
-//! to a wrong path.
+//! concluded, and it is counted. [`Setup::exceptions`](crate::setup::Setup::exceptions) has those
+//! that a run may use. On a network, emptied volumes and wrong paths alone lead to none of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::NodeId;
-use raft_lifecycle::{Bootstrap, Contents, DirectoryId, Plan, PreviousStart, Resolution, Routes};
+use raft_lifecycle::{Contents, DirectoryId, Plan, PreviousStart, Resolution, Routes};
 
-use crate::machine::{ClusterState, Flags, Log, Machine, Network, Origin, Process, address};
+use crate::founding::Foundings;
+use crate::machine::{ClusterState, Flags, Log, Machine, Network, Origin, address};
 use crate::operator::MACHINES;
 
 pub(crate) type Checked<T = ()> = Result<T, String>;
 
-/// What a run of many seeds must reach.
-pub(crate) const PATHS: [&str; 21] = [
-    "a drill runs",
-    "a leftover flag is ignored",
-    "a leftover flag is ignored after an upgrade",
-    "a new flag recovers",
-    "a returning member is suspended",
-    "a suspension is lifted",
-    "forgets a cluster whose members are empty",
-    "waits for a confirmation",
-    "a copy of a cluster commits",
-    "a removed founder waits",
-    "a twin is suspended",
-    "a twin without client data is discarded",
-    "an intact majority serves",
-    "enters a restored cluster",
-    "joins",
-    "rejoins",
-    "rejoins without a member that never ran",
-    "stops as removed or replaced",
-    "undetectable: an old copy of a volume loses writes",
-    "undetectable: emptied founders found again",
-    "waits in doubt",
-];
-
-/// What a run of many seeds must reach with `--production`.
-pub(crate) const PRODUCTION_PATHS: [&str; 6] = [
-    "a rollout with a wrong path stops",
-    "an intact majority serves",
-    "permitted founders found again",
-    "rejoins",
-    "waits for a confirmation",
-    "waits for a permission",
-];
-
-/// The only exceptions with `--production`. Neither needs a volume to be emptied.
-pub(crate) const PRODUCTION_EXCEPTIONS: [&str; 1] =
-    ["undetectable: an old copy of a volume loses writes"];
+pub(crate) const OLD_COPY: &str = "undetectable: an old copy of a volume loses writes";
+pub(crate) const UNUSED_BACKUP: &str = "undetectable: a restore takes effect a second time";
+pub(crate) const WRONG_ADDRESS: &str = "undetectable: a member list has a wrong address";
 
 /// One cluster, since it was bootstrapped, restored or copied.
 #[derive(Debug, Default)]
@@ -68,13 +35,12 @@ pub(crate) struct History {
     pub(crate) state: ClusterState,
     pub(crate) commits: u64,
     token: Option<u64>,
-    /// The directories that made its first commit.
-    founders: BTreeSet<DirectoryId>,
     /// The directory of each member.
     holders: BTreeMap<NodeId, DirectoryId>,
     /// A node has started on an old copy of a volume, or on the clone of one that runs.
     has_old_copy: bool,
-    /// A node that had never met a member has accepted an empty directory in its place.
+    /// A restored member that had missed every commit has accepted an empty directory in place of a
+    /// member that it had never met. To that node, the backup was restored on it alone.
     has_impostor: bool,
     /// Writes were lost, so it may have two lines of commits.
     is_forked: bool,
@@ -83,22 +49,6 @@ pub(crate) struct History {
 impl History {
     fn is_sound(&self) -> bool {
         !self.has_old_copy && !self.has_impostor
-    }
-
-    /// Returns true if these nodes are a majority only with an *estranged* initial member: one that
-    /// missed the first election, and has another directory on record for a node that took part.
-    /// Those two never connect.
-    pub(crate) fn needs_estranged_founder(&self, machines: &[Machine], among: &[usize]) -> bool {
-        let logs = || among.iter().map(|machine_index| machines[*machine_index].log());
-        let took_part = |log: &Log| self.founders.contains(&log.directory);
-        let is_estranged = |own: &Log| {
-            let rejects = |other: &Log| differ(own.met.get(&other.id), Some(&other.directory));
-            own.origin == Origin::Founded
-                && !took_part(own)
-                && logs().any(|other| took_part(other) && rejects(other))
-        };
-
-        !self.state.is_majority(|id| logs().any(|log| log.id == id && !is_estranged(log)))
     }
 }
 
@@ -116,10 +66,7 @@ pub(crate) struct Oracle {
     first_flags: BTreeMap<DirectoryId, Flags>,
     /// The directories that were also started with another list of members.
     relisted: BTreeSet<DirectoryId>,
-    /// The founders that could have known better, and why.
-    careless: BTreeMap<DirectoryId, &'static str>,
-    /// The founders on which the operator had permitted a bootstrap.
-    permitted: BTreeSet<DirectoryId>,
+    pub(crate) foundings: Foundings,
     /// The directories that were started from an old copy, or changed in two places.
     rolled_back: BTreeSet<DirectoryId>,
 }
@@ -189,48 +136,16 @@ impl Oracle {
         log.version = *latest;
     }
 
-    /// Notes whether a node that starts as a founder could have known of an existing cluster.
-    pub(crate) fn becomes_founder(
-        &mut self,
-        machines: &[Machine],
-        machine_index: usize,
-        was_permitted: bool,
-    ) {
-        let directory = machines[machine_index].log().directory;
-        if was_permitted {
-            self.permitted.insert(directory);
-        }
-
-        let intent = &machines[machine_index].flags().intent;
-        let listed = || intent.listed.values().map(|it| &machines[it.parse::<usize>().unwrap()]);
-        let is_up = |it: &Machine| {
-            it.side == machines[machine_index].side && !matches!(it.process, Process::Stopped)
-        };
-        let has_data = |it: &Machine| it.volume.log.as_ref().is_some_and(|log| !log.is_blank());
-
-        let why = if listed().any(|it| is_up(it) && has_data(it)) {
-            "a listed node with data was running"
-        } else if intent.bootstrap == Bootstrap::Never && !was_permitted {
-            "it must never found"
-        } else if intent.bootstrap != Bootstrap::Majority && !listed().all(is_up) {
-            "not all founders were there"
-        } else {
-            return;
-        };
-        self.careless.insert(directory, why);
-    }
-
     /// Notes that the node at `machine_index` admits the one at `other`.
     pub(crate) fn admits(&mut self, machines: &[Machine], machine_index: usize, other: usize) {
         let own = machines[machine_index].log();
         let other = machines[other].log();
-        for (number, history) in self.histories.iter_mut().enumerate() {
-            let is_of_it = own.state.history == Some(number)
-                || history.state.timeline.is_some()
-                    && history.state.timeline == machines[machine_index].timeline();
-            let is_impostor = differ(history.holders.get(&other.id), Some(&other.directory));
-            history.has_impostor |= is_of_it && is_impostor && !own.met.contains_key(&other.id);
-        }
+        let Some(history) = own.state.history.map(|it| &mut self.histories[it]) else { return };
+
+        let has_only_backup =
+            own.origin == Origin::Restored && history.holders.get(&own.id) != Some(&own.directory);
+        let is_impostor = differ(history.holders.get(&other.id), Some(&other.directory));
+        history.has_impostor |= has_only_backup && is_impostor && !own.met.contains_key(&other.id);
     }
 
     /// Checks a node that replaces the directory of a member at `witness`.
@@ -302,21 +217,13 @@ impl Oracle {
         let number = if let Some(number) = state.history {
             number
         } else {
-            let why = logs().find_map(|log| self.careless.get(&log.directory));
-            check(why.is_none(), "no acknowledged write is lost", || {
-                format!("{nodes:?} found a second cluster, although {}", why.unwrap())
-            })?;
-
-            if self.histories.iter().any(|it| !it.state.writes.is_empty()) {
-                if logs().all(|log| self.permitted.contains(&log.directory)) {
-                    self.reach("permitted founders found again");
-                } else {
-                    self.reach("undetectable: emptied founders found again");
-                }
+            let has_data = self.histories.iter().any(|it| !it.state.writes.is_empty());
+            let ground = self.foundings.check(logs())?;
+            if has_data {
+                self.reach(ground);
             }
-            let number = self.begin(state, leader.volume.marks.lineage.token);
-            self.histories[number].founders = logs().map(|log| log.directory).collect();
-            number
+
+            self.begin(state, leader.volume.marks.lineage.token)
         };
         state.history = Some(number);
 
@@ -356,9 +263,9 @@ impl Oracle {
 
         history.is_forked = true;
         let excuse = if history.has_old_copy {
-            "undetectable: an old copy of a volume loses writes"
+            OLD_COPY
         } else if history.has_impostor {
-            "undetectable: a peer that never met a member accepts it emptied"
+            UNUSED_BACKUP
         } else {
             return Err(format!("no acknowledged write is lost: {nodes:?} commit without some"));
         };
@@ -503,11 +410,21 @@ impl Oracle {
 
     /// Checks that a node on a wrong path has not taken the place of its `original` directory.
     pub(crate) fn returns_from_wrong_path(&self, machine: &Machine, original: &Log) -> Checked {
-        // The model has open joins, so the node may have become a new member of a successor.
-        let in_same_cluster = |log: &&Log| log.state.history == original.state.history;
-        let substitute = machine.volume.log.as_ref().filter(in_same_cluster);
+        // With an invitation or open joins, the node may have become an additional member, or a
+        // member of a successor.
+        let is_rival = |log: &&Log| {
+            let is_additional = log.origin == Origin::Joined && log.id != original.id;
+            log.state.history == original.state.history && !is_additional
+        };
+        let substitute = machine.volume.log.as_ref().filter(is_rival);
         let is_replaced = substitute.is_some_and(|log| self.holds_its_place(log));
-        check(!is_replaced, "a wrong path replaces no member", || original.id.to_string())
+
+        // `--auto-rejoin` asks for just that.
+        check(
+            !is_replaced || machine.flags().intent.may_rejoin,
+            "a wrong path replaces no member",
+            || original.id.to_string(),
+        )
     }
 
     pub(crate) fn rejoins(&mut self, machine: &Machine) -> Checked {
@@ -564,7 +481,7 @@ impl Oracle {
                 .any(|(id, to)| *id == machines[other].log().id && !to.contains(&address(other)))
         });
         if was_misdirected {
-            self.reach("undetectable: a member list has a wrong address");
+            self.reach(WRONG_ADDRESS);
             return Ok(());
         }
 

@@ -9,8 +9,9 @@ use raft_lifecycle::{
     is_guest, review, shows_removal,
 };
 
+use crate::founding::Founding;
 use crate::machine::{
-    ClusterState, Log, Machine, Member, Network, Origin, Process, Volume, address,
+    ClusterState, Guard, Log, Machine, Member, Network, Origin, Process, Volume, address,
 };
 use crate::oracle::{Checked, Oracle};
 
@@ -71,12 +72,31 @@ impl World {
 
     /// Runs `kv-server resolve --bootstrap` on a machine.
     pub(crate) fn permit_bootstrap(&mut self, machine_index: usize) {
+        let permission = self.unique();
         let volume = &mut self.machines[machine_index].volume;
         if volume.log.is_none() && !volume.marks.knows_of_cluster() {
             volume.marks.may_bootstrap = true;
-            volume.past.was_permitted = true;
-            self.trace(machine_index, || "may bootstrap".into());
+            volume.past.permission = Some(permission);
+            self.trace(machine_index, || format!("has the permission {permission}"));
         }
+    }
+
+    /// Runs `kv-cli init` against a machine. Its permission lasts for one decision.
+    pub(crate) fn init(&mut self, machine_index: usize) -> Checked {
+        let Machine { volume, process, .. } = &self.machines[machine_index];
+        if !matches!(process, Process::Starting { .. }) || volume.marks.may_bootstrap {
+            return Ok(());
+        }
+
+        self.permit_bootstrap(machine_index);
+        self.step(machine_index)?;
+
+        // A node that is about to found has stored the permission with its place.
+        let Machine { volume, pending, .. } = &mut self.machines[machine_index];
+        if pending.is_none() {
+            volume.end_permission();
+        }
+        Ok(())
     }
 
     /// Runs `kv-server resolve` on an emptied member that waits for it.
@@ -127,12 +147,17 @@ impl World {
             records: &records,
         });
 
+        if machine.flags().guard == Guard::Record {
+            machine.records.insert(machine.flags().intent.token);
+        }
+
         machine.process = Process::Running(network);
         self.oracle.started(&self.machines[machine_index]);
     }
 
     pub(crate) fn stop(&mut self, machine_index: usize) {
         self.machines[machine_index].process = Process::Stopped;
+        self.machines[machine_index].pending = None;
         for machine in self.machines.iter_mut().filter(|it| it.is_running()) {
             machine.network_mut().connected.retain(|_, to| *to != machine_index);
         }
@@ -171,8 +196,8 @@ impl World {
             Process::Stopped => Response::Silence,
             Process::Running(_) => Response::Running(self.roster(machine_index)),
             Process::Starting { .. } => {
-                let intent = &self.machines[machine_index].flags().intent;
-                Response::before_start(intent, volume.contents(), &volume.marks)
+                let intent = self.machines[machine_index].intent();
+                Response::before_start(&intent, volume.contents(), &volume.marks)
             }
         }
     }
@@ -211,7 +236,12 @@ impl World {
 
     /// Lets a node without a usable log decide what to do, and executes that plan.
     fn continue_start(&mut self, machine_index: usize) -> Checked {
-        let intent = self.machines[machine_index].flags().intent.clone();
+        if let Some((place, founding)) = self.machines[machine_index].pending.take() {
+            self.found(machine_index, place, founding);
+            return Ok(());
+        }
+
+        let intent = self.machines[machine_index].intent();
         let mut plan = self.decide(machine_index, &intent);
         if let Plan::Join(contact) = plan {
             let contacts = contact
@@ -222,11 +252,14 @@ impl World {
 
         match plan {
             Plan::Found(place) => {
-                let founders = place.peers.keys().copied().chain([place.id]);
-                let state = ClusterState::of_initial_members(founders);
-                let was_permitted = self.machines[machine_index].volume.past.was_permitted;
-                self.create_log(machine_index, place, Origin::Founded, state);
-                self.oracle.becomes_founder(&self.machines, machine_index, was_permitted);
+                let founding = self.oracle.foundings.observe(&self.machines, machine_index);
+                let machine = &mut self.machines[machine_index];
+                if std::mem::take(&mut machine.is_slow) {
+                    machine.volume.marks = place.marks.clone();
+                    machine.pending = Some((place, founding));
+                } else {
+                    self.found(machine_index, place, founding);
+                }
             }
             Plan::Enter(place) => {
                 self.oracle.reach("enters a restored cluster");
@@ -247,9 +280,11 @@ impl World {
                 self.machines[machine_index].volume = Volume::default();
             }
             Plan::Wait(Reason::RejoinUnconfirmed) => self.oracle.reach("waits for a confirmation"),
-            Plan::Wait(Reason::NoCluster) => self.oracle.reach("waits for a permission"),
+            Plan::Wait(Reason::NoPermission) => self.oracle.reach("waits for a permission"),
+            Plan::Wait(Reason::HasRecord) => self.oracle.reach("waits because of its record"),
+            Plan::Wait(Reason::SeatUnconfirmed(_)) => self.oracle.reach("waits for its seat"),
             Plan::Wait(Reason::Claimed { .. }) => {
-                self.machines[machine_index].volume.marks.may_bootstrap = false;
+                self.machines[machine_index].volume.end_permission();
                 self.oracle.reach("waits in doubt");
             }
             Plan::Wait(_) | Plan::Reject(_) => {}
@@ -262,6 +297,14 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn found(&mut self, machine_index: usize, place: Place, founding: Founding) {
+        self.trace(machine_index, || format!("creates the log of a founder: {founding:?}"));
+        let founders = place.peers.keys().copied().chain([place.id]);
+        let state = ClusterState::of_initial_members(founders);
+        self.create_log(machine_index, place, Origin::Founded, state);
+        self.oracle.foundings.note(self.machines[machine_index].log(), founding);
     }
 
     /// Runs one round of inquiries, and stores the evidence.
@@ -284,6 +327,7 @@ impl World {
         machine.process = Process::Starting { survey, rounds: rounds + 1 };
         if let Some(former) = decision.former {
             machine.volume.marks.remember(former);
+            machine.volume.past.permission = None;
         }
         if decision.former_members.is_some() {
             machine.volume.marks.former_members = decision.former_members;
@@ -359,10 +403,17 @@ impl World {
             return Ok(Some(intent));
         }
 
+        let machine = &self.machines[machine_index];
+        if !machine.is_invited && self.machines[contact].flags().guard != Guard::Nothing {
+            self.oracle.reach("waits for an invitation");
+            return Ok(None);
+        }
+
         let member =
             Member { address: Some(address(machine_index)), is_learner: true, ..Member::default() };
         if self.commit(contact, |state| _ = state.members.insert(id, member))? {
             self.oracle.reach("joins");
+            self.machines[machine_index].is_invited = false;
             let mut log = self.new_log(id, roster.cluster_id, Origin::Joined);
             log.first = peers;
             log.first.insert(id, address(machine_index));
