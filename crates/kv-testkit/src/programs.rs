@@ -63,6 +63,13 @@ pub fn single_node(data_dir: &Path) -> (Command, u16) {
     (server, ports[1])
 }
 
+/// Runs `kv-server resolve` with a flag such as `--bootstrap`, and checks that it succeeds.
+#[track_caller]
+pub fn resolve(data_dir: &Path, flag: &str) {
+    let (code, _, error) = crate::run(server().arg("resolve").arg(data_dir).arg(flag));
+    assert_eq!(code, Some(0), "{error}");
+}
+
 /// Returns `kv-cli` for these endpoints, with a generous timeout.
 pub fn cli(endpoints: &[String]) -> Command {
     let mut cli = command(path("kv-cli"));
