@@ -315,6 +315,7 @@ fn a_lone_node_that_listens_everywhere_is_reached_at_the_address_of_its_machine(
     require(Need::NetworkNamespaces);
     let directory = tempfile::tempdir().unwrap();
     let script = r#"ip link set lo up && ip address add 192.0.2.7/32 dev lo || exit
+        "$1" resolve data --bootstrap >&2 || exit
         "$1" --secure --bind 0.0.0.0:8080 --data-dir data >&2 &
         while kill -0 $! && [ ! -e data/credentials/client.pem ]; do sleep 0.1; done
         "$0" --credentials data/credentials --timeout 30s cert client root

@@ -4,13 +4,12 @@ use kv_client::tls::{ClientTls, KeyFiles, Options};
 use kv_client::{Client, Config};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::{MemberCommand, NewMember};
-use kv_testkit::{Cluster, Process, TIMEOUT, programs, run, users, wait_until};
+use kv_testkit::{Cluster, TIMEOUT, programs, rejected, run, users, wait_until};
 
 use super::secure;
 use crate::pki::Pki;
 
-const CLOSED: &str = "--open-join=false";
-const WARNING: &str = "a server can join without root's consent";
+const UNANNOUNCED: &str = "the cluster expects no member at the node's address";
 const OF_ANN: &str = "belongs to the user ann";
 
 /// A cluster with the operator's certificates, and with authentication. The users `ann`, `bob` and
@@ -86,9 +85,23 @@ impl Site {
 
     /// Adds a learner, so that node 1 keeps its quorum whatever happens to the new node.
     fn join(&mut self, name: &str) -> usize {
-        let node = self.spawn_joiner(name, &["--learner"]);
+        let node = self.cluster.add(&["--join", &self.cluster.raft_address(1)]);
+        announce(&mut self.root(), node as u64, self.cluster.raft_address(node));
+        self.spawn(node, name, &[]);
         self.wait_for_data(node);
         node
+    }
+
+    /// Empties a member, and lets it try to rejoin with the certificates of `name`.
+    fn spawn_emptied(&mut self, node: usize, name: &str) {
+        self.cluster.wipe(node);
+        self.spawn(node, name, &[]);
+        self.cluster.confirm_rejoin(node);
+    }
+
+    fn rejoin(&mut self, node: usize, name: &str) {
+        self.spawn_emptied(node, name);
+        self.wait_for_data(node);
     }
 
     fn wait_for_data(&mut self, node: usize) {
@@ -105,10 +118,6 @@ impl Site {
             command.arg(flag).arg(self.pki.path(file));
         }
         run(command.args(words))
-    }
-
-    fn does_doctor_warn(&self) -> bool {
-        self.cli(1, &["doctor"]).1.contains(WARNING)
     }
 }
 
@@ -129,8 +138,12 @@ fn announce(client: &mut Client, id: u64, raft_address: String) {
 }
 
 #[test]
-fn without_open_joins_no_port_of_any_member_admits_an_unannounced_server() {
-    let mut cluster = Cluster::start_with(2, &[CLOSED]);
+fn in_production_no_port_of_any_member_admits_an_unannounced_server() {
+    let mut cluster = Cluster::unstarted(2).with_flags(&["--production"]);
+    programs::resolve(&cluster.data_dir(1), "--bootstrap");
+    cluster.start_all();
+    cluster.wait_for_features();
+
     let leader = cluster.leader();
     let follower = 3 - leader;
     let mut client = cluster.client();
@@ -144,7 +157,7 @@ fn without_open_joins_no_port_of_any_member_admits_an_unannounced_server() {
     ] {
         cluster.set_member_flags(node, &[&["--join", &contact], role].concat());
         cluster.spawn(node);
-        assert_rejected(&mut cluster, node, CLOSED);
+        assert_rejected(&mut cluster, node, UNANNOUNCED);
         cluster.wait_for_log(node, &format!("exactly the address {}", cluster.raft_address(node)));
     }
     cluster.wait_for_log(leader, "rejected a new member");
@@ -155,9 +168,44 @@ fn without_open_joins_no_port_of_any_member_admits_an_unannounced_server() {
     assert_eq!(cluster.wait_until_ready(node), 3);
 }
 
+/// Checks that node 1 admits a server only after `member add`.
+#[track_caller]
+fn assert_needs_announcement(cluster: &mut Cluster, root: &mut Client) {
+    let node = cluster.join(&[1], &[]);
+    assert_rejected(cluster, node, UNANNOUNCED);
+    assert!(!root.membership().unwrap().reply.records.0.contains_key(&2));
+
+    announce(root, 2, cluster.raft_address(node));
+    cluster.spawn(node);
+    assert_eq!(cluster.wait_until_ready(node), 2);
+}
+
+#[test]
+fn on_loopback_users_alone_keep_an_unannounced_server_out() {
+    let mut cluster = Cluster::start(1);
+    let mut root = users::enable_auth(&cluster);
+
+    assert_needs_announcement(&mut cluster, &mut root);
+}
+
+#[test]
+fn on_loopback_tls_for_clients_alone_keeps_an_unannounced_server_out() {
+    let mut cluster = Cluster::unstarted(1);
+    cluster.restart_with(1, &["--auto-tls"]);
+
+    let mut options = Options::default();
+    options.trusted_ca_file = Some(cluster.data_dir(1).join("fixtures/client/cert.pem"));
+    let mut config = Config::default().with_timeout(TIMEOUT);
+    config.tls = Some(ClientTls::load(options).unwrap());
+    let mut client = Client::with_config(cluster.endpoints(), config).unwrap();
+    client.put(b"k", b"v").unwrap();
+
+    assert_needs_announcement(&mut cluster, &mut client);
+}
+
 #[test]
 fn an_announced_server_does_not_ignore_its_flag_to_replace_a_member() {
-    let mut cluster = Cluster::start_with(1, &[CLOSED]);
+    let mut cluster = Cluster::start(1);
     let contact = cluster.raft_address(1);
     let node = cluster.add(&["--join", &contact, "--replace=1"]);
     announce(&mut cluster.client(), 2, cluster.raft_address(node));
@@ -171,96 +219,69 @@ fn an_announced_server_does_not_ignore_its_flag_to_replace_a_member() {
 }
 
 #[test]
-fn without_open_joins_a_join_token_admits_a_server() {
+fn in_production_a_join_token_admits_a_server() {
     let mut cluster = Cluster::unstarted(2);
-    cluster.restart_as(1, secure::node(&cluster, 1, &["--secure", CLOSED]));
-    secure::join(&mut cluster, 2, 1);
+    programs::resolve(&cluster.data_dir(1), "--bootstrap");
+    cluster.restart_as(1, secure::node(&cluster, 1, &["--secure", "--production"]));
 
-    // The new node has open joins, but tokens protect its port.
-    let mut doctor = programs::cli(&[cluster.client_address(1)]);
-    doctor.arg("--credentials").arg(secure::credentials(&cluster, 1)).arg("doctor");
-    assert!(!run(&mut doctor).1.contains(WARNING));
+    secure::join(&mut cluster, 2, 1);
 }
 
 #[test]
-fn the_certificate_of_a_limited_user_joins_only_after_member_add() {
+fn no_certificate_joins_without_member_add_and_that_of_a_limited_user_joins_after_it() {
     let mut site = Site::with_shared_ca(&[]);
-    let replacement = site.spawn_joiner("ann", &["--replace=1"]);
-    let node = site.spawn_joiner("ann", &[]);
-    assert_rejected(&mut site.cluster, replacement, OF_ANN);
-    assert_rejected(&mut site.cluster, node, OF_ANN);
+    for (name, flags) in [("ann", &["--replace=1"][..]), ("ann", &[]), ("node", &[]), (ROOT, &[])] {
+        let node = site.spawn_joiner(name, flags);
+        assert_rejected(&mut site.cluster, node, UNANNOUNCED);
+    }
 
-    announce(&mut site.root(), 2, site.cluster.raft_address(node));
-    site.spawn(node, "ann", &[]);
-    site.wait_for_data(node);
+    let other = site.join("node");
+    site.join("ann");
 
     // The name is a peer's now.
-    site.join("ann");
+    site.rejoin(other, "ann");
 }
 
 #[test]
-fn with_a_shared_ca_the_certificates_of_nodes_and_of_root_still_join() {
+fn with_a_shared_ca_the_certificates_of_nodes_and_of_root_rejoin() {
     let mut site = Site::with_shared_ca(&[]);
+    let node = site.join("bob");
     for name in ["node", "no-user", ROOT] {
-        site.join(name);
+        site.rejoin(node, name);
     }
-    assert!(site.does_doctor_warn());
 
     site.root().change_auth(AuthCommand::Disable).unwrap();
-    site.join("ann");
-    assert!(!site.does_doctor_warn());
+    site.rejoin(node, "ann");
 }
 
 #[test]
 fn a_permitted_name_or_one_from_a_separate_ca_is_not_taken_for_a_user() {
     let with_names = Site::with_shared_ca(&["--peer-cert-allowed-cn=node,ann"]);
     for mut site in [with_names, Site::with_separate_cas()] {
-        assert!(!site.does_doctor_warn());
-        site.join("ann");
+        let node = site.join("node");
+        site.rejoin(node, "ann");
     }
 }
 
 #[test]
 fn a_member_rejoins_with_its_own_certificate_but_not_with_that_of_another_user() {
     let mut site = Site::with_shared_ca(&[]);
-    let node = site.cluster.add(&["--join", &site.cluster.raft_address(1)]);
-    announce(&mut site.root(), 2, site.cluster.raft_address(node));
-    site.spawn(node, "bob", &[]);
-    site.wait_for_data(node);
+    let node = site.join("bob");
 
-    site.cluster.wipe(node);
-    site.spawn(node, "ann", &[]);
+    site.spawn_emptied(node, "ann");
     assert_rejected(&mut site.cluster, node, OF_ANN);
 
-    site.cluster.wipe(node);
-    site.spawn(node, "bob", &[]);
-    site.wait_for_data(node);
+    site.rejoin(node, "bob");
 
     // After a restart, node 1 does not know the member's certificate.
-    site.cluster.wipe(node);
+    site.cluster.kill(node);
     site.cluster.stop(1);
     site.spawn(1, "node", &[]);
-    site.spawn(node, "bob", &[]);
-    site.wait_for_data(node);
+    site.rejoin(node, "bob");
 }
 
 #[test]
-fn a_start_warns_of_open_joins_beside_authentication() {
-    let mut cluster = Cluster::start(1);
-    assert!(!cluster.log(1).contains(WARNING));
-    users::enable_auth(&cluster);
-    cluster.wait_for_log(1, WARNING);
-    assert!(cluster.log(1).contains("if you add members with 'etcdctl member add'"));
-
-    for (flag, warns) in [("--open-join", true), (CLOSED, false)] {
-        cluster.stop(1);
-        cluster.restart_with(1, &[flag]);
-        assert_eq!(cluster.latest_log(1).contains(WARNING), warns, "{flag}");
-    }
-}
-
-#[test]
-fn only_production_rejects_a_ca_with_an_unknown_critical_extension() {
+fn a_ca_with_an_unknown_critical_extension_is_rejected() {
     let pki = Pki::new();
     let mut extension =
         rcgen::CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 9], vec![5, 0]);
@@ -284,15 +305,10 @@ fn only_production_rejects_a_ca_with_an_unknown_critical_extension() {
             command
         };
 
-        let node = Process::start_server(&mut command());
-        node.wait_for_log("unknown critical extension, which is ignored");
-        drop(node);
-
-        let (code, _, err) = run(command().args(["--production", "--check-config"]));
-        assert!(code == Some(2) && err.contains("unknown critical extension"), "{err}");
-
-        let (code, _, err) = run(command().arg("--check-config"));
-        assert!(code == Some(0) && err.contains("extension, which is ignored"), "{err}");
+        for flags in [&[][..], &["--check-config"]] {
+            let (code, err) = rejected(command().args(flags));
+            assert!(code == Some(2) && err.contains("unknown critical extension"), "{err}");
+        }
     }
 
     // Members whose certificates come from the rejected CA of a bundle would reject each other.
@@ -302,7 +318,7 @@ fn only_production_rejects_a_ca_with_an_unknown_critical_extension() {
         command.arg("--peer-key-file").arg(pki.path(&format!("{name}.key")));
         command.arg("--peer-trusted-ca-file").arg(pki.path("both.crt"));
 
-        let (code, _, err) = run(command.args(["--production", "--check-config"]));
+        let (code, _, err) = run(command.arg("--check-config"));
         assert!(code == Some(expected) && err.contains("that CA is not trusted"), "{err}");
     }
 }

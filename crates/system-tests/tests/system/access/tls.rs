@@ -170,11 +170,20 @@ fn a_cluster_replicates_forwards_joins_and_rejoins_over_tls() {
     };
     cluster.kill(3);
     fs::remove_dir_all(cluster.data_dir(3)).unwrap();
-    cluster.restart(3);
+    cluster.spawn(3);
+    cluster.confirm_rejoin(3);
+    cluster.wait_until_ready(3);
     wait_for("the data on the emptied node", || has_all(&cluster.client_address(3)));
 
-    let newcomer = cluster.join(&[1], &["--learner"]);
-    cluster.wait_until_ready(newcomer);
+    let newcomer = cluster.add(&["--join", &cluster.raft_address(1), "--learner"]);
+    let mut add = programs::cli(&[cluster.client_address(1)]);
+    let tls = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
+    add.args(tls.map(|(flag, file)| files.flag(flag, file)));
+    let (code, _, said) =
+        run(add.args(["member", "add", "--learner", &cluster.raft_address(newcomer)]));
+    assert_eq!(code, Some(0), "{said}");
+
+    cluster.restart(newcomer);
     wait_for("the data on the new node", || has_all(&cluster.client_address(newcomer)));
 }
 
@@ -355,7 +364,11 @@ fn stalled_handshakes_displace_each_other_and_no_client() {
 fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
     let files = Files::new();
     // With short election timeouts, node 1 campaigns before the test checks that it has not won.
-    let mut cluster = Cluster::unstarted(3).with_preset_timing();
+    let mut cluster = Cluster::start(3).with_preset_timing();
+    cluster.kill_all();
+    cluster.wipe(2);
+    cluster.wipe(3);
+
     let peer = |name: &str| {
         let [cert, key] = ["crt", "key"].map(|end| format!("{name}.{end}"));
         [
@@ -547,19 +560,25 @@ fn a_saved_login_needs_its_certificate_and_its_protection_and_children_inherit_t
 fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_client() {
     let files = Files::new();
     let mut cluster = Cluster::unstarted(3);
-    // Node 3 has a certificate of the wrong authority, so the leader is one of the others.
-    // An empty node would wait for a peer that it cannot ask, so node 3 gets its log alone.
-    for (id, peer) in [(3, "/alice."), (1, "/peer."), (2, "/peer."), (3, "/alice.")] {
-        if id == 1 {
-            cluster.kill(3);
-        }
+    let spawn = |cluster: &mut Cluster, id, peer| {
         files.pki.issue(&format!("server{id}"), &files.ca);
         let own = |flag: &String| {
             flag.replace("/peer.", peer).replace("/server.", &format!("/server{id}."))
         };
-        let flags: Vec<_> = files.flags().iter().map(own).collect();
-        cluster.restart_with(id, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+
+        let mut command = cluster.command(id);
+        command.args(files.flags().iter().map(own));
+        cluster.spawn_as(id, command);
+    };
+
+    (1..=3).for_each(|id| spawn(&mut cluster, id, "/peer."));
+    for id in 1..=3 {
+        cluster.wait_until_ready(id);
     }
+
+    // Node 3 gets a certificate of the wrong authority, so the leader is one of the others.
+    cluster.kill(3);
+    spawn(&mut cluster, 3, "/alice.");
 
     let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
     let cli = |name| {

@@ -43,7 +43,9 @@ fn the_verbose_variable_of_a_server_is_ignored() {
 
 #[test]
 fn only_a_timeout_without_a_leader_suggests_a_longer_one() {
-    let mut cluster = Cluster::unstarted(3).with_preset_timing().with_flags(&["--demo-mode"]);
+    let mut cluster = Cluster::start(3).with_preset_timing().with_flags(&["--demo-mode"]);
+    cluster.kill_all();
+
     let flags = ["--timeout", "300ms", "--endpoints", &cluster.client_address(1)];
     let put =
         || run(programs::command(programs::path("kv-cli")).args(flags).args(["put", "k", "v"]));

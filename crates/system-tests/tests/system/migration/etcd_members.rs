@@ -2,14 +2,17 @@
 
 use std::fs;
 
+use kv_client::BackupOptions;
 use kv_gateway::etcd::messages::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
 use kv_proto::{MemberCommand, NewMember};
-use kv_testkit::{free_ports, programs, wait_for, wait_for_ok};
+use kv_testkit::{Cluster, free_ports, programs, run, wait_for, wait_for_ok};
 
+use crate::backup::restore::download;
 use crate::migration::fixtures::{AsEtcd, EXISTING};
+use crate::migration::native_restore::restore_with_flags;
 
 fn add(etcd: &AsEtcd, url: String) -> Result<(), String> {
     let add = MemberAddRequest { peer_urls: vec![url], is_learner: false };
@@ -25,21 +28,21 @@ fn remove(etcd: &AsEtcd, id: u64) -> Result<(), String> {
 }
 
 #[test]
-fn without_open_joins_a_new_member_needs_member_add_and_an_emptied_one_does_not() {
+fn in_production_a_new_member_needs_member_add_and_an_emptied_one_does_not() {
     let mut etcd = AsEtcd::new();
     let mut first = etcd.command('a', "ab");
-    first.env("KV_OPEN_JOIN", "false");
+    first.env("KV_PRODUCTION", "true");
     etcd.spawn_as('a', first);
-    etcd.start("b", "ab", &["--open-join=false"]);
+    etcd.start("b", "ab", &["--production"]);
 
-    assert!(etcd.rejected('c', "abc", &EXISTING).contains("--open-join=false"));
+    assert!(etcd.rejected('c', "abc", &EXISTING).contains("expects no member at the node's"));
     assert_eq!(etcd.members('a').len(), 2);
     wait_for_ok("the announcement", || add(&etcd, etcd.peer_url('c')));
     etcd.start("c", "abc", &EXISTING);
 
     etcd.kill("c");
     fs::remove_dir_all(etcd.data_dir('c')).unwrap();
-    etcd.start("c", "abc", &EXISTING);
+    etcd.rejoin('c', "abc", &EXISTING);
 }
 
 #[test]
@@ -57,7 +60,7 @@ fn a_server_with_another_cluster_token_joins_only_after_member_add() {
 
     etcd.kill("c");
     fs::remove_dir_all(etcd.data_dir('c')).unwrap();
-    etcd.start("c", "abc", &of_staging);
+    etcd.rejoin('c', "abc", &of_staging);
 }
 
 #[test]
@@ -98,6 +101,9 @@ fn a_founder_that_was_removed_through_the_native_protocol_stays_out_too() {
 #[test]
 fn a_change_that_endangers_the_quorum_needs_the_strict_check_to_be_off() {
     let mut etcd = AsEtcd::new();
+    etcd.start("abc", "abc", &[]);
+    etcd.kill("abc");
+
     // The third founder is down.
     etcd.start("ab", "abc", &[]);
 
@@ -162,6 +168,14 @@ fn a_member_has_no_name_until_it_has_announced_its_own() {
     let mut etcd = AsEtcd::new();
     let names =
         |etcd: &AsEtcd| -> Vec<_> { etcd.members('a').into_iter().map(|it| it.name).collect() };
+
+    // Only restored members form a cluster before all of them have started.
+    let backup = download(&Cluster::start(1).client(), BackupOptions::default());
+    fs::write(etcd.directory().join("backup"), backup).unwrap();
+    for name in ['a', 'b', 'c'] {
+        let (code, _, error) = run(&mut restore_with_flags(&etcd, name, "abc"));
+        assert_eq!(code, Some(0), "{error}");
+    }
 
     etcd.start("ab", "abc", &[]);
     wait_for("two names", || (names(&etcd)[..2] == ["a", "b"]).then_some(()));

@@ -12,9 +12,9 @@ use kv_gateway::etcd::messages::{
 use kv_proto::admin::Alarm;
 use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::{Compact, RpcError, Setting};
-use kv_testkit::grpc::Client;
+use kv_testkit::faults::Tracer;
 use kv_testkit::http::{get, post};
-use kv_testkit::programs::server;
+use kv_testkit::programs::{self, server};
 use kv_testkit::{Cluster, TIMEOUT, rejected, run, wait_for, wait_for_ok, wait_until};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING};
@@ -129,7 +129,7 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
 
     etcd.kill("b");
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
-    etcd.start("b", "abc", &[]);
+    etcd.rejoin('b', "abc", &[]);
     let names = |etcd: &AsEtcd| etcd.members('b').into_iter().map(|it| it.name).collect::<Vec<_>>();
     assert_eq!(names(&etcd), ["a", "b", "c"]);
     etcd.kill("abc");
@@ -186,49 +186,45 @@ fn a_leftover_force_new_cluster_is_ignored_until_a_start_without_it() {
 }
 
 #[test]
-fn without_automatic_rejoins_an_emptied_member_waits_until_it_is_resolved() {
+fn an_emptied_member_waits_until_it_is_resolved_unless_it_rejoins_automatically() {
     let mut etcd = AsEtcd::new();
-    etcd.start("abc", "abc", &["--auto-rejoin=false"]);
+    etcd.start("abc", "abc", &[]);
     etcd.kv('a').put("k", "v").unwrap();
 
     etcd.kill("b");
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
-    etcd.spawn("b", "abc", &["--auto-rejoin=false", "--initial-cluster-state=existing"]);
-    etcd.wait_for_log('b', "automatic rejoins are turned off");
+    etcd.rejoin('b', "abc", &EXISTING);
 
-    let mut resolve = kv_testkit::programs::server();
-    resolve.args(["resolve", "--rejoin"]).arg(etcd.data_dir('b'));
-    assert_eq!(kv_testkit::run(&mut resolve).0, Some(0));
-    etcd.wait_until_serving("b");
+    etcd.kill("b");
+    fs::remove_dir_all(etcd.data_dir('b')).unwrap();
+    etcd.start("b", "abc", &[EXISTING[0], "--auto-rejoin"]);
 }
 
-/// The flags of kubeadm's first member list no other member, so only its policy makes it wait.
+/// The flags of kubeadm's first member list no other member, so only its record makes it wait.
 #[test]
-fn after_a_recovery_an_emptied_first_member_that_never_bootstraps_waits_until_it_is_added() {
-    let spawn_first = |etcd: &mut AsEtcd, initial: &str, flags: &[&str]| {
-        let mut command = etcd.command('a', initial);
-        command.args(flags).env("KV_BOOTSTRAP", "never").env("KV_AUTO_REJOIN", "false");
-        etcd.spawn_as('a', command);
+fn after_a_recovery_an_emptied_first_member_in_production_waits_until_it_is_added() {
+    let add = |etcd: &AsEtcd, at, name| {
+        let add = MemberAddRequest { peer_urls: vec![etcd.peer_url(name)], is_learner: false };
+        etcd.grpc(at).call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
     };
 
     let mut etcd = AsEtcd::new();
-    etcd.start("a", "a", &[]);
-    etcd.start("b", "ab", &EXISTING);
+    etcd.start("a", "a", &["--production"]);
+    add(&etcd, 'a', 'b');
+    etcd.start("b", "ab", &["--production", EXISTING[0]]);
     wait_for("its vote", || etcd.members('b').iter().all(|it| !it.is_learner).then_some(()));
     etcd.kv('b').put("k", "v").unwrap();
 
     etcd.kill("ab");
-    etcd.start("b", "ab", &["--force-new-cluster"]);
+    etcd.start("b", "ab", &["--production", "--force-new-cluster"]);
     fs::remove_dir_all(etcd.data_dir('a')).unwrap();
-    spawn_first(&mut etcd, "a", &[]);
-    etcd.wait_for_log('a', "no running cluster lists it");
+    etcd.spawn("a", "a", &["--production"]);
+    etcd.wait_for_log('a', "it has been a member before, and no running cluster lists it");
     etcd.wait_for_log('a', "--bootstrap'");
     etcd.kill("a");
 
-    let add = MemberAddRequest { peer_urls: vec![etcd.peer_url('a')], is_learner: false };
-    etcd.grpc('b').call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
-    spawn_first(&mut etcd, "ab", &EXISTING);
-    etcd.wait_until_serving("a");
+    add(&etcd, 'b', 'a');
+    etcd.start("a", "ab", &["--production", EXISTING[0]]);
     assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
 }
 
@@ -267,21 +263,21 @@ fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_f
     };
 
     empty(&mut etcd);
-    etcd.start("a", "abc", &[]);
+    etcd.rejoin('a', "abc", &[]);
     assert_back(&etcd);
 
     empty(&mut etcd);
     // A slower heartbeat makes the node listen longer for the others, which a busy machine needs.
-    etcd.start("a", "a", &["--heartbeat-interval=250", "--election-timeout=1250"]);
+    etcd.rejoin('a', "a", &["--heartbeat-interval=250", "--election-timeout=1250"]);
     assert_back(&etcd);
 
     // While the others are down, the node cannot learn at its start that it was a member.
     etcd.kill("bc");
     empty(&mut etcd);
     etcd.spawn("a", "abc", &[]);
-    wait_for("its start", || Client::connect(&etcd.client_address('a')).ok());
+    etcd.wait_for_log('a', "a new cluster forms when all initial members have started");
     etcd.start("bc", "bc", &[]);
-    etcd.wait_until_serving("a");
+    etcd.confirm_rejoin('a');
     assert_back(&etcd);
 }
 
@@ -410,30 +406,39 @@ fn etcds_proxies_are_rejected_with_the_remedy() {
 }
 
 #[test]
-fn in_production_a_variable_for_roots_password_stops_only_a_bootstrap() {
+fn a_variable_for_roots_password_stops_only_a_bootstrap() {
     const WARNING: &str = "ETCD_ROOT_PASSWORD sets no password, and the cluster is open";
-    let spawn = |etcd: &mut AsEtcd, name: char, has_variable: bool| {
-        let mut command = etcd.command(name, "abc");
-        command.env("KV_PRODUCTION", "true").env("KV_BOOTSTRAP", "majority");
-        command.envs(has_variable.then_some(("ETCD_ROOT_PASSWORD", "plum-jam")));
-        etcd.spawn_as(name, command);
+    let spawn_with_variable = |etcd: &mut AsEtcd| {
+        let mut command = etcd.command('a', "a");
+        command.env("ETCD_ROOT_PASSWORD", "plum-jam");
+        etcd.spawn_as('a', command);
     };
 
     let mut etcd = AsEtcd::new();
-    spawn(&mut etcd, 'a', true);
+    spawn_with_variable(&mut etcd);
     let why = etcd.wait_for_failure('a');
     assert!(why.contains("remove the variable, and enable authentication"), "{why}");
     assert!(!why.contains("plum-jam") && !etcd.data_dir('a').join("meta").exists(), "{why}");
 
-    spawn(&mut etcd, 'a', false);
-    spawn(&mut etcd, 'b', false);
-    etcd.wait_until_serving("ab");
-    etcd.kv('a').put("key", "").unwrap();
-
-    // Neither a late initial member nor a member with data creates a cluster.
-    spawn(&mut etcd, 'c', true);
-    etcd.wait_for_log('c', WARNING);
+    // A member with data creates no cluster.
+    etcd.start("a", "a", &[]);
     etcd.kill("a");
-    spawn(&mut etcd, 'a', true);
+    spawn_with_variable(&mut etcd);
     etcd.wait_for_log('a', WARNING);
+
+    // Nor does a late initial member. With a permission, the first two members found the cluster.
+    // The third one is needed only to respond, and its failing disk keeps it from taking its seat.
+    let mut cluster = Cluster::unstarted(3).with_flags(&["--production"]);
+    programs::resolve(&cluster.data_dir(1), "--bootstrap");
+    cluster.spawn(3);
+    cluster.wait_for_log(3, "a new cluster forms when all initial members have started");
+    let _failing_disk = Tracer::attach(cluster.pid(3), "fsync,fdatasync:error=EIO");
+    cluster.start_together(&[1, 2]);
+    assert_eq!(cluster.wait_for_exit(3).code(), Some(1));
+    cluster.wait_for_features();
+
+    let mut late = cluster.command(3);
+    late.env("ETCD_ROOT_PASSWORD", "plum-jam");
+    cluster.spawn_as(3, late);
+    cluster.wait_for_log(3, WARNING);
 }

@@ -81,6 +81,7 @@ impl AsEtcd {
         let mut command = programs::command(self.directory().join("etcd"));
         command.current_dir(self.directory());
         command.envs(SMALL_LOG_FILES).env("ETCD_NAME", name.to_string());
+        command.env("XDG_STATE_HOME", self.directory().join("state"));
 
         command.args(["-listen-peer-urls", &self.peer_url(name)]);
         command.args(["--initial-cluster", &initial.join(",")]);
@@ -112,6 +113,21 @@ impl AsEtcd {
     pub(super) fn start(&mut self, names: &str, initial: &str, flags: &[&str]) {
         self.spawn(names, initial, flags);
         self.wait_until_serving(names);
+    }
+
+    /// Starts an emptied member, confirms its rejoin when it asks, and waits until it serves.
+    #[track_caller]
+    pub(super) fn rejoin(&mut self, name: char, initial: &str, flags: &[&str]) {
+        self.spawn(&name.to_string(), initial, flags);
+        self.confirm_rejoin(name);
+    }
+
+    /// Like [`Self::rejoin`], for a member that has been started.
+    #[track_caller]
+    pub(super) fn confirm_rejoin(&self, name: char) {
+        self.wait_for_log(name, "a rejoin needs a confirmation");
+        programs::resolve(&self.data_dir(name), "--rejoin");
+        self.wait_until_serving(&name.to_string());
     }
 
     /// Runs a member that must fail to start, and returns its log.

@@ -35,7 +35,7 @@ fn the_table_has_every_entry_of_members_with_etcds_flags() {
 
     cluster.kill("c");
     fs::remove_dir_all(cluster.data_dir('c').join("member")).unwrap();
-    cluster.start("c", "abc", &[]);
+    cluster.rejoin('c', "abc", &[]);
     cluster.kv('c').put("key", "after the rejoin").unwrap();
 
     for name in ['a', 'b', 'c'] {

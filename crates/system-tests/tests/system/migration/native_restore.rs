@@ -25,7 +25,7 @@ fn restore(etcd: &AsEtcd, name: char) -> Command {
     command
 }
 
-fn restore_with_flags(etcd: &AsEtcd, name: char, initial: &str) -> Command {
+pub(super) fn restore_with_flags(etcd: &AsEtcd, name: char, initial: &str) -> Command {
     let mut command = restore(etcd, name);
     command.env("ETCD_NAME", name.to_string()).args(etcd.command(name, initial).get_args());
     command

@@ -117,13 +117,13 @@ fn the_most_recent_database_is_taken_over_once() {
     etcd.kill("a");
     fs::remove_dir_all(etcd.data_dir('a')).unwrap();
     install(&etcd, 'a', "a");
-    etcd.start("a", "abc", &[]);
+    etcd.rejoin('a', "abc", &[]);
     assert_eq!(value(&etcd, 'a', "k", None).unwrap(), "4");
 
     // The flags of b do not have etcd's IDs, so it must recognise itself by its address.
     etcd.kill("b");
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
-    etcd.start("b", "abc", &[]);
+    etcd.rejoin('b', "abc", &[]);
     assert_eq!(value(&etcd, 'b', "k", None).unwrap(), "4");
 
     etcd.kill("abc");

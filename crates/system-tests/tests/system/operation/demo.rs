@@ -44,10 +44,6 @@ fn a_demo_serves_until_its_prompt_ends_and_leaves_nothing() {
     assert_eq!(&*greeting.value, b"hello");
     assert_eq!(client.cluster_status().unwrap().nodes.len(), 3);
 
-    let doctor = ["-o", "json", "doctor"];
-    let (_, report, _) = kv_testkit::run(programs::cli(&[endpoints.into()]).args(doctor));
-    assert!(!report.is_empty() && !report.contains("--production"), "{report}");
-
     // A node that is removed exits, and the other two go on.
     let removed = endpoints.rsplit(',').next().unwrap();
     // Without any entry, node 3 could not tell its removal from not having been added yet.

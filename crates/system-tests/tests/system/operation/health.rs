@@ -57,20 +57,14 @@ fn the_doctor_reports_a_member_without_the_safety_options_of_the_others() {
     let warned = |cluster: &Cluster| {
         let report = doctor(cluster);
         let warnings = report["warnings"].as_array().into_iter().flatten();
-        let of_joins = warnings.filter(|it| it["problem"].to_string().contains("open-join=false"));
-        of_joins.filter_map(|it| it["node"].as_u64()).collect::<Vec<_>>()
+        let of_rejoins = warnings.filter(|it| it["problem"].to_string().contains("auto-rejoin"));
+        of_rejoins.filter_map(|it| it["node"].as_u64()).collect::<Vec<_>>()
     };
 
-    wait_until("the note", || doctor(&cluster)["notes"].to_string().contains("--production"));
+    wait_until("the report", || doctor(&cluster)["health"] == "available");
     assert_eq!(warned(&cluster), Vec::<u64>::new());
 
-    // Cron would mail the note after every run.
-    let (_, _, err) = run(programs::cli(&cluster.endpoints()).arg("doctor"));
-    assert!(!err.contains("--production"), "{err}");
-
     cluster.kill(1);
-    let mut command = cluster.command(1);
-    command.arg("--open-join=false");
-    cluster.spawn_as(1, command);
-    wait_until("the warnings", || warned(&cluster) == [2, 3]);
+    cluster.restart_with(1, &["--auto-rejoin"]);
+    wait_until("the warning", || warned(&cluster) == [1]);
 }

@@ -52,22 +52,36 @@ impl Names {
     }
 }
 
-/// Adds the next node of the member list `members`, and starts it in the namespace.
-fn start(cluster: &mut Cluster, names: &Names, members: &str, bind: &str) {
-    let id = (cluster.size() + 1).to_string();
-    let node = cluster.add(&["--node-id", &id, "--cluster", members, "--bind", bind]);
-    cluster.restart_as(node, names.wrap(&cluster.command(node)));
+/// Founds a cluster in the namespace, whose nodes have the member list `members` and these `binds`.
+fn start(names: &Names, members: &str, binds: &[String]) -> Cluster {
+    let mut cluster = Cluster::unstarted(0);
+    for (id, bind) in (1..).zip(binds) {
+        cluster.add(&[&format!("--node-id={id}"), "--cluster", members, "--bind", bind]);
+    }
+
+    programs::resolve(&cluster.data_dir(1), "--bootstrap");
+    for node in cluster.numbers() {
+        cluster.spawn_as(node, names.wrap(&cluster.command(node)));
+    }
+    for node in cluster.numbers() {
+        cluster.wait_until_ready(node);
+    }
+    cluster
 }
 
 /// A stop must not wait for the system's resolver, which can take half a minute.
 #[test]
 fn a_node_stops_gracefully_while_a_name_server_does_not_respond() {
-    let names = Names::new("127.0.0.1 localhost\n");
     let ports = free_ports(3);
     let members =
         format!("127.0.0.1:{},two.kv.test:{},three.kv.test:{}", ports[0], ports[1], ports[2]);
-    let mut cluster = Cluster::unstarted(0);
-    start(&mut cluster, &names, &members, &format!("127.0.0.1:{}", ports[0]));
+    let binds: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let known = Names::new("127.0.0.1 localhost two.kv.test three.kv.test\n");
+    let mut cluster = start(&known, &members, &binds);
+    cluster.kill_all();
+
+    let names = Names::new("127.0.0.1 localhost\n");
+    cluster.restart_as(1, names.wrap(&cluster.command(1)));
     names.name_server.recv(&mut [0; 512]).expect("a question for a name");
 
     cluster.stop(1);
@@ -85,9 +99,8 @@ fn a_peer_is_found_at_the_second_address_of_its_name() {
     let _silent = TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
 
     let members = format!("127.0.0.1:{},two.kv.test:{}", ports[0], ports[1]);
-    let mut cluster = Cluster::unstarted(0);
-    start(&mut cluster, &names, &members, &format!("127.0.0.1:{}", ports[0]));
-    start(&mut cluster, &names, &members, &format!("127.0.0.2:{}", ports[1]));
+    let binds = [format!("127.0.0.1:{}", ports[0]), format!("127.0.0.2:{}", ports[1])];
+    let mut cluster = start(&names, &members, &binds);
 
     // Two nodes need each other for a majority.
     cluster.client().put(b"key", b"value").unwrap();

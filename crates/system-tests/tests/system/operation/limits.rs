@@ -210,7 +210,7 @@ fn a_follower_that_is_resized_changes_the_memory_limit_and_its_defaults() {
         r#"for f in cgroup mountinfo; do mount --bind "$0/$f" /proc/$$/$f; done; exec "$@""#;
     let mut confined = Command::new("unshare");
     confined.args(["--mount", "sh", "-ec", script]).arg(&group);
-    cluster.restart(1);
+    cluster.spawn(1);
     cluster.restart_as(2, programs::wrap(confined, cluster.command(2).arg("--never-lead")));
     cluster.wait_for_features();
 

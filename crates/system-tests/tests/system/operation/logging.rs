@@ -10,12 +10,12 @@ use kv_testkit::{Cluster, wait_for_ok, wait_until};
 #[test]
 fn the_default_log_has_one_line_for_each_change_and_none_for_requests() {
     let mut cluster = Cluster::unstarted(3);
-    let start = |cluster: &mut Cluster, id| {
+    let spawn = |cluster: &mut Cluster, id| {
         let mut command = cluster.command(id);
         command.env_remove("RUST_LOG");
-        cluster.restart_as(id, command);
+        cluster.spawn_as(id, command);
     };
-    (1..=3).for_each(|id| start(&mut cluster, id));
+    (1..=3).for_each(|id| spawn(&mut cluster, id));
     cluster.wait_for_features();
 
     let expect = |cluster: &Cluster, line: &str| {
@@ -34,7 +34,7 @@ fn the_default_log_has_one_line_for_each_change_and_none_for_requests() {
     let connections = |cluster: &Cluster| cluster.log(1).matches("connected to n2").count();
     let before = connections(&cluster);
     cluster.kill(2);
-    start(&mut cluster, 2);
+    spawn(&mut cluster, 2);
     wait_until("the connection", || connections(&cluster) > before);
 
     // The leader rejects the removal until the restarted node has responded.

@@ -12,7 +12,8 @@ const MACHINE: &str = r#"set -e
     mount --bind hosts /etc/hosts
 
     server=$1
-    start() { "$server" "$@" >&2 & nodes="$nodes $!"; }
+    permit() { "$server" resolve "$1" --bootstrap >&2; }
+    start() { "$server" --insecure "$@" >&2 & nodes="$nodes $!"; }
     cli() { "$0" --timeout 30s "$@"; }
     trap 'kill -9 $nodes' EXIT
 "#;
@@ -36,12 +37,13 @@ fn run_on_machine(script: &str) -> (String, String) {
 fn the_log_and_doctor_name_a_remedy_that_works() {
     let remedy = "--bind 0.0.0.0:8080 --advertise kv1:8080";
     let (out, log) = run_on_machine(&format!(
-        "start --bind kv1:8080
+        "permit data
+        start --bind kv1:8080 --data-dir data
         cli --endpoints kv1:9080 put colour green
         cli --endpoints kv1:9080 doctor || true
         kill $nodes; wait; nodes=
 
-        start {remedy}
+        start {remedy} --data-dir data
         cli --endpoints 192.0.2.7:9080 get colour
         cli --endpoints 192.0.2.7:9080 doctor || true"
     ));
@@ -54,7 +56,10 @@ fn the_log_and_doctor_name_a_remedy_that_works() {
 #[test]
 fn a_node_whose_own_name_is_among_its_contacts_joins_with_its_network_address() {
     let (members, _) = run_on_machine(
-        "start --bind 192.0.2.7:8081 --data-dir first
+        "permit first
+        start --bind 192.0.2.7:8081 --data-dir first
+        cli --endpoints 192.0.2.7:9081 put colour red
+        cli --endpoints 192.0.2.7:9081 member add 192.0.2.7:8080 >&2
         start --join kv1:8080,192.0.2.7:8081 --data-dir second
         cli --endpoints 192.0.2.7:9080,127.0.0.1:9080 put colour green
         cli --endpoints 192.0.2.7:9081 member list",
@@ -65,7 +70,8 @@ fn a_node_whose_own_name_is_among_its_contacts_joins_with_its_network_address() 
 #[test]
 fn a_waiting_node_reports_a_name_that_it_cannot_resolve_and_starts_once_it_can() {
     let (out, _) = run_on_machine(
-        "flags='--bootstrap all --cluster 1=192.0.2.7:8080,2=kv2:8081'
+        "flags='--cluster 1=192.0.2.7:8080,2=kv2:8081'
+        permit first
         start $flags --node-id 1 --data-dir first
         for attempt in $(seq 100); do
             \"$0\" --endpoints 192.0.2.7:9080 --timeout 300ms get k 2>&1 | grep DNS && break

@@ -29,20 +29,22 @@ fn a_node_is_ready_only_when_it_reaches_a_majority_and_has_caught_up() {
 
     let path = cluster.directory().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    let start = |cluster: &mut Cluster| {
+    let spawn = |cluster: &mut Cluster| {
         let mut command = cluster.command(1);
         command.env("NOTIFY_SOCKET", &path);
-        cluster.restart_as(1, command);
+        cluster.spawn_as(1, command);
     };
 
-    start(&mut cluster);
+    spawn(&mut cluster);
+    cluster.wait_until_ready(1);
     assert!(next_message(&manager).starts_with("STATUS=waiting"), "ready without a majority");
     cluster.restart(2);
     assert!(next_message(&manager).starts_with("READY=1\n"));
 
     cluster.kill(1);
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
-    start(&mut cluster);
+    spawn(&mut cluster);
+    cluster.confirm_rejoin(1);
     while !next_message(&manager).starts_with("READY=1\n") {}
     assert!(metrics(&cluster.client_address(1)).value("kv_store_keys") >= 50.0);
 }

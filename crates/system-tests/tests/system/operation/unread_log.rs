@@ -31,8 +31,7 @@ fn spawn_unread(cluster: &mut Cluster) -> PipeReader {
 fn a_node_whose_log_is_not_read_remains_a_member_and_can_be_stopped() {
     let mut cluster = Cluster::unstarted(3);
     let _reader = spawn_unread(&mut cluster);
-    cluster.restart(2);
-    cluster.restart(3);
+    cluster.start_together(&[2, 3]);
     put_all(&cluster, 0, 5);
 
     // Node 1 logs each of these changes.

@@ -79,17 +79,17 @@ fn a_node_with_a_leader_waits_for_its_data_beyond_the_wait_for_a_leader() {
 }
 
 #[test]
-fn a_node_without_a_leader_serves_stale_reads_unless_it_waits_forever() {
+fn a_node_without_a_leader_serves_stale_reads_only_if_its_wait_is_limited() {
     let mut cluster = with_outdated_node_3(&[]);
     let address = cluster.client_address(3);
     cluster.kill_all();
 
-    cluster.restart(3);
+    restart_node_3(&mut cluster, "1s", &[]);
     assert_eq!(wait_for_ok("a read without a quorum", || stale_colour(&address)), b"red");
     cluster.stop(3);
 
     // gRPC's libraries send their settings, and use the connection once they have the server's.
-    restart_node_3(&mut cluster, "forever", &[]);
+    cluster.restart(3);
     let begin_handshake = || {
         let mut grpc = TcpStream::connect(&address).unwrap();
         grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
@@ -113,8 +113,7 @@ fn a_node_that_its_peers_cannot_reach_waits_for_them_unless_the_wait_is_set() {
     let bind = format!("--bind={}", free_address());
     let advertise = format!("--advertise={}", cluster.raft_address(3));
 
-    // The first request outlasts the election timeout, within which the node must connect.
-    cluster.restart_with(3, &[&bind, &advertise, "--election-timeout-max=5s"]);
+    cluster.restart_with(3, &[&bind, &advertise]);
     assert_only_etcds_clients_are_turned_away(&cluster);
     cluster.stop(3);
 
