@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use kv_testkit::faults::{NameServer, SlowNetwork, SmallDisk, Throttle, with_slow_syncs};
-use kv_testkit::programs;
+use kv_testkit::{programs, run};
 use xtask::workspace::succeed;
 
 use super::condition::{Condition, Throttling};
@@ -51,6 +51,9 @@ impl Members {
             disks: (1..=COUNT).map(disk).collect(),
         };
 
+        if subject == Subject::Defaults {
+            members.resolve(1, "data", "--bootstrap").unwrap();
+        }
         for member in 1..=COUNT {
             members.spawn(member, "data");
         }
@@ -59,8 +62,9 @@ impl Members {
 
     /// Starts a member on the data directory with this name.
     fn spawn(&mut self, member: u8, name: &str) {
-        let data_dir = self.disks[usize::from(member) - 1].path().join(name);
-        let mut server = command(self.subject, &self.program, member, data_dir);
+        let mut server = command(self.subject, &self.program, member, self.path(member, name));
+        // With etcd's flags, a member's record would otherwise stop the founding of the next trial.
+        server.env("XDG_STATE_HOME", self.path(member, "state"));
         if !self.sync.is_zero() {
             let trace = self.directory.join(format!("m{member}.syncs"));
             server = with_slow_syncs(&server, self.sync, &trace);
@@ -73,9 +77,25 @@ impl Members {
         self.processes.insert(member, server.spawn().unwrap());
     }
 
-    /// Starts a killed member of Quorate without its data, so that it rejoins.
+    /// Starts a killed member of Quorate without its data.
     pub(super) fn replace(&mut self, member: u8) {
         self.spawn(member, "empty");
+    }
+
+    /// Lets a [replaced](Self::replace) member rejoin. Fails until the member waits for that.
+    pub(super) fn confirm_rejoin(&self, member: u8) -> Result<(), String> {
+        self.resolve(member, "empty", "--rejoin")
+    }
+
+    /// Runs `kv-server resolve` on the data directory with this name.
+    fn resolve(&self, member: u8, name: &str, flag: &str) -> Result<(), String> {
+        let mut resolve = programs::command(&self.program);
+        let (code, _, error) = run(resolve.arg("resolve").arg(self.path(member, name)).arg(flag));
+        if code == Some(0) { Ok(()) } else { Err(error) }
+    }
+
+    fn path(&self, member: u8, name: &str) -> PathBuf {
+        self.disks[usize::from(member) - 1].path().join(name)
     }
 
     /// Adds the faults that begin once the cluster has formed.
@@ -119,7 +139,7 @@ fn start_name_server(configuration: &Path) -> NameServer {
     NameServer::start(SlowNetwork::ROUTER, names.collect())
 }
 
-/// Returns a command that sets only addresses and the data directory.
+/// Returns a command that sets only plaintext addresses and the data directory.
 fn command(subject: Subject, program: &Path, member: u8, data_dir: PathBuf) -> Command {
     let name = host_name(member);
     let address = SlowNetwork::address(member);
@@ -132,7 +152,7 @@ fn command(subject: Subject, program: &Path, member: u8, data_dir: PathBuf) -> C
     server.arg("--data-dir").arg(data_dir);
 
     if subject == Subject::Defaults {
-        server.args([
+        server.arg("--insecure").args([
             format!("--node-id={member}"),
             format!("--cluster={}", list(|id| format!("{id}={}:2380", host_name(id)))),
             format!("--bind={address}:2380"),

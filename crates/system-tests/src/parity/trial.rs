@@ -166,6 +166,7 @@ fn replace(
 
     members.replace(member);
     workload.log(&format!("started member {member} without its data"));
+    replacement.retry(|| Ok(members.confirm_rejoin(member)?))?;
 
     // The term is compared as soon as the transfer has ended. Afterwards there are three voters
     // again, of which two elect a new leader whenever the old one is paused for long enough.
