@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -76,6 +77,8 @@ pub(super) struct StateBackend<S: StateStore> {
     unsaved_bytes: u64,
     save_after_bytes: u64,
     file: StateFile,
+    /// The data directory at the start.
+    directory_id: Option<(u64, u64)>,
     /// `None` if the file is missing or damaged.
     contents: Option<Contents>,
     saver: Option<Task<io::Result<Saved>>>,
@@ -133,6 +136,7 @@ impl<S: StateStore> StateBackend<S> {
             saved_bytes,
             unsaved_bytes: 0,
             save_after_bytes: settings.save_after_bytes,
+            directory_id: directory_id(&file),
             file,
             contents: (!S::IS_DURABLE).then(|| Contents::at(stored)),
             saver: None,
@@ -311,6 +315,22 @@ impl<S: StateStore> StateBackend<S> {
     fn begin_save(&self) -> io::Result<Save<S>> {
         let reads_back = self.checks_saves && !lock(&self.outlets.progress).has_readable_save;
         Save::begin(&self.replicated, self.file.clone(), reads_back)
+    }
+
+    /// Cancels all tasks, and stores the state on this thread if it has changed.
+    fn store_last(&mut self) -> io::Result<()> {
+        self.saver = None;
+        self.comparisons.clear();
+        if self.changed <= self.stored || self.replicated.is_abandoned {
+            return Ok(());
+        }
+
+        if S::IS_DURABLE {
+            return self.replicated.state.sync();
+        }
+        let saved = self.begin_save()?.finish(&Cancellation::default())?;
+        self.on_read_back(&saved.read_back);
+        Ok(())
     }
 
     fn on_read_back(&mut self, read_back: &ReadBack) {
@@ -608,27 +628,33 @@ impl<S: StateStore> Backend for StateBackend<S> {
         Ok(())
     }
 
+    /// Saves the state, so that [`recover`](crate::recover) has the commands that the log has lost.
+    fn store_before_halt(&mut self, _timeout: Duration) {
+        // A state file in an emptied or replaced directory would pass for a restored backup.
+        let is_in_place =
+            directory_id(&self.file) == self.directory_id && self.file.path().exists();
+        if (S::IS_DURABLE || is_in_place)
+            && let Err(error) = self.store_last()
+        {
+            warn!("cannot save the state, which the log no longer has: {error}");
+        }
+    }
+
     /// Saves the state, so that the next start has it without waiting for a leader.
     fn stop(mut self) {
-        self.saver = None;
-        self.comparisons.clear();
-        if self.changed <= self.stored || self.replicated.is_abandoned {
-            return;
-        }
-
-        let stored = if S::IS_DURABLE {
-            self.replicated.state.sync()
-        } else {
-            let saved = self.begin_save().and_then(|save| save.finish(&Cancellation::default()));
-            saved.map(|saved| self.on_read_back(&saved.read_back))
-        };
-        if let Err(error) = stored {
+        if let Err(error) = self.store_last() {
             warn!("cannot save the state, so the next start will replay the log: {error}");
         }
     }
 
-    /// Saves nothing: a state file in a directory whose log is gone would prevent a rejoin.
+    /// Saves nothing: the state may be half changed, or its directory replaced.
     fn stop_after_halt(self) {}
+}
+
+/// Returns the device and the inode of the directory that holds `file`.
+fn directory_id(file: &StateFile) -> Option<(u64, u64)> {
+    let metadata = file.path().parent()?.metadata().ok()?;
+    Some((metadata.dev(), metadata.ino()))
 }
 
 /// Returns true if the node has stopped long enough ago. A slow state machine may have hours of

@@ -47,22 +47,31 @@ fn a_panic_in_apply_halts_the_node_without_saving_its_state() {
 
 #[test]
 fn a_node_whose_files_are_gone_writes_no_state_that_would_prevent_its_rejoin() {
-    let (handler, _problems) = without_exit();
-    let (mut cluster, _) = probes(1, |settings| {
-        settings.problems = handler.clone();
-        settings.save_after_bytes = u64::MAX;
-    });
-    cluster.nodes[&1].propose(b"x").unwrap();
+    for is_replaced in [true, false] {
+        let (handler, _problems) = without_exit();
+        let (mut cluster, _) = probes(1, |settings| {
+            settings.problems = handler.clone();
+            settings.save_after_bytes = u64::MAX;
+        });
+        cluster.nodes[&1].propose(b"x").unwrap();
 
-    std::fs::rename(cluster.dir(1), cluster.dir(9)).unwrap();
-    std::fs::create_dir(cluster.dir(1)).unwrap();
-    wait_until("it halts", || {
-        _ = cluster.nodes[&1].propose(b"x");
-        cluster.nodes[&1].problem().is_some()
-    });
+        let dir = cluster.dir(1);
+        if is_replaced {
+            std::fs::rename(&dir, cluster.dir(9)).unwrap();
+            std::fs::create_dir(&dir).unwrap();
+        } else {
+            for name in ["state", "meta"] {
+                std::fs::remove_file(dir.join(name)).unwrap();
+            }
+        }
+        wait_until("it halts", || {
+            _ = cluster.nodes[&1].propose(b"x");
+            cluster.nodes[&1].problem().is_some()
+        });
 
-    cluster.stop(1);
-    assert!(!cluster.dir(1).join("state").exists());
+        cluster.stop(1);
+        assert!(!dir.join("state").exists());
+    }
 }
 
 #[test]
