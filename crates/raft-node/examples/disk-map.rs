@@ -6,6 +6,8 @@
 //! cargo run --example disk-map -- 2 data/disk2     color          prints its value
 //! cargo run --example disk-map -- 3 data/disk3
 //! ```
+//!
+//! As in `map.rs`, start a node that has lost its disk with the word `rejoin` after its directory.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read};
@@ -138,12 +140,13 @@ fn respond(node: &Node<DiskMap>, line: String) -> Result<Option<String>, Box<dyn
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let [id, dir, ..] = args.as_slice() else { return Err("usage: disk-map ID DIR".into()) };
+    let [id, dir, rest @ ..] = &args[..] else { return Err("usage: disk-map ID DIR".into()) };
 
     let port = std::env::var("DISK_MAP_PORT").map_or(Ok(7400), |port| port.parse::<u64>())?;
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", port + id)));
     let mut settings = Settings::new("disk map", id.parse()?, members, dir);
     settings.may_have_old_members = false;
+    settings.rejoins = rest.iter().any(|word| word == "rejoin");
     let node = Node::start(settings, DiskMap::open(Path::new(dir))?)?;
 
     for line in io::stdin().lines() {

@@ -16,6 +16,7 @@
 //! | --- | --- |
 //! | define a state | [`TypedState`], [`StateMachine`] or [`StateStore`] |
 //! | run it | [`Node`], [`Settings`], [`Member`], [`Security`] |
+//! | let an empty node continue | [`permit_bootstrap`], [`resolve`] |
 //! | handle failures | [`RequestError`], [`StartError`], [`Problem`], [`ProblemHandler`] |
 //! | observe it | [`Status`], [`Metrics`], [`Changes`], [`Comparison`] |
 //! | rebuild a cluster | [`restore`], [`recover`] |
@@ -49,7 +50,7 @@ mod state;
 mod typed;
 
 pub use engine::histogram::Histogram;
-pub use lifecycle::markers::{Resolution, resolve};
+pub use lifecycle::markers::{Resolution, permit_bootstrap, resolve};
 pub use lifecycle::rejoin::RejoinError;
 pub use lifecycle::startup::OpenLogError;
 pub use lifecycle::superseded::Superseded;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_storage::thread::LogFailure;
 
-use crate::callbacks;
 use crate::lifecycle::superseded::Superseded;
+use crate::{StartError, callbacks};
 
 /// A condition that the operator must know about. It displays as a full sentence.
 #[derive(Clone, Debug)]
@@ -94,6 +94,8 @@ pub enum Problem {
     Panicked(String),
     /// A snapshot transfer, a digest or another task has panicked. Only that task has failed.
     TaskPanicked(String),
+    /// The node had to [wait](crate::Node::waits_for), and its start has failed afterwards.
+    StartFailed(Arc<StartError>),
 }
 
 impl Problem {
@@ -110,6 +112,7 @@ impl Problem {
             | Self::EarlierFounding { .. }
             | Self::SupersededByRecovery { .. }
             | Self::Panicked(_)
+            | Self::StartFailed(_)
             | Self::Removed { .. } => true,
             Self::RefusedByOne { .. }
             | Self::FirstStateInDoubt
@@ -134,6 +137,7 @@ impl fmt::Display for Problem {
             Self::LogFailed(failure) => write!(f, "the log failed: {failure}"),
             Self::StateFailed(why) => write!(f, "the state cannot be stored: {why}"),
             Self::Panicked(what) | Self::TaskPanicked(what) => f.write_str(what),
+            Self::StartFailed(why) => why.fmt(f),
             Self::Incompatible(why) => write!(
                 f,
                 "this node cannot apply {why}. Restart it with the version of the program that \
@@ -175,7 +179,7 @@ impl fmt::Display for Problem {
                 f,
                 "{peer} belongs to a second cluster with the same id, which knows this node with \
                  another data directory. Either cluster may be the original. After a restart, this \
-                 node joins that cluster only if it has no client data"
+                 node can rejoin that cluster only if it has no client data"
             ),
             Self::SupersededByRecovery { peer } => {
                 write!(f, "{peer} was recovered as a new cluster, which replaces that of this node")
@@ -239,8 +243,11 @@ impl ProblemHandler {
         Self { exits: false, ..Self::new(tell) }
     }
 
-    /// Returns the handler for a node that starts.
+    /// Returns the handler for a node that starts. A node that has its own already keeps it.
     pub(crate) fn for_new_node(&self, dir: Option<PathBuf>) -> Self {
+        if self.node.dir.is_some() {
+            return self.clone();
+        }
         Self { node: Arc::new(NodeState { dir, ..NodeState::default() }), ..self.clone() }
     }
 

@@ -1,4 +1,4 @@
-//! The file names of segments, and [`rename_segments`], which brings those of an old log up to date.
+//! The file names of segments, and [`rename_segments`], which updates those of an old log.
 //!
 //! Segments end in `.raft`, because jobs that clean up text logs delete `*.log`. The version of the
 //! `meta` file says which names a log may have:

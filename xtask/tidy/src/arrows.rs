@@ -34,6 +34,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "raft-node",
         &[
             "wire",
+            "addresses",
             "handoff",
             "durable-fs",
             "pacing",

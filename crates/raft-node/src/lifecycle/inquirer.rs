@@ -17,7 +17,6 @@ use raft_lifecycle::{
 use raft_net_tcp::{Reception, RequestsError, Security, Timing, inquire_all};
 
 use super::markers::is_overruled;
-use super::reserved_ports;
 
 /// Programs filter their logs by this name, so it is independent of the module's path.
 const LOG_TARGET: &str = "raft_node::inquirer";
@@ -54,8 +53,6 @@ pub struct Inquirer {
     /// The node has just created its own CA. A caller with other certificates may then be a member
     /// of its cluster, whose CA was on the node's lost volume.
     pub has_new_authority: bool,
-    /// Whether [`reserved_ports`] count as silent without that timeout.
-    pub(crate) skips_reserved_ports: bool,
     /// How long the node listens for callers before it may bootstrap a cluster.
     listening: Duration,
     listens_since: Instant,
@@ -82,10 +79,9 @@ impl Inquirer {
             security: security.clone(),
             survey: Survey::default(),
             marks: None,
-            // Silence can permit a bootstrap. This timeout stays long even with a fast Raft timing.
+            // Silence lets an added or restored node start. So this is long even with fast timing.
             timeout: timing.connect_timeout,
             has_new_authority: false,
-            skips_reserved_ports: false,
             listening: REDIALS_BEFORE_FOUNDING * timing.backoff_max,
             listens_since: Instant::now(),
             next_round_at: Instant::now(),
@@ -136,15 +132,9 @@ impl Inquirer {
     fn ask(&mut self, intent: &Intent, marks: &Marks) {
         self.take_callers(intent);
         let addresses = self.survey.addresses(intent, marks);
-        let reserved = if self.skips_reserved_ports {
-            reserved_ports::find(&addresses, &self.security)
-        } else {
-            BTreeSet::new()
-        };
-        let outcomes = inquire_all(&addresses - &reserved, &self.security, self.timeout);
+        let outcomes = inquire_all(addresses, &self.security, self.timeout);
 
-        let mut responses: Vec<_> =
-            reserved.into_iter().map(|at| (at, Response::Silence)).collect();
+        let mut responses = Vec::new();
         for (address, outcome) in outcomes {
             let response = outcome.unwrap_or_else(|error| self.interpret_failure(&address, error));
             responses.push((address, response));

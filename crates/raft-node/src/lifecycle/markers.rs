@@ -41,7 +41,8 @@ pub struct Markers {
 /// Tells the node in `dir` what it cannot find out: whether it is a member of the cluster that
 /// claims it. The node may be waiting, or stopped.
 ///
-/// [`Resolution::Separate`] lets an empty node found a cluster, and lets a
+/// [`Resolution::Rejoin`] confirms that the node's data is lost, so that it gets the state from the
+/// other members. [`Resolution::Separate`] makes an empty node a new one, and lets a
 /// [`Superseded`](crate::Superseded) one continue. Use it only if the other cluster is unrelated,
 /// or gone for good: the leader of the same cluster may replace the data.
 ///
@@ -76,6 +77,22 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
     marks.former = None;
     markers.store(&marks)?;
     markers.remove(SUPERSEDED)
+}
+
+/// Lets the empty node in `dir` found a cluster, which it needs in
+/// [production](crate::Settings::is_production). Call it for any one initial member, before its
+/// first start or while it waits. The directory is created if it does not exist.
+///
+/// The permission counts once, and needs no removal. It has no effect if the node has data, or
+/// finds any sign of a cluster. Never call this at every start: nodes that have all lost their
+/// volumes would then serve an empty state, instead of waiting for them.
+///
+/// # Errors
+///
+/// If the directory cannot be written.
+pub fn permit_bootstrap(dir: impl AsRef<Path>) -> io::Result<()> {
+    let markers = Markers::new(dir.as_ref());
+    if markers.has_usable_log() { Ok(()) } else { markers.set_may_bootstrap(true) }
 }
 
 /// Returns true if the operator has dismissed the evidence between these two readings of the marks.

@@ -4,8 +4,7 @@
 //! module does the I/O around that decision:
 //!
 //! 1. `markers`, `records` and `superseded` read and write the evidence in the directory.
-//! 2. `inquirer` asks the other nodes, except at `reserved_ports`. `arrival` is a deprecated
-//!    interface to it.
+//! 2. `inquirer` asks the other nodes. `arrival` is a deprecated interface to it.
 //! 3. `rejoin` creates a log for a member that has lost its own.
 //! 4. `startup` opens the log, and derives the core's initial state.
 
@@ -14,6 +13,5 @@ pub(crate) mod inquirer;
 pub(crate) mod markers;
 mod records;
 pub(crate) mod rejoin;
-mod reserved_ports;
 pub(crate) mod startup;
 pub(crate) mod superseded;

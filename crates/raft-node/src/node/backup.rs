@@ -75,7 +75,8 @@ impl<S: StateStore> Node<S> {
 
 /// Prepares the data directory of a member of a new cluster, which begins with the state in
 /// `backup`. Call it with the same backup for every member, and then [start](Node::start) them with
-/// the same settings. Returns the last index of the backup.
+/// the same settings. They need no [permission](crate::permit_bootstrap). Returns the last index of
+/// the backup.
 ///
 /// The new cluster may have any members. It needs a new [name](Settings::cluster), so that
 /// survivors of the old one can never disturb it.

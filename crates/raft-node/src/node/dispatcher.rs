@@ -50,6 +50,8 @@ pub(super) struct Dispatcher<S: StateStore> {
     levels: Arc<Mutex<Levels>>,
     /// The comparisons that wait for reports, by their ids.
     comparisons: Mutex<HashMap<u64, mpsc::Sender<Report>>>,
+    /// What the node waits for, while it has no loop yet.
+    waiting: Mutex<Option<String>>,
     /// `None` when the loop has ended.
     to_loop: Mutex<Option<Sender<Event<InLoop<S>>>>>,
     /// Cloned by every open job, so that its reference count is their number.
@@ -105,6 +107,7 @@ impl<S: StateStore> Dispatcher<S> {
             published,
             levels,
             comparisons: Mutex::default(),
+            waiting: Mutex::default(),
             to_loop: Mutex::new(Some(to_loop)),
             open_jobs: Arc::new(()),
             timer: Mutex::new(timer),
@@ -114,6 +117,15 @@ impl<S: StateStore> Dispatcher<S> {
             closed_at: OnceLock::new(),
             has_ended: AtomicBool::new(false),
         })
+    }
+
+    pub(super) fn waiting(&self) -> Option<String> {
+        lock(&self.waiting).clone()
+    }
+
+    /// Holds requests back for this reason, or lets them pass.
+    pub(super) fn set_waiting(&self, why: Option<String>) {
+        *lock(&self.waiting) = why;
     }
 
     /// Forwards commands over this network, and accepts those of other members.
@@ -211,6 +223,14 @@ impl<S: StateStore> Dispatcher<S> {
     }
 
     fn attempt(self: &Arc<Self>, job: &Arc<Job<S>>) {
+        // In the loop's queue, a command would time out with an unknown outcome.
+        if let Some(why) = self.waiting() {
+            if job.fails_without_leader() {
+                return self.fail_later(job, NO_LEADER);
+            }
+            return self.retry(job, RequestError::Waiting(why));
+        }
+
         match job.begin_attempt() {
             Some(Call::Write(command)) if job.route == Route::Submitted => {
                 self.submit(job, &command);
@@ -457,10 +477,11 @@ impl<S: StateStore> Dispatcher<S> {
         self.ask_for_commit();
     }
 
-    /// Rejects further requests, because the loop has ended.
+    /// Rejects further requests, because the loop has ended or will never start.
     pub(super) fn close(&self) {
         self.closed_at.get_or_init(Instant::now);
         lock(&self.to_loop).take();
+        self.set_waiting(None);
         if let Some(forwarding) = self.forwarding.get() {
             forwarding.close();
         }

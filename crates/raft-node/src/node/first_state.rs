@@ -99,7 +99,7 @@ impl FirstState {
         self.check_size(cluster)?;
         let why = "it would overwrite this node's database, which has another digest than the one \
                    with which the cluster began. To accept the cluster's data, move this node's \
-                   database and data directory away, and restart it";
+                   database and data directory away, and restart it with Settings::rejoins";
         Err(Problem::SnapshotRejected(why.to_owned()))
     }
 

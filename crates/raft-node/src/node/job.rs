@@ -116,6 +116,12 @@ impl<S: StateStore> Job<S> {
         }
     }
 
+    /// Returns true if the request needs a leader, and does not wait for one.
+    pub(super) fn fails_without_leader(&self) -> bool {
+        let is_local = |open: &Open<S>| matches!(open.call, Call::Local(_));
+        self.route == Route::Once && !lock(&self.open).as_ref().is_some_and(is_local)
+    }
+
     /// Returns true if this node may accept the request a moment after it failed like this.
     pub(super) fn is_temporary(&self, why: &RequestError) -> bool {
         let RequestError::Rejected(why) = why else {

@@ -5,8 +5,8 @@
 //! and `backend` its part of the apply thread. `levels` and `envelope` keep a command out of the
 //! log until every member can read it.
 //!
-//! A node begins in `start`, with its `settings`. `saved_state`, `save` and `backup` put its state
-//! on disk. The threads themselves belong to the engine.
+//! A node begins in `start` and `find_cluster`, with its `settings`. `saved_state`, `save` and
+//! `backup` put its state on disk. The threads themselves belong to the engine.
 
 mod backend;
 mod backup;
@@ -36,7 +36,7 @@ mod ticker;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -78,7 +78,8 @@ pub struct Node<S: StateStore> {
     dispatcher: Arc<Dispatcher<S>>,
     published: Arc<Published>,
     progress: Arc<Mutex<Progress>>,
-    meters: Meters,
+    /// Set when the engine has started.
+    meters: Arc<OnceLock<Meters>>,
     events: Sender<Event<InLoop<S>>>,
     problems: ProblemHandler,
     is_dropped: Arc<AtomicBool>,
@@ -98,6 +99,15 @@ impl<S: StateStore> Node<S> {
     /// Returns the address on which the node listens for peers.
     pub fn raft_address(&self) -> SocketAddr {
         self.raft_address
+    }
+
+    /// Returns what a node with an empty data directory waits for, and what the operator can do.
+    /// Returns `None` once the node runs, or has halted.
+    ///
+    /// Meanwhile, requests wait too, and fail with [`RequestError::Waiting`] at their timeout.
+    /// Those that do not wait for a leader fail immediately, because none is known.
+    pub fn waits_for(&self) -> Option<String> {
+        self.dispatcher.waiting()
     }
 
     /// Submits a command, on any node. A follower forwards it to the leader, and the node retries
@@ -212,19 +222,26 @@ impl<S: StateStore> Node<S> {
     ///
     /// # Errors
     ///
-    /// If the node is shutting down.
+    /// If the node is shutting down, or still [waits](Self::waits_for) at the timeout.
     pub fn status(&self) -> Result<Status, RequestError> {
-        let request = (Call::Local(Query::Status), Route::Once, self.dispatcher.deadline());
+        let deadline = self.dispatcher.deadline();
+        let ask = || {
+            let request = (Call::Local(Query::Status), Route::Once, deadline);
+            let pending = self.request(request, |outcome| match outcome {
+                Outcome::Status(node) => Ok(*node),
+                _ => Err(RequestError::Interrupted),
+            });
+            pending.wait()
+        };
+        // A node that waits has not loaded its members yet.
+        if self.waits_for().is_some() {
+            ask()?;
+        }
 
         // The progress is read first, so that it is not ahead of the core's indexes.
         let Progress { applied, saved, is_saving, saves, .. } = *lock(&self.progress);
         let members = self.published.current().members;
-
-        let pending = self.request(request, |outcome| match outcome {
-            Outcome::Status(node) => Ok(*node),
-            _ => Err(RequestError::Interrupted),
-        });
-        Ok(Status { node: pending.wait()?, members, applied, saved, is_saving, saves })
+        Ok(Status { node: ask()?, members, applied, saved, is_saving, saves })
     }
 
     /// Returns the node's metrics, which display in the Prometheus text format.
@@ -233,8 +250,10 @@ impl<S: StateStore> Node<S> {
     ///
     /// See [`status`](Self::status).
     pub fn metrics(&self) -> Result<Metrics, RequestError> {
-        let Meters { network, log_syncs } = self.meters.clone();
-        Ok(Metrics { status: self.status()?, network: network.stats(), log_syncs })
+        let status = self.status()?;
+        // A node that has a status has started its engine.
+        let Meters { network, log_syncs } = self.meters.wait().clone();
+        Ok(Metrics { status, network: network.stats(), log_syncs })
     }
 
     /// Subscribes to changes of the leader and the members, and to the end of this node.

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use addresses::Address;
 use raft_core::{ClusterConfig, Config, NodeId};
 use raft_lifecycle::Intent;
 use raft_net_tcp::Security;
@@ -15,6 +16,11 @@ use crate::lifecycle::inquirer::network_timing;
 use crate::lifecycle::startup::seed;
 use crate::problem::ProblemHandler;
 use crate::replica::LogRetention;
+
+/// The default timing on a network, which is that of etcd.
+const NETWORK_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+const NETWORK_ELECTION_TIMEOUT: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(2));
 
 /// The settings of a [`Node`](crate::Node).
 #[derive(Debug)]
@@ -38,10 +44,18 @@ pub struct Settings {
     /// Whether this node joins a running cluster, where the leader adds it with
     /// [`add_learner`](crate::Node::add_learner). Ignored on later starts.
     pub joins: bool,
-    /// Whether this node has lost its data directory and must recover from its peers: see
-    /// [`Rejoin`](crate::Rejoin). Ignored if there is a log. A node detects this automatically if
-    /// another member is running.
+    /// Whether this node has lost its data directory, and is to get the state from its peers.
+    /// [`start`](crate::Node::start) then blocks until all other members have responded, or fails.
+    /// Ignored if there is a log. Without it, such a node waits for [`resolve`](crate::resolve).
     pub rejoins: bool,
+    /// Whether an empty node takes the place of the member with its id without being asked to. A
+    /// node whose volume is merely not mounted, or a second copy of the program, then locks out the
+    /// member's real data directory for ever. Default: false.
+    pub rejoins_automatically: bool,
+    /// Whether the node is in production even if all members are on loopback. With any other
+    /// address, it always is. In production, a new cluster needs
+    /// [a permission](crate::permit_bootstrap). Default: false.
+    pub is_production: bool,
     /// Whether this voter leaves leadership to the others, for example at a small third site. It
     /// declines transfers, and is elected only if the others elect nobody, usually because they
     /// lack entries that it has. It then leads until one of them has caught up.
@@ -55,10 +69,12 @@ pub struct Settings {
     /// The timeout of a whole request, including retries and the state machine. A leader whose
     /// state machine hangs or is behind for half of it transfers leadership. Default: 5 seconds.
     pub timeout: Duration,
-    /// The interval between a leader's heartbeats. Default: 50 milliseconds.
+    /// The interval between a leader's heartbeats. It must be less than half of the minimum
+    /// election timeout. Default: 100 milliseconds, or 50 if all members are on loopback.
     pub heartbeat_interval: Duration,
-    /// The minimum and maximum election timeout. Default: 150 and 300 milliseconds. Increase it if
-    /// the latency between nodes is high.
+    /// The minimum and maximum election timeout. Default: 1 and 2 seconds, or 150 and 300
+    /// milliseconds if all members are on loopback. Increase it if the latency between nodes is
+    /// high.
     pub election_timeout: (Duration, Duration),
     /// How much of the log is kept for lagging nodes. Default: 10 000 commands, or 1 GiB.
     pub log_retention: LogRetention,
@@ -95,20 +111,30 @@ impl Settings {
         dir: impl Into<PathBuf>,
     ) -> Self {
         let id = NodeId::new(id);
+        let members = members.into_iter().map(|(id, it)| (NodeId::new(id), it.into())).collect();
+
         let core = Config::new(id);
+        let (heartbeat_interval, election_timeout) = if are_on_loopback(&members) {
+            (core.heartbeat_interval, (core.election_timeout_min, core.election_timeout_max))
+        } else {
+            (NETWORK_HEARTBEAT_INTERVAL, NETWORK_ELECTION_TIMEOUT)
+        };
+
         Self {
             cluster: cluster.into(),
             id,
-            members: members.into_iter().map(|(id, it)| (NodeId::new(id), it.into())).collect(),
+            members,
             dir: dir.into(),
             listener: None,
             joins: false,
             rejoins: false,
+            rejoins_automatically: false,
+            is_production: false,
             never_leads: false,
             may_have_old_members: true,
             timeout: Duration::from_secs(5),
-            heartbeat_interval: core.heartbeat_interval,
-            election_timeout: (core.election_timeout_min, core.election_timeout_max),
+            heartbeat_interval,
+            election_timeout,
             log_retention: LogRetention::default(),
             save_after_bytes: 16 << 20,
             checks_saves: true,
@@ -156,8 +182,9 @@ impl Settings {
         let is_wildcard =
             |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
         intent.address = Some(self.own_address()).filter(|address| !is_wildcard(address));
-        intent.needs_permission = false;
+        intent.needs_permission = self.is_production || !are_on_loopback(&self.members);
         intent.rejoins = self.rejoins;
+        intent.may_rejoin = self.rejoins || self.rejoins_automatically;
         intent.is_added = self.joins;
         intent
     }
@@ -185,4 +212,12 @@ impl Settings {
         config.timing = network_timing(self.heartbeat_interval);
         config
     }
+}
+
+fn are_on_loopback(members: &BTreeMap<NodeId, Member>) -> bool {
+    members.values().all(|member| {
+        // An `Address` cannot have port 0, with which a single node lets the system choose one.
+        let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
+        format!("{host}:1").parse::<Address>().is_ok_and(|it| it.is_loopback())
+    })
 }

@@ -55,8 +55,8 @@ pub enum StartError {
         /// The file that marks the directory.
         marker: PathBuf,
     },
-    /// The data directory is empty, and the node cannot tell which cluster it belongs to. Start it
-    /// again later, or [`resolve`](crate::resolve) the doubt.
+    /// The data directory is empty, and no cluster has a place for the node. The text says why, and
+    /// what to do.
     Undecided(String),
     /// The core rejects the settings or the contents of the log.
     Core(BootError),
@@ -80,13 +80,14 @@ impl fmt::Display for StartError {
             Self::StateMissing { file } => write!(
                 f,
                 "{} does not reach the beginning of the log: restore the right file or, if all \
-                 other nodes are running, let this node rejoin with an empty directory",
+                 other nodes are running, start this one with an empty directory and \
+                 Settings::rejoins",
                 file.display()
             ),
             Self::StateWithoutLog { dir } => write!(
                 f,
                 "the state's database has data, but {} has no log: use the right directory, or \
-                 remove the database to let this node rejoin",
+                 remove the database and set Settings::rejoins",
                 dir.display()
             ),
             Self::RestoredDifferently { dir } => write!(
@@ -102,7 +103,7 @@ impl fmt::Display for StartError {
                 "this data directory conflicts with a second cluster with the same id, or a leader \
                  has contradicted it ({} marks it). Either history may be the original: back up \
                  both and compare them. Then keep this one with raft_node::resolve, or move it \
-                 away to rejoin",
+                 away and set Settings::rejoins",
                 marker.display()
             ),
             Self::Undecided(why) => write!(f, "this empty node has not started: {why}"),

@@ -267,6 +267,8 @@ pub enum RequestError {
         /// Whether the command may still be applied. If false, it was not and never will be.
         may_be_applied: bool,
     },
+    /// The node has no data, and still [waits](crate::Node::waits_for) for what this text says.
+    Waiting(String),
 }
 
 impl RequestError {
@@ -316,6 +318,7 @@ impl fmt::Display for RequestError {
                 write!(f, "the disk of {peer} is full, and a majority needs that node")
             }
             Self::ShuttingDown => write!(f, "the node is shutting down"),
+            Self::Waiting(why) => write!(f, "the node has no data, and is waiting: {why}"),
             Self::NoMajority { without, others: 0, .. } => {
                 write!(f, "{without} is the only voter: a cluster needs at least one")
             }

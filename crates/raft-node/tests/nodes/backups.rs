@@ -4,11 +4,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use raft_node::{BackupError, Node, Settings, StartError, StateStore};
+use raft_node::{BackupError, Node, Problem, Settings, StartError, StateStore};
 
 use crate::disk_map::DiskMap;
 use crate::probe::{probes, probes_of};
-use crate::problems::leave_behind;
+use crate::problems::{leave_behind, without_exit};
 use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
 
 /// Starts a new cluster of three from a backup.
@@ -17,10 +17,14 @@ pub(crate) fn restored<S: StateStore>(
     empty: impl Fn(&Settings) -> S + Send + Sync + 'static,
 ) -> Cluster<S> {
     let mut cluster = Cluster::unstarted(3, empty);
+    // A restored node would wait for a response at each port that is bound.
+    cluster.listeners.clear();
     for id in 1..=3 {
         cluster.start_node(id, |settings| {
             "restored".clone_into(&mut settings.cluster);
             settings.timeout = TIMEOUT;
+            // A restore needs no permission.
+            settings.is_production = true;
             raft_node::restore(backup, settings).unwrap();
         });
     }
@@ -111,21 +115,58 @@ fn a_restored_member_does_not_start_beside_members_that_began_empty() {
     old.nodes[&1].backup(&backup).unwrap();
 
     let mut new = Cluster::unstarted(3, |_| Text::default());
-    let listener = new.listeners.remove(&1);
-    for id in 2..=3 {
-        new.start_node(id, |settings| settings.cluster = "new".to_owned());
-    }
+    new.start_all_but(1, |settings| "new".clone_into(&mut settings.cluster));
     new.write("other");
     assert!(new.nodes.values().all(|node| node.read(|_| ()).is_ok()));
 
     let mut settings = settings(1, new.members.clone(), new.dir.path());
     settings.cluster = "new".to_owned();
-    settings.listener = listener;
-    settings.bootstrap = raft_node::Bootstrap::All;
+    settings.listener = new.listeners.remove(&1);
     raft_node::restore(&backup, &settings).unwrap();
 
     let error = Node::start(settings, Text::default()).unwrap_err();
     assert!(matches!(error, StartError::RestoredDifferently { .. }), "{error}");
+}
+
+#[test]
+fn empty_members_that_wait_for_a_restored_one_get_its_backup() {
+    let old = Cluster::start(1);
+    old.write("backup");
+    let backup = old.dir(9);
+    old.nodes[&1].backup(&backup).unwrap();
+
+    let mut new = Cluster::unstarted(3, |_| Text::default());
+    for id in 1..=3 {
+        new.start_node(id, |settings| {
+            "new".clone_into(&mut settings.cluster);
+            if id == 3 {
+                raft_node::restore(&backup, settings).unwrap();
+            }
+        });
+    }
+
+    for node in new.nodes.values() {
+        assert_eq!(node.read(|text| text.0.clone()), Ok(b"backup".to_vec()));
+    }
+}
+
+#[test]
+fn a_node_whose_log_is_deleted_saves_its_state_for_a_recovery() {
+    let (handler, problems) = without_exit();
+    let mut cluster = Cluster::start_with(1, |settings| {
+        settings.problems = handler.clone();
+        settings.save_after_bytes = u64::MAX;
+    });
+    cluster.write("only in the log");
+
+    std::fs::remove_file(cluster.dir(1).join("00000001.raft")).unwrap();
+    assert!(matches!(problems.recv_timeout(TIMEOUT), Ok(Problem::FileMissing(_))));
+    cluster.stop(1);
+
+    let backup = cluster.dir(9);
+    raft_node::recover(cluster.dir(1), Text::default(), &backup).unwrap();
+    let new = restored(&backup, |_| Text::default());
+    assert_eq!(new.nodes[&1].read(|text| text.0.clone()), Ok(b"only in the log".to_vec()));
 }
 
 #[test]

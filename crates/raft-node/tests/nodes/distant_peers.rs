@@ -5,8 +5,9 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use raft_net_tcp::{PEERS_FILE, peers_file};
-use raft_node::{Node, RejoinError, Settings, StartError};
+use raft_node::{Node, Settings};
 
+use crate::founding::wait_for_reason;
 use crate::{Cluster, Text, ports, settings, wait_until};
 
 const DELAY: Duration = Duration::from_millis(500);
@@ -18,10 +19,9 @@ fn an_emptied_node_does_not_bootstrap_beside_a_distant_member() {
 
     // At its old address, the node would also learn of the cluster from the calls of node 1.
     cluster.members.insert(2, ports::free_address());
-    let started = Node::start(distant_settings(&cluster, 0), Text::default());
+    let node = Node::start(distant_settings(&cluster, 0), Text::default()).unwrap();
 
-    let error = started.map(drop).expect_err("the node has bootstrapped a second cluster");
-    assert!(matches!(error, StartError::Rejoin(RejoinError::Unanswered { .. })), "{error}");
+    wait_for_reason(&node, "Resolution::Rejoin");
 }
 
 #[test]
@@ -98,9 +98,7 @@ fn start_delaying_proxy(target: String, ignored: usize) -> String {
         }
     });
 
-    // With another host name, the node does not recognise a listener of its own process, which
-    // would have to accept promptly even on an overloaded machine.
-    address.replace("127.0.0.1", "LOCALHOST")
+    address
 }
 
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {

@@ -14,13 +14,17 @@ fn founders(first: impl Fn(u8) -> Vec<u8> + Send + Sync + 'static) -> (Cluster, 
     let first = move |it: &raft_node::Settings| Text(first(it.id.get().to_le_bytes()[0]));
     let (sender, problems) = channel();
     let handler = ProblemHandler::without_exit(move |problem| _ = sender.send(problem.clone()));
-    let cluster = Cluster::of(3, first, |settings| {
+    let change = |settings: &mut raft_node::Settings| {
         settings.log_retention = raft_node::replica::LogRetention::default();
         settings.save_after_bytes = u64::MAX;
         settings.timeout = TIMEOUT;
         settings.may_have_old_members = false;
         settings.problems = handler.clone();
-    });
+    };
+
+    // If one of the first two halts early, the third never runs.
+    let mut cluster = Cluster::unstarted(3, first);
+    (1..=3).for_each(|id| cluster.start_node(id, change));
     (cluster, problems)
 }
 
@@ -72,6 +76,7 @@ fn an_emptied_member_gets_the_first_state_of_its_cluster() {
         std::fs::remove_dir_all(cluster.dir(3)).unwrap();
         let mut settings = settings(3, cluster.members.clone(), cluster.dir.path());
         settings.timeout = TIMEOUT;
+        settings.rejoins = true;
         let node = Node::start(settings, Text::default()).unwrap();
 
         wait_until("it recovers", || {

@@ -31,7 +31,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Rejection, Time};
+use raft_lifecycle::Response;
 use raft_net_tcp::tls::{KeyFiles, Options, PeerTls};
+use raft_net_tcp::{Reception, inquire_all};
 use raft_node::{
     Member, Node, RequestError, Security, Settings, StartError, StateMachine, StateStore,
 };
@@ -103,7 +105,33 @@ impl<S: StateStore> Cluster<S> {
     ) -> Self {
         let mut cluster = Self::unstarted(size, empty);
         (1..=size).for_each(|id| cluster.start_node(id, &change));
+        cluster.wait_until_all_run();
         cluster
+    }
+
+    fn wait_until_all_run(&self) {
+        wait_until("no node waits", || self.nodes.values().all(|it| it.waits_for().is_none()));
+    }
+
+    /// Founds the cluster without `late`, as if that node had died after responding that it is new.
+    fn start_all_but(&mut self, late: u64, change: impl Fn(&mut Settings)) {
+        let ids: Vec<u64> = self.members.keys().copied().filter(|id| *id != late).collect();
+        for id in &ids {
+            self.start_node(*id, &change);
+        }
+
+        let _late = self.respond_as_new(late, ids[0]);
+        self.wait_until_all_run();
+    }
+
+    /// Responds like an empty node `id` in the cluster that the node `waiting` would found.
+    fn respond_as_new(&self, id: u64, waiting: u64) -> Reception {
+        let address = [self.members[&waiting].clone()];
+        let response = inquire_all(address.into(), &Security::default(), TIMEOUT).remove(0).1;
+        let Ok(Response::New { cluster_id, token, .. }) = response else { panic!("{response:?}") };
+
+        let response = Response::New { id: NodeId::new(id), cluster_id, token };
+        Reception::start(&self.listeners[&id], Security::default(), response).unwrap()
     }
 
     fn unstarted(size: u64, empty: impl Fn(&Settings) -> S + Send + Sync + 'static) -> Self {
@@ -309,11 +337,10 @@ fn a_damaged_state_stops_the_start_and_is_named() {
 
 #[test]
 fn a_node_without_a_majority_says_that_nothing_was_done() {
-    let members = BTreeMap::from([1, 2, 3].map(|id| (id, "127.0.0.1:0".to_owned())));
-    let dir = tempfile::tempdir().unwrap();
-    let mut settings = settings(1, members, dir.path());
-    settings.timeout = Duration::from_millis(200);
-    let node = Node::start(settings, Text::default()).unwrap();
+    let mut cluster = Cluster::start(3);
+    cluster.nodes.clear();
+    cluster.start_node(1, |settings| settings.timeout = Duration::from_millis(200));
+    let node = &cluster.nodes[&1];
 
     // Any one request times out if the machine stalls until its deadline.
     wait_until("the node rejects the command in time", || {
@@ -556,7 +583,7 @@ fn a_new_node_gets_the_state_with_which_the_cluster_began() {
 }
 
 #[test]
-fn emptied_nodes_rejoin_with_their_usual_settings() {
+fn emptied_nodes_that_may_rejoin_automatically_do_so_with_their_usual_settings() {
     let mut cluster = Cluster::grown();
     for id in [3, 1] {
         cluster.write_everywhere();
@@ -565,6 +592,7 @@ fn emptied_nodes_rejoin_with_their_usual_settings() {
         cluster.start_node(id, |settings| {
             settings.members.retain(|other, _| other.get() <= id);
             settings.joins = id > 1;
+            settings.rejoins_automatically = true;
             // This node listens longer for the others, which call as often as before.
             settings.heartbeat_interval = Duration::from_millis(250);
         });

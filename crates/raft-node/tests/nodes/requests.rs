@@ -96,10 +96,8 @@ fn followers_forward_only_once_no_member_can_run_an_old_release() {
             settings.never_leads = settings.id.get() == 2;
             settings.timeout = std::time::Duration::from_millis(500);
         };
+        cluster.start_all_but(3, change);
         cluster.listeners.remove(&3);
-        for id in [1, 2] {
-            cluster.start_node(id, change);
-        }
         wait_until("the leader accepts commands", || cluster.nodes[&1].submit(b"x").wait().is_ok());
 
         let forwarded = |cluster: &Cluster| cluster.nodes[&2].submit(b"x").wait();

@@ -19,10 +19,14 @@ fn keep_the_log(settings: &mut Settings) {
     settings.may_have_old_members = false;
 }
 
-/// Starts the first `count` of three founders, and applies one command on all of them.
+/// Starts two or all of three founders, and applies one command on all of them.
 fn founders(count: u64) -> Databases {
     let mut cluster = Cluster::unstarted(3, |_| Probe::with_count(SEED));
-    (1..=count).for_each(|id| cluster.start_node(id, keep_the_log));
+    if count == 3 {
+        (1..=3).for_each(|id| cluster.start_node(id, keep_the_log));
+    } else {
+        cluster.start_all_but(3, keep_the_log);
+    }
     cluster.nodes[&1].submit(b"x").wait().unwrap();
     assert!(cluster.nodes.values().all(|node| rows(node) == SEED + 1));
     cluster
@@ -65,7 +69,10 @@ fn start_differing_founder(cluster: &mut Databases, is_expected: fn(&Problem) ->
 fn rejoin(cluster: &mut Databases, id: u64) {
     std::fs::remove_dir_all(cluster.dir(id)).unwrap();
     cluster.empty = Box::new(|_| Probe::with_count(0));
-    cluster.start_node(id, keep_the_log);
+    cluster.start_node(id, |settings| {
+        keep_the_log(settings);
+        settings.rejoins = true;
+    });
 }
 
 #[test]

@@ -100,6 +100,7 @@ impl Site {
             let leader = new.status().unwrap().node.raft.leader;
             leader.is_some_and(|id| (id == new.id()) == new_leads)
         });
+        wait_until("all run", || old[1].waits_for().is_none());
         (old, new)
     }
 }
@@ -240,7 +241,8 @@ fn without_a_version_an_old_follower_halts_until_it_is_upgraded() {
 fn a_backup_keeps_the_version_that_it_needs() {
     let mut site = Site::new();
     let nodes = [1, 2].map(|id| site.start::<New<1>>(id, true));
-    // A new cluster does not wait for an initial member that it has never met.
+    let _third = site.0.respond_as_new(3, 1);
+    // A command does not wait for an initial member that has died during the founding.
     assert_eq!(nodes[1].execute(&WITH_FEE).wait(), Ok(7));
     let backup = site.0.dir(9);
     nodes[0].backup(&backup).unwrap();
