@@ -41,10 +41,10 @@ test("a node that knows its leader but lacks its changes says so until it catche
     ];
     return startNode(flags, [addresses[at], addresses[at + 3]]);
   };
-  const [first] = await Promise.all([start(0, 5), start(1, 5)]);
+  // The third node does not give its leader up during the test.
+  const [first, , lagging] = await Promise.all([start(0, 5), start(1, 5), start(2, 300)]);
+  await first.cli("transfer-leader", "1");
   await first.cli("put", "early", "1");
-  // This node does not give its leader up during the test.
-  const lagging = await start(2, 300);
 
   await withPage(`${lagging.url}#changes`, async (page) => {
     await sees(page.locator(".timeline"), "early");
