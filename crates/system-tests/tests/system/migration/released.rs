@@ -1,5 +1,7 @@
 //! Data of released versions, which every later version must open completely.
 
+mod secure;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::Path;
@@ -51,25 +53,37 @@ const FORMAT_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/form
 /// feature level 8, which was killed while it mirrored.
 const FORMAT_6: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-6.tar.xz");
 
+/// Written by commit 09312cfd: the steps of [`FORMAT_6`], and a secure node `tenants` with quotas
+/// by prefix, at feature level 9.
+const FORMAT_7: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-7.tar.xz");
+
 /// The directories of three members that version 0.1.2 has taken over from etcd, as described in
 /// the same README.
 const TAKEN_OVER: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-3-from-etcd.tar.gz");
 
-/// The members of formats 2 to 6.
+/// The members of formats 2 to 7.
 const MEMBERS: [usize; 3] = [1, 3, 4];
 
-/// The Raft ports of the clusters of formats 1 to 6. Their logs name them, so they are among the
+/// The Raft ports of the clusters of formats 1 to 7. Their logs name them, so they are among the
 /// [`kv_testkit::RESERVED_PORTS`].
 const PORTS: [u16; 4] = [24_100, 24_101, 24_102, 24_103];
 
-/// The Raft port of the standby of format 6.
+/// The Raft port of the standby of formats 6 and 7.
 const STANDBY_PORT: u16 = 24_110;
 
-/// Reserves [`PORTS`] and [`STANDBY_PORT`] for one test at a time.
+/// The Raft port of the node `tenants` of format 7.
+const TENANTS_PORT: u16 = 24_120;
+
+/// The Raft ports of the secure samples, and the client ports that their saved logins name.
+const SECURE_PORTS: [u16; 2] = [24_130, 24_131];
+const SECURE_CLIENT_PORTS: [u16; 2] = [24_140, 24_141];
+
+/// Reserves the ports of all samples for one test at a time.
 fn reserve_ports() -> File {
     let reserved = crate::take_turn("tests/released/README.md");
-    wait_until("the ports to be free", || PORTS.into_iter().chain([STANDBY_PORT]).all(is_free));
+    let ports = [&PORTS[..], &[STANDBY_PORT, TENANTS_PORT], &SECURE_PORTS, &SECURE_CLIENT_PORTS];
+    wait_until("the ports to be free", || ports.concat().into_iter().all(is_free));
     reserved
 }
 
@@ -184,7 +198,7 @@ fn assert_content_of_format_2(client: &mut Client, expected: &Value) {
     assert_eq!(settings.limit(Setting::MaxTxnOps), etcd_number(&expected["max-txn-ops"]));
 }
 
-/// Unpacks a sample of formats 2 to 6, and gives its nodes the flags that created them.
+/// Unpacks a sample of formats 2 to 7, and gives its nodes the flags that created them.
 fn unpack_cluster(sample: &str) -> Cluster {
     let mut cluster = Cluster::unstarted(4);
     unpack(sample, cluster.directory());
@@ -352,6 +366,11 @@ fn directories_and_a_backup_of_version_0_4_0_open_completely() {
     assert_sample_with_users_opens(FORMAT_6, 246);
 }
 
+#[test]
+fn directories_and_a_backup_of_version_0_5_0_open_completely() {
+    assert_sample_with_users_opens(FORMAT_7, 246);
+}
+
 /// Starts the standby that lies beside the unpacked `source`.
 fn start_standby(source: &Cluster) -> Cluster {
     let mut standby = Cluster::unstarted(1);
@@ -377,8 +396,17 @@ fn assert_mirrored_history(standby: &mut Client, sample: &Path) {
 
 #[test]
 fn a_standby_of_version_0_4_0_opens_completely_and_its_mirror_resumes() {
+    assert_standby_resumes(FORMAT_6);
+}
+
+#[test]
+fn a_standby_of_version_0_5_0_opens_completely_and_its_mirror_resumes() {
+    assert_standby_resumes(FORMAT_7);
+}
+
+fn assert_standby_resumes(sample: &str) {
     let _ports = reserve_ports();
-    let mut source = unpack_cluster(FORMAT_6);
+    let mut source = unpack_cluster(sample);
     let standby = start_standby(&source);
 
     // Without its source, the standby has only what the release has stored.
@@ -495,6 +523,11 @@ fn an_encrypted_archive_of_version_0_4_0_opens_completely() {
     assert_archive_with_large_value_opens(FORMAT_6, 50);
 }
 
+#[test]
+fn an_encrypted_archive_of_version_0_5_0_opens_completely() {
+    assert_archive_with_large_value_opens(FORMAT_7, 67);
+}
+
 fn assert_archive_with_large_value_opens(file: &str, digest_count: usize) {
     let sample = unpack_archive(file);
 
@@ -508,7 +541,7 @@ fn assert_archive_with_large_value_opens(file: &str, digest_count: usize) {
 
 #[test]
 fn an_encrypted_archive_of_a_release_is_continued() {
-    let newest_first = [FORMAT_6, FORMAT_5, FORMAT_4];
+    let newest_first = [FORMAT_7, FORMAT_6, FORMAT_5, FORMAT_4];
     for sample in sized(&newest_first[..1], &newest_first) {
         assert_archive_is_continued(sample);
     }
@@ -583,7 +616,6 @@ fn directories_that_were_taken_over_from_etcd_open_completely() {
     assert_pairs_and_leases(&mut log_in(&addresses[1..], ROOT, PASSWORD), &expected, 5);
 }
 
-/// `cargo xtask upgrade` tests the downgrades that are possible, with the releases themselves.
 #[test]
 fn a_downgrade_names_why_it_is_not_possible() {
     let mut cluster = Cluster::start(1);
