@@ -33,7 +33,7 @@ jobs:
     steps: &run
       - uses: actions/checkout@v5
         with:
-          # Released versions are built from the history.
+          # The latest release is built from the history.
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
@@ -74,7 +74,7 @@ jobs:
           - steps: deny advisories macos-tests
           - steps: mutations
           - steps: fresh-seeds instructions
-          - steps: older-releases full-size
+          - steps: full-size
           - steps: cargo-package install
           - steps: packages systemd vm
           - steps: architectures assets

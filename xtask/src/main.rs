@@ -44,7 +44,7 @@ const COMMANDS: [(&str, Handler, &str); 27] = [
     ("model", Tool("xtask-sim"), "Model-check every reachable state of a small cluster"),
     ("system-tests", BuiltIn(system_tests::run), "Test the binaries as processes, under faults"),
     ("torture", Tool("system-tests"), "Kill nodes under load, and check for lost writes"),
-    ("upgrade", Tool("system-tests"), "Test a rolling upgrade from each release, under load"),
+    ("upgrade", Tool("system-tests"), "Test a rolling upgrade from the latest release and back"),
     ("secure", Tool("system-tests"), "Upgrade a cluster, secure it and rotate its CA, under load"),
     ("soak", Tool("system-tests"), "Run a secure cluster for hours under random faults"),
     ("drill", Tool("system-tests"), "Check that real applications notice no reboot or upgrade"),

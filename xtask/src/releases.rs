@@ -1,4 +1,4 @@
-//! The released versions: extracts their sources from the repository's history, and builds them.
+//! The latest release: extracts its sources from the repository's history, and builds them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use crate::failure::{Context, Failure};
 use crate::workspace::{self, Profile, succeed};
 
-/// The commit of the latest release. `crates/system-tests/src/released.rs` describes all of them.
-pub const LATEST: &str = "aff31de1";
+/// The commit of the latest release, 0.5.0. No test builds an earlier one.
+pub const LATEST: &str = "09312cfd";
 
 /// The compiler flags for a release's own crates. Optimising them would take longer than the tests
 /// gain from it. The released binaries do not unwind, and their lints cannot be fixed any more.
@@ -72,7 +72,7 @@ pub fn read_manifest(directory: &Path) -> Result<String, Failure> {
 }
 
 /// Writes the manifest of a copy, with the profiles of this workspace instead of its own.
-pub fn write_manifest(copy: &Path, manifest: &str) -> Result<(), Failure> {
+fn write_manifest(copy: &Path, manifest: &str) -> Result<(), Failure> {
     let current = read_manifest(workspace::root())?;
     let (rest, _) = split_at_profiles(manifest);
     let (_, profiles) = split_at_profiles(&current);

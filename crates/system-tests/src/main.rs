@@ -14,11 +14,11 @@ mod typed_cluster;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum};
-use xtask::failure::{self, Context, Failure};
+use clap::Parser;
+use xtask::failure::{self, Failure};
 use xtask::workspace::{Profile, build_programs, succeed};
 
-use crate::released::{RELEASES, Release, TYPED_NODE};
+use crate::released::TYPED_NODE;
 
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask")]
@@ -31,8 +31,14 @@ enum Task {
         #[command(flatten)]
         options: torture::Options,
     },
-    /// Test a rolling upgrade from each released version, under write load
-    Upgrade(torture::upgrade::Options),
+    /// Test a rolling upgrade from the latest release and back, under write load (needs root)
+    Upgrade,
+    /// The child process of `upgrade`
+    #[command(hide = true)]
+    UpgradeInNamespaces {
+        old: PathBuf,
+        new: PathBuf,
+    },
     /// Upgrade a released cluster, secure it and rotate its CA, under write load
     Secure,
     /// Run a secure cluster under Kubernetes' traffic and random faults (needs root and Go)
@@ -55,36 +61,13 @@ enum Task {
     },
 
     // The rest are steps of `cargo xtask ci`.
-    BuildRecentReleases,
-    Programs {
-        releases: Releases,
-    },
-    Upgrades {
-        releases: Releases,
-    },
+    BuildRelease,
+    Programs,
     TortureBriefly,
     Console,
     LintConsole,
     LintEtcdClients,
     CheckGo,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Releases {
-    /// The last two. Each costs a build of its binaries, so the others wait for a release.
-    Recent,
-    Older,
-}
-
-impl Releases {
-    fn check(self, check: fn(&Release) -> Result<(), Failure>) -> Result<(), Failure> {
-        let (older, recent) = RELEASES.split_at(RELEASES.len() - 2);
-        let releases = match self {
-            Self::Recent => recent,
-            Self::Older => older,
-        };
-        releases.iter().try_for_each(|it| check(it).context(|| format!("release {}", it.commit)))
-    }
 }
 
 fn main() -> ExitCode {
@@ -97,16 +80,16 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Torture { server: None, options } => {
             torture::run(&build_programs(Profile::Release)?.server, options)
         }
-        Task::Upgrade(options) => options.releases().try_for_each(upgrade),
+        Task::Upgrade => upgrade(),
+        Task::UpgradeInNamespaces { old, new } => torture::upgrade::run_in_namespaces(&old, &new),
         Task::Secure => torture::secure::run(&build_programs(Profile::Test)?),
         Task::Soak(options) => soak::run(&options),
         Task::Drill(options) => drill::run(&options),
         Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Parity(options) => parity::run(&options),
         Task::ParityTrial { trial } => parity::trial::run_in_namespaces(&trial),
-        Task::BuildRecentReleases => Releases::Recent.check(|it| released::programs(it).map(drop)),
-        Task::Programs { releases } => releases.check(released::check_programs),
-        Task::Upgrades { releases } => releases.check(upgrade),
+        Task::BuildRelease => released::programs().map(drop),
+        Task::Programs => released::library_users::check(),
         Task::TortureBriefly => {
             let options = torture::Options { rounds: 1, nodes: 3 };
             torture::run(&build_programs(Profile::Test)?.server, options)
@@ -118,23 +101,17 @@ fn run(task: Task) -> Result<(), Failure> {
     }
 }
 
-/// Upgrades a plaintext cluster of this release, and a secure one and one of `raft-node` if the
-/// release supports them.
-fn upgrade(release: &Release) -> Result<(), Failure> {
+/// Upgrades plaintext clusters of the latest release, a secure one, and one of `raft-node`.
+fn upgrade() -> Result<(), Failure> {
     let current = build_programs(Profile::Test)?;
-    let released = released::programs(release)?;
+    let released = released::programs()?;
 
-    torture::upgrade::run(release, &released.server, &current.server)?;
-    if release.feature_level >= torture::secure_upgrade::SINCE_LEVEL {
-        torture::secure_upgrade::run(&released, &current)?;
-    }
+    torture::upgrade::run(&released, &current)?;
+    torture::secure_upgrade::run(&released, &current)?;
 
-    if release.has_typed_node() {
-        succeed(Profile::Test.build_command(&[]).args(["--example", TYPED_NODE]))?;
-        let current = Profile::Test.directory()?.join("examples").join(TYPED_NODE);
-        let released = released.server.with_file_name(TYPED_NODE);
-        typed_cluster::run(&released, release.when_full(), &current);
-    }
+    succeed(Profile::Test.build_command(&[]).args(["--example", TYPED_NODE]))?;
+    let current = Profile::Test.directory()?.join("examples").join(TYPED_NODE);
+    typed_cluster::run(&released.server.with_file_name(TYPED_NODE), &current);
     Ok(())
 }
 
@@ -148,14 +125,6 @@ mod tests {
     fn a_cluster_too_small_to_lose_its_leader_is_rejected() {
         assert!(Task::try_parse_from(["xtask", "torture", "--nodes", "3"]).is_ok());
         assert!(Task::try_parse_from(["xtask", "torture", "--nodes", "2"]).is_err());
-    }
-
-    #[test]
-    fn every_run_upgrades_a_cluster_of_raft_node() {
-        let has_typed_node = |release: &Release| {
-            if release.has_typed_node() { Ok(()) } else { Err(Failure::new("no typed node")) }
-        };
-        assert_eq!(Releases::Recent.check(has_typed_node), Ok(()));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A cluster of a program with a typed state, in which one node has the `raft-node` of a
+//! A cluster of a program with a typed state, in which one node has the `raft-node` of the latest
 //! release. The program is `crates/raft-node/tests/released/typed-node.rs`.
 
 use std::collections::BTreeMap;
@@ -17,50 +17,38 @@ const CURRENT: u64 = 2;
 const WIDE: u64 = 3;
 const NODES: [u64; 3] = [RELEASED, CURRENT, WIDE];
 
-/// What a released node does once the results of idempotency keys fill their space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WhenFull {
-    /// Version 0.2.0. It also knows no writers of commands.
-    RejectsKeys,
-    /// Later versions, and the current one.
-    DropsResults,
-}
-
 /// Runs the test with these two builds of the program, and panics if it fails.
-pub(crate) fn run(released: &Path, when_full: WhenFull, current: &Path) {
+pub(crate) fn run(released: &Path, current: &Path) {
     let mut cluster = Cluster::new();
     cluster.start(RELEASED, released, "narrow-1");
     cluster.start(CURRENT, current, "narrow-1");
     cluster.start(WIDE, current, "wide-2");
 
-    a_current_leader_accepts_every_key(&mut cluster, when_full);
-    match when_full {
-        WhenFull::RejectsKeys => {
-            all_nodes_reject_the_keys_that_a_released_leader_rejects(&mut cluster);
-        }
-        WhenFull::DropsResults => a_released_leader_accepts_every_key(&mut cluster),
-    }
+    a_current_leader_accepts_every_key(&mut cluster);
+    a_released_leader_accepts_every_key(&mut cluster);
     all_nodes_forget_the_same_keys(&mut cluster);
     a_skipped_field_halts_no_released_node(&mut cluster);
 
-    cluster.start(RELEASED, current, "narrow-1");
-    cluster.assert_agreement();
+    // An upgrade, its rollback, and the upgrade again.
+    for binary in [current, released, current] {
+        cluster.start(RELEASED, binary, "narrow-1");
+        cluster.assert_applied(RELEASED, "execute");
+        cluster.assert_agreement();
+    }
+
     cluster.start(WIDE, current, "wide-1");
     a_forgotten_version_is_noticed_after_the_upgrade(&mut cluster);
 
     println!("a typed state of raft-node has passed in a cluster with a released node");
 }
 
-fn a_current_leader_accepts_every_key(cluster: &mut Cluster, when_full: WhenFull) {
+fn a_current_leader_accepts_every_key(cluster: &mut Cluster) {
     cluster.elect(CURRENT);
     for (key, node) in (0..30).zip(NODES.into_iter().cycle()) {
         cluster.assert_applied(node, &format!("once {key}"));
     }
 
-    match when_full {
-        WhenFull::RejectsKeys => assert_eq!(cluster.ask(RELEASED, "once 0"), "1"),
-        WhenFull::DropsResults => assert_keeps_the_last_results(cluster, RELEASED),
-    }
+    assert_keeps_the_last_results(cluster, RELEASED);
     assert_keeps_the_last_results(cluster, CURRENT);
     cluster.assert_agreement();
 }
@@ -82,18 +70,6 @@ fn a_released_leader_accepts_every_key(cluster: &mut Cluster) {
         let result = cluster.ask(node, &format!("once late at {WIDE}"));
         assert_eq!(result, cluster.count.to_string(), "at node {node}");
     }
-    cluster.assert_agreement();
-}
-
-fn all_nodes_reject_the_keys_that_a_released_leader_rejects(cluster: &mut Cluster) {
-    cluster.elect(RELEASED);
-    for node in NODES {
-        assert_eq!(cluster.ask(node, "once late"), "TooManyKeys");
-    }
-    cluster.assert_agreement();
-
-    cluster.elect(CURRENT);
-    cluster.assert_applied(RELEASED, "once late");
     cluster.assert_agreement();
 }
 

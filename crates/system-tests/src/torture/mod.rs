@@ -18,10 +18,8 @@
 //! process loses nothing that it has written to the operating system, so this does not test
 //! `fdatasync`.
 
-mod features;
 mod ledger;
 mod nodes;
-mod raised_limits;
 mod rejections;
 pub(crate) mod secure;
 pub(crate) mod secure_upgrade;
@@ -74,7 +72,8 @@ pub(crate) fn run(server: &Path, options: Options) -> Result<(), Failure> {
     let cluster = Cluster::unstarted(options.nodes.into()).with_preset_timing();
 
     nodes::run_scenario(cluster.with_program(server), |cluster| {
-        let mut torture = Torture::start(cluster);
+        cluster.start_all();
+        let mut torture = Torture::new(cluster);
         let mut failovers = Vec::new();
         for number in 1..=options.rounds {
             let round = torture.round().context(|| format!("round {number}"))?;
@@ -105,8 +104,7 @@ struct Round {
 }
 
 impl<'a> Torture<'a> {
-    fn start(cluster: &'a mut Cluster) -> Self {
-        cluster.start_all();
+    fn new(cluster: &'a mut Cluster) -> Self {
         Self { cluster, ledgers: (0..WRITERS).map(Ledger::new).collect() }
     }
 

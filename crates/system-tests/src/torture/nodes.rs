@@ -74,17 +74,6 @@ pub(super) fn transfer_leadership(cluster: &Cluster, node: usize) -> Result<(), 
     Ok(())
 }
 
-/// Returns whether a node has ever logged that the cluster has reached this feature level.
-pub(super) fn has_reached(cluster: &Cluster, node: usize, level: u32) -> bool {
-    cluster.log(node).contains(&format!("has feature level {level}"))
-}
-
-pub(super) fn wait_for_level(cluster: &Cluster, level: u32) {
-    wait_until(&format!("feature level {level}"), || {
-        cluster.numbers().all(|node| has_reached(cluster, node, level))
-    });
-}
-
 /// Waits until all nodes have applied the same entries, and compares their states. Unlike
 /// [`Cluster::wait_until_equal`], this does not wait for a difference to go away.
 pub(super) fn compare_states(cluster: &Cluster) -> Result<(), Failure> {

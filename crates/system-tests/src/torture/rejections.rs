@@ -2,6 +2,7 @@
 //! upgrade. Their errors become part of the state, so the digests show whether both versions build
 //! the same bytes.
 
+use std::error::Error;
 use std::fmt::Debug;
 
 use kv_client::Kv;
@@ -9,9 +10,9 @@ use kv_client::kv_proto::{
     self, Compare, LeaseCommand, LeaseId, LimitKind, Operation, Operator, Put, Range, Revision,
     RpcError, Setting, Target, Transaction,
 };
-use kv_testkit::Cluster;
+use kv_testkit::{Cluster, http};
 
-use super::features::{Attempt, post};
+type Attempt = Result<(), Box<dyn Error>>;
 
 /// A key whose value exceeds the limits of a transaction if that uses it often enough.
 const LARGE: &[u8] = b"large";
@@ -68,7 +69,14 @@ fn check_native_writes(kv: &Kv) -> Attempt {
     rejected(kv.change_leases(&LeaseCommand::Revoke { id: lease }), &unknown.to_string())
 }
 
-/// An older leader sends the error as text, and a newer one as a code. The client decodes both.
+/// Makes a call of etcd's API, with JSON.
+fn post(node: &str, call: &str, body: &str) -> Attempt {
+    match http::post_with(node, &format!("/v3/{call}"), "", body) {
+        (200, _) => Ok(()),
+        (status, body) => Err(format!("{call}: {status} {body}").into()),
+    }
+}
+
 fn exceeds<T: Debug>(result: Result<T, kv_client::Error>, expected: LimitKind) -> Attempt {
     match result.map_err(|error| error.rpc_error().ok_or(error)) {
         Err(Ok(RpcError::LimitExceeded { limit, .. })) if limit == expected => Ok(()),

@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::levels::DEFAULT_LEVEL;
 use kv_testkit::{Cluster, TIMEOUT};
 use xtask::failure::{Context, Failure};
+use xtask::releases::LATEST;
 use xtask::workspace::Programs;
 
 use super::nodes;
 use crate::cli::Cli;
-use crate::released::{self, LATEST};
+use crate::released;
 
 /// The number of writes by each writer between two steps.
 const WRITES_BETWEEN_STEPS: u64 = 20;
@@ -33,13 +33,13 @@ const RELOAD_TIME: Duration = Duration::from_secs(3);
 ///
 /// The first failed write or step. The data and logs of every node are kept then.
 pub(crate) fn run(programs: &Programs) -> Result<(), Failure> {
-    let old = released::programs(&LATEST)?.server;
-    println!("from plaintext with {} to a rotated CA", LATEST.commit);
+    let old = released::programs()?.server;
+    println!("from plaintext with {LATEST} to a rotated CA");
 
     nodes::run_scenario(Cluster::unstarted(3).with_program(old), |cluster| {
         cluster.start_all();
-        // Below this level, a write has no ID, and cannot be retried.
-        nodes::wait_for_level(cluster, LATEST.default_level());
+        // Until then, a write has no ID, and cannot be retried.
+        cluster.wait_for_features();
 
         let cli = Cli::new(&programs.cli).with("--timeout", "20s");
         let plain = cli.with("--endpoints", cluster.endpoints().join(","));
@@ -78,7 +78,6 @@ impl Run<'_> {
         for node in self.cluster.numbers() {
             nodes::replace(self.cluster, node, server);
         }
-        nodes::wait_for_level(self.cluster, DEFAULT_LEVEL);
         self.finish_step("all nodes are upgraded")?;
 
         for (step, next) in [("accept", "dial"), ("dial", "ready")] {

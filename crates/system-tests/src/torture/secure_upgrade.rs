@@ -1,8 +1,7 @@
-//! Upgrades a cluster that a release has bootstrapped with `--secure`.
+//! Upgrades a cluster that the latest release has bootstrapped with `--secure`.
 //!
-//! Its data directories hold private keys, so they cannot be test data in the repository. Instead,
-//! the released programs write them in every run, and issue every kind of credential. These must
-//! work at each node before, during and after the upgrade.
+//! The released programs issue every kind of credential. These must work at each node before,
+//! during and after the upgrade.
 //!
 //! The cluster has two nodes until the end. So each write in the middle shows that a released node
 //! and a current one accept each other's certificates.
@@ -17,9 +16,6 @@ use xtask::workspace::Programs;
 use super::nodes;
 use super::secure::add_app;
 use crate::cli::Cli;
-
-/// Releases with this feature level or a later one have `--secure`.
-pub(crate) const SINCE_LEVEL: u32 = 5;
 
 /// Bootstraps a secure cluster with the `released` programs, and upgrades it to the `current` ones.
 ///
@@ -61,10 +57,12 @@ impl Run<'_> {
         self.check("n3 has joined with the release's token, and n1 is upgraded", current, 3)?;
 
         self.check("the released kv-cli connects", released, 1)?;
+
+        self.restart(2, released, &[]);
+        self.check("n2 runs the release again", current, 3)?;
         self.revoke_released_certificate(current)
     }
 
-    /// The release has not recorded the certificate of `app`.
     fn revoke_released_certificate(&self, current: &Programs) -> Result<(), Failure> {
         let with = |dir: &str| self.cli(current).with("--credentials", self.directory.join(dir));
         let root = with("n1/credentials");
@@ -76,7 +74,7 @@ impl Run<'_> {
             Err(failure) if failure.to_string().contains("revoked") => {}
             other => return Err(Failure::new(format!("a revoked user's write: {other:?}"))),
         }
-        println!("the release's certificate is listed once it was used, and is revoked");
+        println!("the release's certificate is listed, and is revoked");
         Ok(())
     }
 

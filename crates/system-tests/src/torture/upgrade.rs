@@ -1,268 +1,353 @@
-//! `cargo xtask upgrade`: upgrades a cluster of a released version node by node, during writes.
+//! `cargo xtask upgrade`: upgrades a cluster of the latest release node by node, during writes, and
+//! then returns it to that release.
 //!
-//! Each node is stopped cleanly and restarted with the current program on the same data. After each
-//! node the cluster is mixed: the results of all writes are compared with the store, and the states
-//! of all nodes with each other. Under a leader of each version, every node gets the requests of
-//! `features`, and the writes of `rejections`. What the released version does not know is rejected
-//! until the last node is upgraded.
+//! Each node is stopped cleanly, and restarted with the other program on the same data. After each
+//! node, the results of all writes are compared with the store, and the states of all nodes with
+//! each other. The steps are:
 //!
-//! If the default feature level is above that of the release, it must rise after the last node and
-//! no earlier. From then on, the release must refuse to start with the data, with a clear message.
-//! If the levels are equal, a rollback stays possible: a node returns to the release after the
-//! upgrade. Only `raised_limits` then raises the level, which rules out a rollback to 0.2.0.
+//! 1. `--check-config` must name what the operator has to change before the upgrade.
+//! 2. The followers are upgraded, so that a released leader has to work with them. One of them
+//!    loses its data, and must wait for the operator before it rejoins.
+//! 3. The leader is upgraded, and a fourth node joins. In production, that takes `member add`.
+//! 4. Every node returns to the release, including the one that the release has never run on.
 //!
-//! Before its rollback, a node runs with `--production`. The release must then reject the directory
-//! without changing it, and open it after one start without that switch.
+//! All of this runs for each [`Setup`], in a network namespace. There, a node can listen beyond
+//! loopback without being open to other machines.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::path::Path;
+use std::process::{self, Command};
+use std::{env, fs};
 
-use clap::Args;
-use clap::builder::PossibleValuesParser;
-use kv_client::kv_proto::levels::{DEFAULT_LEVEL, LARGE_REQUESTS_LEVEL};
-use kv_testkit::{Cluster, TIMEOUT, programs};
+use kv_testkit::{Cluster, Need, TIMEOUT, rejected, require, wait_until};
 use xtask::failure::{Context, Failure};
-use xtask::workspace::succeed;
+use xtask::releases::LATEST;
+use xtask::workspace::{Programs, succeed};
 
-use super::{Torture, WRITES_BETWEEN_EVENTS, features, nodes, raised_limits, rejections};
-use crate::released::{RELEASES, Release};
+use super::{Torture, WRITES_BETWEEN_EVENTS, nodes, rejections};
+use crate::cli::Cli;
 
-/// Releases with this feature level or a later one keep their state in segment files. `kv-server
-/// downgrade` converts a state for the earlier ones.
-const SEGMENT_FILES_SINCE_LEVEL: u32 = 5;
+const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-/// The kit sets this timing through environment variables, which the first release ignores.
-const CALM_TIMING: [&str; 3] =
-    ["--heartbeat-interval=100ms", "--election-timeout-min=1s", "--election-timeout-max=2s"];
+/// The namespace's address beyond loopback, from a range for documentation.
+const NETWORK_HOST: &str = "192.0.2.1";
 
-/// Options of `cargo xtask upgrade`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Options {
-    /// Upgrade only from this release
-    #[arg(long, value_name = "COMMIT")]
-    #[arg(value_parser = PossibleValuesParser::new(RELEASES.map(|release| release.commit)))]
-    pub(crate) from: Option<String>,
+/// How the operator runs the release.
+#[derive(Clone, Copy, Debug)]
+struct Setup {
+    is_on_network: bool,
+    has_production_flag: bool,
 }
 
-impl Options {
-    pub(crate) fn releases(&self) -> impl Iterator<Item = &'static Release> {
-        RELEASES.iter().filter(|it| self.from.as_ref().is_none_or(|from| from == it.commit))
+impl Setup {
+    fn all() -> impl Iterator<Item = Self> {
+        [false, true].into_iter().flat_map(|is_on_network| {
+            [false, true].map(|has_production_flag| Self { is_on_network, has_production_flag })
+        })
+    }
+
+    /// Returns whether the current server treats the cluster as one in production.
+    fn is_in_production(self) -> bool {
+        self.is_on_network || self.has_production_flag
+    }
+
+    fn describe(self) -> String {
+        let place = if self.is_on_network { "a network" } else { "loopback" };
+        let with = if self.has_production_flag { "with" } else { "without" };
+        format!("upgrade from {LATEST} on {place}, {with} --production")
+    }
+
+    fn cluster(self) -> Cluster {
+        let flags: &[&str] = if self.has_production_flag { &["--production"] } else { &[] };
+        let mut cluster = Cluster::unstarted(3).with_flags(flags);
+        if !self.is_on_network {
+            return cluster;
+        }
+
+        let list = self.reachable(&cluster.member_list());
+        for node in cluster.numbers() {
+            self.place(&mut cluster, node, &["--node-id", &node.to_string(), "--cluster", &list]);
+        }
+        // Without `--production`, the upgrade changes the default timing. The members then disagree
+        // about it until the last one is upgraded.
+        cluster.with_preset_timing()
+    }
+
+    /// Sets the member flags of a node, and its listeners.
+    fn place(self, cluster: &mut Cluster, node: usize, flags: &[&str]) {
+        let raft = self.reachable(&cluster.raft_address(node));
+        let mut client = cluster.client_address(node);
+        if self.is_on_network {
+            // The test kit still connects through loopback.
+            client = client.replace("127.0.0.1", "0.0.0.0");
+        }
+
+        let listeners = ["--bind", &raft, "--client-bind", &client];
+        cluster.set_member_flags(node, &[flags, &listeners].concat());
+    }
+
+    /// Converts Raft addresses of the test kit into those of this setup.
+    fn reachable(self, addresses: &str) -> String {
+        let host = if self.is_on_network { NETWORK_HOST } else { "127.0.0.1" };
+        addresses.replace("127.0.0.1", host)
     }
 }
 
-/// Upgrades a cluster of three nodes from `old`, the `kv-server` of `release`, to `new`.
+/// Upgrades a cluster of each setup, in a child process with its own namespaces.
 ///
 /// # Errors
 ///
-/// The first violation, or the reason why the upgrade could not continue. The data and logs of
-/// every node are kept then, and the message contains their path.
-pub(crate) fn run(release: &Release, old: &Path, new: &Path) -> Result<(), Failure> {
-    println!("upgrade from {}", release.commit);
+/// If a step fails. The child has then printed why, and where the nodes' data and logs are kept.
+pub(crate) fn run(released: &Programs, current: &Programs) -> Result<(), Failure> {
+    require(Need::NetworkNamespaces);
+    let this_program = env::current_exe().context(|| "cannot find this program".into())?;
 
-    let cluster = Cluster::unstarted(3).with_program(old).with_flags(&CALM_TIMING);
-    nodes::run_scenario(cluster, |cluster| {
-        Torture::start(cluster).upgrade(release.default_level(), old, new)?;
-        grow(cluster, new)?;
-
-        if release.feature_level >= LARGE_REQUESTS_LEVEL {
-            return raised_limits::check_supported(cluster, old, new);
-        }
-        if release.feature_level == DEFAULT_LEVEL {
-            raised_limits::check(cluster, old, new)?;
-        }
-        check_too_old(cluster, old)
-    })
+    let mut child = Command::new("unshare");
+    child.args(NAMESPACES).arg(this_program).arg("upgrade-in-namespaces");
+    succeed(child.args([&released.server, &current.server]))
 }
 
-impl Torture<'_> {
-    fn upgrade(&mut self, old_level: u32, old: &Path, new: &Path) -> Result<(), Failure> {
-        if old_level > 0 {
-            // Outcomes that the release has stored are part of the state that is upgraded.
-            nodes::wait_for_level(self.cluster, old_level);
-            self.check_requests(old_level)?;
+/// The child process of [`run`]. `old` and `new` are the two builds of `kv-server`.
+pub(crate) fn run_in_namespaces(old: &Path, new: &Path) -> Result<(), Failure> {
+    if process::id() != 1 {
+        return Err(Failure::new("this needs its own namespaces: use `cargo xtask upgrade`"));
+    }
+    succeed(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+    succeed(Command::new("ip").args(["address", "add", NETWORK_HOST, "dev", "lo"]))?;
+
+    for setup in Setup::all() {
+        println!("{}", setup.describe());
+        let result = nodes::run_scenario(setup.cluster().with_program(old), |cluster| {
+            bootstrap(cluster, setup);
+            Upgrade { torture: Torture::new(cluster), setup, old, new }.steps()
+        });
+        result.context(|| setup.describe())?;
+    }
+    Ok(())
+}
+
+/// Starts the nodes of the release for the first time.
+fn bootstrap(cluster: &mut Cluster, setup: Setup) {
+    for node in cluster.numbers() {
+        let mut command = cluster.command(node);
+        command.args(setup.has_production_flag.then_some("--bootstrap=all"));
+        cluster.spawn_as(node, command);
+    }
+
+    for node in cluster.numbers() {
+        cluster.wait_until_ready(node);
+    }
+    cluster.wait_for_features();
+}
+
+struct Upgrade<'a> {
+    torture: Torture<'a>,
+    setup: Setup,
+    old: &'a Path,
+    new: &'a Path,
+}
+
+impl Upgrade<'_> {
+    fn steps(&mut self) -> Result<(), Failure> {
+        // Outcomes that the release has stored are part of the state that is upgraded.
+        self.check_rejections(&[1])?;
+
+        let leader = self.torture.cluster.leader();
+        let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+        self.check_configuration(followers[0])?;
+
+        for node in followers {
+            self.upgrade(node)?;
+            self.check_rejections(&[node, leader])?;
+        }
+        self.while_writing("an emptied member has waited, and rejoined", |upgrade| {
+            upgrade.lose_data(followers[0])
+        })?;
+
+        self.upgrade(leader)?;
+        self.while_writing("a fourth node has joined", Self::grow)?;
+
+        for node in self.torture.cluster.numbers() {
+            self.while_writing(&format!("n{node} runs the release"), |upgrade| {
+                upgrade.restart(node, upgrade.old, &[]);
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks the options of a running node of the release with the current program.
+    fn check_configuration(&mut self, node: usize) -> Result<(), Failure> {
+        let mut check = |flags: &[&str], has_consent: bool| {
+            let mut command = self.command(node, self.new);
+            if !has_consent {
+                command.env_remove("KV_INSECURE");
+            }
+            command.arg("--check-config").args(flags);
+            command
+        };
+
+        let mut mistakes = vec![
+            (check(&["--bootstrap=all"], true), "--bootstrap"),
+            (check(&["--open-join=false"], true), "--open-join"),
+        ];
+        let unchanged = check(&[], false);
+        let mut corrected = check(&[], true);
+        if self.setup.is_on_network {
+            mistakes.push((unchanged, "--insecure"));
         }
 
-        // The leader is upgraded last, so that an old leader has to work with new followers.
-        let last = self.cluster.leader();
-        let first = last % 3 + 1;
-        self.upgrade_node(first, new)?;
-        self.try_production(first, old, new)?;
-        self.roll_back(first, old_level, old, new)?;
-
-        for id in (1..=3).filter(|id| *id != last) {
-            self.upgrade_node(id, new)?;
-            if old_level > 0 {
-                for (leader, version) in [(id, "an upgraded"), (last, "a released")] {
-                    nodes::transfer_leadership(self.cluster, leader)?;
-                    self.check_requests(old_level).context(|| format!("under {version} leader"))?;
-                }
-                println!("under a leader of each version, requests at every node are correct");
+        for (mut command, option) in mistakes {
+            let (code, said) = rejected(&mut command);
+            if code == Some(0) || !said.contains(option) {
+                return Err(Failure::new(format!("--check-config does not name {option}: {said}")));
             }
         }
 
-        if old_level == 0 {
-            self.check_requests(old_level)?;
-            // The first release has no request for a leader transfer. A restart makes its node a
-            // follower, which a new leader could send unknown commands.
-            nodes::replace(self.cluster, last, old);
-            self.check_requests(old_level)?;
-            println!("with n{last} left, new features are rejected by name or do no harm");
+        match kv_testkit::run(&mut corrected) {
+            (Some(0), ..) => Ok(()),
+            (_, _, error) => Err(Failure::new(format!("--check-config fails: {error}"))),
+        }
+    }
+
+    fn upgrade(&mut self, node: usize) -> Result<(), Failure> {
+        self.while_writing(&format!("n{node} is upgraded"), |upgrade| {
+            upgrade.restart(node, upgrade.new, &[]);
+            check_log_names(&upgrade.torture.cluster.data_dir(node))
+        })
+    }
+
+    /// Empties an upgraded member.
+    fn lose_data(&mut self, node: usize) -> Result<(), Failure> {
+        let command = self.command(node, self.new);
+        let cluster = &mut *self.torture.cluster;
+        cluster.wipe(node);
+        cluster.spawn_as(node, command);
+
+        // The node names the way forward only once it has found its cluster, and decided to wait.
+        cluster.wait_for_log(node, "--rejoin");
+        if cluster.ready_as(node).is_some() {
+            return Err(Failure::new("an emptied member serves without a confirmation"));
         }
 
-        for level in (old_level..DEFAULT_LEVEL).map(|below| below + 1) {
-            if (1..=3).any(|id| nodes::has_reached(self.cluster, id, level)) {
-                return Err(Failure::new("the feature level rose before all nodes support it"));
-            }
+        cluster.kill(node);
+        self.restart(node, self.new, &["--rejoin"]);
+        self.torture.cluster.wait_for_log(node, "can vote again");
+        Ok(())
+    }
+
+    fn grow(&mut self) -> Result<(), Failure> {
+        let contacts = self.setup.reachable(&self.torture.cluster.contacts(&[1, 2, 3]));
+        let node = self.torture.cluster.add(&[]);
+        self.setup.place(self.torture.cluster, node, &["--join", &contacts]);
+
+        if self.setup.is_in_production() {
+            self.check_not_admitted(node)?;
+
+            let cli = Cli::new(&self.new.with_file_name("kv-cli"));
+            let cli = cli.with("--endpoints", self.torture.cluster.client_address(1));
+            let address = self.setup.reachable(&self.torture.cluster.raft_address(node));
+            cli.with("--timeout", "20s").run(&format!("member add {address}"))?;
         }
 
-        self.upgrade_node(last, new)?;
-        nodes::wait_for_level(self.cluster, DEFAULT_LEVEL);
-        // Entries after the one that raised the level must have the same effect on all nodes, too.
-        self.while_writing(|_| Ok(()))?;
-        self.check_requests(DEFAULT_LEVEL)?;
-        println!("all features of level {DEFAULT_LEVEL} work; {}: all there", self.tally());
+        self.restart(node, self.new, &[]);
+        self.torture.cluster.wait_for_voters(&[1, 2, 3, 4]);
+        Ok(())
+    }
 
-        if old_level == DEFAULT_LEVEL {
-            self.roll_back(first, old_level, old, new)?;
+    fn check_not_admitted(&mut self, node: usize) -> Result<(), Failure> {
+        let command = self.command(node, self.new);
+        let cluster = &mut *self.torture.cluster;
+        cluster.spawn_as(node, command);
+        wait_until("the leader's decision", || {
+            cluster.ready_as(node).is_some() || cluster.latest_log(node).contains("cannot join")
+        });
+        cluster.kill(node);
+
+        let members = cluster.client().membership().context(|| "cannot list members".into())?.reply;
+        if members.voters.len() + members.learners.len() != 3 {
+            return Err(Failure::new("a server has joined without `member add`"));
         }
         Ok(())
     }
 
-    /// Lets an upgraded node adopt `--production`, and drop it again.
-    fn try_production(&mut self, id: usize, old: &Path, new: &Path) -> Result<(), Failure> {
-        let tried = self.while_writing(|torture| {
-            torture.cluster.stop(id);
-            torture.cluster.restart_with(id, &["--production"]);
-            torture.cluster.kill(id);
-
-            check_rejected_unchanged(torture.cluster, id, old)?;
-            nodes::replace(torture.cluster, id, new);
-            Ok(())
-        });
-        tried.context(|| format!("--production on n{id}"))?;
-        println!("the release rejects the directory of --production, and leaves it unchanged");
-        Ok(())
+    /// Returns the command of a node, after the one step that the upgrade demands on a network.
+    /// The release ignores that variable, so it also stays for the rollback.
+    fn command(&mut self, node: usize, server: &Path) -> Command {
+        self.torture.cluster.set_program(node, server);
+        let mut command = self.torture.cluster.command(node);
+        if self.setup.is_on_network {
+            command.env("KV_INSECURE", "true");
+        }
+        command
     }
 
-    /// Returns an upgraded node to the release.
-    fn roll_back(
-        &mut self,
-        id: usize,
-        old_level: u32,
-        old: &Path,
-        new: &Path,
-    ) -> Result<(), Failure> {
-        let rolled_back = self.while_writing(|torture| {
-            torture.cluster.stop(id);
-            if old_level < SEGMENT_FILES_SINCE_LEVEL {
-                succeed(programs::command(new).arg("downgrade").arg(torture.cluster.data_dir(id)))?;
-            }
-            nodes::replace(torture.cluster, id, old);
-            Ok(())
-        });
-        rolled_back.context(|| format!("the rollback of n{id}"))?;
-        println!("n{id} runs the released version again; {}: all there", self.tally());
-        Ok(())
+    /// Shuts a node down if it runs, starts it with this server, and waits until it has caught up.
+    fn restart(&mut self, node: usize, server: &Path, flags: &[&str]) {
+        let mut command = self.command(node, server);
+        command.args(flags);
+
+        let cluster = &mut *self.torture.cluster;
+        if cluster.is_started(node) {
+            cluster.stop(node);
+        }
+        cluster.restart_as(node, command);
+        nodes::wait_until_caught_up(cluster, node);
     }
 
-    fn upgrade_node(&mut self, id: usize, new: &Path) -> Result<(), Failure> {
-        let upgraded = self.while_writing(|torture| {
-            nodes::replace(torture.cluster, id, new);
-            Ok(())
-        });
-        upgraded.context(|| format!("the upgrade of n{id}"))?;
-        println!("n{id} upgraded; {}: all there, all states equal", self.tally());
-        Ok(())
-    }
-
-    /// Runs `event` during writes. Then checks their results, and compares the states.
+    /// Runs a step during writes. Then checks their results, and compares the states.
     fn while_writing(
         &mut self,
-        event: impl FnOnce(&mut Self) -> Result<(), Failure>,
+        outcome: &str,
+        step: impl FnOnce(&mut Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let writers = self.start_writers()?;
-        writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
-        event(self)?;
-        writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
-        self.ledgers = writers.stop()?;
+        let run = || {
+            let writers = self.torture.start_writers()?;
+            writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
+            step(self)?;
+            writers.wait_for_more(WRITES_BETWEEN_EVENTS, TIMEOUT)?;
+            self.torture.ledgers = writers.stop()?;
 
-        self.check_ledgers()?;
-        nodes::compare_states(self.cluster)
+            // The next restart would hide an exit.
+            nodes::check_running(self.torture.cluster)?;
+            self.torture.check_ledgers()?;
+            nodes::compare_states(self.torture.cluster)
+        };
+        run().context(|| format!("expected that {outcome}"))?;
+
+        println!("{outcome}; {}: all there, all states equal", self.torture.tally());
+        Ok(())
     }
 
-    /// Sends every kind of request to every node of a cluster at this feature level.
-    fn check_requests(&self, level: u32) -> Result<(), Failure> {
-        // Each request is sent only once, so no election may be in progress.
-        self.cluster.client().put(b"leader", b"").context(|| "cannot write".into())?;
-        nodes::compare_states(self.cluster)?;
-
-        features::check(&self.cluster.endpoints(), level)?;
-        if level >= features::LEVEL {
-            rejections::check(self.cluster).context(|| "a write that must be rejected".into())?;
+    /// Sends the writes of `rejections` to every node, under each of these leaders.
+    fn check_rejections(&self, leaders: &[usize]) -> Result<(), Failure> {
+        // They do not depend on the setup. Each is sent only once, so they need the calm timing
+        // that the setups on loopback have.
+        if self.setup.is_in_production() {
+            return Ok(());
         }
-        nodes::compare_states(self.cluster)
-    }
-}
 
-/// Lets a fourth node join, and checks that it gets the same state as the others.
-fn grow(cluster: &mut Cluster, server: &Path) -> Result<(), Failure> {
-    let node = cluster.add(&["--join", &cluster.contacts(&[1, 2, 3])]);
-    nodes::replace(cluster, node, server);
+        let cluster = &*self.torture.cluster;
+        for &leader in leaders {
+            nodes::transfer_leadership(cluster, leader)?;
+            cluster.client().put(b"leader", b"").context(|| "cannot write".into())?;
+            nodes::compare_states(cluster)?;
 
-    nodes::compare_states(cluster)?;
-    println!("a fourth node has joined, and has the same state");
-    Ok(())
-}
-
-/// Checks that the released server rejects the log of a stopped node, and changes no file.
-fn check_rejected_unchanged(cluster: &mut Cluster, id: usize, old: &Path) -> Result<(), Failure> {
-    let dir = cluster.data_dir(id);
-    let read = || contents(&dir).context(|| format!("cannot read {}", dir.display()));
-    let before = read()?;
-
-    cluster.set_program(id, old);
-    cluster.spawn(id);
-    let status = cluster.wait_for_exit(id);
-
-    if status.success() || !cluster.latest_log(id).contains("format version 2") {
-        return Err(Failure::new(format!("the release does not reject the log: {status}")));
-    }
-    if read()? != before {
-        return Err(Failure::new("the release has changed the directory that it rejects"));
-    }
-    Ok(())
-}
-
-/// Returns the files in `dir` and its subdirectories.
-fn contents(dir: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            files.extend(contents(&path)?);
-        } else {
-            let bytes = fs::read(&path)?;
-            files.insert(path, bytes);
+            let checked = rejections::check(cluster);
+            checked.context(|| format!("a write that leader n{leader} must reject"))?;
+            nodes::compare_states(cluster)?;
         }
+        Ok(())
     }
-    Ok(files)
 }
 
-/// Checks that the released server does not start on upgraded data, and reports that it is too old.
-fn check_too_old(cluster: &mut Cluster, old: &Path) -> Result<(), Failure> {
-    cluster.stop(1);
-    cluster.set_program(1, old);
-    cluster.spawn(1);
-    let status = cluster.wait_for_exit(1);
+/// Checks that a cleaner of `*.log` files would leave the Raft log in this directory alone.
+fn check_log_names(dir: &Path) -> Result<(), Failure> {
+    let entries = fs::read_dir(dir).context(|| format!("cannot read {}", dir.display()))?;
+    let files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
 
-    // The release finds either a newer file format, or a higher feature level.
-    let reasons = ["or a newer one", "knows levels up to", "supports levels up to"];
-    let log = cluster.latest_log(1);
-    if status.success() || !reasons.iter().any(|reason| log.contains(reason)) {
-        return Err(Failure::new(format!("the release does not say that it is too old: {status}")));
+    let has = |extension: &str| files.iter().any(|it| it.extension() == Some(extension.as_ref()));
+    if has("log") || !has("raft") {
+        return Err(Failure::new(format!("the log's files do not end in .raft: {files:?}")));
     }
-
-    println!("the earlier release rejects the data of n1, and says why");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A program for version 0.3.0 that uses every public item of the embedded store.
+//! A program for the latest release that uses every public item of the embedded store.
 
 use std::error::Error;
 use std::fmt::Debug;
