@@ -92,7 +92,7 @@ fn a_backup_taken_under_load_becomes_a_cluster_of_three() {
         let (code, out, err) = restore(&new, id, &file);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
         assert!(out.contains("start it with: kv-server --node-id"), "{out}");
-        assert!(out.contains("such as --production"), "{out}");
+        assert!(out.contains("such as its TLS flags"), "{out}");
     }
     new.start_all();
     new.leader();

@@ -29,7 +29,7 @@ fn assert_is_rejected(cluster: &Cluster, node: usize) {
 #[test]
 fn only_the_first_to_start_serves_and_the_others_join_it_once_they_are_empty() {
     let (old, file) = one_with_backup();
-    let mut cluster = Cluster::unstarted(3).with_flags(&["--bootstrap=all"]);
+    let mut cluster = Cluster::unstarted(3);
     cluster.numbers().for_each(|node| restore_alone(&cluster, node, &file));
 
     cluster.restart(2);

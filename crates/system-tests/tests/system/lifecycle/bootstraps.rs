@@ -9,6 +9,8 @@ use kv_proto::Watch;
 use kv_testkit::grpc::Client as EtcdClient;
 use kv_testkit::{Cluster, TIMEOUT, programs, run, wait_for, wait_for_ok};
 
+use crate::lifecycle::fixtures::bootstrap_only;
+
 /// The timeout of calls that are expected to fail.
 const SHORT: Options = Options { timeout: Duration::from_millis(300) };
 
@@ -35,10 +37,10 @@ fn fails_with<T: std::fmt::Debug>(text: &str, mut call: impl FnMut() -> Result<T
 #[test]
 fn clients_of_etcd_see_one_cluster_id_for_each_bootstrap() {
     let mut cluster = Cluster::unstarted(3);
-    cluster.restart(1);
+    bootstrap_only(&mut cluster, &[1]);
     let address = cluster.client_address(1);
     let early = std::thread::spawn(move || etcd_cluster_id(&address));
-    (2..=3).for_each(|id| cluster.restart(id));
+    cluster.start_together(&[2, 3]);
     let first = early.join().unwrap();
     for id in 1..=3 {
         assert_eq!(etcd_cluster_id(&cluster.client_address(id)), first);
@@ -56,9 +58,9 @@ fn clients_of_etcd_see_one_cluster_id_for_each_bootstrap() {
 #[test]
 fn native_clients_stay_with_the_bootstrap_that_has_served_them() {
     let mut cluster = Cluster::unstarted(2);
-    cluster.restart(1);
+    bootstrap_only(&mut cluster, &[1]);
 
-    // Both clients connect before the bootstrap, so no handshake tells them the timeline.
+    // Both clients connect before the first election, so no handshake tells them the timeline.
     let address = cluster.client_address(1);
     let options = Options { timeout: TIMEOUT };
     let shared = Kv::with_options([&address], options).unwrap();
@@ -72,7 +74,7 @@ fn native_clients_stay_with_the_bootstrap_that_has_served_them() {
     let mut watcher = shared.watch(Watch::prefix(b"")).unwrap();
 
     empty(&mut cluster, 2);
-    cluster.restart(1);
+    bootstrap_only(&mut cluster, &[1]);
     let early = early.and_options(SHORT);
     fails_with("does not have the state of this cluster", || early.with(Client::membership));
 

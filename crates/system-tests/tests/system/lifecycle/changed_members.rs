@@ -8,7 +8,9 @@ use kv_proto::{MemberCommand, NewMember};
 use kv_testkit::programs::server;
 use kv_testkit::{Cluster, free_ports, rejected, run, wait_for};
 
-use crate::lifecycle::fixtures::{IMPATIENT_REJOIN, assert_follows, wait_until_leads};
+use crate::lifecycle::fixtures::{
+    IMPATIENT_REJOIN, assert_follows, confirm_rejoin, wait_until_leads,
+};
 
 /// Creates machines without the flags that say which member they are. Each start adds its own.
 fn bare_machines(count: usize) -> Cluster {
@@ -55,7 +57,7 @@ fn bootstrapped_alone(machines: usize) -> Cluster {
 fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_members() {
     let mut cluster = bare_machines(4);
     for id in 1..=3 {
-        cluster.restart_as(id, founder(&cluster, id));
+        cluster.spawn_as(id, founder(&cluster, id));
     }
     cluster.wait_for_features();
 
@@ -77,7 +79,8 @@ fn first_members_follow_a_leader_that_joined_later_and_rejoin_among_the_present_
     assert!(said.contains(&silent), "{said}");
 
     cluster.restart_as(4, joiner(&cluster, 4, &[]));
-    cluster.restart_as(3, founder(&cluster, 3));
+    cluster.spawn_as(3, founder(&cluster, 3));
+    confirm_rejoin(&cluster, 3);
     assert_follows(&cluster, 3);
 }
 
@@ -98,7 +101,12 @@ fn nodes_join_concurrently_and_after_a_removal_and_return_without_their_data() {
     let id = cluster.client().status(&cluster.client_address(3)).unwrap().header.node_id;
     for flags in [&[][..], &["--rejoin"], &["--replace", &id.to_string()]] {
         cluster.wipe(3);
-        cluster.restart_as(3, joiner(&cluster, 3, flags));
+        cluster.spawn_as(3, joiner(&cluster, 3, flags));
+        if flags != ["--rejoin"] {
+            confirm_rejoin(&cluster, 3);
+        }
+        assert_eq!(cluster.wait_until_ready(3), id);
+
         // Only a node that has everything back can lead.
         wait_until_leads(&cluster, id);
     }
@@ -208,7 +216,9 @@ fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
     assert_waits(&mut cluster, "has no majority now");
 
     cluster.restart_as(3, joiner(&cluster, 3, &[]));
-    cluster.restart_as(4, joiner(&cluster, 4, &["--join", &cluster.raft_address(2)]));
+    cluster.spawn_as(4, joiner(&cluster, 4, &["--join", &cluster.raft_address(2)]));
+    confirm_rejoin(&cluster, 4);
+    cluster.wait_until_ready(4);
     let revision = client.put(b"key", b"value").unwrap().header.revision;
     assert_eq!(cluster.client_of(4).get(b"key").unwrap().header.revision, revision);
 

@@ -6,13 +6,15 @@ use kv_testkit::{Cluster, wait_for};
 use raft_core::{Body, Entries, Entry, Index, Message, NodeId, Payload, Position, Term};
 use raft_net_tcp::{Config, NetEvent, Network};
 
-/// Two of three nodes were started on empty disks, and form a majority without the entries that the
+use crate::lifecycle::fixtures::bootstrap_only;
+
+/// Two of three nodes were reset to empty logs, and form a majority without the entries that the
 /// third had committed with them. The third must neither follow them nor continue to serve its own
 /// state: it stops, keeps its data, and prints what to do. The test plays the two nodes.
 #[test]
 fn a_node_stops_immediately_if_its_leader_contradicts_committed_entries() {
     let mut cluster = Cluster::unstarted(3);
-    cluster.restart(1);
+    bootstrap_only(&mut cluster, &[1]);
 
     let cluster_id = cluster.member_list().parse::<Members>().unwrap().cluster_id();
     let node = NodeId::new(1);

@@ -8,7 +8,9 @@ use kv_testkit::http::get;
 use kv_testkit::programs::server;
 use kv_testkit::{Cluster, rejected, wait_for, wait_for_ok};
 
-use crate::lifecycle::fixtures::IMPATIENT_REJOIN;
+use crate::lifecycle::fixtures::{
+    AWAITS_FOUNDERS, IMPATIENT_REJOIN, begin_rejoin, bootstrap_only, confirm_rejoin, rejoin,
+};
 use crate::storage::snapshots::{assert_there, is_there, put_many};
 
 /// The number of acknowledged writes in each test.
@@ -41,8 +43,8 @@ fn three_of_which_one_is_emptied() -> Cluster {
 fn writes_that_an_emptied_node_had_acknowledged_are_not_lost() {
     let mut cluster = three_of_which_one_is_emptied();
     cluster.restart(3);
-    cluster.spawn(2);
-    cluster.wait_for_log(2, "is waiting");
+    begin_rejoin(&mut cluster, 2);
+    cluster.wait_for_log(2, "is waiting to rejoin");
 
     // The timeout spans several elections.
     let mut client = cluster.client_with_timeout(Duration::from_secs(6));
@@ -76,7 +78,7 @@ fn an_emptied_node_returns_repeatedly() {
     cluster.restart(1);
 
     for round in 0..2 {
-        cluster.restart(2);
+        rejoin(&mut cluster, 2);
         cluster.wait_until_equal();
         assert_there(&cluster, 0..WRITES);
 
@@ -140,8 +142,8 @@ fn a_lost_directory_that_reappears_after_its_replacement_is_rejected() {
 
 /// All nodes start together, as after a power failure, and one has a new disk.
 #[test]
-fn an_emptied_node_that_starts_together_with_the_others_rejoins() {
-    let mut cluster = three_of_which_one_is_emptied();
+fn with_auto_rejoin_an_emptied_node_that_starts_together_with_the_others_rejoins() {
+    let mut cluster = three_of_which_one_is_emptied().with_flags(&["--auto-rejoin"]);
     for id in 1..=3 {
         cluster.spawn(id);
     }
@@ -152,17 +154,19 @@ fn an_emptied_node_that_starts_together_with_the_others_rejoins() {
 }
 
 /// The emptied node is the only one that runs. Nothing shows that its directory is wrong, but
-/// without a majority it serves no requests either.
+/// without the other initial members it serves no requests either.
 #[test]
 fn a_single_emptied_node_serves_no_requests_until_it_is_detected() {
     let mut cluster = three_of_which_one_is_emptied();
-    cluster.restart(2);
+    cluster.spawn(2);
+    cluster.wait_for_log(2, AWAITS_FOUNDERS);
 
     // The read outlasts two election timeouts, in which the node could elect itself.
     let mut client = cluster.client_with_timeout(Duration::from_secs(5));
     assert_eq!(is_there(&mut client, 0), None);
 
     cluster.restart(1);
+    confirm_rejoin(&cluster, 2);
     cluster.wait_for_log(2, "is waiting to rejoin");
     cluster.restart(3);
     cluster.wait_until_equal();
@@ -218,17 +222,19 @@ fn a_host_beyond_the_list_joins_restarts_and_rejoins_with_the_same_flags() {
     let pod = cluster.add(&["--node-id", "kv-4", "--cluster", &cluster.member_list()]);
     let clients = cluster.client_address(pod);
 
-    for is_emptied in [false, true, false] {
-        cluster.restart(pod);
+    for is_emptied in [false, false, true] {
+        if is_emptied {
+            cluster.wipe(pod);
+            rejoin(&mut cluster, pod);
+        } else {
+            cluster.restart(pod);
+        }
+
         // A learner is not ready.
         wait_for("its vote", || (get(&clients, "/readyz").0 == 200).then_some(()));
         let members = cluster.client().status(&clients).unwrap().reply.members;
         assert_eq!(members.iter().map(|it| it.id).collect::<Vec<_>>(), [1, 2, 5]);
-
         cluster.stop(pod);
-        if is_emptied {
-            cluster.wipe(pod);
-        }
     }
 }
 
@@ -273,7 +279,7 @@ fn the_host_of_a_removed_founder_joins_with_another_id_and_keeps_it() {
 #[test]
 fn recover_rejects_a_founder_that_never_had_data() {
     let mut cluster = Cluster::unstarted(3);
-    cluster.restart(1);
+    bootstrap_only(&mut cluster, &[1]);
     cluster.stop(1);
 
     let (code, said) =

@@ -3,12 +3,26 @@
 //! A *machine* in these tests is a node number of the [`Cluster`]: a command line, a data directory
 //! and a pair of addresses. It need not equal the ID of the member that runs there.
 
+use std::net::TcpListener;
+
 use kv_client::{Client, Options};
+use kv_node::members::Members;
 use kv_proto::Revision;
-use kv_testkit::{Cluster, TIMEOUT, grpc, wait_for, wait_for_ok, wait_until};
+use kv_testkit::programs::server;
+use kv_testkit::{Cluster, TIMEOUT, grpc, run, wait_for, wait_for_ok, wait_until};
+use raft_core::NodeId;
+use raft_lifecycle::Response;
+use raft_net_tcp::{Reception, Security};
 
 /// A key that is written before the first fault, and that only the original cluster has.
 pub(super) const PRECIOUS: &[u8] = b"precious";
+
+/// Why an empty initial member waits while another one is silent.
+pub(super) const AWAITS_FOUNDERS: &str =
+    "a new cluster forms when all initial members have started";
+
+/// Why an emptied member waits until [`confirm_rejoin`].
+pub(super) const AWAITS_CONFIRMATION: &str = "a rejoin needs a confirmation";
 
 /// For a `--rejoin` that is expected to fail, which takes many election timeouts.
 pub(super) const IMPATIENT_REJOIN: [&str; 4] = [
@@ -43,6 +57,21 @@ pub(super) fn bootstrap(size: usize, flags: &[&str]) -> Cluster {
     cluster
 }
 
+/// Starts some members of a new cluster. The others report that they are new, and then fail before
+/// they have created their logs. The test plays them.
+pub(super) fn bootstrap_only(cluster: &mut Cluster, founders: &[usize]) {
+    let cluster_id = cluster.member_list().parse::<Members>().unwrap().cluster_id();
+    let report_as_new = |at: usize| {
+        let listener = TcpListener::bind(cluster.raft_address(at)).unwrap();
+        let response = Response::New { id: NodeId::new(at as u64), cluster_id, token: None };
+        Reception::start(&listener, Security::default(), response).unwrap()
+    };
+
+    let others = cluster.numbers().filter(|at| !founders.contains(at));
+    let _receptions: Vec<_> = others.map(report_as_new).collect();
+    cluster.start_together(founders);
+}
+
 /// Returns three founders that hold the key [`PRECIOUS`].
 pub(super) fn bootstrapped_by_three() -> Cluster {
     let cluster = bootstrap(3, &[]);
@@ -72,6 +101,34 @@ pub(super) fn bootstrap_second_cluster(cluster: &mut Cluster) -> u64 {
     cluster.spawn(1);
     assert_ne!(wait_for("a second cluster", || timeline(cluster, 1)), first);
     first
+}
+
+/// Runs `kv-server resolve` on the directory of a machine.
+#[track_caller]
+pub(super) fn resolve(cluster: &Cluster, at: usize, how: &str) {
+    let (code, _, err) = run(server().arg("resolve").arg(cluster.data_dir(at)).arg(how));
+    assert_eq!(code, Some(0), "{err}");
+}
+
+/// Waits until an emptied machine asks whether its data is lost, and confirms that.
+#[track_caller]
+pub(super) fn confirm_rejoin(cluster: &Cluster, at: usize) {
+    cluster.wait_for_log(at, AWAITS_CONFIRMATION);
+    resolve(cluster, at, "--rejoin");
+}
+
+/// Starts an emptied machine with its usual flags, and confirms its rejoin.
+#[track_caller]
+pub(super) fn begin_rejoin(cluster: &mut Cluster, at: usize) {
+    cluster.spawn(at);
+    confirm_rejoin(cluster, at);
+}
+
+/// Like [`begin_rejoin`], and waits until the machine accepts connections.
+#[track_caller]
+pub(super) fn rejoin(cluster: &mut Cluster, at: usize) {
+    begin_rejoin(cluster, at);
+    cluster.wait_until_ready(at);
 }
 
 pub(super) fn has_key(cluster: &Cluster, at: usize, key: &[u8]) -> bool {

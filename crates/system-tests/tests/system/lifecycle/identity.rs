@@ -12,16 +12,16 @@ use kv_testkit::{Cluster, free_address, run, wait_for};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::lifecycle::fixtures::{
-    PRECIOUS, assert_follows, assert_is_back, bootstrap, bootstrap_second_cluster,
-    bootstrapped_by_three, etcd_client, grown_to_three, has_key, timeline, unstarted,
-    wait_until_leads,
+    AWAITS_CONFIRMATION, AWAITS_FOUNDERS, PRECIOUS, assert_follows, assert_is_back, begin_rejoin,
+    bootstrap, bootstrap_second_cluster, bootstrapped_by_three, confirm_rejoin, etcd_client,
+    grown_to_three, has_key, resolve, timeline, unstarted, wait_until_leads,
 };
 
 const STRAY: &[u8] = b"written to the second cluster";
 
 /// Returns machines with the chart's command line, of which the first three are founders.
 fn pods(count: usize) -> Cluster {
-    let mut cluster = Cluster::unstarted(count).with_flags(&["--bootstrap=all"]);
+    let mut cluster = Cluster::unstarted(count);
     let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
     for at in 1..=count {
         let name = format!("kv-{}", at - 1);
@@ -66,10 +66,6 @@ fn offline(command: &str, more: &[&str]) -> String {
     let (code, out, err) = run(server().arg(command).args(more));
     assert_eq!(code, Some(0), "{err}");
     out
-}
-
-fn resolve(cluster: &Cluster, at: usize, how: &str) {
-    offline("resolve", &[cluster.data_dir(at).to_str().unwrap(), how]);
 }
 
 fn save_backup(cluster: &Cluster) -> String {
@@ -181,6 +177,11 @@ fn wiped_former_founders_bootstrap_nothing_even_when_the_cluster_is_down() {
     for at in [2, 3] {
         resolve(&cluster, at, "--separate");
     }
+
+    // They are new now, and a majority of the initial members.
+    (2..=3).for_each(|at| assert_waits(&mut cluster, at, AWAITS_FOUNDERS));
+    cluster.wipe(1);
+    cluster.spawn(1);
     assert!(!has_key(&cluster, 2, PRECIOUS));
 }
 
@@ -192,7 +193,7 @@ fn waiting_nodes_forget_a_member_that_is_gone_when_they_are_told_to() {
     cluster.spawn(3);
     for at in [1, 2] {
         cluster.wipe(at);
-        cluster.spawn(at);
+        begin_rejoin(&mut cluster, at);
         assert_waits(&mut cluster, at, "rejoining requires a response from every other member");
     }
 
@@ -200,6 +201,9 @@ fn waiting_nodes_forget_a_member_that_is_gone_when_they_are_told_to() {
     for at in [1, 2] {
         resolve(&cluster, at, "--separate");
     }
+
+    cluster.wipe(3);
+    cluster.spawn(3);
     assert!(!has_key(&cluster, 1, PRECIOUS));
 }
 
@@ -220,6 +224,7 @@ fn assert_waits_for_its_volume(cluster: &mut Cluster, at: usize, recovering: usi
     fs::rename(cluster.data_dir(at), &volume).unwrap();
 
     (1..=3).for_each(|at| cluster.spawn(at));
+    confirm_rejoin(cluster, at);
     assert_waits(cluster, at, "rejoining requires a leader");
 
     cluster.wipe(at);
@@ -255,7 +260,7 @@ fn one_of_two_voters_does_not_rejoin_beside_a_member_that_has_never_started() {
     cluster.kill(2);
     let volume = cluster.data_dir(2).with_extension("real");
     fs::rename(cluster.data_dir(2), &volume).unwrap();
-    cluster.spawn(2);
+    begin_rejoin(&mut cluster, 2);
     assert_waits(&mut cluster, 2, "rejoining requires a leader");
 
     cluster.wipe(2);
@@ -265,7 +270,7 @@ fn one_of_two_voters_does_not_rejoin_beside_a_member_that_has_never_started() {
 }
 
 #[test]
-fn with_all_an_emptied_majority_waits_for_the_last_founder() {
+fn an_emptied_majority_waits_for_the_last_founder() {
     let mut cluster = pods(3);
     install(&mut cluster, 3);
     cluster.kill(1);
@@ -275,12 +280,12 @@ fn with_all_an_emptied_majority_waits_for_the_last_founder() {
 
     for at in [2, 3] {
         cluster.spawn(at);
-        assert_waits(&mut cluster, at, "founding requires every founder");
+        assert_waits(&mut cluster, at, AWAITS_FOUNDERS);
     }
 
     cluster.spawn(1);
     for at in [2, 3] {
-        assert_waits(&mut cluster, at, "is waiting to rejoin");
+        assert_waits(&mut cluster, at, AWAITS_CONFIRMATION);
     }
 
     // The documented way out needs no other flags, and no restart of the waiting pods.
@@ -333,7 +338,7 @@ fn a_node_that_waits_to_rejoin_becomes_a_member_of_a_restored_cluster() {
     for at in [2, 3] {
         cluster.wipe(at);
     }
-    cluster.spawn(3);
+    begin_rejoin(&mut cluster, 3);
     assert_waits(&mut cluster, 3, "rejoining requires a response");
 
     cluster.wipe(1);
@@ -347,14 +352,16 @@ fn a_node_that_waits_to_rejoin_becomes_a_member_of_a_restored_cluster() {
 }
 
 #[test]
-fn with_never_a_node_only_enters_a_cluster_that_exists() {
+fn a_majority_of_the_initial_members_waits_for_the_last_one_and_names_it() {
     let mut cluster = unstarted(3);
-    let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
-    cluster.set_member_flags(3, &["--node-id", "3", "--cluster", &list, "--bootstrap", "never"]);
-
     cluster.spawn(1);
     cluster.spawn(3);
-    assert_waits(&mut cluster, 3, "it must not found a cluster");
+
+    let reason = format!("{AWAITS_FOUNDERS}, but n2 at {} did not", cluster.raft_address(2));
+    for at in [1, 3] {
+        assert_waits(&mut cluster, at, &reason);
+        assert!(!cluster.data_dir(at).join("meta").exists());
+    }
 
     cluster.spawn(2);
     cluster.client_of(1).put(PRECIOUS, b"").unwrap();
@@ -444,6 +451,7 @@ fn the_settings_in_its_own_flags_are_no_client_data() {
 
     cluster.spawn(2);
     cluster.spawn(3);
+    confirm_rejoin(&cluster, 1);
     wait_for("the first timeline", || (timeline(&cluster, 1)? == first).then_some(()));
 }
 
@@ -458,7 +466,7 @@ fn a_learner_that_never_ran_blocks_no_rejoin() {
     (1..=3).for_each(|at| assert_follows(&cluster, at));
 
     cluster.wipe(3);
-    cluster.spawn(3);
+    begin_rejoin(&mut cluster, 3);
     assert_is_back(&mut cluster, 3, 3);
 }
 
@@ -609,8 +617,27 @@ fn members_that_return_after_a_recovery_are_suspended_until_the_operator_decides
 }
 
 #[test]
-fn a_cluster_whose_members_are_emptied_in_turn_bootstraps_again() {
+fn a_cluster_whose_members_are_emptied_in_turn_bootstraps_again_only_when_it_is_told_to() {
     let mut cluster = pods(3);
+    install(&mut cluster, 3);
+    (1..=2).for_each(|at| cluster.wipe(at));
+    (1..=2).for_each(|at| cluster.spawn(at));
+    (1..=2).for_each(|at| assert_waits(&mut cluster, at, AWAITS_CONFIRMATION));
+
+    (1..=2).for_each(|at| cluster.kill(at));
+    cluster.wipe(3);
+    (1..=3).for_each(|at| cluster.spawn(at));
+    (1..=2).for_each(|at| assert_waits(&mut cluster, at, "has shown that this node was a member"));
+    assert_waits(&mut cluster, 3, "knows that a cluster exists, but lacks its data");
+
+    (1..=2).for_each(|at| resolve(&cluster, at, "--separate"));
+    cluster.wait_for_voters(&[1, 2, 3]);
+    assert!(!has_key(&cluster, cluster.leader(), PRECIOUS));
+}
+
+#[test]
+fn with_auto_rejoin_a_cluster_whose_members_are_emptied_in_turn_bootstraps_again() {
+    let mut cluster = pods(3).with_flags(&["--auto-rejoin"]);
     install(&mut cluster, 3);
     (1..=2).for_each(|at| cluster.wipe(at));
     (1..=2).for_each(|at| cluster.spawn(at));
@@ -652,14 +679,14 @@ fn a_waiting_node_resumes_from_a_directory_that_is_moved_back_but_not_from_one_b
     let aside = cluster.data_dir(2).with_extension("aside");
     fs::rename(&data, &aside).unwrap();
     cluster.spawn(2);
-    assert_waits(&mut cluster, 2, "is waiting to rejoin");
+    assert_waits(&mut cluster, 2, AWAITS_CONFIRMATION);
 
     fs::copy(aside.join("meta"), data.join("meta")).unwrap();
     assert_waits(&mut cluster, 2, "may be incomplete");
 
     cluster.wipe(2);
     cluster.spawn(2);
-    assert_waits(&mut cluster, 2, "is waiting to rejoin");
+    assert_waits(&mut cluster, 2, AWAITS_CONFIRMATION);
     assert!(data.join("identity").exists());
     // As atomic as a mount: the node may create a missing directory at any moment.
     renameat_with(CWD, &aside, CWD, &data, RenameFlags::EXCHANGE).unwrap();
@@ -691,5 +718,6 @@ fn an_emptied_node_does_not_prefer_a_recovered_copy_to_its_own_cluster() {
 
     cluster.kill(4);
     cluster.spawn(2);
+    confirm_rejoin(&cluster, 3);
     assert_is_back(&mut cluster, 3, 3);
 }

@@ -16,6 +16,8 @@ use kv_testkit::http::get;
 use kv_testkit::native::RawClient;
 use kv_testkit::{Cluster, wait_for};
 
+use crate::lifecycle::fixtures::bootstrap_only;
+
 /// Returns the number of keys that a stale read finds, unless it fails.
 fn stale_count(address: &str) -> Option<u64> {
     let mut range = Range::prefix(b"");
@@ -54,8 +56,9 @@ fn expect_nothing_for_etcd(address: &str) {
 
 #[test]
 fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
-    let mut cluster = Cluster::unstarted(3);
-    cluster.restart(1);
+    // By default, etcd's clients would be turned away before they could ask for the state.
+    let mut cluster = Cluster::unstarted(3).with_flags(&["--wait-for-leader=0"]);
+    bootstrap_only(&mut cluster, &[1]);
     let address = cluster.client_address(1);
 
     assert_eq!(stale_count(&address), None);
@@ -93,7 +96,7 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     cluster.client().status(&address).unwrap();
     cluster.client().membership().unwrap();
 
-    cluster.restart(2);
+    cluster.start_together(&[2, 3]);
     wait_for("readiness", || (get(&address, "/readyz").0 == 200).then_some(()));
     let watch = RawClient::call(&address, Rpc::Watch(Watch::prefix(b"")));
     assert!(matches!(watch, Ok((_, RpcReply::Watch(WatchReply::Created)))), "{watch:?}");

@@ -19,7 +19,7 @@ use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::MemberCommand;
 use kv_testkit::{Cluster, wait_for, wait_for_ok};
 
-use crate::lifecycle::fixtures::{bootstrap, wait_for_revision, wait_until_leads};
+use crate::lifecycle::fixtures::{bootstrap, confirm_rejoin, wait_for_revision, wait_until_leads};
 use crate::storage::snapshots::SHORT_LOG;
 
 const MAX_MEMBERS: usize = 5;
@@ -300,11 +300,19 @@ impl Operator {
 
     /// Starts members with the command lines that they have.
     fn restart(&mut self, targets: &[usize]) {
+        self.spawn(targets);
+        self.wait_until_ready(targets);
+    }
+
+    fn spawn(&mut self, targets: &[usize]) {
         for target in targets {
             self.cluster.spawn(self.members[*target].machine);
             self.members[*target].is_running = true;
         }
         self.publish_endpoints();
+    }
+
+    fn wait_until_ready(&mut self, targets: &[usize]) {
         for target in targets {
             let Member { id, machine, .. } = self.members[*target];
             assert_eq!(self.cluster.wait_until_ready(machine), id, "the id of machine {machine}");
@@ -462,9 +470,10 @@ impl Operator {
 
         self.cluster.wipe(machine);
         self.members[target].has_data = false;
-        self.restart(&[target]);
+        self.spawn(&[target]);
+        confirm_rejoin(&self.cluster, machine);
+        self.wait_until_ready(&[target]);
 
-        // A founder whose flags name no running member learns only after its start that it was one.
         let written = wait_for_ok("a write", || self.cluster.polling_client().put(b"probe", b""));
         wait_for_revision(&self.cluster, machine, written.header.revision);
     }

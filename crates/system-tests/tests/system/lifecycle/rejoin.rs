@@ -5,7 +5,7 @@ use std::fs;
 use kv_testkit::programs::cli;
 use kv_testkit::{Cluster, rejected, run, wait_for, wait_until};
 
-use crate::lifecycle::fixtures::IMPATIENT_REJOIN;
+use crate::lifecycle::fixtures::{IMPATIENT_REJOIN, begin_rejoin, rejoin};
 use crate::storage::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_compacted, put_many, while_writing,
 };
@@ -53,8 +53,8 @@ fn a_wiped_node_does_not_start_before_all_other_nodes_have_responded() {
     let silent = format!("n{away} at {}", cluster.raft_address(away));
     assert!(said.contains(&silent) && said.contains("start the others first"), "{said}");
 
-    // Without `--rejoin`, the wiped node waits for the missing node.
-    cluster.spawn(wiped);
+    // With a confirmation instead of the flag, the wiped node waits for the missing node.
+    begin_rejoin(&mut cluster, wiped);
     cluster.wait_for_log(wiped, "is waiting to rejoin");
     cluster.restart(away);
     cluster.wait_until_equal();
@@ -66,7 +66,7 @@ fn doctor_reports_a_rejoin_after_a_restart_until_the_operator_dismisses_it() {
     let mut cluster = Cluster::start(3);
     cluster.wait_until_equal();
     cluster.wipe(3);
-    cluster.restart(3);
+    rejoin(&mut cluster, 3);
     cluster.wait_for_log(3, "can vote again");
     cluster.kill(3);
     cluster.restart(3);

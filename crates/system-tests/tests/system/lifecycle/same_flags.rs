@@ -14,8 +14,9 @@ use kv_proto::{MemberCommand, NewMember};
 use kv_testkit::{Cluster, Need, TIMEOUT, free_address, require, run, wait_for};
 
 use crate::lifecycle::fixtures::{
-    PRECIOUS, assert_follows, assert_is_back, bootstrap, bootstrap_second_cluster,
-    bootstrapped_by_three, etcd_client, grown_to_three, has_key, timeline, unstarted,
+    PRECIOUS, assert_follows, assert_is_back, begin_rejoin, bootstrap, bootstrap_only,
+    bootstrap_second_cluster, bootstrapped_by_three, confirm_rejoin, etcd_client, grown_to_three,
+    has_key, resolve, timeline, unstarted,
 };
 
 #[test]
@@ -25,7 +26,7 @@ fn each_node_of_a_grown_cluster_rejoins_on_an_empty_directory() {
 
     for (at, id) in [(1, 1), (3, 3)] {
         cluster.wipe(at);
-        cluster.spawn(at);
+        begin_rejoin(&mut cluster, at);
         assert_is_back(&mut cluster, at, id);
         assert_eq!(timeline(&cluster, at), Some(original));
     }
@@ -44,7 +45,7 @@ fn a_removed_node_that_knows_the_lost_directory_does_not_stop_a_rejoined_one() {
     // The removed node must call before the other has caught up, which takes a few attempts.
     for _ in 0..4 {
         cluster.wipe(3);
-        cluster.spawn(3);
+        begin_rejoin(&mut cluster, 3);
         cluster.spawn(1);
         assert_is_back(&mut cluster, 3, 3);
         let output = cluster.latest_log(3);
@@ -61,6 +62,7 @@ fn a_second_cluster_without_client_writes_is_discarded_by_the_same_process() {
 
     cluster.spawn(2);
     cluster.spawn(3);
+    confirm_rejoin(&cluster, 1);
     wait_for("the first timeline", || (timeline(&cluster, 1)? == first).then_some(()));
     assert_is_back(&mut cluster, 1, 1);
 }
@@ -165,14 +167,21 @@ fn grow_from_all_interfaces() {
     let mut cluster = unstarted(1);
     let [raft, clients] = [cluster.raft_address(1), cluster.client_address(1)]
         .map(|address| address.replace("127.0.0.1", "0.0.0.0"));
-    cluster.set_member_flags(1, &["--bind", &raft, "--client-bind", &clients]);
+    cluster.set_member_flags(1, &["--bind", &raft, "--client-bind", &clients, "--insecure"]);
+    resolve(&cluster, 1, "--bootstrap");
     cluster.spawn(1);
     cluster.client_of(1).put(PRECIOUS, b"").unwrap();
 
-    for _ in 0..2 {
-        cluster.join(&[1], &[]);
+    for id in [2, 3] {
+        let at = cluster.add(&["--join", &cluster.contacts(&[1])]);
+        let raft_address = cluster.raft_address(at);
+        let client_address = String::new();
+        let add = MemberCommand::Add { id, raft_address, client_address, role: NewMember::Voter };
+        cluster.client_of(1).change_members(add).unwrap();
+
+        cluster.spawn(at);
+        cluster.wait_for_voters(&(1..=id).collect::<Vec<_>>());
     }
-    cluster.wait_for_voters(&[1, 2, 3]);
 
     for is_restarted in [false, true] {
         if is_restarted {
@@ -198,7 +207,7 @@ fn an_emptied_founder_waits_for_every_other_member() {
     cluster.kill(3);
     cluster.wipe(2);
 
-    cluster.spawn(2);
+    begin_rejoin(&mut cluster, 2);
     cluster.wait_for_log(2, "is waiting to rejoin");
     assert_eq!(cluster.ready_as(2), None);
 
@@ -218,6 +227,8 @@ fn two_volumes_that_were_not_mounted_can_return() {
         cluster.spawn(2);
         cluster.spawn(3);
         for at in [2, 3] {
+            // Not even a mistaken confirmation locks the volumes out.
+            confirm_rejoin(&cluster, at);
             cluster.wait_for_log(at, "is waiting to rejoin");
         }
         for at in [2, 3] {
@@ -245,7 +256,7 @@ fn a_node_waits_while_another_process_has_its_id() {
     let address = cluster.raft_address(2);
     let twin = cluster.add(&["--node-id", "2", "--cluster", &list, "--advertise", &address]);
 
-    cluster.spawn(twin);
+    begin_rejoin(&mut cluster, twin);
     cluster.wait_for_log(twin, "is waiting to rejoin");
     assert_eq!(cluster.ready_as(twin), None);
     cluster.kill(twin);
@@ -372,7 +383,7 @@ fn an_attempt_through_a_client_port_stores_the_timeline_too() {
 fn an_attempt_to_join_another_cluster_does_not_show_that_a_member_is_new() {
     let (mut cluster, joiner) = with_unanswered_attempt(Attempted::AnotherCluster);
     commit_replacement(&cluster, joiner);
-    cluster.spawn(joiner);
+    begin_rejoin(&mut cluster, joiner);
     cluster.wait_for_log(joiner, "rejoining requires a response from every other member");
 }
 
@@ -426,7 +437,7 @@ fn a_host_name_identifies_a_member_at_a_new_address_on_an_empty_directory() {
 
     cluster.wipe(pod);
     cluster.relocate(pod);
-    cluster.spawn(pod);
+    begin_rejoin(&mut cluster, pod);
     assert_is_back(&mut cluster, pod, 2);
     cluster.wait_for_voters(&[1, 2, 3]);
 }
@@ -441,10 +452,9 @@ fn assert_serves_everything(cluster: &Cluster) {
 }
 
 #[test]
-fn two_of_three_initial_members_serve_everything_and_remove_the_third() {
+fn two_initial_members_serve_everything_and_remove_a_third_that_failed_in_the_bootstrap() {
     let mut cluster = unstarted(3);
-    cluster.spawn(1);
-    cluster.spawn(2);
+    bootstrap_only(&mut cluster, &[1, 2]);
     assert_serves_everything(&cluster);
 
     let mut client = cluster.client();

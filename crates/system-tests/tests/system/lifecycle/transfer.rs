@@ -5,9 +5,9 @@ use kv_testkit::{Cluster, wait_for};
 #[test]
 fn a_voter_that_never_leads_passes_its_entries_and_the_leadership_on() {
     let mut cluster = Cluster::unstarted(3);
+    (2..=3).for_each(|id| cluster.spawn(id));
     cluster.restart_with(1, &["--never-lead"]);
-    cluster.restart(2);
-    cluster.restart(3);
+    cluster.wait_for_features();
 
     let led_by = |cluster: &Cluster, ids: &[usize]| {
         wait_for("a leader without the flag", || ids.contains(&cluster.leader()).then_some(()));

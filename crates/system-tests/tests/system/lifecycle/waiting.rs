@@ -11,6 +11,8 @@ use kv_testkit::grpc::Client as EtcdClient;
 use kv_testkit::http::{get, post};
 use kv_testkit::{Cluster, TIMEOUT, free_address, programs, run, wait_for};
 
+use crate::lifecycle::fixtures::confirm_rejoin;
+
 /// Restarts node 2 of three nodes without its data, while node 3 is down.
 pub(crate) fn make_node_2_wait(cluster: &mut Cluster, flags: &[&str]) {
     for id in [1, 3] {
@@ -74,6 +76,7 @@ fn a_waiting_node_says_why_in_every_protocol_and_is_live_until_it_serves() {
     assert!(code == Some(4) && said.contains("the node is waiting: "), "{said}");
 
     let is_ready = AtomicBool::new(false);
+    confirm_rejoin(&cluster, 2);
     cluster.spawn(3);
     thread::scope(|scope| {
         scope.spawn(|| {

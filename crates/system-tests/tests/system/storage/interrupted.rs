@@ -5,11 +5,9 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use kv_testkit::{Cluster, free_ports, wait_for, wait_until};
+use kv_testkit::{Cluster, free_address, wait_for, wait_until};
 
-use crate::storage::snapshots::{
-    MANY, SHORT_LOG, VALUE_BYTES, installs, is_log_compacted, put_many,
-};
+use crate::storage::snapshots::{MANY, SHORT_LOG, VALUE_BYTES, installs, leave_far_behind};
 
 /// The number of bytes of a snapshot that pass before its first connection is closed: more than a
 /// third.
@@ -98,17 +96,18 @@ fn pass_frame(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<Vec<u8>> {
 #[test]
 fn an_interrupted_snapshot_continues_where_it_stopped() {
     let mut cluster = Cluster::unstarted(3).with_flags(&SHORT_LOG);
-    let own_port = free_ports(1)[0];
-    let relay = Relay::start(&cluster.raft_address(3), format!("127.0.0.1:{own_port}"));
-    cluster.restart(1);
-    cluster.restart(2);
-    put_many(&cluster, 0, MANY);
-    let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
-
-    let own = format!("127.0.0.1:{own_port}");
+    let own = free_address();
     let relayed = cluster.raft_address(3);
-    cluster.restart_with(3, &["--bind", &own, "--advertise", &relayed]);
+    let relay = Relay::start(&relayed, own.clone());
+    let behind_relay = ["--bind", &own, "--advertise", &relayed];
+
+    (1..=2).for_each(|id| cluster.spawn(id));
+    cluster.restart_with(3, &behind_relay);
+    cluster.wait_for_features();
+    leave_far_behind(&mut cluster, 3, 0);
+    let leader = cluster.leader();
+
+    cluster.restart_with(3, &behind_relay);
     wait_until("the snapshot", || installs(&cluster, 3) > 0);
     cluster.wait_until_equal();
 

@@ -59,7 +59,7 @@ fn wait_long(what: &str, mut is_there: impl FnMut() -> bool) {
 #[test]
 fn the_smallest_voter_is_named_and_limits_the_keys_only_while_it_runs() {
     let mut cluster = Cluster::unstarted(3);
-    (1..=2).for_each(|id| cluster.restart(id));
+    (1..=2).for_each(|id| cluster.spawn(id));
     cluster.restart_with(3, &["--memory", "32MiB", "--never-lead"]);
     cluster.wait_for_features();
 
@@ -140,16 +140,16 @@ fn live_at_the_limit(
     wrapper: impl Fn(usize) -> Command,
     fill: impl Fn(&mut Client) -> usize,
 ) {
-    let start_node = |cluster: &mut Cluster, id| {
+    let spawn_node = |cluster: &mut Cluster, id| {
         let mut command = programs::wrap(wrapper(id), &cluster.command(id));
         if is_full_size() {
             command.env_remove("KV_LOG_SEGMENT_SIZE").env_remove("KV_LOG_RESERVE");
         }
-        cluster.restart_as(id, command);
+        cluster.spawn_as(id, command);
     };
     let start = |cluster: &mut Cluster| {
         for id in 1..=3 {
-            start_node(cluster, id);
+            spawn_node(cluster, id);
         }
         cluster.wait_for_features();
     };
@@ -170,7 +170,7 @@ fn live_at_the_limit(
     report(&mut cluster, "restarted");
 
     let fourth = cluster.add(&["--join", &cluster.raft_address(1)]);
-    start_node(&mut cluster, fourth);
+    spawn_node(&mut cluster, fourth);
     wait_long("fourth voter", || client.membership().is_ok_and(|it| it.reply.voters.len() == 4));
     report(&mut cluster, "joined");
 

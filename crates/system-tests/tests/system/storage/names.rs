@@ -9,7 +9,7 @@ use std::process::Command;
 use kv_testkit::workload::put_all;
 use kv_testkit::{Cluster, Need, programs, require, wait_until};
 
-use crate::storage::snapshots::{MANY, SHORT_LOG, installs, is_log_compacted, put_many};
+use crate::storage::snapshots::{SHORT_LOG, installs, leave_far_behind};
 
 /// The system calls that create, rename, write and sync files.
 const CALLS: &str = "trace=/^(mkdir|open|rename|fsync|fdatasync|write$|pwrite)";
@@ -118,15 +118,11 @@ fn every_file_name_is_durable_before_a_new_node_is_ready() {
 
 #[test]
 fn a_snapshot_is_durable_before_its_rename_and_its_name_before_it_is_reported() {
-    let mut cluster = Cluster::unstarted(3).with_flags(&SHORT_LOG);
+    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
     let data = cluster.data_dir(3);
     let trace = cluster.directory().join("calls");
     let command = traced(&cluster, 3, &trace);
-    cluster.restart(1);
-    cluster.restart(2);
-    put_many(&cluster, 0, MANY);
-    let leader = cluster.leader();
-    wait_until("the log to be cut", || is_log_compacted(&cluster, leader));
+    leave_far_behind(&mut cluster, 3, 0);
 
     cluster.restart_as(3, command);
     wait_until("the snapshot", || installs(&cluster, 3) > 0);
