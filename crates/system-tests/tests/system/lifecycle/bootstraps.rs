@@ -22,10 +22,11 @@ fn empty(cluster: &mut Cluster, size: usize) {
 
 /// Returns the cluster id in the first response of etcd's API.
 fn etcd_cluster_id(address: &str) -> u64 {
-    let mut client = EtcdClient::connect(address).unwrap();
     let path = "/etcdserverpb.Maintenance/Status";
-    let status: StatusResponse =
-        wait_for_ok("a status", || client.call(path, &StatusRequest::default()));
+    let status: StatusResponse = wait_for_ok("a status", || {
+        // A node that has not caught up yet rejects the call, and closes the connection.
+        EtcdClient::connect(address).unwrap().call(path, &StatusRequest::default())
+    });
     status.header.unwrap().cluster_id
 }
 
