@@ -81,7 +81,8 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
 
 /// Lets the empty node in `dir` found a cluster, which it needs in
 /// [production](crate::Settings::is_production). Call it for any one initial member, before its
-/// first start or while it waits. The directory is created if it does not exist.
+/// first start or while it waits. The directory is created if it does not exist, so call this as
+/// the node's user.
 ///
 /// The permission counts once, and needs no removal. It has no effect if the node has data, or
 /// finds any sign of a cluster. Never call this at every start: nodes that have all lost their

@@ -4,6 +4,7 @@
 //! A round that has to wait returns, so that the caller chooses the thread for the next one.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use log::warn;
 use pacing::LogThrottle;
 use raft_core::NodeId;
 use raft_lifecycle::{Contents, Marks, Place, Plan, Reason};
+use raft_storage::META_FILE;
 
 use super::envelope::Envelope;
 use super::member::{NodeCommand, TIMELINE};
@@ -20,7 +22,7 @@ use super::settings::Settings;
 use super::start::bind;
 use super::start_error::StartError;
 use crate::lifecycle::inquirer::Inquirer;
-use crate::lifecycle::markers::{Markers, SUPERSEDED};
+use crate::lifecycle::markers::{Markers, SUPERSEDED, exists};
 use crate::lifecycle::rejoin::{Rejoin, RejoinError};
 
 /// Programs filter their logs by this name, so it is independent of the module's path.
@@ -50,6 +52,8 @@ pub(super) struct Search {
     feature_level: u32,
     begun: Instant,
     is_first_round: bool,
+    /// Whether the directory had a log and a state file at the last look.
+    had_files: [bool; 2],
     reminders: LogThrottle,
 }
 
@@ -87,6 +91,7 @@ impl Search {
             feature_level,
             begun: Instant::now(),
             is_first_round: true,
+            had_files: data_files(&settings.dir)?,
             reminders: LogThrottle::new(REMINDER_PAUSE),
         })
     }
@@ -189,12 +194,25 @@ impl Search {
         }
         let decision = self.inquirer.decide(&intent, contents, &marks);
         self.inquirer.timeout = timeout;
+        self.check_unchanged(&settings.dir)?;
 
         if intent.is_restored && (decision.former.is_some() || intent.rejoins) {
             return Err(RejoinError::StateIsThere { file: file.path().to_owned() }.into());
         }
         markers.store_evidence(&marks, &decision)?;
         Ok(decision.plan)
+    }
+
+    /// Fails if data has appeared during the search. The program has opened its database before,
+    /// and would pair the real log with one that a mount has hidden. A copy may also be incomplete.
+    fn check_unchanged(&mut self, dir: &Path) -> Result<(), StartError> {
+        let has_files = data_files(dir)?;
+        let had_files = std::mem::replace(&mut self.had_files, has_files);
+
+        if has_files.into_iter().zip(had_files).any(|(has, had)| has && !had) {
+            return Err(StartError::DirectoryChanged { dir: dir.to_owned() });
+        }
+        Ok(())
     }
 
     fn finish(self, markers: &Markers, enters: bool) -> Result<Step, StartError> {
@@ -239,6 +257,11 @@ impl Search {
     }
 }
 
+/// Returns whether `dir` has a log and a state file. A directory that cannot be read is not empty.
+fn data_files(dir: &Path) -> io::Result<[bool; 2]> {
+    Ok([exists(&dir.join(META_FILE))?, exists(StateFile::new(dir).path())?])
+}
+
 /// Stores the marks of a node that is about to create its log.
 fn take_place(
     settings: &Settings,
@@ -250,21 +273,33 @@ fn take_place(
     Rejoin::abandon(&settings.dir)?;
 
     if file.path().exists() {
-        check_restored_timeline(settings, file, marks.timeline)?;
+        check_restored(settings, file, marks.timeline)?;
         // The backup does not say which cluster this one replaces, only that it does.
         marks.lineage.succeed(settings.cluster_id());
     }
     Ok(markers.store(&marks)?)
 }
 
-/// Fails if the other members run with another timeline than the restored state file has.
-fn check_restored_timeline(
+/// Fails if the state file was restored for another cluster name, or if the other members run with
+/// another timeline.
+fn check_restored(
     settings: &Settings,
     file: &StateFile,
     of_cluster: Option<u64>,
 ) -> Result<(), StartError> {
     let unreadable = |source| StartError::State { file: file.path().into(), source };
-    let own = file.open_existing().map_err(unreadable)?.checkpoint.records.timeline();
+    let checkpoint = file.open_existing().map_err(unreadable)?.checkpoint;
+
+    // Under the old name, survivors of the old cluster could connect.
+    if checkpoint.cluster_id.is_some_and(|id| id != settings.cluster_id()) {
+        return Err(StartError::Undecided(format!(
+            "{} was not restored for the cluster {:?}: start with the name that the restore had",
+            file.path().display(),
+            settings.cluster
+        )));
+    }
+
+    let own = checkpoint.records.timeline();
     if own.zip(of_cluster).is_some_and(|(own, theirs)| own != theirs) {
         return Err(StartError::RestoredDifferently { dir: settings.dir.clone() });
     }
@@ -314,7 +349,9 @@ fn explain(reason: &Reason, dir: &Path) -> String {
         Reason::InUse { .. } => "Stop that process, or give this node its own id".into(),
         Reason::OtherCluster { .. } => "Correct the cluster's name or the member list".into(),
         Reason::TwoClusters(_) | Reason::TwoDirectories(_) => "Stop the unwanted one".into(),
-        Reason::PeerWasMember { .. } => "Start the members that have the data".into(),
+        Reason::PeerWasMember { .. } => {
+            "Start the members that have the data. After a restore, restore every member".into()
+        }
         Reason::Secured { .. } => "Give all nodes the same Settings::security".into(),
         _ => return reason.to_string(),
     };

@@ -47,6 +47,11 @@ pub enum StartError {
         /// The data directory.
         dir: PathBuf,
     },
+    /// Data has appeared in the directory while the node waited, as after a mount or a restore.
+    DirectoryChanged {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// The node cannot rejoin after losing its data directory.
     Rejoin(RejoinError),
     /// The node has client data, in another history than that of the cluster that claims it. Either
@@ -72,6 +77,12 @@ impl fmt::Display for StartError {
             Self::NoMember(id) => {
                 write!(f, "{id} is not in the member list: add it, with its address")
             }
+            Self::DirectoryChanged { dir } => write!(
+                f,
+                "data has appeared in {} while the node waited: restart the program once the mount \
+                 or the copy is complete",
+                dir.display()
+            ),
             Self::Listen { address, source } => write!(f, "cannot listen on {address}: {source}"),
             Self::Log(error) => error.fmt(f),
             Self::State { file, source } => {

@@ -111,6 +111,40 @@ fn invalid_settings_fail_the_start_of_a_node_that_would_wait() {
 }
 
 #[test]
+fn a_waiting_node_does_not_start_on_data_that_appears_under_it() {
+    let mut cluster = cluster_with_data();
+    cluster.nodes.remove(&1);
+    let volume = cluster.dir(9);
+    fs::rename(cluster.dir(1), &volume).unwrap();
+    cluster.start_node(1, |settings| settings.problems = without_exit().0);
+    wait_for_reason(&cluster.nodes[&1], FOR_CONFIRMATION);
+
+    // As with a copy, the files arrive one by one.
+    fs::rename(volume.join("meta"), cluster.dir(1).join("meta")).unwrap();
+
+    wait_until("the start fails", || cluster.nodes[&1].problem().is_some());
+    let problem = cluster.nodes[&1].problem().unwrap().to_string();
+    assert!(problem.contains("data has appeared"), "{problem}");
+}
+
+#[test]
+fn a_restored_node_does_not_found_a_cluster_under_another_name() {
+    let cluster = Cluster::start(1);
+    cluster.write("x");
+    let backup = cluster.dir.path().join("backup");
+    cluster.nodes[&1].backup(&backup).unwrap();
+
+    let old = || settings(1, [(1, ports::free_address())].into(), &cluster.dir(9));
+    let mut new = old();
+    new.cluster = "restored".into();
+    raft_node::restore(&backup, &new).unwrap();
+
+    let error = Node::start(old(), Text::default()).unwrap_err();
+    assert!(error.to_string().contains("the name that the restore had"), "{error}");
+    assert_eq!(text(&Node::start(new, Text::default()).unwrap()), "x");
+}
+
+#[test]
 fn two_emptied_nodes_of_three_found_no_second_cluster() {
     let mut cluster = cluster_with_data();
     cluster.nodes.clear();
