@@ -87,11 +87,7 @@ impl FirstElection {
 }
 
 /// Returns true if node `own` and the `connected` ones include a majority of the voters.
-pub(super) fn reaches_majority(
-    own: NodeId,
-    connected: &BTreeSet<NodeId>,
-    cluster: &ClusterConfig,
-) -> bool {
+fn reaches_majority(own: NodeId, connected: &BTreeSet<NodeId>, cluster: &ClusterConfig) -> bool {
     let voters = &cluster.voters;
     let reached = voters.iter().filter(|id| **id == own || connected.contains(id));
     2 * reached.count() > voters.len()

@@ -320,9 +320,6 @@ impl<A: Application> Replica<A> {
                 if let Some(election) = &mut self.first_election {
                     election.on_unreachable(peer, self.raft.cluster());
                 }
-                if let Some(read) = &mut self.first_read {
-                    read.on_unreachable(peer);
-                }
                 self.step(now, Input::Unreachable(peer), effects);
             }
             Event::Persisted(id) => {
@@ -575,9 +572,6 @@ impl<A: Application> Replica<A> {
     fn on_connected(&mut self, now: Time, peer: NodeId, client_address: Option<String>) {
         self.application.connected(peer, client_address);
         self.repair.on_connected(peer);
-        if let Some(read) = &mut self.first_read {
-            read.on_connected(peer);
-        }
         if let Some(election) = &mut self.first_election {
             election.on_connected(now, peer, self.raft.cluster());
         }
