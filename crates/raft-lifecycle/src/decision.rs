@@ -312,6 +312,8 @@ impl<'a> EmptyNode<'a> {
     /// Decides for a member that has lost its data directory.
     fn rejoin(&self, (cluster, member): Membership<'_>) -> Decision {
         let plan = match cluster.witnesses(self.intent, self.survey, member) {
+            // A confirmation would let a duplicate take the seat at the original's next restart.
+            Err(reason @ Reason::InUse { .. }) => Plan::Wait(reason),
             _ if !self.may_rejoin() => Plan::Wait(Reason::RejoinUnconfirmed),
             Ok(witnesses) => Plan::Rejoin(self.place_in((cluster, member)), witnesses),
             Err(reason) => Plan::Wait(reason),

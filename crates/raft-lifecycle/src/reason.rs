@@ -173,7 +173,7 @@ impl fmt::Display for Reason {
                 write!(f, "the node at {address} knows that a cluster exists, but lacks its data")
             }
             Self::Unavailable { address } => {
-                write!(f, "the node at {address} has data, but is not running yet")
+                write!(f, "the node at {address} is not running yet, and may have data")
             }
             Self::Secured { address } => write!(
                 f,
