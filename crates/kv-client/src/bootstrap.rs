@@ -28,8 +28,9 @@ pub enum Bootstrap {
 }
 
 impl Client {
-    /// Permits a new cluster, and waits until one of its nodes runs. The nodes accept the permission
-    /// only while all initial members are new. This does not log in, because they have no users.
+    /// Permits a new cluster, and waits until one of its nodes runs. The nodes accept the
+    /// permission only while all initial members are new. This does not log in, because they have
+    /// no users.
     ///
     /// # Errors
     ///

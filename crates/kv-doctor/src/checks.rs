@@ -195,10 +195,22 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let rejoins = details.iter().filter_map(recent_rejoin);
     let backup = backup::warning(details);
     let starts = details.iter().filter_map(catching_up);
+    let closed_ports = details.iter().filter_map(local_only);
 
-    let of_nodes = starts.chain(hidden_ports).chain(rejoins);
+    let of_nodes = starts.chain(hidden_ports).chain(closed_ports).chain(rejoins);
     let openings = unprotected_ports(details);
     of_nodes.chain(backup).chain(openings).chain(safety::differences(details)).collect()
+}
+
+fn local_only(node: &Details) -> Option<Finding> {
+    let is_local_only = of_port(node.metrics.as_ref()?, "kv_port_local_only", "client")? > 0.0;
+    is_local_only.then(|| {
+        Finding::new(
+            Some(node.id),
+            "warning: the node rejects clients on other machines, because it would admit anyone",
+            "enable authentication, or restart the node with --trusted-ca-file or --insecure",
+        )
+    })
 }
 
 fn catching_up(node: &Details) -> Option<Finding> {

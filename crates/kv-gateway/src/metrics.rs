@@ -457,6 +457,8 @@ impl Page<'_> {
 
         let help = "Whether the port is open beyond loopback: without verified TLS, or to anyone";
         gauge("kv_port_unprotected", help, |it| Some(it.is_unprotected.into()))?;
+        let help = "Whether the port rejects other machines until authentication is enabled";
+        gauge("kv_port_local_only", help, |it| Some(it.is_local_only.into()))?;
         let help = "Whether a host name that resolves to loopback hides the port from the network";
         gauge("kv_port_loopback_name", help, |it| Some(it.has_loopback_name.into()))?;
         let help = "When the certificate of the port expires, since the Unix epoch";

@@ -85,6 +85,7 @@ pub enum Awaited {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a metric")]
 pub struct PortReport {
     /// `client` or `raft`.
     pub name: &'static str,
@@ -93,6 +94,9 @@ pub struct PortReport {
     pub is_unprotected: bool,
     /// The port listens beyond loopback, and admits anyone unless authentication is enabled.
     pub relies_on_login: bool,
+    /// The port listens beyond loopback, but serves only its own machine until authentication is
+    /// enabled.
+    pub is_local_only: bool,
     /// The port listens on loopback only because a host name resolves to loopback.
     pub has_loopback_name: bool,
     /// With TLS: when its certificate expires.

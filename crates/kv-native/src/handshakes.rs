@@ -196,8 +196,8 @@ enum Stage {
     /// The first bytes have not arrived.
     Silent,
     Tls(Box<Handshake>),
-    /// The client is on another machine, which is not served yet. Its first bytes will tell in which
-    /// protocol to say so.
+    /// The client is on another machine, which is not served yet. Its first bytes will tell in
+    /// which protocol to say so.
     Remote(Arc<wire_tls::Stream>),
     /// The client was told why it is rejected, and may send this many more bytes. Closing a socket
     /// with unread input would reset the connection, and the client could lose the reason.

@@ -192,7 +192,6 @@ fn run_subcommand(command: Command) -> ExitCode {
         Command::ResetRootPassword { dir } => offline::reset::root_password(&dir, out),
         Command::ResetAuthority { dir } => offline::reset::authority(&dir, out),
         Command::Resolve(options) => offline::resolve::run(&options, out),
-        Command::Downgrade { dir } => offline::downgrade::run(&dir, out),
         Command::Restore(options) => offline::restore::run(*options, out),
         Command::Recover(options) => offline::recover::run(&options, &mut io::stdin().lock(), out),
     };
@@ -213,8 +212,7 @@ fn node_dir(command: &Command) -> Option<&Path> {
     match command {
         Command::Log { command: LogCommand::Inspect { dir } | LogCommand::Verify { dir } }
         | Command::ResetRootPassword { dir }
-        | Command::ResetAuthority { dir }
-        | Command::Downgrade { dir } => Some(dir),
+        | Command::ResetAuthority { dir } => Some(dir),
         Command::Resolve(options) => Some(&options.dir),
         Command::Recover(options) => Some(&options.data_dir),
         // `restore` switches to the directory's owner itself, after opening its inputs.

@@ -143,8 +143,8 @@ pub(crate) enum Action {
     /// start from lost volumes. This waits up to --timeout until all initial members have started.
     /// If the cluster exists, it changes nothing and succeeds.
     ///
-    /// It needs root's certificate or the node's own, unless the node has --insecure. Otherwise, run
-    /// 'kv-server resolve DIR --bootstrap' on the machine of one initial member.
+    /// It needs root's certificate or the node's own, unless the node has --insecure. Otherwise,
+    /// run 'kv-server resolve DIR --bootstrap' on the machine of one initial member.
     Init,
     /// Diagnose cluster, clock and disk problems
     Doctor,
@@ -782,8 +782,8 @@ pub(crate) enum MemberAction {
     ///
     /// Without ADDRESS, this changes nothing by itself.
     Add {
-        /// Admit a node with this Raft address. Every cluster needs that, unless it has --secure, or
-        /// runs on loopback without TLS and users
+        /// Admit a node with this Raft address. Every cluster needs that, unless it has --secure,
+        /// or runs on loopback without TLS and users
         address: Option<addresses::Address>,
         /// Add a learner, which replicates data but does not vote
         #[arg(long)]

@@ -59,7 +59,8 @@ const MAX_SETTINGS: usize = 32;
 const MAX_BLOCK_FRAMES: usize = 4096;
 
 /// The reason in the `GOAWAY` of a graceful shutdown.
-pub(super) const STOPPING: &str = "the node is shutting down, or has too many connections";
+pub(super) const STOPPING: &str =
+    "the node is starting or shutting down, or has too many connections";
 
 /// The payloads of pings, which tell their acknowledgements apart.
 const STOP_PING: [u8; 8] = [0; 8];

@@ -202,16 +202,6 @@ pub enum Command {
     /// A node that cannot find this out waits, and names this command. Run it on the node's
     /// machine, as a user who may write its data directory. The node need not be restarted.
     Resolve(ResolveOptions),
-    /// Prepare a stopped node for version 0.1.1 or earlier
-    ///
-    /// This release converts the state in a data directory when it first starts there. The command
-    /// converts it back, so that version 0.1.1 and earlier can open it. That is possible until the
-    /// last member has been upgraded, and needs free space for a copy of the state.
-    Downgrade {
-        /// The data directory of the node
-        #[arg(value_name = "DIR")]
-        dir: PathBuf,
-    },
     /// Give the user root a new random password, and print it
     ///
     /// Use this when you are locked out. Run it on the machine of any running node, as a user who

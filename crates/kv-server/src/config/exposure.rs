@@ -29,8 +29,8 @@ pub(super) fn check(
     if !raft.is_loopback() && !tls.verifies_peers() {
         return Err(format!(
             "the Raft port {raft} would let any machine act as a member, and read and change all \
-             data: add --secure (or a --join-token, to join a secure cluster), or --peer-cert-file, \
-             --peer-key-file and --peer-trusted-ca-file. {CONSENT}"
+             data: add --secure (or a --join-token, to join a secure cluster), or \
+             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file. {CONSENT}"
         ));
     }
 

@@ -7,13 +7,15 @@
 //! is being restored. `service` recognises the packaged service's file, and `loopback_name` a host
 //! name that hides the node from other machines. `production` tells a network from an experiment,
 //! `exposure` rejects ports that would be open to it, and `root_password` detects a variable that
-//! only seems to protect the cluster. `safety` lists the options that all members should share.
+//! only seems to protect the cluster. `member_record` has the file that outlives a volume, and
+//! `safety` lists the options that all members should share.
 
 mod announcement;
 mod client_bind;
 mod command_line;
 mod exposure;
 mod loopback_name;
+mod member_record;
 mod memory;
 mod node_id;
 mod options;
@@ -34,6 +36,7 @@ pub use client_bind::ClientBind;
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use loopback_name::{LoopbackName, is_loopback_name};
+pub(crate) use member_record::MemberRecord;
 pub(crate) use memory::{MemorySources, node_memory, read_ahead_bytes};
 pub use options::NodeOptions;
 pub(crate) use options::{EtcdOptions, SettingFlags};

@@ -129,8 +129,8 @@ pub struct NodeOptions {
     pub throwaway: bool,
 
     /// Join an existing cluster through any of these Raft addresses, waiting until one responds.
-    /// Without TLS and authentication, client addresses work too. Admit the node first, with 'kv-cli
-    /// member add' or a --join-token. Keep the flag when restarting
+    /// Without TLS and authentication, client addresses work too. Admit the node first, with
+    /// 'kv-cli member add' or a --join-token. Keep the flag when restarting
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with_all = ["cluster", "cluster_id"])]
     #[arg(value_delimiter = ',')]
     pub join: Vec<Address>,

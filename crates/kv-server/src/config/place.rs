@@ -39,7 +39,7 @@ impl Settings {
     }
 
     /// Returns true if a new cluster needs the operator's permission. etcd's flags imply one, until
-    /// the node has a [record](crate::cluster::member_record).
+    /// the node has a [record](super::member_record).
     pub(crate) fn needs_permission(&self) -> bool {
         self.is_production && !self.has_etcd_layout()
     }

@@ -1,8 +1,9 @@
 //! Whether a node is *in production*, and the timing that follows from that.
 //!
-//! Every node has safe defaults. Only three rules would hinder an experiment on one machine, so they
-//! apply only in production: a new cluster needs a permission, a new member must be admitted, and
-//! the timing is etcd's. The node tells from its addresses, and `--production` says so for loopback.
+//! Every node has safe defaults. Only three rules would hinder an experiment on one machine, so
+//! they apply only in production: a new cluster needs a permission, a new member must be admitted,
+//! and the timing is etcd's. The node tells from its addresses, and `--production` says so for
+//! loopback.
 
 use addresses::Address;
 use flags::{Configuration, ConfigurationError};
@@ -114,6 +115,23 @@ mod tests {
             let is_fast = node.timing == TimingMode::Fast.timing();
             assert_eq!(is_fast, !expected && !has_etcd_flags, "{flags}");
             assert_eq!(node.intent().needs_permission, expected && !has_etcd_flags, "{flags}");
+        }
+    }
+
+    #[test]
+    fn only_a_member_that_names_a_network_address_keeps_a_record() {
+        let advertise = "--initial-advertise-peer-urls";
+        for (flags, expected) in [
+            (String::new(), false),
+            (format!("{advertise} http://127.0.0.1:2380"), false),
+            (format!("{advertise} http://0.0.0.0:2380"), false),
+            (format!("{advertise} http://kv1:2380"), true),
+            ("--production".to_owned(), true),
+        ] {
+            let node =
+                settings(&format!("etcd --listen-peer-urls http://0.0.0.0:2380 {flags}"), &[]);
+            assert_eq!(node.member_record.is_some(), expected, "{flags}");
+            assert!(node.has_closed_joins(), "{flags}");
         }
     }
 

@@ -19,13 +19,14 @@ use super::announcement::Announcement;
 use super::client_bind::ClientBind;
 use super::exposure;
 use super::loopback_name::{LoopbackName, Port};
+use super::member_record::MemberRecord;
 use super::memory::MemorySources;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, SettingFlags};
+use super::place::is_anywhere;
 use super::root_password::RootPasswordVariable;
 use super::safety::safety_options;
 use super::timing::{Timing, TimingError};
 use super::tls::TlsSettings;
-use crate::cluster::member_record::MemberRecord;
 use crate::output::halt::Halt;
 
 /// The settings of a node. Their values do not contradict each other.
@@ -310,7 +311,11 @@ impl Settings {
         // The log may have addresses that the flags have left out.
         let is_production =
             says_production || members.iter().any(|(_, address)| !address.is_loopback());
-        let record_name = options.member_record.as_deref().filter(|_| is_production);
+
+        // A throw-away etcd may listen on all addresses, but names none that other machines use.
+        let is_reachable = |at: &Address| !at.is_loopback() && !is_anywhere(at);
+        let keeps_record = options.production || members.iter().any(|(_, at)| is_reachable(at));
+        let record_name = options.member_record.as_deref().filter(|_| keeps_record);
         let member_record =
             record_name.map(|name| MemberRecord::new(name, options.tls.peer_key_file(), &data_dir));
 

@@ -56,7 +56,7 @@ mod tests {
             let mut flags = short.split([' ', '[']).filter_map(|word| word.strip_prefix("--"));
             assert!(flags.any(|flag| flag == name), "{name}");
         }
-        assert!(short.contains("debug, demo [default: fast]"), "{short}");
+        assert!(short.contains("[default: kv-data]"), "{short}");
 
         assert!(help("--help").contains("--cipher-suites"));
     }

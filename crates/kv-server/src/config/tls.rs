@@ -487,6 +487,16 @@ impl TlsSettings {
         !matches!(self.clients, ClientCertificate::None)
     }
 
+    /// Returns true if the operator's certificates identify the clients of a waiting node.
+    pub(crate) fn verifies_clients(&self) -> bool {
+        match &self.clients {
+            ClientCertificate::Loaded(server) => server.requires_certificates(),
+            ClientCertificate::SelfSigned(options) => options.trusted_ca_file.is_some(),
+            // A secure node has no credentials to give out before its cluster exists.
+            _ => false,
+        }
+    }
+
     /// Returns true if clients can use TLS with every member, as far as this node can tell.
     pub(crate) fn do_all_serve_clients(&self) -> bool {
         match self.clients {

@@ -43,6 +43,14 @@ impl EtcdFlags {
         if let Some(path) = config_file {
             given.read_file(path).map_err(|why| format!("{path}: {why}"))?;
             given.note_replaced_restrictions(&of_flags);
+
+            // An invalid variable is as harmless here as it is for etcd.
+            let mut of_variables = Self::default();
+            for variable in variables.chunks(1) {
+                let _ = of_variables.read_variables(variable);
+            }
+            given.note_replaced_restrictions(&of_variables);
+
             of_flags.values.retain(|name, _| ACTIONS.contains(name) || SAFETY_FLAGS.contains(name));
         } else {
             given.read_variables(&variables)?;
@@ -78,12 +86,12 @@ impl EtcdFlags {
         }
     }
 
-    /// Notes the restrictions among the `flags` that the configuration file does not repeat.
-    fn note_replaced_restrictions(&mut self, flags: &Self) {
+    /// Notes the restrictions of another source that the configuration file does not repeat.
+    fn note_replaced_restrictions(&mut self, other: &Self) {
         for flag in catalogue::all() {
             let restricts =
                 |source: &Self| source.get(flag.name).is_some_and(|it| flag.restricts_access(it));
-            if restricts(flags) && !restricts(self) {
+            if restricts(other) && !restricts(self) {
                 self.lost_restrictions.push(format!(
                     "--{} has no effect beside a configuration file: move it into the file",
                     flag.name
@@ -99,12 +107,11 @@ impl EtcdFlags {
 
             // Images set ETCD_VERSION to say what they contain.
             let name = name.to_lowercase().replace('_', "-");
-            match catalogue::find(&name).filter(is_configurable) {
-                Some(flag) => self.set(flag, text(value)?, variable)?,
-                None => {
-                    let place = format!("the variable {variable}");
-                    self.note_unknown(&name, &value.to_string_lossy(), &place);
-                }
+            if let Some(flag) = catalogue::find(&name).filter(is_configurable) {
+                self.set(flag, text(value)?, variable)?;
+            } else {
+                let place = format!("the variable {variable}");
+                self.note_unknown(&name, &value.to_string_lossy(), &place);
             }
         }
         Ok(())
@@ -145,23 +152,17 @@ impl EtcdFlags {
         let content = fs::read_to_string(path).map_err(|why| why.to_string())?;
 
         for Line { place, flag, value } in config_file::parse(&content)? {
-            match flag.filter(is_configurable) {
-                Some(flag) => {
-                    let earlier = self.values.get(flag.name).cloned();
-                    self.set(flag, &value, &place)?;
-                    // Which of two different values counts would depend on the parser.
-                    if earlier.is_some_and(|earlier| earlier != self.values[flag.name]) {
-                        return Err(format!("{place} contradicts an earlier line"));
-                    }
-                }
-                None => {
-                    let name = place.replace('_', "-");
-                    self.note_unknown(
-                        &name,
-                        &value,
-                        &format!("{place:?} in the configuration file"),
-                    );
-                }
+            let Some(flag) = flag.filter(is_configurable) else {
+                let name = place.replace('_', "-");
+                self.note_unknown(&name, &value, &format!("{place:?} in the configuration file"));
+                continue;
+            };
+
+            let earlier = self.values.get(flag.name).cloned();
+            self.set(flag, &value, &place)?;
+            // Which of two different values counts would depend on the parser.
+            if earlier.is_some_and(|earlier| earlier != self.values[flag.name]) {
+                return Err(format!("{place} contradicts an earlier line"));
             }
         }
         Ok(())

@@ -21,8 +21,7 @@ use super::Translation;
 use super::catalogue::{self, Fate};
 use super::given::EtcdFlags;
 use crate::cluster::given_urls::GivenUrls;
-use crate::cluster::member_record::MemberRecord;
-use crate::config::is_anywhere;
+use crate::config::{MemberRecord, is_anywhere};
 
 /// The minimum of the setting for `--max-txn-ops`. etcd has none.
 const MIN_LIMIT: u64 = 2;
@@ -525,8 +524,8 @@ impl<'a> Translator<'a> {
         })
     }
 
-    /// Rejects a new node if a restriction of access cannot take effect. A node with data has served
-    /// in the same way before, and an upgrade or a takeover must not stop it.
+    /// Rejects a new node if a restriction of access cannot take effect. A node with data has
+    /// served in the same way before, and an upgrade or a takeover must not stop it.
     fn restrictions(&mut self, stored: &Stored) -> Result<(), String> {
         let mut lost = self.given.lost_restrictions.clone();
         for flag in catalogue::all() {
@@ -535,8 +534,8 @@ impl<'a> Translator<'a> {
                 && !self.listeners(urls).into_iter().any(has_tls)
             {
                 lost.push(format!(
-                    "--{} has no effect, because --{urls} is not https: use https://, or remove \
-                     the flag",
+                    "--{} has no effect, because --{urls} is not https: remove the flag, or use \
+                     https:// in the whole cluster",
                     flag.name
                 ));
             }
@@ -783,6 +782,39 @@ mod tests {
         translate(&EtcdFlags::read(&flags, variables)?, &Stored::default())
     }
 
+    #[test]
+    fn a_restriction_without_effect_stops_only_a_new_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let [empty, misspelled] = ["empty.yaml", "misspelled.yaml"].map(|it| dir.path().join(it));
+        fs::write(&empty, "name: a\n").unwrap();
+        fs::write(&misspelled, "client_cert_auth: true\n").unwrap();
+        let only_file = format!("--config-file {}", empty.display());
+        let beside_file = format!("{only_file} --client-cert-auth");
+        let in_file = format!("--config-file {}", misspelled.display());
+
+        for (flags, variable, is_lost) in [
+            ("--client-cert-auth", None, true),
+            ("--trusted-ca-file ca --listen-metrics-urls https://a:1 --auto-tls", None, true),
+            ("--peer-cert-allowed-cn etcd", None, true),
+            ("", Some(("ETCD_CLIENT_CERT_AUT", "true")), true),
+            (&beside_file, None, true),
+            (&in_file, None, true),
+            (&only_file, Some(("ETCD_TRUSTED_CA_FILE", "ca")), true),
+            ("--client-cert-auth=false --cert-file a --key-file b", None, false),
+            ("", Some(("ETCD_CLIENT_CERT_AUT", "false")), false),
+            ("", Some(("ETCD_CLIENT_PORT", "2379")), false),
+        ] {
+            let new = with_variables(flags, variable.as_slice());
+            assert_eq!(new.is_err(), is_lost, "{flags} {variable:?}: {new:?}");
+
+            let words: Vec<OsString> = flags.split_whitespace().map(Into::into).collect();
+            let variables = variable.map(|(name, value)| (name.into(), value.into()));
+            let given = EtcdFlags::read(&words, variables).unwrap();
+            let existing = translate(&given, &Stored { has_log: true, ..Stored::default() });
+            assert!(!is_lost || !existing.unwrap().notes.is_empty(), "{flags} {variable:?}");
+        }
+    }
+
     fn words(flags: &str) -> String {
         let words = with_variables(flags, &[]).unwrap().arguments;
         words.join(" ".as_ref()).into_string().unwrap() + " "
@@ -838,10 +870,10 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_for_a_leader_follows_the_election_timeout_unless_it_is_given() {
+    fn the_wait_for_a_leader_has_no_limit_unless_it_is_given() {
         let wait = |flags| settings(with_variables(flags, &[]).unwrap()).wait_for_leader;
 
-        assert_eq!(wait("--election-timeout=5000"), Duration::from_secs(10));
+        assert_eq!(wait("--election-timeout=5000"), Duration::MAX);
         assert_eq!(wait("--wait-for-leader=1m"), Duration::from_mins(1));
         assert_eq!(wait("--wait-for-leader=forever"), Duration::MAX);
     }
@@ -1038,7 +1070,9 @@ mod tests {
         assert_eq!(node.keep_revisions, Some(7));
         let joins = "--name b --initial-cluster a=http://a:1,b=http://b:1 \
                      --initial-cluster-state existing";
-        assert!(words(joins).contains("--advertise=b:1 --peer-urls=http://b:1 --join=a:1 "));
+        let words = words(joins);
+        assert!(words.contains("--advertise=b:1 --peer-urls=http://b:1 "), "{words}");
+        assert!(words.contains("--join=a:1 "), "{words}");
     }
 
     #[test]

@@ -46,7 +46,9 @@ use crate::cluster::changed_flags::ChangedFlags;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
-use crate::config::{Announcement, MemorySources, RootPasswordVariable, SettingFlags, node_memory};
+use crate::config::{
+    Announcement, MemberRecord, MemorySources, RootPasswordVariable, SettingFlags, node_memory,
+};
 use crate::log_messages;
 use crate::output::halt::Halt;
 use crate::secure::reset;
@@ -60,6 +62,9 @@ const MOVED_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two warnings that the cluster is open despite a variable for root's password.
 const OPEN_CLUSTER_WARNING_PAUSE: Duration = Duration::from_mins(10);
 
+/// The time between two checks that no cleaner of temporary files has removed the member's record.
+const RECORD_INTERVAL: Duration = Duration::from_hours(1);
+
 #[derive(Clone, Debug)]
 pub(crate) struct Maintenance {
     pub(crate) node_id: u64,
@@ -69,6 +74,7 @@ pub(crate) struct Maintenance {
     pub(crate) events: handoff::Sender<Event>,
     pub(crate) shared: SharedState,
     pub(crate) local_only: LocalOnly,
+    pub(crate) member_record: Option<MemberRecord>,
     pub(crate) root_password_variable: Option<RootPasswordVariable>,
     /// The artificial delay of responses to clients.
     pub(crate) client_delay: Duration,
@@ -147,9 +153,16 @@ impl Maintenance {
         let mut known: Option<Difference> = None;
         let mut connections = Connections::new(self.calls.clone(), self.timeout());
         let mut open_cluster_warnings = LogThrottle::new(OPEN_CLUSTER_WARNING_PAUSE);
+        let mut recorded_at = Instant::now();
 
         while stop.recv_timeout(self.interval()) == Err(RecvTimeoutError::Timeout) {
             self.follow_memory();
+            if let Some(record) = &self.member_record
+                && recorded_at.elapsed() >= RECORD_INTERVAL
+            {
+                record.write();
+                recorded_at = Instant::now();
+            }
 
             // A node may learn only after its start that authentication is enabled.
             self.local_only.follow(&self.shared.auth.get());

@@ -2,13 +2,11 @@
 //!
 //! Reading order: [`log`] and [`snapshot`] only read. [`restore`] and [`recover`] are the commands
 //! for the procedures in `new_cluster`. `etcd` converts etcd's files, when a node starts on them.
-//! [`downgrade`] prepares a directory for version 0.1.1 or earlier.
 //! [`reset`] has the two commands for a running node, and [`resolve`] the one for a waiting node.
 //!
 //! Each returns an error of one sentence, which the program prints before it exits
 //! with code 1.
 
-pub mod downgrade;
 pub(crate) mod etcd;
 pub mod log;
 pub(crate) mod new_cluster;

@@ -61,7 +61,8 @@ pub fn run(
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
          start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
-         Add its usual TLS flags or --insecure, or use all its usual flags. Never start the other members on their old data: {joining}",
+         Add its usual TLS flags or --insecure, or use all its usual flags. Never start the other \
+         members on their old data: {joining}",
         new.identity.cluster_id,
         new.recovered.last,
         flags::shell_path(dir),

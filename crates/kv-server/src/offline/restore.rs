@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 use addresses::Address;
 use flags::shell_word;
-use kv_data_dir::names::RESTORED_ALONE;
+use kv_data_dir::names::{LOCAL_ONLY, RESTORED_ALONE};
 use kv_data_dir::ownership;
 use kv_data_dir::restored_alone::RestoredAlone;
 use kv_node::members::Members;
@@ -78,7 +78,12 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let first_keyring = first_keyring.transpose().map_err(OfflineError::Rejected)?;
 
     let record = record_for_first_start(summary.timeline, &summary.profiles).to_string();
-    let records_if_alone = [(RESTORED_ALONE, record.as_bytes())];
+    let mut records = Vec::from_iter(is_alone.then_some((RESTORED_ALONE, record.as_bytes())));
+    // This is a new cluster, whose flags may lack the client CA that has protected the old one.
+    if start != MemberStart::AsEtcd {
+        records.push((LOCAL_ONLY, b""));
+    }
+
     let restoration = Restoration {
         snapshot: &file,
         summary: &summary,
@@ -87,7 +92,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         token: &token,
         bump_revision: revision.bump_revision,
         keyring: first_keyring.as_ref(),
-        records: if is_alone { &records_if_alone } else { &[] },
+        records: &records,
     };
     let ownership_advice = ownership::advice_for_new_node(&dir);
     let cluster_id = restoration.run(&Tree::new(&dir))?;

@@ -414,6 +414,7 @@ impl<'a> Wiring<'a> {
             given: None,
             memory_sources: settings.memory_sources.clone(),
             local_only: self.local_only.clone(),
+            member_record: settings.member_record.clone(),
             root_password_variable: settings.root_password_variable,
             news,
             halt: settings.halt.clone(),

@@ -345,12 +345,7 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
         }
     })?;
 
-    info!(
-        "converted the state in {:.1} s. To go back to the earlier release, stop this node and run \
-         'kv-server downgrade {}'",
-        begun.elapsed().as_secs_f64(),
-        flags::shell_path(dir)
-    );
+    info!("converted the state in {:.1} s", begun.elapsed().as_secs_f64());
     Ok(())
 }
 

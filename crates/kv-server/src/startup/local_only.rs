@@ -2,8 +2,9 @@
 //!
 //! TLS without client certificates protects nothing until authentication is enabled, and that needs
 //! a running cluster. So a node that has begun on an empty directory serves only its own machine
-//! until then. A marker file remembers that the port has never served another machine. It is removed
-//! for good, so that neither an upgrade nor `auth disable` closes a port that applications use.
+//! until then. A marker file remembers that the port has never served another machine. It is
+//! removed for good, so that neither an upgrade nor `auth disable` closes a port that applications
+//! use.
 
 use std::io;
 use std::sync::Arc;

@@ -117,7 +117,9 @@ impl PortProtection {
             LOCAL_ONLY
         } else {
             "the client port is unprotected: TLS encrypts it, but anyone who reaches it has full \
-             access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file"
+             access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file. \
+             To keep it open, give every member --insecure, or a replaced one serves only its own \
+             machine"
         };
         self.all.iter().any(|port| port.relies_on_login).then_some(warning)
     }
@@ -165,6 +167,7 @@ impl PortProtection {
             name: port.name,
             is_unprotected: port.warning.is_some(),
             relies_on_login: port.relies_on_login && !self.is_local_only(),
+            is_local_only: port.relies_on_login && self.is_local_only(),
             has_loopback_name: self.with_loopback_name == Some(port.name),
             expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
             has_invalid_files: port.tls.as_ref().map(ServerTls::has_invalid_files),

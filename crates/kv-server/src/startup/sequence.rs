@@ -124,17 +124,27 @@ pub fn check_start(options: &NodeOptions) -> Result<Settings, StartError> {
 
     let mut options = options.clone();
     secure::follow_keyring(&mut options)?;
-    placement::preview(&options)
+    let settings = placement::preview(&options)?;
+
+    let would_bootstrap = !has_data(&settings.data_dir) && settings.contacts.is_empty();
+    match settings.root_password_variable {
+        Some(variable) if would_bootstrap && !options.tls.is_secure() => {
+            Err(variable.rejection().into())
+        }
+        _ => Ok(settings),
+    }
+}
+
+fn has_data(dir: &Path) -> bool {
+    dir.join(META_FILE).exists() || takeover::layout::has_etcd_data(dir)
 }
 
 /// Rejects a new node whose operator has misspelled a protection. One with data has run without it
 /// before, and only gets the warning.
 fn check_variables(options: &NodeOptions) -> Result<(), StartError> {
     let dir = &options.member.data_dir;
-    let has_data = || dir.join(META_FILE).exists() || takeover::layout::has_etcd_data(dir);
-
     match &options.misspelled_protection {
-        Some(misspelling) if !has_data() => Err(StartError::Flags(SettingsError(format!(
+        Some(misspelling) if !has_data(dir) => Err(StartError::Flags(SettingsError(format!(
             "{misspelling} A new node does not start without that protection: correct or remove \
              the variable"
         )))),
@@ -343,7 +353,8 @@ impl Sequence<'_> {
         intent: &Intent,
         contents: Contents,
     ) -> Result<Decision, StartError> {
-        // A client's permission is not stored, so it cannot outlast the moment that it was meant for.
+        // A client's permission is not stored, so it cannot outlast the moment that it was meant
+        // for.
         let mut marks = self.markers.evidence(intent)?;
         marks.may_bootstrap |= self.early_ports.take_permission();
 

@@ -9,8 +9,7 @@ use log::warn;
 use raft_lifecycle::Reason;
 
 use super::EarlyPorts;
-use crate::cluster::member_record::MemberRecord;
-use crate::config::Settings;
+use crate::config::{MemberRecord, Settings};
 use crate::output::service_manager;
 
 /// How long a node waits before it logs why, and between two lines with different reasons.
@@ -144,9 +143,7 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
             format!("This process may not read {dir}: check the owner of it and of its parents")
         }
         Reason::NoPermission => {
-            // A secure node has no credentials to give out before its cluster exists.
-            let takes_init =
-                settings.is_insecure || (settings.tls.serves_clients() && !settings.is_secure());
+            let takes_init = settings.is_insecure || settings.tls.verifies_clients();
             format!(
                 "{check_volume}. To create a new, empty cluster, run {}{}",
                 resolve("bootstrap"),
@@ -157,7 +154,8 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
             let record = settings.member_record.as_ref().and_then(MemberRecord::find);
             format!(
                 "{check_volume}. If the data is lost, restore a backup. To create a new, empty \
-                 cluster, use another --initial-cluster-token, or run {}{}",
+                 cluster, run {} for every initial member, or give all another \
+                 --initial-cluster-token{}",
                 resolve("bootstrap"),
                 record.map_or_default(|file| format!(". The evidence is {}", file.display()))
             )

@@ -21,13 +21,18 @@ impl Cluster {
     /// accepts connections before all have started.
     #[track_caller]
     pub fn start_together(&mut self, nodes: &[usize]) {
-        if self.is_in_process {
-            return nodes.iter().for_each(|node| self.restart(*node));
+        for node in nodes {
+            if self.is_in_process {
+                self.restart(*node);
+            } else {
+                self.spawn(*node);
+            }
         }
 
-        nodes.iter().for_each(|node| self.spawn(*node));
-        for node in nodes {
-            self.wait_until_ready(*node);
+        if !self.is_in_process {
+            for node in nodes {
+                self.wait_until_ready(*node);
+            }
         }
     }
 

@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 
 use kv_data_dir::names::{
-    BEFORE_RECOVERY, RECOVERED, RECOVERING, RECOVERING_PARTIAL, moves_with_node,
+    BEFORE_RECOVERY, LOCAL_ONLY, RECOVERED, RECOVERING, RECOVERING_PARTIAL, moves_with_node,
 };
 use kv_data_dir::{Stage, Unfinished, last_numbered, move_durably, next_numbered, unfinished};
 use kv_node::members::Members;
@@ -266,6 +266,11 @@ impl<'a> Survivor<'a> {
     fn begin_stage(&self) -> Result<Stage, OfflineError> {
         let stage = Stage::begin(self.dir, RECOVERING_PARTIAL)?;
         stage.tree().create_child(OLD)?;
+
+        // A port that has never served other machines must not begin to by a recovery.
+        if self.dir.has(LOCAL_ONLY) {
+            stage.tree().replace(LOCAL_ONLY, "")?;
+        }
         Ok(stage)
     }
 

@@ -6,6 +6,7 @@ mod credentials;
 mod expiry;
 mod joins;
 mod nested;
+mod other_machines;
 pub(crate) mod secure;
 mod side_files;
 mod tls;

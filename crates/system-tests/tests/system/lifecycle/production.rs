@@ -1,21 +1,24 @@
-//! With `--production`, an empty data directory does no harm, whatever has emptied it.
+//! In production, an empty data directory does no harm, whatever has emptied it.
+//!
+//! The nodes are on loopback, so `--production` stands in for the addresses of a network.
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
-use kv_proto::Setting;
 use kv_testkit::http::get;
-use kv_testkit::programs::{cli, server};
-use kv_testkit::{Cluster, run, wait_for, wait_until};
+use kv_testkit::programs::{self, cli, server};
+use kv_testkit::{Cluster, Process, run, wait_until};
 
 use crate::access::secure;
 use crate::lifecycle::fixtures::{
     PRECIOUS, assert_follows, assert_is_back, bootstrapped_by_three, has_key, unstarted,
 };
+use crate::pki::Pki;
 
 const INVITATION: &str = "To create a new, empty cluster, run 'kv-server resolve";
 const SECURE: [&str; 2] = ["--production", "--secure"];
-const UNCONFIRMED: &str = "automatic rejoins are turned off";
+const UNCONFIRMED: &str = "a rejoin needs a confirmation";
 
 /// Returns the error message, if the command fails.
 fn resolve(cluster: &Cluster, at: usize, how: &str) -> Result<(), String> {
@@ -35,10 +38,8 @@ fn has_permission(cluster: &Cluster, at: usize) -> bool {
 /// Returns three initial members that hold the key [`PRECIOUS`].
 fn installed() -> Cluster {
     let mut cluster = unstarted(3).with_flags(&["--production"]);
-    for at in 1..=3 {
-        resolve(&cluster, at, "--bootstrap").unwrap();
-        cluster.spawn(at);
-    }
+    resolve(&cluster, 2, "--bootstrap").unwrap();
+    cluster.start_all();
 
     cluster.client_of(1).put(PRECIOUS, b"").unwrap();
     (1..=3).for_each(|at| assert_follows(&cluster, at));
@@ -146,16 +147,6 @@ fn the_ca_of_a_waiting_secure_node_does_not_prevent_a_restore() {
 }
 
 #[test]
-fn the_command_that_recover_prints_keeps_the_switch() {
-    let mut cluster = installed();
-    cluster.kill_all();
-
-    let recover = ["recover", "--yes", "--data-dir"];
-    let (_, printed, why) = run(server().args(recover).arg(cluster.data_dir(1)));
-    assert!(printed.contains("start it with: kv-server --production "), "{printed}{why}");
-}
-
-#[test]
 fn a_confirmed_rejoin_needs_no_permission() {
     let mut cluster = installed();
     cluster.kill(3);
@@ -184,8 +175,7 @@ fn a_node_is_added_and_replaced_with_the_commands_that_kv_cli_prints() {
         let address = cluster.raft_address(at);
         let (code, command, why) = member(&[action, &[&address]].concat());
         assert_eq!(code, Some(0), "{why}");
-        // The test gives the switch to every node.
-        let flags = command.trim().strip_prefix("kv-server --production ").expect(&command);
+        let flags = command.trim().strip_prefix("kv-server ").expect(&command);
         let flags = flags.replace(" --data-dir DIR", "");
         cluster.set_member_flags(at, &flags.split(' ').collect::<Vec<_>>());
         cluster.spawn(at);
@@ -193,7 +183,6 @@ fn a_node_is_added_and_replaced_with_the_commands_that_kv_cli_prints() {
         cluster.wait_for_voters(&voters);
     }
 
-    assert!(member(&["add"]).2.contains("only if you append its Raft address"));
     for (address, reason) in [(&*cluster.raft_address(2), "node 2 has"), ("0.0.0.0:1", "reach")] {
         let (code, _, why) = member(&["add", address]);
         assert!(code == Some(2) && why.contains(reason), "{why}");
@@ -214,7 +203,8 @@ fn a_node_replaces_no_member_unless_its_own_options_say_so() {
 
 #[test]
 fn a_host_with_the_charts_command_line_joins_once_it_is_admitted() {
-    let mut cluster = Cluster::unstarted(4).with_flags(&["--production", "--bootstrap=all"]);
+    let mut cluster = Cluster::unstarted(4).with_flags(&["--production"]);
+    resolve(&cluster, 1, "--bootstrap").unwrap();
     let list = cluster.member_list_of([(1, 1), (2, 2), (3, 3)]);
     for at in 1..=4 {
         cluster.set_member_flags(at, &["--node-id", &format!("kv-{}", at - 1), "--cluster", &list]);
@@ -286,41 +276,153 @@ fn a_join_and_a_restore_need_no_permission_and_end_one() {
     assert!(has_key(&copy, 1, PRECIOUS));
 }
 
+/// Returns `kv-cli init` for all nodes, running or not.
+fn init(cluster: &Cluster, timeout: &str) -> Command {
+    let mut init = programs::command(programs::path("kv-cli"));
+    init.args(["--endpoints", &cluster.endpoints().join(","), "--timeout", timeout, "init"]);
+    init
+}
+
 #[test]
-fn a_rolling_restart_adopts_and_drops_the_switch_and_keeps_a_stored_setting() {
-    let keep_time = |cluster: &Cluster| {
-        let (_, settings, _) = run(cli(&cluster.endpoints()).args(["config", "list"]));
-        settings.lines().find(|line| line.starts_with("keep-time")).map(str::to_owned)
-    };
-    let roll_out = |cluster: &mut Cluster, flags: &[&str]| {
-        for at in 1..=3 {
-            cluster.stop(at);
-            cluster.restart_with(at, flags);
-            assert_follows(cluster, at);
-            assert!(has_key(cluster, at, PRECIOUS));
-        }
-    };
+fn init_waits_for_the_last_initial_member_and_changes_nothing_afterwards() {
+    let mut cluster = unstarted(3).with_flags(&["--production", "--insecure"]);
+    let mut first = Process::spawn(&mut init(&cluster, "2m"));
+    (1..=2).for_each(|at| cluster.spawn(at));
+    cluster.wait_for_log(1, "Start the other initial members");
+    assert!(first.exit_status().is_none() && !has_log(&cluster, 1));
 
-    let mut cluster = bootstrapped_by_three();
-    cluster.stop(1);
-    cluster.restart_with(1, &["--production"]);
-    let report = wait_for("the doctor's warning", || {
-        let (_, report, _) = run(cli(&cluster.endpoints()).arg("doctor"));
-        report.contains("lacks safety options").then_some(report)
+    cluster.spawn(3);
+    assert!(first.wait_for_exit().success());
+    assert_eq!(first.log(), "the cluster has started\n");
+    cluster.client_of(1).put(PRECIOUS, b"").unwrap();
+    (1..=3).for_each(|at| assert_follows(&cluster, at));
+
+    cluster.wipe(1);
+    cluster.spawn(1);
+    cluster.wait_for_log(1, UNCONFIRMED);
+    assert_eq!(run(&mut init(&cluster, "2m")).1, "the cluster exists already\n");
+    assert!(!has_log(&cluster, 1));
+}
+
+#[test]
+fn an_init_that_gives_up_leaves_no_permission() {
+    let mut cluster = unstarted(2).with_flags(&["--production", "--insecure"]);
+    cluster.spawn(1);
+    cluster.wait_for_log(1, "Start the other initial members");
+
+    wait_until("init to reach the node", || {
+        let (code, _, why) = run(&mut init(&cluster, "500ms"));
+        assert_ne!(code, Some(0), "{why}");
+        why.contains("Start the other initial members")
     });
-    assert!(!report.contains("keep-time"), "{report}");
 
-    roll_out(&mut cluster, &["--production"]);
-    assert_eq!(wait_for("the settings", || keep_time(&cluster)), "keep-time\t0ms\tflag");
+    // After a restart, only a stored permission could count.
+    cluster.kill(1);
+    (1..=2).for_each(|at| cluster.spawn(at));
+    (1..=2).for_each(|at| cluster.wait_for_log(at, INVITATION));
+    assert!(!has_log(&cluster, 1) && !has_permission(&cluster, 1));
+}
 
-    cluster.set(Setting::KeepTime, 60 * 60 * 1000);
-    roll_out(&mut cluster, &[]);
-    roll_out(&mut cluster, &["--production"]);
-
-    // A node records its flags only after it has proposed those that have changed.
-    for at in 1..=3 {
-        let recorded = fs::read_to_string(cluster.data_dir(at).join("flags")).unwrap();
-        assert!(recorded.contains("keep-time 86400000ms"), "{recorded}");
+#[test]
+fn init_needs_the_certificate_of_root_or_of_the_node() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    for name in ["server", "root", "tenant"] {
+        pki.issue(name, &ca);
     }
-    assert_eq!(wait_for("the settings", || keep_time(&cluster)), "keep-time\t1h\tcluster");
+    let file = |flag: &str, name: &str| format!("--{flag}={}", pki.path(name).display());
+
+    for permitter in ["root", "server"] {
+        let mut cluster = unstarted(1).with_flags(&[
+            "--production",
+            &file("cert-file", "server.crt"),
+            &file("key-file", "server.key"),
+            &file("trusted-ca-file", "ca.crt"),
+        ]);
+        cluster.spawn(1);
+        cluster.wait_for_log(1, "or 'kv-cli init'");
+        let init_as = |name: &str| {
+            let mut init = init(&cluster, "2m");
+            init.arg(file("cacert", "ca.crt")).arg(file("cert", &format!("{name}.crt")));
+            run(init.arg(file("cert-key", &format!("{name}.key"))))
+        };
+
+        let (code, _, why) = init_as("tenant");
+        assert!(code != Some(0) && why.contains("permission denied"), "{why}");
+        assert!(!has_log(&cluster, 1));
+        assert_eq!(init_as(permitter).1, "the cluster has started\n");
+    }
+}
+
+#[test]
+fn init_is_denied_on_a_plaintext_port_without_consent() {
+    let mut cluster = unstarted(1).with_flags(&["--production"]);
+    cluster.spawn(1);
+
+    let (code, _, why) = run(&mut init(&cluster, "2m"));
+    assert!(code != Some(0) && why.contains("resolve DIR --bootstrap"), "{why}");
+    assert!(!has_log(&cluster, 1));
+}
+
+/// Starts a member with etcd's flags. Each has a home directory of its own.
+fn spawn_as_etcd(cluster: &mut Cluster, at: usize, token: &str) {
+    let peer_url = |at| format!("http://{}", cluster.raft_address(at));
+    let members: Vec<_> = cluster.numbers().map(|at| format!("m{at}={}", peer_url(at))).collect();
+
+    let mut etcd = server();
+    etcd.args(["etcd", "--production", "--log-format=console", &format!("--name=m{at}")]);
+    etcd.args(["--initial-cluster", &members.join(","), "--initial-cluster-token", token]);
+    etcd.args(["--listen-peer-urls", &peer_url(at)]);
+    etcd.arg(format!("--listen-client-urls=http://{}", cluster.client_address(at)));
+    etcd.arg("--data-dir").arg(cluster.data_dir(at));
+    etcd.env("XDG_STATE_HOME", home(cluster, at));
+    cluster.spawn_as(at, etcd);
+}
+
+fn home(cluster: &Cluster, at: usize) -> PathBuf {
+    cluster.directory().join(format!("home-{at}"))
+}
+
+/// Returns two members with etcd's flags that have run, and have then lost their volumes.
+fn emptied_etcd_members() -> Cluster {
+    let mut cluster = Cluster::unstarted(2);
+    (1..=2).for_each(|at| spawn_as_etcd(&mut cluster, at, "first"));
+    cluster.client_of(1).put(PRECIOUS, b"").unwrap();
+    assert!(has_key(&cluster, 2, PRECIOUS));
+
+    cluster.kill_all();
+    (1..=2).for_each(|at| cluster.wipe(at));
+    cluster
+}
+
+#[test]
+fn with_etcds_flags_one_surviving_record_prevents_an_empty_cluster_until_it_is_overruled() {
+    let mut cluster = emptied_etcd_members();
+    fs::remove_dir_all(home(&cluster, 2)).unwrap();
+
+    (1..=2).for_each(|at| spawn_as_etcd(&mut cluster, at, "first"));
+    cluster.wait_for_log(1, &format!("The evidence is {}", home(&cluster, 1).display()));
+    cluster.wait_for_log(2, "knows that a cluster exists");
+    assert!(!has_log(&cluster, 1) && !has_log(&cluster, 2));
+
+    resolve(&cluster, 1, "--bootstrap").unwrap();
+    assert!(!has_key(&cluster, 2, PRECIOUS));
+}
+
+#[test]
+fn with_etcds_flags_another_token_names_a_new_cluster() {
+    let mut cluster = emptied_etcd_members();
+
+    (1..=2).for_each(|at| spawn_as_etcd(&mut cluster, at, "second"));
+    assert!(!has_key(&cluster, 1, PRECIOUS));
+}
+
+#[test]
+fn a_member_that_cannot_write_its_record_starts() {
+    let mut cluster = Cluster::unstarted(1);
+    fs::write(home(&cluster, 1), "no directory").unwrap();
+
+    spawn_as_etcd(&mut cluster, 1, "first");
+    cluster.wait_for_log(1, "cannot record its membership");
+    cluster.client_of(1).put(PRECIOUS, b"").unwrap();
 }

@@ -19,7 +19,7 @@ use kv_store::snapshot;
 use kv_testkit::programs::{self, server};
 use kv_testkit::users::PASSWORD;
 use kv_testkit::workload::sized;
-use kv_testkit::{Cluster, Process, TIMEOUT, is_free, rejected, run, wait_for, wait_until};
+use kv_testkit::{Cluster, Process, TIMEOUT, is_free, run, wait_for, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -614,23 +614,4 @@ fn directories_that_were_taken_over_from_etcd_open_completely() {
 
     etcd.start("bc", "abc", &[]);
     assert_pairs_and_leases(&mut log_in(&addresses[1..], ROOT, PASSWORD), &expected, 5);
-}
-
-#[test]
-fn a_downgrade_names_why_it_is_not_possible() {
-    let mut cluster = Cluster::start(1);
-    let data = cluster.data_dir(1);
-    let elsewhere = cluster.directory().join("nowhere");
-    let fails_with = |dir: &Path, reason: &str| {
-        let (code, said) = rejected(server().arg("downgrade").arg(dir));
-        assert!(code == Some(1) && said.contains(reason), "{said}");
-    };
-
-    cluster.kv().put("key", "value").unwrap();
-    fails_with(&elsewhere, "cannot find a data directory");
-    fails_with(&data, "in use");
-    cluster.stop(1);
-    fails_with(&data, "Later releases need no conversion");
-    fails_with(&data, "restore a backup");
-    assert!(!elsewhere.exists());
 }

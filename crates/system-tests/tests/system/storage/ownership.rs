@@ -166,7 +166,7 @@ fn commands_that_fail_or_are_killed_leave_no_file_to_root() {
 
     // `log verify` takes the lock only for a damaged log.
     flip_log_bit(data, 30);
-    for line in ["downgrade", "recover --data-dir", "log verify"] {
+    for line in ["recover --data-dir", "log verify"] {
         fs::remove_file(data.join("lock")).unwrap();
         assert_eq!(run(&mut service.sudo(line, data)).0, Some(1), "{line}");
         assert!(data.join("lock").exists(), "{line}");
