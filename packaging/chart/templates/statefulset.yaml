@@ -92,6 +92,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # A release may pin image.tag to 0.5.0, which has the safe defaults only with this.
+            - name: KV_PRODUCTION
+              value: "true"
             {{- if not $tls }}
             - name: KV_INSECURE
               value: "true"

@@ -11,7 +11,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, path};
 
@@ -38,13 +37,11 @@ impl MemberRecord {
         let state_home = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
         let state_home = state_home.filter(|it| it.is_absolute());
 
-        let data_dir = absolute(data_dir);
         let places = Places {
             key_dir: peer_key.and_then(|key| Some(absolute(key).parent()?.to_owned())),
             state_home,
             home: env::home_dir(),
-            volume: mount_point(&data_dir).unwrap_or(&data_dir).to_owned(),
-            data_dir,
+            data_dir: absolute(data_dir),
         };
         Self { paths: places.choose().iter().map(|dir| dir.join(file_name)).collect() }
     }
@@ -72,39 +69,29 @@ struct Places {
     state_home: Option<PathBuf>,
     home: Option<PathBuf>,
     data_dir: PathBuf,
-    /// The directory that is lost together with the data.
-    volume: PathBuf,
 }
 
 impl Places {
+    /// Only the paths count, because a start without the volume must look in the same places.
     fn choose(self) -> Vec<PathBuf> {
-        let outlives_data = |dir: &PathBuf| !dir.starts_with(&self.volume);
-        let mut dirs: Vec<_> = self.key_dir.into_iter().filter(outlives_data).collect();
+        let mut dirs = Vec::from_iter(self.key_dir);
 
         // An operator who names the place knows the volumes, and wants no file elsewhere.
         if let Some(given) = self.state_home {
-            dirs.extend(Some(given.join("quorate")).filter(|it| !it.starts_with(&self.data_dir)));
+            dirs.push(given.join("quorate"));
         } else {
-            let in_home = self.home.map(|home| home.join(".local/state/quorate"));
-            dirs.extend(in_home.filter(outlives_data));
+            let home = self.home.filter(|home| !self.data_dir.starts_with(home));
+            dirs.extend(home.map(|home| home.join(".local/state/quorate")));
             dirs.push("/var/tmp".into());
         }
+
+        dirs.retain(|dir| !dir.starts_with(&self.data_dir));
         dirs
     }
 }
 
 fn absolute(path: &Path) -> PathBuf {
     path::absolute(path).unwrap_or_else(|_| path.to_owned())
-}
-
-/// Returns where the volume with `dir` is mounted, unless that is the root of the file system.
-fn mount_point(dir: &Path) -> Option<&Path> {
-    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
-    let is_mounted = |path: &&Path| {
-        let devices = device(path).zip(path.parent().and_then(device));
-        devices.is_some_and(|(own, above)| own != above)
-    };
-    dir.ancestors().find(is_mounted)
 }
 
 fn create(path: &Path) -> io::Result<()> {
@@ -125,29 +112,22 @@ mod tests {
     #[test]
     fn no_place_is_lost_together_with_the_data() {
         let data_dir = "/etcd/default";
-        for (key_dir, state_home, home, volume, expected) in [
-            (Some("/pki"), None, "/root", "/etcd", "/pki /root/.local/state/quorate /var/tmp"),
-            (Some("/etcd/pki"), None, "/etcd", "/etcd", "/var/tmp"),
-            (None, None, "/etcd", data_dir, "/etcd/.local/state/quorate /var/tmp"),
-            (None, Some("/etcd/state"), "/root", "/etcd", "/etcd/state/quorate"),
-            (None, Some(data_dir), "/root", "/etcd", ""),
+        for (key_dir, state_home, home, expected) in [
+            (Some("/etcd/pki"), None, "/root", "/etcd/pki /root/.local/state/quorate /var/tmp"),
+            (Some("/etcd/default/pki"), None, "/etcd", "/var/tmp"),
+            (None, None, data_dir, "/var/tmp"),
+            (None, Some("/etcd/state"), "/root", "/etcd/state/quorate"),
+            (None, Some(data_dir), "/root", ""),
         ] {
             let places = Places {
                 key_dir: key_dir.map(Into::into),
                 state_home: state_home.map(Into::into),
                 home: Some(home.into()),
                 data_dir: data_dir.into(),
-                volume: volume.into(),
             };
 
             let expected: Vec<_> = expected.split_whitespace().map(PathBuf::from).collect();
             assert_eq!(places.choose(), expected);
         }
-    }
-
-    #[test]
-    fn the_mount_point_is_the_nearest_one_above_a_directory_that_need_not_exist() {
-        assert_eq!(mount_point(Path::new("/dev/missing/data")), Some(Path::new("/dev")));
-        assert_eq!(mount_point(Path::new("/missing/data")), None);
     }
 }

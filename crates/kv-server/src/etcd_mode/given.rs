@@ -50,6 +50,7 @@ impl EtcdFlags {
                 let _ = of_variables.read_variables(variable);
             }
             given.note_replaced_restrictions(&of_variables);
+            given.lost_restrictions.append(&mut of_variables.lost_restrictions);
 
             of_flags.values.retain(|name, _| ACTIONS.contains(name) || SAFETY_FLAGS.contains(name));
         } else {

@@ -542,7 +542,7 @@ impl<'a> Translator<'a> {
         }
 
         if !lost.is_empty() && !stored.has_log && !stored.has_etcd_data {
-            return Err(format!("this node would be open to everyone: {}", lost.join("; ")));
+            return Err(format!("a new node must not ignore a protection: {}", lost.join("; ")));
         }
         self.out.notes.append(&mut lost);
         Ok(())
@@ -800,6 +800,7 @@ mod tests {
             (&beside_file, None, true),
             (&in_file, None, true),
             (&only_file, Some(("ETCD_TRUSTED_CA_FILE", "ca")), true),
+            (&only_file, Some(("ETCD_CLIENT_CERT_AUT", "true")), true),
             ("--client-cert-auth=false --cert-file a --key-file b", None, false),
             ("", Some(("ETCD_CLIENT_CERT_AUT", "false")), false),
             ("", Some(("ETCD_CLIENT_PORT", "2379")), false),

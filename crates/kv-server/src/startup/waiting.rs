@@ -73,6 +73,7 @@ impl<'a> Waiting<'a> {
         });
         if is_due && is_long {
             warn!("{why}");
+            service_manager::send_status(why);
             self.logged = Some((why.to_owned(), Instant::now()));
         }
     }

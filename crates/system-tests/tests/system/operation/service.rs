@@ -50,6 +50,19 @@ fn a_node_is_ready_only_when_it_reaches_a_majority_and_has_caught_up() {
 }
 
 #[test]
+fn a_new_node_tells_its_manager_whom_it_waits_for() {
+    let mut cluster = Cluster::unstarted(2);
+    let path = cluster.directory().join("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+
+    let mut command = cluster.command(1);
+    command.env("NOTIFY_SOCKET", &path);
+    cluster.spawn_as(1, command);
+
+    while !next_message(&manager).contains(&cluster.raft_address(2)) {}
+}
+
+#[test]
 fn a_node_that_joins_a_secure_cluster_is_ready_only_with_credentials() {
     let mut cluster = secure::bootstrap(3);
     let path = cluster.directory().join("notify");
