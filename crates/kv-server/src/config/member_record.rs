@@ -102,7 +102,7 @@ fn create(path: &Path) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     file.write_all(TEXT.as_bytes())?;
     file.sync_all()?;
-    Ok(durable_fs::sync_directory(dir)?)
+    durable_fs::sync_directory(dir)
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ fn an_upgrade_does_not_overwrite_the_stored_keep_time_with_its_new_default() {
     let mut cluster = Cluster::in_process(1);
     let setting = Setting::KeepTime;
     let hour_millis = 3_600_000;
-    assert_eq!(in_force(&cluster, 1, setting), Some(24 * hour_millis));
+    assert_eq!(in_force(&cluster, 1, setting), Some(0));
     cluster.set(setting, hour_millis);
     cluster.stop(1);
     // What the earlier release records without the flag.

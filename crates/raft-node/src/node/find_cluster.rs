@@ -206,10 +206,10 @@ impl Search {
     /// Fails if data has appeared during the search. The program has opened its database before,
     /// and would pair the real log with one that a mount has hidden. A copy may also be incomplete.
     fn check_unchanged(&mut self, dir: &Path) -> Result<(), StartError> {
-        let has_files = data_files(dir)?;
-        let had_files = std::mem::replace(&mut self.had_files, has_files);
+        let now = data_files(dir)?;
+        let before = std::mem::replace(&mut self.had_files, now);
 
-        if has_files.into_iter().zip(had_files).any(|(has, had)| has && !had) {
+        if now.into_iter().zip(before).any(|(has, had)| has && !had) {
             return Err(StartError::DirectoryChanged { dir: dir.to_owned() });
         }
         Ok(())

@@ -381,7 +381,8 @@ fn a_watch_that_needs_a_leader_may_retry_while_its_node_starts() {
     served.put("a", "1");
     served.cluster.stop(1);
     served.cluster.stop(2);
-    served.cluster.restart(1);
+    // By default, the node would admit no call before it has a leader.
+    served.cluster.restart_with(1, &["--wait-for-leader=2s"]);
 
     let mut client = connect(&served.cluster, 1);
     let mut stream = client.open("/etcdserverpb.Watch/Watch", &[("hasleader", "true")]).unwrap();

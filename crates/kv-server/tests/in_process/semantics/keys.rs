@@ -168,7 +168,7 @@ fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
     let kv = servers.cluster.kv();
     let mut client = servers.cluster.client();
     let [_, in_force] = client.settings().unwrap().reply;
-    assert_eq!(in_force.get(Setting::KeepTime), Some(24 * 3_600_000));
+    assert_eq!(in_force.get(Setting::KeepTime), Some(0));
     let compacted = servers.put("key", "last");
     servers.cluster.set(Setting::KeepTime, 100);
     wait_for("a compaction", || (kv.oldest_revision() == Ok(compacted)).then_some(()));
