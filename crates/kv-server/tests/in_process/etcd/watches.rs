@@ -382,7 +382,7 @@ fn a_watch_that_needs_a_leader_may_retry_while_its_node_starts() {
     served.cluster.stop(1);
     served.cluster.stop(2);
     // By default, the node would admit no call before it has a leader.
-    served.cluster.restart_with(1, &["--wait-for-leader=2s"]);
+    served.cluster.restart_with(1, &["--wait-for-leader=0s"]);
 
     let mut client = connect(&served.cluster, 1);
     let mut stream = client.open("/etcdserverpb.Watch/Watch", &[("hasleader", "true")]).unwrap();
