@@ -256,8 +256,9 @@ fn a_node_waits_while_another_process_has_its_id() {
     let address = cluster.raft_address(2);
     let twin = cluster.add(&["--node-id", "2", "--cluster", &list, "--advertise", &address]);
 
-    begin_rejoin(&mut cluster, twin);
-    cluster.wait_for_log(twin, "is waiting to rejoin");
+    // A confirmation would not help, so the node must not ask for one.
+    cluster.spawn(twin);
+    cluster.wait_for_log(twin, "another process runs with this node id");
     assert_eq!(cluster.ready_as(twin), None);
     cluster.kill(twin);
 
