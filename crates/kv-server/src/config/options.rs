@@ -32,7 +32,7 @@ pub struct NodeOptions {
     #[arg(long, switch(false))]
     pub production: bool,
 
-    /// Serve other machines without TLS and without a login. Whoever reaches a port can then read
+    /// Serve other machines without TLS and without a login. Any client of a port can then read
     /// and change all data
     #[arg(long, switch(false))]
     pub insecure: bool,

@@ -91,7 +91,7 @@ enum Permitters {
     /// The listener is for probes, or the node needs no permission.
     #[default]
     Nobody,
-    /// Whoever presents root's certificate, or the node's own.
+    /// A client with root's certificate, or the node's own.
     Certified,
     /// With `--insecure`.
     Anybody,

@@ -84,7 +84,7 @@ pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
     lose_all_volumes(&mut run, pods)
 }
 
-/// Empty pods must wait while their records exist, and start anew after `down --volumes`.
+/// Empty pods must wait while their records exist, and bootstrap after `down --volumes`.
 fn lose_all_volumes(run: &mut Run<'_>, pods: &[Pod]) -> Result<(), Failure> {
     let remedies = |site: &Site| site.log_text(&pods[0].name).matches("--bootstrap").count();
     let empty_all = |run: &mut Run<'_>| {
