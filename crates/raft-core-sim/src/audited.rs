@@ -29,6 +29,8 @@ pub(crate) struct Audited<S> {
     pub(crate) now: Time,
     pub(crate) trace: Trace,
     pub(crate) tally: Tally,
+    /// Whether each write is read back. That finds a mistake early, but may also flush a buffer.
+    pub(crate) reads_writes_back: bool,
     /// `None` before its creation, and after a failed restart.
     storage: Option<S>,
     model: Model,
@@ -41,6 +43,7 @@ impl<S: Storage> Audited<S> {
             now: Time::ZERO,
             trace: Trace::new(true),
             tally: Tally::default(),
+            reads_writes_back: true,
             storage: None,
             model: Model::new(members),
         }
@@ -101,6 +104,9 @@ impl<S: Storage> Audited<S> {
             self.model.write(write);
         }
         succeed(self.storage().write(writes))?;
+        if !self.reads_writes_back {
+            return Ok(());
+        }
 
         let firsts = writes.iter().filter_map(|write| write.entries.first());
         let Some(first) = firsts.map(|entry| entry.at.index).min() else { return Ok(()) };

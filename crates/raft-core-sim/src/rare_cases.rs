@@ -29,24 +29,25 @@ pub(crate) fn run<S: Storage>(
     seed: u64,
     create: &mut impl FnMut(NodeId, &ClusterConfig) -> Result<S>,
 ) -> Result<(), Failure> {
-    for case in [lose_two_suffixes, join_an_old_cluster] {
-        let mut storage = Audited::new(ID, ClusterConfig::default());
-        let result = catch_panics(|| {
-            storage.create(create)?;
-            restart(&mut storage)?;
-            case(&mut storage)
-        });
-        result.map_err(|violation| Failure::new(violation, seed, ID, storage.trace))?;
+    // Without the reads, a restart loses what a storage flushes only for a read.
+    for reads_writes_back in [true, false] {
+        for case in [lose_two_suffixes, outgrow_one_byte, vote_in_a_known_term, join_an_old_cluster]
+        {
+            let mut storage = Audited::new(ID, ClusterConfig::default());
+            storage.reads_writes_back = reads_writes_back;
+            let result = catch_panics(|| {
+                storage.create(create)?;
+                restart(&mut storage)?;
+                case(&mut storage)
+            });
+            result.map_err(|violation| Failure::new(violation, seed, ID, storage.trace))?;
+        }
     }
     Ok(())
 }
 
 /// Fewer entries replace the end of the log, and then a snapshot ends in the middle of those.
 fn lose_two_suffixes<S: Storage>(storage: &mut Audited<S>) -> Checked {
-    let at = |term, index| Position::new(Term::new(term), Index::new(index));
-    let in_term = |term, boots| HardState { term: Term::new(term), boots, ..HardState::default() };
-    let command = |at| Entry { at, payload: Payload::Command(b"command".into()) };
-
     let entries = (1..=9).map(|index| command(at(1, index))).collect();
     storage.write(&[Write { entries, ..write(1, in_term(1, 1), Index::ZERO) }])?;
     let entries = (3..=7).map(|index| command(at(2, index))).collect();
@@ -57,6 +58,27 @@ fn lose_two_suffixes<S: Storage>(storage: &mut Audited<S>) -> Checked {
     storage.write(&[write(1, in_term(3, 2), Index::ZERO)])?;
     storage.install(&snapshot(start))?;
     storage.write(&[Write { reset: Some(start), ..write(2, in_term(3, 2), start.index) }])?;
+    restart(storage)
+}
+
+/// The log grows beyond index 255, where keys in little-endian order stop being sorted.
+fn outgrow_one_byte<S: Storage>(storage: &mut Audited<S>) -> Checked {
+    // The last entries replace some on both sides of that index.
+    for (term, indexes) in [(1, 1..=250), (2, 251..=260), (3, 254..=258)] {
+        let entries = indexes.map(|index| command(at(term, index))).collect();
+        storage.write(&[Write { entries, ..write(1, in_term(term, term), Index::ZERO) }])?;
+        restart(storage)?;
+    }
+    Ok(())
+}
+
+/// One candidate brings the term, and another gets the vote, so a write changes only the vote.
+fn vote_in_a_known_term<S: Storage>(storage: &mut Audited<S>) -> Checked {
+    let known = in_term(2, 1);
+    storage.write(&[write(1, known, Index::ZERO)])?;
+
+    let voted = HardState { vote: Some(NodeId::new(2)), ..known };
+    storage.write(&[write(2, voted, Index::ZERO)])?;
     restart(storage)
 }
 
@@ -106,6 +128,18 @@ fn join_an_old_cluster<S: Storage>(storage: &mut Audited<S>) -> Checked {
 
 fn restart<S: Storage>(storage: &mut Audited<S>) -> Checked {
     storage.reopen(Config::new(ID)).map(drop)
+}
+
+fn at(term: u64, index: u64) -> Position {
+    Position::new(Term::new(term), Index::new(index))
+}
+
+fn in_term(term: u64, boots: u64) -> HardState {
+    HardState { term: Term::new(term), boots, ..HardState::default() }
+}
+
+fn command(at: Position) -> Entry {
+    Entry { at, payload: Payload::Command(b"command".into()) }
 }
 
 /// Returns a write without entries.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use raft_core::{
-    Boot, ClusterConfig, Entries, Entry, HardState, Index, Payload, Position, ReadLog, Snapshot,
-    Term, Write,
+    Boot, ClusterConfig, Entries, Entry, HardState, Index, NodeId, Payload, Position, ReadLog,
+    Snapshot, Term, Write,
 };
 use raft_core_sim::parts::tally::Tally;
 use raft_core_sim::{Failure, Result, Storage, rules, try_check};
@@ -19,6 +19,7 @@ enum Quirk {
 
     // Mistakes.
     ForgetsVote,
+    SyncsNoVoteAlone,
     TakesIdZeroForNoVote,
     SkipsWritesWithoutEntries,
     StoresBootsIn32Bits,
@@ -26,6 +27,8 @@ enum Quirk {
     NeverEndsRecovering,
     KeepsTermBehindSnapshot,
     BuffersLastEntry,
+    FlushesOnlyInRead,
+    SortsByLittleEndianIndex,
     StoresOnlyLastWriteOfBatch,
     KeepsSuffixAfterConflict,
     KeepsOldEntryOnConflict,
@@ -73,6 +76,9 @@ struct Disk<const WAITS: bool = false> {
     initial: ClusterConfig,
     discardable: Index,
     reads: u64,
+    synced_vote: Option<NodeId>,
+    /// The number of entries at the end of the log that no read has followed.
+    unread: usize,
 }
 
 impl<const WAITS: bool> Disk<WAITS> {
@@ -87,6 +93,8 @@ impl<const WAITS: bool> Disk<WAITS> {
             initial: members.clone(),
             discardable: Index::ZERO,
             reads: 0,
+            synced_vote: None,
+            unread: 0,
         }
     }
 
@@ -177,6 +185,11 @@ impl<const WAITS: bool> Storage for Disk<WAITS> {
         let is_obsolete = self.start != applied && self.entries.iter().all(|it| it.at != applied);
         match self.quirk {
             Quirk::BuffersLastEntry => drop(self.entries.pop()),
+            Quirk::FlushesOnlyInRead => {
+                let lost = std::mem::take(&mut self.unread);
+                self.entries.truncate(self.entries.len().saturating_sub(lost));
+            }
+            Quirk::SyncsNoVoteAlone => self.hard_state.vote = self.synced_vote,
             Quirk::CompactsAtRestart => self.discard(self.discardable),
             Quirk::DiscardsObsoleteLogAtRestart if is_obsolete => self.reset(applied),
             _ => {}
@@ -211,6 +224,13 @@ impl<const WAITS: bool> Storage for Disk<WAITS> {
                 self.reset(start);
             }
             self.append(&write.entries)?;
+            self.unread += write.entries.len();
+
+            let has_log = write.reset.is_some() || !write.entries.is_empty();
+            let but_vote = HardState { vote: self.hard_state.vote, ..write.hard_state };
+            if has_log || but_vote != self.hard_state {
+                self.synced_vote = write.hard_state.vote;
+            }
 
             self.commit = write.commit;
             let was_recovering = self.hard_state.recovering;
@@ -226,6 +246,7 @@ impl<const WAITS: bool> Storage for Disk<WAITS> {
 
     fn read(&mut self, read: ReadLog) -> Result<Entries> {
         self.reads += 1;
+        self.unread = 0;
         let rest = self.entries.iter().filter(|entry| entry.at.index >= read.first).cloned();
         let wanted = rest.clone().filter(|entry| entry.at.index <= read.last);
 
@@ -235,6 +256,11 @@ impl<const WAITS: bool> Storage for Disk<WAITS> {
                 wanted.take_while(|entry| entry.size_bytes() <= read.max_bytes).collect()
             }
             Quirk::ReadsEveryOtherEntry => wanted.step_by(2).collect(),
+            Quirk::SortsByLittleEndianIndex => {
+                let mut sorted: Vec<_> = wanted.collect();
+                sorted.sort_by_key(|entry| entry.at.index.get().to_le_bytes());
+                sorted.into_iter().collect()
+            }
             Quirk::ReadsOneEntry => wanted.take(1).collect(),
             Quirk::ReadsToTheEnd => rest.collect(),
             Quirk::FailsSomeReads if self.reads % 4 == 1 => return Err("busy".into()),
@@ -319,6 +345,26 @@ fn each_mistake_is_named_and_its_seed_reproduces_it() {
         assert_eq!(failure.rule, rule, "{quirk:?}");
         assert_eq!(run(quirk, [failure.seed]), Err(failure), "{quirk:?}");
     }
+}
+
+#[test]
+fn a_mistake_that_a_life_can_miss_is_found_with_any_seed() {
+    let mistakes = [
+        (Quirk::SyncsNoVoteAlone, &[rules::KEEPS_TERM_AND_VOTE][..]),
+        (Quirk::FlushesOnlyInRead, &[rules::KEEPS_ENTRIES]),
+        (Quirk::SortsByLittleEndianIndex, &[rules::READS_WRITES, rules::READS_IN_ORDER]),
+    ];
+
+    let mut missed = Vec::new();
+    for (quirk, expected) in mistakes {
+        for seed in 0..4 {
+            match run(quirk, [seed]) {
+                Ok(_) => missed.push((quirk, seed)),
+                Err(failure) => assert!(expected.contains(&failure.rule), "{quirk:?}: {failure}"),
+            }
+        }
+    }
+    assert_eq!(missed, []);
 }
 
 #[test]
