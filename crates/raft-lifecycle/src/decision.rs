@@ -357,11 +357,20 @@ impl<'a> EmptyNode<'a> {
         } else if is_founder && source.lineage.predecessors.is_empty() {
             let Place { marks, .. } = self.place_in((cluster, member));
             Plan::Found(Place { marks, ..self.place_in_flags() })
+        } else if self.would_complete_restore(cluster) && !self.may_rejoin() {
+            Plan::Wait(Reason::RestoredMinority { address: source.address.clone() })
         } else {
             // Empty founders of a restored cluster must not elect one of themselves.
             Plan::Enter(self.place_in((cluster, member)))
         };
         Some(plan.into())
+    }
+
+    /// Returns true if a restored cluster needs empty nodes for its majority. Those may have been a
+    /// majority by themselves, so the backup would replace the writes that they have acknowledged.
+    fn would_complete_restore(&self, cluster: &Cluster<'_>) -> bool {
+        let is_restored = !cluster.source.lineage.predecessors.is_empty();
+        is_restored && !self.intent.is_restored && !cluster.reaches_majority()
     }
 
     /// Decides about the cluster of the node's flags, if that does not list the node.
@@ -596,7 +605,8 @@ impl<'a> EmptyNode<'a> {
             }
             _ => return false,
         };
-        (id, cluster_id) == (listed, self.intent.cluster_id) && !differ(token, self.intent.token)
+        (id, cluster_id) == (listed, self.intent.cluster_id)
+            && !differ(token, self.intent.founding_token())
     }
 
     /// Returns the ids and peers according to the node's own flags.

@@ -27,6 +27,9 @@ pub struct Intent {
     pub name: Option<String>,
     /// A hash of the token that tells this cluster from others with the same founders.
     pub token: Option<u64>,
+    /// A hash of the founders' ids, unless the cluster's id or the token depends on them. Unlike
+    /// those, it counts only for a founding, so the list may change afterwards.
+    pub founders: Option<u64>,
     /// The other nodes in the list of founders or members.
     pub listed: BTreeMap<NodeId, String>,
     /// A founding needs the operator's [permission](crate::Marks::may_bootstrap), because no
@@ -55,6 +58,12 @@ pub struct Intent {
 }
 
 impl Intent {
+    /// Returns what another empty node must share with this one, besides the cluster's id, for the
+    /// two to found a cluster together.
+    pub(crate) fn founding_token(&self) -> Option<u64> {
+        self.token.or(self.founders)
+    }
+
     /// Creates the intent of a founder with explicit ids.
     pub fn new(id: NodeId, cluster_id: u64, listed: BTreeMap<NodeId, String>) -> Self {
         Self {
@@ -65,6 +74,7 @@ impl Intent {
             address: None,
             name: None,
             token: None,
+            founders: None,
             listed,
             needs_permission: true,
             has_record: false,

@@ -32,6 +32,12 @@ pub enum Reason {
     NoLeaderWithout,
     /// No responding member has met it, but these may have.
     SeatUnconfirmed(BTreeMap<NodeId, String>),
+    /// The node's cluster was restored on a minority of its members. The others may have been
+    /// restored too, and have accepted writes before they lost their data.
+    RestoredMinority {
+        /// The address of a restored member.
+        address: String,
+    },
     /// A member is connected to another process with its id.
     InUse {
         /// The member.
@@ -128,6 +134,10 @@ impl fmt::Display for Reason {
                 f,
                 "its cluster exists, and only {} can tell whether this node has run before",
                 list(silent)
+            ),
+            Self::RestoredMinority { address } => write!(
+                f,
+                "the node at {address} has a restored backup, but no majority of the members has"
             ),
             Self::InUse { peer } => {
                 write!(f, "{peer} shows that another process runs with this node id")

@@ -8,6 +8,7 @@ use crate::cluster::{Cluster, Standing, clusters};
 use crate::decision::{EmptyNode, Plan};
 use crate::intent::Intent;
 use crate::marks::{Marks, Resolution};
+use crate::reason::Reason;
 use crate::roster::{DirectoryId, Roster};
 use crate::survey::{Response, Survey};
 
@@ -42,6 +43,7 @@ pub fn review<'a>(founder: Founder<'_>, survey: &'a Survey) -> Option<&'a Roster
     let source = match (decision.former, decision.plan) {
         (Some(former), _) => former.source,
         (None, Plan::Enter(place)) => place.source?,
+        (None, Plan::Wait(Reason::RestoredMinority { address })) => address,
         (None, Plan::Join(contact)) => contact?,
         _ => return None,
     };

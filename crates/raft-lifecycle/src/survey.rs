@@ -26,7 +26,7 @@ pub enum Response {
         id: NodeId,
         /// The cluster that it would found.
         cluster_id: u64,
-        /// The hash of its token.
+        /// The hash of its token, or else of its list of founders.
         token: Option<u64>,
     },
     /// A node that is suspended, or has lost its data directory and insists on its cluster.
@@ -53,7 +53,8 @@ impl Response {
                 if intent.is_held_by_record(marks) {
                     return Self::Emptied;
                 }
-                Self::New { id: intent.id, cluster_id: intent.cluster_id, token: intent.token }
+                let token = intent.founding_token();
+                Self::New { id: intent.id, cluster_id: intent.cluster_id, token }
             }
             Contents::Empty if may_forget(intent, marks) => Self::Emptied,
             Contents::Empty | Contents::Superseded { .. } | Contents::SupersededByRecovery => {

@@ -454,7 +454,10 @@ fn a_record_blocks_neither_a_join_nor_a_rejoin_nor_a_restore() {
     restored.cluster_id = CLUSTER + 1;
     restored.applied = at(1, 10);
     restored.lineage.succeed(CLUSTER);
-    let plan = plan_of(&intent, &none, [running(restored), (address(2), Response::Emptied)]);
+    let responses = [running(restored), (address(2), Response::Emptied)];
+    let plan = plan_of(&intent, &none, responses.clone());
+    assert_eq!(plan, Plan::Wait(Reason::RestoredMinority { address: address(1) }));
+    let plan = plan_of(&intent, &confirmed, responses);
     assert!(matches!(plan, Plan::Enter(_)), "{plan:?}");
 
     intent.joins = true;

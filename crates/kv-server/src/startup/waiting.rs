@@ -178,6 +178,10 @@ fn remedy(reason: &Reason, settings: &Settings) -> Option<String> {
              is lost, run {}. If the whole cluster is gone for good, run {separate}",
             resolve("rejoin")
         ),
+        Reason::RestoredMinority { .. } => format!(
+            "If this node has run since the restore, check that {dir} is the right directory and \
+             that its volume is mounted. Otherwise start the other restored members, or {rejoin}"
+        ),
         Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
         Reason::NoMember { .. } => {
             "To add it as a new member, run 'kv-cli member add ADDRESS', and start it with --join"

@@ -97,8 +97,8 @@ fn a_careless_operator_with_automatic_rejoins_can_also_have_a_cluster_forgotten(
 #[test]
 fn the_rarest_cases_do_no_other_harm() {
     for (setup, seed, case) in [
-        (Setup::Default, 12_175, oracle::UNUSED_BACKUP),
-        (Setup::Default, 22_976, founding::OLD_PERMISSION),
+        (Setup::Default, 16_827, oracle::UNUSED_BACKUP),
+        (Setup::Default, 16_893, founding::OLD_PERMISSION),
         (Setup::AutoRejoin, 7_732, oracle::WRONG_ADDRESS),
     ] {
         let mut operator = Operator::new(setup, seed, false);

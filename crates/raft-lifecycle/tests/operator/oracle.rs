@@ -25,7 +25,7 @@ use crate::operator::MACHINES;
 pub(crate) type Checked<T = ()> = Result<T, String>;
 
 pub(crate) const OLD_COPY: &str = "undetectable: an old copy of a volume loses writes";
-pub(crate) const UNUSED_BACKUP: &str = "undetectable: a restore takes effect a second time";
+pub(crate) const UNUSED_BACKUP: &str = "confirmed: a restore takes effect a second time";
 pub(crate) const WRONG_ADDRESS: &str = "undetectable: a member list has a wrong address";
 
 /// One cluster, since it was bootstrapped, restored or copied.
@@ -39,8 +39,10 @@ pub(crate) struct History {
     holders: BTreeMap<NodeId, DirectoryId>,
     /// A node has started on an old copy of a volume, or on the clone of one that runs.
     has_old_copy: bool,
-    /// A restored member that had missed every commit has accepted an empty directory in place of a
-    /// member that it had never met. To that node, the backup was restored on it alone.
+    /// The operator has confirmed that an empty directory takes the place of a member.
+    has_confirmed_member: bool,
+    /// After such a confirmation, a restored member that had missed every commit has accepted an
+    /// empty directory in place of a member that it had never met.
     has_impostor: bool,
     /// Writes were lost, so it may have two lines of commits.
     is_forked: bool,
@@ -60,6 +62,8 @@ pub(crate) struct Oracle {
     pub(crate) violation_at_start: Option<String>,
     /// The machines on which the operator has confirmed a rejoin.
     pub(crate) confirmed: BTreeSet<usize>,
+    /// The directories that were created with such a confirmation, or with `--auto-rejoin`.
+    pub(crate) confirmed_directories: BTreeSet<DirectoryId>,
     /// The latest version of each directory.
     versions: BTreeMap<DirectoryId, u64>,
     /// The flags with which each directory was first started.
@@ -145,7 +149,10 @@ impl Oracle {
         let has_only_backup =
             own.origin == Origin::Restored && history.holders.get(&own.id) != Some(&own.directory);
         let is_impostor = differ(history.holders.get(&other.id), Some(&other.directory));
-        history.has_impostor |= has_only_backup && is_impostor && !own.met.contains_key(&other.id);
+        let is_unmet = !own.met.contains_key(&other.id);
+        history.has_confirmed_member |= self.confirmed_directories.contains(&other.directory);
+        history.has_impostor |=
+            history.has_confirmed_member && has_only_backup && is_impostor && is_unmet;
     }
 
     /// Checks a node that replaces the directory of a member at `witness`.

@@ -17,7 +17,7 @@ impl Setup {
     /// Returns the only harm that a careless operator may do.
     pub(crate) fn exceptions(self) -> &'static [&'static str] {
         match self {
-            // Each takes an old volume that returns, a restore, or the loss of whole machines.
+            // Each takes an old volume that returns, a confirmation, or the loss of whole machines.
             Self::Default => &[OLD_COPY, OLD_PERMISSION, UNUSED_BACKUP, RECORDS_LOST],
             Self::Loopback => &[OLD_COPY, UNUSED_BACKUP, ON_LOOPBACK],
             Self::AutoRejoin => {
@@ -51,6 +51,7 @@ impl Setup {
                 "rejoins",
                 "stops as removed or replaced",
                 "waits because of its record",
+                "waits beside a restored minority",
                 "waits for a confirmation",
                 "waits for a permission",
                 "waits for an invitation",

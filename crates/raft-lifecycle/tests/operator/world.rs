@@ -250,6 +250,9 @@ impl World {
             plan = self.decide(machine_index, &intent);
         }
 
+        let resolution = self.machines[machine_index].volume.marks.resolution;
+        let is_confirmed = intent.may_rejoin || resolution == Some(Resolution::Rejoin);
+
         match plan {
             Plan::Found(place) => {
                 let founding = self.oracle.foundings.observe(&self.machines, machine_index);
@@ -280,6 +283,9 @@ impl World {
                 self.machines[machine_index].volume = Volume::default();
             }
             Plan::Wait(Reason::RejoinUnconfirmed) => self.oracle.reach("waits for a confirmation"),
+            Plan::Wait(Reason::RestoredMinority { .. }) => {
+                self.oracle.reach("waits beside a restored minority");
+            }
             Plan::Wait(Reason::NoPermission) => self.oracle.reach("waits for a permission"),
             Plan::Wait(Reason::HasRecord) => self.oracle.reach("waits because of its record"),
             Plan::Wait(Reason::SeatUnconfirmed(_)) => self.oracle.reach("waits for its seat"),
@@ -296,6 +302,9 @@ impl World {
                 panic!("{plan:?} for a node without a usable log")
             }
         }
+
+        let created = self.machines[machine_index].volume.log.as_ref().filter(|_| is_confirmed);
+        self.oracle.confirmed_directories.extend(created.map(|log| log.directory));
         Ok(())
     }
 

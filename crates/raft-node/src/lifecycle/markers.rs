@@ -166,7 +166,9 @@ impl Markers {
 
     /// Lets [`resolve`] recognise the directory of a node that waits for it without any mark.
     pub fn note_waiting(&self, reason: &Reason) {
-        if matches!(reason, Reason::Claimed { .. }) && !self.dir.join(IDENTITY).exists() {
+        let needs_resolution =
+            matches!(reason, Reason::Claimed { .. } | Reason::RestoredMinority { .. });
+        if needs_resolution && !self.dir.join(IDENTITY).exists() {
             // The volume may not be mounted yet, which is no reason to stop waiting.
             let _ = self.replace(IDENTITY, "");
         }

@@ -346,6 +346,10 @@ fn explain(reason: &Reason, dir: &Path) -> String {
         Reason::Claimed { .. } => format!(
             "If it is that member, call {rejoin}. If that cluster is unrelated, call {separate}"
         ),
+        Reason::RestoredMinority { .. } => format!(
+            "Start the other restored members, or restore the backup on this one too. If this node \
+             has not run since the restore, or its data is lost, call {rejoin}"
+        ),
         Reason::InUse { .. } => "Stop that process, or give this node its own id".into(),
         Reason::OtherCluster { .. } => "Correct the cluster's name or the member list".into(),
         Reason::TwoClusters(_) | Reason::TwoDirectories(_) => "Stop the unwanted one".into(),

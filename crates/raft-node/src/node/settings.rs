@@ -182,6 +182,8 @@ impl Settings {
         let is_wildcard =
             |it: &str| it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
         intent.address = Some(self.own_address()).filter(|address| !is_wildcard(address));
+        let ids: Vec<u8> = self.members.keys().flat_map(|id| id.get().to_le_bytes()).collect();
+        intent.founders = Some(wire::checksum(&ids).into());
         intent.needs_permission = self.is_production || !are_on_loopback(&self.members);
         intent.rejoins = self.rejoins;
         intent.may_rejoin = self.rejoins || self.rejoins_automatically;

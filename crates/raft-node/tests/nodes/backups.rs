@@ -145,6 +145,12 @@ fn empty_members_that_wait_for_a_restored_one_get_its_backup() {
         });
     }
 
+    // The two could have been restored too, and have lost later writes. One confirmation is enough.
+    for id in 1..=2 {
+        crate::founding::wait_for_reason(&new.nodes[&id], "no majority of the members has");
+    }
+    raft_node::resolve(new.dir(1), raft_node::Resolution::Rejoin).unwrap();
+
     for node in new.nodes.values() {
         assert_eq!(node.read(|text| text.0.clone()), Ok(b"backup".to_vec()));
     }

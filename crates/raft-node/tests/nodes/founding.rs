@@ -66,6 +66,25 @@ fn nodes_that_start_in_turn_form_their_cluster_with_the_last_one() {
 }
 
 #[test]
+fn nodes_with_different_member_lists_do_not_found_a_cluster() {
+    let mut cluster = Cluster::unstarted(3, |_| Text::default());
+    cluster.start_node(1, |settings| {
+        settings.members.retain(|id, _| id.get() == 1);
+        settings.is_production = true;
+    });
+    wait_for_reason(&cluster.nodes[&1], FOR_PERMISSION);
+
+    for id in [2, 3] {
+        cluster.start_node(id, |_| {});
+        wait_for_reason(&cluster.nodes[&id], FOR_FOUNDERS);
+    }
+
+    cluster.stop(1);
+    cluster.start_node(1, |_| {});
+    cluster.wait_until_all_run();
+}
+
+#[test]
 fn a_waiting_node_fails_its_requests_with_the_reason_and_can_be_stopped() {
     let mut cluster = Cluster::unstarted(2, |_| Text::default());
     cluster.listeners.remove(&2);
@@ -229,7 +248,7 @@ fn a_copy_does_not_take_the_seat_of_a_member_that_restarts() {
 
     cluster.start_node(3, |_| {});
     assert_eq!(text(&cluster.nodes[&3]), "x");
-    wait_for_reason(&copy, FOR_CONFIRMATION);
+    wait_for_reason(&copy, "give this node its own id");
 }
 
 #[test]

@@ -332,6 +332,23 @@ fn one_restored_founder_is_enough_and_the_empty_ones_elect_none_of_themselves() 
 }
 
 #[test]
+fn empty_members_do_not_make_a_majority_for_an_old_backup_without_a_confirmation() {
+    let mut cluster = pods(3);
+    install(&mut cluster, 3);
+    let backup = save_backup(&cluster);
+    (1..=3).for_each(|at| cluster.wipe(at));
+    restore(&cluster, 2, &backup);
+
+    (1..=3).for_each(|at| cluster.spawn(at));
+    for at in [1, 3] {
+        assert_waits(&mut cluster, at, "no majority of the members has");
+    }
+
+    crate::lifecycle::fixtures::resolve(&cluster, 1, "--rejoin");
+    (1..=3).for_each(|at| assert_is_back(&mut cluster, at, at as u64));
+}
+
+#[test]
 fn a_node_that_waits_to_rejoin_becomes_a_member_of_a_restored_cluster() {
     let mut cluster = grown_to_three();
     let backup = save_backup(&cluster);
