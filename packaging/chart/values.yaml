@@ -52,8 +52,10 @@ backup:
   # s3://BUCKET/PREFIX, or with existingClaim /backup or a directory below it.
   url: ""
   # Encrypt to these age public keys (age1...), separated by commas. See 'kv-backup keygen'.
-  # Without a key, the archive is not encrypted.
+  # With TLS or users, a new archive needs either a recipient or plaintext: true.
   recipient: ""
+  # Do not encrypt. Whoever can read the storage can then read all data.
+  plaintext: false
   # Delete what is needed only for moments older than this, such as 7d or 1month (1m is a minute).
   # Set it in every new installation. The default keeps all, so that an upgrade deletes nothing.
   keep: ""

@@ -171,7 +171,8 @@ func (h *history) takeRole() {
 		current := leader(h.T, h.nodes)
 		hasRole := (current == h.nodes[0]) == (h.role == "leader")
 		if !hasRole {
-			current.MoveLeader(h.Context(), map[string]uint64{"leader": 1, "follower": 2}[h.role])
+			number := map[string]uint64{"leader": 1, "follower": 2}[h.role]
+			current.MoveLeader(h.Context(), memberID(h.T, current, number))
 		}
 		return hasRole
 	})

@@ -181,7 +181,12 @@ func leader(t *testing.T, nodes []*node) *node {
 		id = must(nodes[0].Status(t.Context(), nodes[0].address)).Leader
 		return id != 0
 	})
-	return nodes[id-1]
+	return nodes[uint32(id)-1]
+}
+
+// memberID returns the ID under which etcd's API shows the node with this number.
+func memberID(t *testing.T, asked *node, number uint64) uint64 {
+	return must(asked.Status(t.Context(), asked.address)).Header.MemberId>>32<<32 | number
 }
 
 // killLeaders kills a leader every five seconds, and starts it again. The first node lives.
@@ -192,7 +197,7 @@ func killLeaders(t *testing.T, nodes []*node, kills int) {
 		<-due
 		victim := leader(t, nodes)
 		for attempt := uint64(0); victim == nodes[0]; attempt++ {
-			nodes[0].MoveLeader(t.Context(), 2+attempt%2)
+			nodes[0].MoveLeader(t.Context(), memberID(t, nodes[0], 2+attempt%2))
 			time.Sleep(200 * time.Millisecond)
 			victim = leader(t, nodes)
 		}

@@ -105,6 +105,12 @@ func testEtcdutl(s *site, fill func(*site, *clientv3.Client)) {
 				run(s.T, etcdutl, "backup", "--with-v3", "--data-dir", m.dir, "--backup-dir", s.TempDir())
 			}
 			s.start(m)
+			// Quorate raises the revision itself, unless etcdutl has done so.
+			if s.runsQuorate() && revision == all.Header.Revision {
+				s.data(m)
+				revision = must(m.client.Get(ctx, "last")).Header.Revision
+				require.Greater(s, revision, all.Header.Revision+1_000_000_000)
+			}
 			expected["revision"] = fmt.Sprint(revision)
 			require.Equal(s, expected, content(), s.program)
 			require.Equal(s, users, s.retry(m, "user", "list")+s.retry(m, "role", "list"))

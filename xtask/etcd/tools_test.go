@@ -82,15 +82,16 @@ func testEtcdctl(t *testing.T, version string) {
 	}
 
 	address := freeAddress()
-	expect("member add new --learner --peer-urls http://"+freeAddress(), "Member +4 added")
-	expect("member update 4 --peer-urls http://"+address, "Member +4 updated")
-	expect("member list", "4, unstarted, , http://"+address+", , true")
+	id := fmt.Sprintf("%x", memberID(t, asked, 4))
+	expect("member add new --learner --peer-urls http://"+freeAddress(), "Member "+id+" added")
+	expect("member update "+id+" --peer-urls http://"+address, "Member "+id+" updated")
+	expect("member list", id+", unstarted, , http://"+address+", , true")
 	startNode(t, "--join", asked.address, "--bind", address).waitToServe(t)
-	waitFor(t, "a vote", func() bool { return start(t, command("member promote 4")...).Wait() == nil })
-	expect("member list", "4, started, node4, .*, false")
-	expect("member remove 4", "Member +4 removed")
+	waitFor(t, "a vote", func() bool { return start(t, command("member promote "+id)...).Wait() == nil })
+	expect("member list", id+", started, node4, .*, false")
+	expect("member remove "+id, "Member "+id+" removed")
 	asked = leader(t, nodes)
-	expect("move-leader 2", "Leadership transferred")
+	expect(fmt.Sprintf("move-leader %x", memberID(t, asked, 2)), "Leadership transferred")
 
 	if !testing.Short() {
 		asked = mirror

@@ -137,6 +137,30 @@ impl<R: Read + Seek> Reader<R> {
         Ok(compacted)
     }
 
+    /// Returns true if `etcdutl snapshot restore --bump-revision` has raised the revision, and no
+    /// server has run on the database since.
+    pub fn is_bumped(&mut self) -> Result<bool, ReadError> {
+        let mut finished = 0;
+        self.for_each::<ReadError>(b"meta", &mut |key, value| {
+            if let (b"finishedCompactRev", Some((revision, ..))) = (key, parse_revision(value)) {
+                finished = revision;
+            }
+            Ok(())
+        })?;
+
+        // The command adds a record without a key, and schedules a compaction up to it. The record
+        // may be the last one for long, but a server finishes the compaction at its start.
+        let mut marker = None;
+        self.for_each_in::<ReadError>(b"key", Leaves::Last, &mut |key, value| {
+            let version = Version::decode(key, value).filter(|it| it.key.is_empty());
+            marker = version.map(|it| it.revision);
+            Ok(())
+        })?;
+
+        let scheduled = self.compacted()?;
+        Ok(marker == Some(scheduled) && finished < scheduled)
+    }
+
     /// Returns the index of the last log entry that the database has: etcd's consistent index.
     pub fn applied_index(&mut self) -> Result<u64, ReadError> {
         let mut index = 0;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use crate::{Size, duration_text};
 
 /// Returns a warning that says how the duration `text` of `name` was read, if it has no unit.
-pub fn bare_duration_warning(name: &str, text: &str) -> Option<String> {
+pub(crate) fn bare_duration_warning(name: &str, text: &str) -> Option<String> {
     let millis = bare(text)?;
     Some(warning(name, millis, "milliseconds", &duration_text(Duration::from_millis(millis))))
 }
 
 /// Returns a warning that says how the size `text` of `name` was read, if it has no unit.
-pub fn bare_size_warning(name: &str, text: &str) -> Option<String> {
+pub(crate) fn bare_size_warning(name: &str, text: &str) -> Option<String> {
     let bytes = bare(text)?;
     let written = Size(bytes).to_string();
     let suffix = if written.ends_with('B') { "" } else { "B" };
@@ -19,7 +19,7 @@ pub fn bare_size_warning(name: &str, text: &str) -> Option<String> {
 }
 
 /// Returns the number if `text` lacks a unit. Zero needs none: it is the same in every unit.
-fn bare(text: &str) -> Option<u64> {
+pub(crate) fn bare(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number > 0)
 }
 
@@ -35,9 +35,9 @@ mod tests {
 
     #[test]
     fn a_bare_number_other_than_zero_gets_a_warning_with_a_valid_replacement() {
-        let message = "keep-time 3600 has no unit, and is read as 3600 milliseconds; add a unit, \
+        let message = "timeout 3600 has no unit, and is read as 3600 milliseconds; add a unit, \
                     as in 3600ms";
-        assert_eq!(bare_duration_warning("keep-time", "3600").as_deref(), Some(message));
+        assert_eq!(bare_duration_warning("timeout", "3600").as_deref(), Some(message));
 
         for (text, written) in [("256", "256B"), ("2048", "2KiB")] {
             let message = bare_size_warning("size", text).expect("it has no unit");

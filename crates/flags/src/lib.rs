@@ -32,7 +32,6 @@ mod size;
 mod unhelpful;
 mod whole;
 
-pub use bare_number::{bare_duration_warning, bare_size_warning};
 pub use compressed::{SIGNATURE_BYTES, check_uncompressed};
 pub use configuration::{
     Configuration, ConfigurationError, ConfigurationFlags, Misspelling, Origin, resembles,
@@ -41,7 +40,7 @@ pub use directory::directory;
 pub use duration::{duration, duration_text, time_text};
 pub use generate::Generated;
 pub use new_path::NewPath;
-pub use setting::{UNLIMITED, setting_text};
+pub use setting::{UNLIMITED, setting_duration, setting_size, setting_text, setting_value};
 pub use shell::{shell_path, shell_word};
 pub use size::Size;
 pub use unhelpful::unhelpful;

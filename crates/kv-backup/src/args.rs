@@ -81,8 +81,9 @@ pub(crate) struct RunArgs {
     #[arg(hide_env_values = true)]
     pub(crate) recipient: Vec<String>,
 
-    /// Write unencrypted objects, although the archive has encrypted ones
-    #[arg(long, conflicts_with = "recipient")]
+    /// Write unencrypted objects, although the cluster has TLS or users, or the archive is
+    /// encrypted. Whoever can read the storage can then read all data
+    #[arg(long, env = "KV_BACKUP_PLAINTEXT", conflicts_with = "recipient")]
     pub(crate) plaintext: bool,
 
     /// Delete what is needed only for moments older than this, such as 7d or 1month. Less than half
@@ -200,7 +201,7 @@ pub(crate) struct PruneArgs {
     pub(crate) location: Location,
 
     /// Keep the moments of this long before the newest one, such as 7d or 1month
-    #[arg(long, value_name = "DURATION", value_parser = Keep::parse_unambiguous)]
+    #[arg(long, value_name = "DURATION", value_parser = Keep::parse)]
     pub(crate) keep: Keep,
 
     /// Show what would be deleted, and change nothing

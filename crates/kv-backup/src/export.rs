@@ -2,11 +2,13 @@
 //!
 //! The keys are in the order of their last changes.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kv_client::kv_proto::{Bytes, KeyValue};
 use kv_store::snapshot::{Current, Snapshot};
 use serde::Serialize;
 
@@ -70,9 +72,9 @@ struct Record {
     lease_ttl_ms: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Exported {
-    pub(crate) keys: u64,
+    pub(crate) keys: BTreeSet<Bytes>,
     pub(crate) leased_keys: u64,
 }
 
@@ -82,11 +84,49 @@ pub(crate) fn write(
     prefix: &[u8],
     out: &mut impl Write,
 ) -> io::Result<Exported> {
+    let mut exported = Exported::default();
+
+    for_each_pair(snapshot, prefix, |pair, lease_ttl_ms| {
+        let record = Record {
+            pair: JsonPair::new(&pair.key, Some(&pair.value)),
+            lease: pair.lease.map(|id| id.to_string()),
+            lease_ttl_ms,
+        };
+
+        exported.keys.insert(pair.key.clone());
+        exported.leased_keys += u64::from(pair.lease.is_some());
+        writeln!(out, "{}", json_line(&record)?)
+    })?;
+    Ok(exported)
+}
+
+/// Returns the keys with `prefix` that a later state has, and the export lacks. A key with a lease
+/// does not count, because it belongs to a running program, and expires with that.
+pub(crate) fn later_keys(
+    later: Snapshot,
+    prefix: &[u8],
+    exported: &Exported,
+) -> io::Result<BTreeSet<Bytes>> {
+    let mut keys = BTreeSet::new();
+    for_each_pair(later, prefix, |pair, _| {
+        if pair.lease.is_none() && !exported.keys.contains(&pair.key) {
+            keys.insert(pair.key.clone());
+        }
+        Ok(())
+    })?;
+    Ok(keys)
+}
+
+/// Calls `take` with each pair whose key begins with `prefix`, and with the TTL of its lease.
+fn for_each_pair(
+    snapshot: Snapshot,
+    prefix: &[u8],
+    mut take: impl FnMut(&KeyValue, Option<u64>) -> io::Result<()>,
+) -> io::Result<()> {
     let current = Current::find(snapshot, || !signals::is_stopping());
     let current = current.map_err(io::Error::other)?.ok_or(io::ErrorKind::Interrupted)?;
     let leases = current.leases();
 
-    let mut exported = Exported::default();
     for pairs in current.pairs() {
         signals::check().map_err(|it| io::Error::other(it.text))?;
 
@@ -94,16 +134,8 @@ pub(crate) fn write(
         {
             let position =
                 pair.lease.and_then(|id| leases.binary_search_by_key(&id, |it| it.0).ok());
-            let record = Record {
-                pair: JsonPair::new(&pair.key, Some(&pair.value)),
-                lease: pair.lease.map(|id| id.to_string()),
-                lease_ttl_ms: position.map(|position| leases[position].1),
-            };
-            writeln!(out, "{}", json_line(&record)?)?;
-
-            exported.keys += 1;
-            exported.leased_keys += u64::from(pair.lease.is_some());
+            take(pair, position.map(|position| leases[position].1))?;
         }
     }
-    Ok(exported)
+    Ok(())
 }

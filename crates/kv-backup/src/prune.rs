@@ -197,8 +197,6 @@ fn extent(series: SeriesId, base: Option<Manifest>) -> String {
 
 /// `prune`: applies `--keep` to all series of one cluster, whatever their archivers had.
 pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure> {
-    args.keep.warn_if_misleading();
-
     let archive = Archive { storage: args.location.open()?, keys: Keys::default() };
     let all = Series::load_all(&archive)?;
     let selected = Series::select(&all, args.series.as_deref())?;

@@ -1,7 +1,11 @@
 //! `restore`: writes the [rebuilt](mod@crate::rebuild) state of one moment, or some of its keys.
 //!
 //! A file appears only when it is complete and on disk.
+//!
+//! An import of old keys leaves those that were created since, such as an entry of an allow-list.
+//! So the newest moment is rebuilt too, to name them.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -9,6 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use etcd_file::{Layout, StoreContent};
+use kv_client::kv_proto::Bytes;
 use kv_doctor::size_text;
 use kv_store::RevisionTime;
 use log::{info, warn};
@@ -27,6 +32,9 @@ use crate::rebuild::{Rebuilt, rebuild};
 use crate::signals;
 use crate::time::{Zone, now_millis, rfc_3339};
 
+/// The maximum number of later keys that the output names.
+const MAX_NAMED: usize = 100;
+
 pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     let zone = Zone::of_system()?;
     let target = Target::from_flags(args.at.as_deref(), args.revision, &zone)?;
@@ -44,15 +52,30 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let Rebuilt { series, moment, latest, .. } = rebuilt;
     let time = zone.text(moment.millis);
     let origin = format!("revision {}, as of {time}, from series {series}", moment.revision);
+    let find_later = |exported: &Exported| {
+        if target == Target::Newest {
+            return Some(BTreeSet::new());
+        }
+        // The keys are restored by now, so a failure must not fail the command.
+        later_keys(&archive, args, work_dir, &zone, exported)
+            .inspect_err(|why| warn!("cannot look for keys that were created later: {why}"))
+            .ok()
+    };
+
     let Some((file, partial)) = file.zip(partial) else {
-        return print_keys(rebuilt, args, &origin, out);
+        if let Some(exported) = print_keys(rebuilt, args, &origin, out)? {
+            info!("{}", about_later_keys(find_later(&exported).as_ref(), &exported, args, "FILE"));
+        }
+        return Ok(());
     };
 
     let exported = write(rebuilt, args, partial.as_file()).map_err(|it| cannot_write(file, &it))?;
-    if let Some(exported) = exported {
+    if let Some(exported) = &exported {
         check_keys(exported, args, &origin)?;
     }
     let bytes = persist(partial, file, args).map_err(|it| cannot_write(file, &it))?;
+
+    let later = exported.as_ref().and_then(find_later);
 
     let file = file.display().to_string();
     if args.json {
@@ -65,7 +88,11 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
             "zone": zone.name(),
         });
         if let Some(exported) = exported {
-            result["keys"] = exported.keys.into();
+            result["keys"] = exported.keys.len().into();
+            result["later_keys"] = json!(later.as_ref().map(BTreeSet::len));
+            if let Some(later) = later.filter(|keys| !keys.is_empty()) {
+                warn!("{}", about_later_keys(Some(&later), &exported, args, &file));
+            }
         }
         return written(writeln!(out, "{result}"));
     }
@@ -73,9 +100,60 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     if let Target::At(millis) = target {
         written(writeln!(out, "--at is {} in {}", zone.text(millis), zone.name()))?;
     }
-    let size = exported.map_or_else(|| size_text(bytes), key_count);
+    let size = exported.as_ref().map_or_else(|| size_text(bytes), key_count);
     written(writeln!(out, "wrote {} ({size}): {origin}", visible(&file)))?;
-    written(writeln!(out, "{}", next_step(args.format, &file, moment, latest)))
+    written(writeln!(out, "{}", next_step(args.format, &file, moment, latest)))?;
+
+    let Some(exported) = exported else { return Ok(()) };
+    written(writeln!(out, "{}", about_later_keys(later.as_ref(), &exported, args, &file)))
+}
+
+/// Returns the keys of the newest moment that the export lacks.
+fn later_keys(
+    archive: &Archive,
+    args: &RestoreArgs,
+    work_dir: &Path,
+    zone: &Zone,
+    exported: &Exported,
+) -> Result<BTreeSet<Bytes>, Failure> {
+    let newest = rebuild(archive, args.replay.series.as_deref(), Target::Newest, work_dir, zone)?;
+    export::later_keys(newest.snapshot, prefix(args), exported)
+        .map_err(|why| Failure::unavailable(why.to_string()))
+}
+
+/// Names the keys that an import leaves, and the command that deletes them too. The cluster may
+/// have further ones, which have not reached the archive.
+fn about_later_keys(
+    later: Option<&BTreeSet<Bytes>>,
+    exported: &Exported,
+    args: &RestoreArgs,
+    file: &str,
+) -> String {
+    let mut lines = vec!["an import keeps all keys that were created later".to_owned()];
+    if let Some(later) = later.filter(|keys| !keys.is_empty()) {
+        lines[0].push_str(", such as these:");
+        lines.extend(later.iter().take(MAX_NAMED).map(|key| format!("  {}", key.escape_ascii())));
+        if later.len() > MAX_NAMED {
+            lines.push(format!("  and {} more", later.len() - MAX_NAMED));
+        }
+    }
+
+    // `apply --prune` takes only a prefix that cannot match unrelated keys, and no leases.
+    let folder = str::from_utf8(prefix(args)).ok().filter(|prefix| prefix.ends_with('/'));
+    let file = flags::shell_path(file);
+    lines.push(match folder.map(flags::shell_word) {
+        None => "to delete those too, restore a --prefix that ends with /".to_owned(),
+        Some(folder) if exported.leased_keys == 0 => {
+            format!(
+                "to delete those too, run instead: kv-cli apply {file} --prefix={folder} --prune"
+            )
+        }
+        Some(folder) => format!(
+            "to delete those too, and leave keys with a lease alone, run instead: \
+             grep -v '\"lease\":' {file} | kv-cli apply - --prefix={folder} --prune"
+        ),
+    });
+    lines.join("\n")
 }
 
 /// Checks the flags that depend on the format. Returns `None` for standard output.
@@ -122,26 +200,27 @@ fn next_step(format: FileFormat, file: &str, moment: Moment, latest: RevisionTim
     }
 }
 
+/// Returns `None` if the reader has closed the pipe.
 fn print_keys(
     rebuilt: Rebuilt,
     args: &RestoreArgs,
     origin: &str,
     out: &mut impl Write,
-) -> Result<(), Failure> {
+) -> Result<Option<Exported>, Failure> {
     let mut out = BufWriter::new(out);
     let result = export::write(rebuilt.snapshot, prefix(args), &mut out);
     let exported = match result.and_then(|exported| out.flush().map(|()| exported)) {
         Ok(exported) => exported,
-        Err(why) => return signals::check().and(written(Err(why))),
+        Err(why) => return signals::check().and(written(Err(why))).map(|()| None),
     };
 
-    check_keys(exported, args, origin)?;
-    info!("wrote {}: {origin}", key_count(exported));
-    Ok(())
+    check_keys(&exported, args, origin)?;
+    info!("wrote {}: {origin}", key_count(&exported));
+    Ok(Some(exported))
 }
 
-fn check_keys(exported: Exported, args: &RestoreArgs, origin: &str) -> Result<(), Failure> {
-    if exported.keys == 0 {
+fn check_keys(exported: &Exported, args: &RestoreArgs, origin: &str) -> Result<(), Failure> {
+    if exported.keys.is_empty() {
         return Err(Failure::not_found(format!(
             "no key begins with {:?} at {origin}: 'kv-backup changes --deleted' shows when keys \
              were deleted",
@@ -163,8 +242,8 @@ fn prefix(args: &RestoreArgs) -> &[u8] {
     args.prefix.as_deref().unwrap_or_default().as_bytes()
 }
 
-fn key_count(exported: Exported) -> String {
-    match exported.keys {
+fn key_count(exported: &Exported) -> String {
+    match exported.keys.len() {
         1 => "1 key".into(),
         count => format!("{count} keys"),
     }
@@ -189,7 +268,7 @@ fn create_partial(file: &Path, args: &RestoreArgs) -> Result<NamedTempFile, Fail
     }
 }
 
-/// Returns the counts of the keys, unless the file is a snapshot.
+/// Returns the keys, unless the file is a snapshot.
 fn write(rebuilt: Rebuilt, args: &RestoreArgs, file: &File) -> io::Result<Option<Exported>> {
     match args.format {
         FileFormat::Quorate => write_snapshot(rebuilt, file).map(|()| None),

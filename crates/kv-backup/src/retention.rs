@@ -1,7 +1,7 @@
 //! [`Keep`]: how long an archive keeps its moments, and how an operator confirms a shorter time.
 //!
-//! Each segment records the retention. `--keep 1m` is a minute here and a month in other tools, so
-//! an archiver applies a much shorter value only after `prune` has left a confirmation of it.
+//! Each segment records the retention. A typing error would delete backups, so an archiver applies
+//! a much shorter value only after `prune` has left a confirmation of it.
 //!
 //! An archiver that stands by adopts a longer retention from the active one, unless its own value
 //! is confirmed. A confirmation does not affect an archiver with another `--keep`.
@@ -10,8 +10,7 @@ use std::fmt;
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
-use kv_connect::ambiguity;
-use log::{debug, warn};
+use log::debug;
 use object_store::PutPayload;
 
 use crate::archive::Archive;
@@ -34,18 +33,19 @@ pub(crate) enum Keep {
 impl Keep {
     /// Parses the value of `--keep`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        // Other tools read `m` as months, and a new archive has no retention to compare with.
+        let count = text.trim().strip_suffix('m').map(|it| it.trim_end().parse::<u8>());
+        if let Some(Ok(count @ 1..60)) = count {
+            return Err(format!(
+                "this is ambiguous: write {count}months, or {count}min for minutes"
+            ));
+        }
+
         let duration = match with_months(text.trim()) {
             Some(duration) => duration,
             None => duration_with_unit(text).map_err(|why| format!("{why}; a month is 1month"))?,
         };
         Ok(Self::Millis(duration.as_millis().try_into().unwrap_or(u64::MAX)))
-    }
-
-    /// As [`parse`](Self::parse), for `prune`, which deletes without a further confirmation.
-    pub(crate) fn parse_unambiguous(text: &str) -> Result<Self, String> {
-        let keep = Self::parse(text)?;
-        ambiguity::check_retention(text)?;
-        Ok(keep)
     }
 
     pub(crate) fn from_millis(millis: Option<u64>) -> Self {
@@ -56,13 +56,6 @@ impl Keep {
         match self {
             Self::Millis(millis) => Some(millis),
             Self::Everything => None,
-        }
-    }
-
-    /// Warns from `1m` to `59m`, which may be meant as months.
-    pub(crate) fn warn_if_misleading(self) {
-        if matches!(self, Self::Millis(60_000..3_600_000)) {
-            warn!("--keep is only {self}: for months, write a value such as 1month");
         }
     }
 
@@ -160,7 +153,8 @@ mod tests {
     #[test]
     fn a_month_is_spelled_out_and_the_released_units_keep_their_meaning() {
         for (text, meaning) in [
-            ("1m", "1 minute"),
+            ("1min", "1 minute"),
+            ("90m", "90 minutes"),
             ("1w", "7 days"),
             ("1500ms", "1500 milliseconds"),
             ("1month", "30 days"),
@@ -171,7 +165,7 @@ mod tests {
             assert_eq!(keep(text).to_string(), meaning);
             assert_eq!(keep(&meaning.replace(' ', "")), keep(text));
         }
-        for text in ["1M", "0months", "-1month", "1 month ago", "7"] {
+        for text in ["1m", " 1 m", "1M", "0months", "-1month", "1 month ago", "7"] {
             assert!(Keep::parse(text).unwrap_err().contains("1month"), "{text}");
         }
     }

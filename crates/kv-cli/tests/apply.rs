@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{fs, thread};
 
 use kv_client::Kv;
@@ -176,18 +176,22 @@ fn an_empty_broken_or_mistaken_file_changes_nothing() {
         desk.fails(&format!("{piped} < app.yaml"), 2, cause);
     }
 
-    desk.fails(&format!("kv export app/ | {piped}"), 2, "would become app/app/gone");
     desk.expect(LIST, BEFORE);
 }
 
 #[test]
-fn a_file_that_repeats_the_prefix_causes_a_warning_and_never_prunes_the_original_keys() {
+fn an_export_never_gets_its_prefix_twice_and_a_document_never_prunes_the_original_keys() {
     let desk = desk();
-    desk.sh("kv export app/ > app.jsonl");
+    desk.sh("kv export app/ > app.jsonl; echo 'app: {gone: x}' > nested.yaml");
 
-    let doubling = "kv apply app.jsonl --prefix app/";
-    desk.fails(doubling, 0, "every name in the file already starts with the prefix");
-    desk.fails(&format!("{doubling} --prune"), 2, "would become app/app/gone");
+    let repeats = "every name in the file already starts with the prefix";
+    let run = desk.sh("kv put app/later x; kv apply app.jsonl --prefix app/ --prune");
+    assert!(run.code == 0 && !run.err.contains("warning"), "{run:?}");
+    desk.expect(LIST, BEFORE);
+
+    let nested = "kv apply nested.yaml --prefix app/";
+    desk.fails(nested, 0, repeats);
+    desk.fails(&format!("{nested} --prune"), 2, "would become app/app/gone");
 
     for command in ["kv apply app.jsonl --prefix ''", APPLY] {
         let run = desk.sh(command);
@@ -349,9 +353,24 @@ fn a_concurrent_edit_of_a_key_that_the_file_does_not_govern_stops_nothing() {
             }
         });
 
-        assert_eq!((run.code, run.err.contains("cannot guard")), (0, keeps_changing), "{run:?}");
+        assert!(run.code == 0 && !run.err.contains("warning"), "{run:?}");
         desk.expect("kv get app/host", "new-secret\n");
     }
+}
+
+#[test]
+fn a_busy_neighbour_does_not_let_a_mix_with_another_edit_pass() {
+    let desk = desk();
+    let attempts = AtomicUsize::new(0);
+    let run = race_with(&desk, "", "new-secret", |other| {
+        // The fifth attempt guards only the keys that it writes.
+        let is_guarded = attempts.fetch_add(1, Ordering::SeqCst) < 4;
+        other.put(if is_guarded { "app/neighbour" } else { "app/same" }, "theirs").unwrap();
+    });
+
+    assert!(run.code == 3 && run.err.contains("just changed app/same"), "{run:?}");
+    assert_eq!(desk.follow(&run, "to undo").code, 0);
+    desk.expect("kv get app/host; kv get app/same", "old-secret\ntheirs\n");
 }
 
 #[test]
@@ -426,50 +445,18 @@ fn any_file_is_reached_in_one_run_and_left_by_the_printed_way_back() {
 }
 
 #[test]
-fn an_export_does_not_empty_another_prefix_and_the_error_names_the_promotion() {
+fn an_export_does_not_empty_another_prefix() {
     let desk = Desk::new();
     desk.sh("kv put env/staging/db/host new; kv put prod/db/host old; kv put prod/db/gone x");
     desk.sh("kv put env/staging_old/db/host stale");
 
     let start = revision(&desk);
-    let listing = "kv get env/staging/ --prefix -o json | kv apply - --prefix prod/ --prune";
-    desk.fails(listing, 2, "an export has whole keys");
-
-    // Without its final slash, the prefix also covers a second folder.
-    let both = desk.sh("kv export env/staging | kv apply - --prefix prod/ --prune");
-    assert!(both.code == 2 && both.err.contains("an export has whole keys"), "{both:?}");
-    assert!(!both.err.contains(" | "), "only the user knows which folder is meant: {both:?}");
-
-    let run = desk.sh("kv export env/staging/ | kv apply - --prefix prod/ --prune");
-    assert_eq!((run.code, revision(&desk)), (2, start), "{run:?}");
-
-    let (_, promotion) = run.err.split_once("--dry-run: ").unwrap();
-    let preview = promotion.replace("kv-cli ", "kv ");
-    assert_eq!((desk.sh(&preview).code, revision(&desk)), (0, start), "the folder is a guess");
-
-    desk.sh(&preview.replace(" --dry-run", ""));
-    desk.expect("kv list prod/ --values", "prod/db/host\tnew\n");
-}
-
-#[test]
-fn a_promotion_is_suggested_only_if_one_folder_has_just_the_exported_keys() {
-    let desk = Desk::new();
-    desk.sh("kv put staging/db/host new; kv put prod/db/host old; kv export staging/ > saved");
-
-    let expect_no_command = |export: &str, why: &str| {
-        let run = desk.sh(&format!("{export} | kv apply - --prefix prod/ --prune"));
-        assert!(run.code == 2 && run.err.contains("--format yaml"), "{why}: {run:?}");
-        assert!(!run.err.contains(" | "), "{why}: {run:?}");
-    };
-
-    desk.sh("kv put prod/host web");
-    expect_no_command("kv export staging/", "staging/db/ fits as well as staging/");
-
-    desk.sh("kv delete prod/host; kv put staging/flags/debug true");
-    expect_no_command("kv export staging/db/", "staging/ has more than the export");
-
-    desk.sh("kv delete staging/db/host");
-    expect_no_command("cat saved", "staging/ lacks an exported key");
+    for export in ["get env/staging/ --prefix -o json", "export env/staging/", "export env/staging"]
+    {
+        let command = format!("kv {export} | kv apply - --prefix prod/ --prune");
+        desk.fails(&command, 2, "an export has whole keys");
+    }
+    assert_eq!(revision(&desk), start);
 }
 
 #[test]
@@ -489,54 +476,96 @@ fn an_export_keeps_a_copy_up_to_date_and_a_document_may_replace_every_key() {
 }
 
 #[test]
-fn empty_sections_are_named_unless_they_get_a_value() {
+fn an_empty_section_needs_a_value() {
     let desk = Desk::new();
     save(&desk, "a: {tls: {}}\nb: {tls: {}}\nl: []\n");
 
-    let run = apply(&desk, "", 0);
-    assert!(run.err.contains("app/a/tls, app/b/tls; choose"), "{run:?}");
-    assert!(run.err.contains("the text []: app/l"), "{run:?}");
+    for command in ["apply", "apply --check", "import"] {
+        let command = format!("kv {command} app.yaml --prefix app/");
+        desk.fails(&command, 2, "app/a/tls, app/b/tls; add --empty-section true");
+    }
+    desk.expect(LIST, "");
 
-    assert!(!apply(&desk, "--empty-section true", 0).err.contains("warning"));
+    let run = apply(&desk, "--empty-section true", 0);
+    assert!(run.err.contains("the text []: app/l") && !run.err.contains("warning"), "{run:?}");
     desk.expect(LIST, "app/a/tls\ttrue\napp/b/tls\ttrue\napp/l\t[]\n");
 }
 
 #[test]
-fn items_that_have_left_a_list_are_named_but_keys_from_elsewhere_are_not() {
+fn an_item_that_has_left_a_list_stops_the_change_but_a_key_from_elsewhere_does_not() {
     let desk = Desk::new();
-    desk.sh("kv put app/allow/0 a; kv put app/allow/1 b; kv put app/allowed x; kv put app/z x");
+    desk.sh("kv put app/allow/0 a; kv put app/allow/1 b; kv put app/allowed x; kv put app/z x; \
+             kv put app/none '[]'; kv put app/tls '{}'");
+    let start = revision(&desk);
 
-    for (text, flags, names) in [
-        ("allow: [a]", "--dry-run", "app/allow/1;"),
-        ("allow: [a]", "--check", "app/allow/1;"),
-        ("allow: [a]", "", "app/allow/1;"),
-        ("allow:", "", "app/allow/0, app/allow/1;"),
-        ("allow: []", "", "app/allow/0, app/allow/1;"),
-        ("allow: [a, b]\nzz: [c]", "", "app/allow;"),
+    for (text, names) in [
+        ("allow: [c]", "app/allow/1;"),
+        ("allow:", "app/allow/0, app/allow/1;"),
+        ("allow: []", "app/allow/0, app/allow/1;"),
+        ("allow: a", "app/allow/0, app/allow/1;"),
+        ("allow: [a, b]\nnone: [c]", "app/none;"),
+        ("tls: {certResolver: acme}", "app/tls;"),
     ] {
         save(&desk, text);
-        let run = apply(&desk, flags, 0);
-        assert!(run.err.contains(&format!("but stay: {names}")), "{text}: {run:?}");
+        for command in ["apply", "apply --check", "apply --dry-run", "import"] {
+            let command = format!("kv {command} app.yaml --prefix app/");
+            desk.fails(&command, 3, &format!("would stay: {names}"));
+        }
     }
-    assert!(!apply(&desk, "--prune", 0).err.contains("but stay"));
+    assert_eq!(revision(&desk), start);
+
+    save(&desk, "allow: [a, b, c]\nz: {below: x}");
+    apply(&desk, "", 0);
+    desk.expect("kv import app.yaml --prefix app/", "4\n");
+
+    save(&desk, "allow: [c]");
+    apply(&desk, "--prune", 0);
+    desk.expect(LIST, "app/allow/0\tc\n");
 }
 
 #[test]
-fn the_documents_of_spring_are_merged_with_a_warning_unless_one_is_selected() {
+fn a_user_must_be_able_to_read_the_lists_of_a_file_but_not_the_keys_between_them() {
+    let desk = Desk::new();
+    desk.limit_to("app/a/ app/z/ app/only/0");
+    let import = "kv import app.yaml --prefix app/";
+
+    save(&desk, "a: [1, 2]\nz: {k: 1}");
+    desk.expect(import, "3\n");
+    save(&desk, "a: [1]\nz: {k: 1}");
+    desk.fails(import, 3, "would stay: app/a/1;");
+
+    save(&desk, "only: [1]");
+    desk.fails(import, 6, "cannot look for keys that have left a list");
+    desk.fails(APPLY, 6, "cannot look for keys that have left a list");
+}
+
+#[test]
+fn the_profiles_of_spring_are_never_merged() {
     let desk = Desk::new();
     let apply = "kv apply a.properties --prefix app/ --prune";
-    desk.sh(r"printf 'a=1\n#---\nb=2\n# title\n#---\nc=3\n!---\nd=4\n' > a.properties");
+    let save_with = |condition: &str| {
+        let text = format!("a=1\n#---\nb=2\n# title\n#---\nc=3\n!---\n{condition}=dev\n");
+        fs::write(desk.home.path().join("a.properties"), text).unwrap();
+    };
 
-    desk.fails(apply, 0, "has 3 Spring documents");
-    desk.expect("kv list --count-only", "4\n");
+    for condition in ["spring.config.activate.on-profile", "spring.profiles"] {
+        save_with(condition);
+        desk.fails(apply, 2, "has 3 Spring documents, and line 8");
+        desk.fails("kv import a.properties", 2, "--document N");
+    }
+    desk.expect("kv list", "");
     desk.fails(&format!("{apply} --document 4"), 2, "the file has 3");
 
     assert!(!desk.sh(&format!("{apply} --document 2")).err.contains("warning"));
     desk.expect(LIST, "app/b\t2\napp/c\t3\n");
+
+    // Without a condition, Spring reads all documents too.
+    save_with("spring.profiles.active");
+    desk.fails(apply, 0, "2 created");
 }
 
 #[test]
-fn a_flag_without_an_effect_and_a_prefix_without_a_separator_cause_warnings() {
+fn a_flag_without_an_effect_causes_a_warning() {
     let desk = Desk::new();
     desk.sh("echo A=1 > a.env; echo 'a: 1' > a.yaml; kv put k v; kv export k > a.jsonl");
 
@@ -550,7 +579,6 @@ fn a_flag_without_an_effect_and_a_prefix_without_a_separator_cause_warnings() {
         let command = format!("kv apply {file} --prefix app/ {flag} {value}");
         desk.fails(&command, 0, &format!("{flag} has no effect"));
     }
-    desk.fails("kv apply a.yaml --prefix app", 0, "did you mean app/?");
 
     for rest in ["a.env --prefix app. --separator . --literal", "a.yaml --prefix a/ --separator ."]
     {
@@ -602,13 +630,20 @@ fn a_copy_follows_a_prefix_whose_keys_are_all_replaced() {
 }
 
 #[test]
-fn a_promotion_without_the_final_slash_exports_nothing() {
+fn a_prefix_never_ends_inside_a_word() {
     let desk = Desk::new();
-    desk.sh("kv put staging/host new; kv put APP_HOST new");
-    desk.fails("kv export staging --format yaml", 2, "end the prefix with");
+    desk.sh("echo 'host: a' > app.yaml; kv put apple/secret x; kv put web/host x");
 
+    desk.fails("kv apply app.yaml --prefix app", 2, "did you mean app/?");
+    desk.fails("kv import app.yaml --prefix app", 2, "did you mean app/?");
+    desk.fails("kv export app --format yaml", 2, "did you mean app/?");
+    desk.fails("kv export web --format yaml", 2, "did you mean web/?");
+    desk.expect("kv list --count-only", "2\n");
+
+    desk.expect("kv apply app.yaml --prefix APP_", "create\tAPP_host\n");
+    desk.expect("echo '/host: a' | kv apply - --prefix db", "create\tdb/host\n");
     let run = desk.sh("kv export APP_ --format env");
-    assert_eq!((&*run.out, &*run.err), ("HOST='new'\n", ""));
+    assert_eq!((&*run.out, &*run.err), ("host=a\n", ""));
 }
 
 #[test]
@@ -617,10 +652,122 @@ fn only_numbered_keys_count_as_items_also_in_properties() {
     desk.sh("kv put app/db/password secret; kv put 'app/allow[1]' b");
 
     save(&desk, "db:\nport: 1\n");
-    assert!(!apply(&desk, "", 0).err.contains("but stay"));
+    apply(&desk, "", 0);
 
     desk.sh("echo 'allow[0]=a' > a.properties");
-    desk.fails("kv apply a.properties --prefix app/", 0, "allow[1]");
+    desk.fails("kv apply a.properties --prefix app/", 3, "allow[1]");
+    desk.fails("kv import a.properties --prefix app/", 3, "allow[1]");
+}
+
+#[test]
+fn a_whole_file_is_one_value_with_a_diff_a_check_and_an_undo() {
+    let desk = Desk::new();
+    desk.limit_to("web.yaml");
+    let command = "kv apply app.yaml --as-key web.yaml";
+    let first = "# Routes\r\n/z: !include z\n/a: {}\ndebug: False\n";
+
+    save(&desk, first);
+    desk.expect(command, "create\tweb.yaml\n");
+    desk.expect("kv get web.yaml --raw", first);
+    desk.expect("kv apply - --as-key web.yaml --check < app.yaml", "");
+    desk.expect(command, "");
+
+    save(&desk, &first.replace("False", "True"));
+    desk.fails(&format!("{command} --check"), 3, "differs from the file");
+    let diff = desk.sh(&format!("{command} --dry-run")).out;
+    assert!(diff.ends_with("  /a: {}\n- debug: False\n+ debug: True\n"), "{diff}");
+
+    let run = desk.sh(command);
+    assert_eq!((run.code, &*run.out), (0, "update\tweb.yaml\n"), "{run:?}");
+    assert_eq!(desk.follow(&run, "to undo").code, 0);
+    desk.expect("kv get web.yaml --raw", first);
+}
+
+#[test]
+fn a_whole_file_is_one_file_that_is_neither_empty_nor_too_large() {
+    let desk = desk();
+    desk.sh(": > empty; head -c 2000000 /dev/zero > large");
+
+    for (rest, cause) in [
+        ("empty", "rejects an empty file"),
+        ("large", "nothing was changed"),
+        ("missing", "cannot read missing"),
+        ("app.yaml app.yaml", "stores one file"),
+        ("app.yaml --prune", "cannot be used with"),
+        ("app.yaml --prefix app/", "cannot be used with"),
+    ] {
+        desk.fails(&format!("kv apply {rest} --as-key app/host"), 2, cause);
+    }
+    desk.fails("kv apply app.yaml", 2, "--as-key");
+    desk.expect(LIST, BEFORE);
+}
+
+#[test]
+fn a_later_file_merges_sections_and_replaces_everything_else() {
+    let desk = Desk::new();
+    desk.sh("kv put app/token kept");
+    let base = "{db: {host: a, port: 1}, allow: [a, b], tls: {ca: a}, log: off, token: staging}";
+    let later = "{db: {host: b}, allow: [c], tls: false, log: {level: info}, token: ~}";
+    desk.sh(&format!("echo '{base}' > app.yaml; echo '{later}' > prod.yaml"));
+
+    let start = revision(&desk);
+    apply(&desk, "prod.yaml --prune", 0);
+    assert_eq!(revision(&desk), start + 1);
+    desk.expect(
+        LIST,
+        "app/allow/0\tc\napp/db/host\tb\napp/db/port\t1\napp/log/level\tinfo\napp/tls\tfalse\n\
+         app/token\tkept\n",
+    );
+    apply(&desk, "prod.yaml --prune --check", 0);
+
+    desk.sh(r"printf 'l[0]=a\nl[1]=b\nk=1\n' > a.properties; echo 'l[0]=c' > b.properties");
+    desk.sh("kv apply a.properties b.properties --prefix p/");
+    desk.expect("kv list p/ --values", "p/k\t1\np/l[0]\tc\n");
+}
+
+#[test]
+fn a_list_and_a_single_value_of_one_name_never_stay_side_by_side() {
+    let desk = Desk::new();
+    desk.sh(r"printf 'l[0]=a\nl[1]=b\n' > list.properties; echo 'l=c,d' > one.properties");
+    desk.sh("echo 'l: [x, y, z]' > list.yaml");
+
+    for (files, stored) in [
+        ("list.properties one.properties", "app/l\tc,d\n"),
+        ("list.yaml one.properties", "app/l\tc,d\n"),
+        ("list.yaml list.properties", "app/l[0]\ta\napp/l[1]\tb\n"),
+        ("one.properties list.properties", "app/l[0]\ta\napp/l[1]\tb\n"),
+    ] {
+        desk.sh(&format!("kv apply {files} --prefix app/ --prune"));
+        desk.expect(LIST, stored);
+    }
+
+    desk.fails("kv apply one.properties --prefix app/", 3, "would stay: 'app/l[0]', 'app/l[1]';");
+    desk.sh("kv apply one.properties --prefix app/ --prune");
+    desk.fails("kv apply list.properties --prefix app/", 3, "would stay: app/l;");
+
+    // These are no items, and an export has no lists.
+    desk.sh("kv put app/l/0/owner x; kv put app/l/2fa x; kv put app/l.1 x; kv put copy/app/l/0 x");
+    desk.fails("kv apply one.properties --prefix app/", 0, "nothing to change");
+    desk.fails("kv export app/ | kv apply - --prefix copy/", 0, "4 created");
+}
+
+#[test]
+fn a_later_file_that_is_empty_broken_or_ambiguous_is_named_and_changes_nothing() {
+    let desk = Desk::new();
+    save(&desk, "db: {password: staging}");
+
+    for (text, cause) in [
+        ("", "leave it out"),
+        ("a: [", "not valid YAML"),
+        ("{a: 1, db: ~}", "app/db is empty, but has entries"),
+        ("db: {}", "app/db is empty, but has entries"),
+        ("db.password: prod", "app/db.password would not replace app/db/password"),
+    ] {
+        desk.sh(&format!("echo '{text}' > prod.yaml"));
+        let run = apply(&desk, "prod.yaml --empty-section true", 2);
+        assert!(run.err.contains(cause) && run.err.contains("file is prod.yaml"), "{run:?}");
+    }
+    desk.expect(LIST, "");
 }
 
 #[test]

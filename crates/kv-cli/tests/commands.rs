@@ -438,9 +438,34 @@ fn a_snapshot_on_its_way_is_shown_with_how_far_it_is() {
 }
 
 #[test]
+fn a_list_of_the_keys_of_a_lease_fails_if_it_is_incomplete() {
+    use kv_proto::LeaseReply;
+
+    for (more, code) in [(false, 0), (true, 3)] {
+        let server = Fake::single(move |_| {
+            let keys = vec![b"first".as_slice().into()];
+            let reply =
+                LeaseReply::Remaining { granted_millis: 9, remaining_millis: 8, keys, more };
+            Play::Reply(RpcReply::Lease(reply))
+        });
+
+        for command in ["ttl 1 --keys", "ttl 1 --keys -o json", "revoke 1 --dry-run"] {
+            let run = at(&server, &Vec::from_iter(["lease"].into_iter().chain(command.split(' '))));
+            assert_eq!(run.code, code, "{run:?}");
+            assert!(run.out.contains("first") && run.err.contains("more keys") == more, "{run:?}");
+        }
+    }
+}
+
+#[test]
 fn members_are_changed() {
     let server = Fake::store();
-    expect(&at(&server, &["member", "remove", "1"]), 0, "node 1 was removed\n", "");
+    expect(
+        &at(&server, &["member", "remove", "1", "127.0.0.1:8080"]),
+        0,
+        "node 1 was removed\n",
+        "",
+    );
 
     let promoted = "node 4 will become a voter once it has caught up\n";
     expect(&at(&server, &["member", "promote", "4"]), 0, promoted, "");

@@ -19,7 +19,8 @@ type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The parts of awkward names and values, between bars.
 const NAMES: &str = "a|b|0|1|/|/|/0|/1|.|key|kvs|null|<<|é| |\n|#|: |'|\"|-|\u{feff}|\0";
 const VALUES: &str = "a|1|0|.|-|1.10|true|null|~|{}|[]|'|\"|\\|$|$(touch ran)|`|\n|\t| |#|: |é|\
-                      C:\\temp|!|“|\u{a0}|\u{feff}|\u{ffff}|\n[a]\n|\r|\0|\x1b|\u{85}|\u{2028}";
+                      C:\\temp|:~|*|;|&|(|>|=|!|\
+                      “|\u{a0}|\u{feff}|\u{ffff}|\n[a]\n|\r|\0|\x1b|\u{85}|\u{2028}";
 
 fn client(desk: &Desk) -> Kv {
     Kv::new([desk.server.client_address(1)]).unwrap()
@@ -62,6 +63,7 @@ fn assert_restores_or_rejects(
         inspect(&desk, &pairs);
 
         let apply = format!("kv apply file.{format} --prefix {prefix} --prune");
+        let apply = format!("{apply} --empty-section '{{}}'");
         desk.expect(&apply, "");
         desk.sh(&format!("kv delete {prefix} --prefix; kv put {prefix}extra 1; {apply}"));
         let stored = kv.list(&prefix).map(Result::unwrap);
@@ -107,12 +109,54 @@ fn an_application_gets_sections_lists_and_numbers_back() {
     desk.sh("kv apply app.yaml --prefix app/; kv apply app.yaml --prefix dots. --separator .");
     desk.expect("kv export app/ --format yaml", yaml);
     desk.expect("kv export dots. --format yaml --separator .", yaml);
-    desk.expect("kv export app/db/ --format env", "host='db1'\nport='5432'\nversion='1.10'\n");
+    desk.expect("kv export app/db/ --format env", "host=db1\nport=5432\nversion=1.10\n");
 
     let db = json!({ "host": "db1", "port": 5432, "version": "1.10" });
     let servers = json!([{ "tls": true, "url": "http://a" }, "no"]);
     let document = parsed(&desk.sh("kv export app/ --format json"));
     assert_eq!(document, json!({ "allow": [], "db": db, "servers": servers }));
+}
+
+#[test]
+fn a_variable_has_quotes_only_if_it_needs_them() {
+    let desk = Desk::new();
+    let base64 = "c2l4dHk/".repeat(8);
+    let file = format!(
+        "A=\nB=postgres://u@[::1]:5432/db?ssl=on,a+b%20~\nC=grün€\nD='a b'\nE='~/x'\nF='a#b'\n\
+         G={base64}\nH='{base64}'\nabc=\n"
+    );
+    fs::write(desk.home.path().join("app.env"), &file).unwrap();
+
+    desk.fails("kv apply app.env --prefix app/", 0, "9 created");
+    desk.expect("kv export app/ --format env", &file);
+}
+
+#[test]
+fn a_placeholder_never_hides_a_key() {
+    let desk = Desk::new();
+    desk.sh("kv put a/allow '[]'; kv put a/allow-all x; kv put a/allow/0 x; \
+             kv put b/web/tls '{}'; kv put b/web/tls/ca x");
+
+    for format in ["yaml", "json"] {
+        desk.fails(&format!("kv export a/ --format {format}"), 2, "would hide allow/0");
+        desk.fails(&format!("kv export b/ --format {format}"), 2, "b/web/tls stands for an empty");
+    }
+
+    desk.sh("kv mv a/allow/0 a/allowed");
+    desk.expect("kv export a/ --format yaml", "allow: []\nallow-all: x\nallowed: x\n");
+}
+
+#[test]
+fn a_flag_without_an_effect_on_the_file_causes_a_warning() {
+    let desk = Desk::new();
+    desk.sh("kv put a/b 1; kv put a.b 1");
+    desk.fails("kv export a/ --format env --separator .", 0, "--separator has no effect");
+    desk.fails("kv export a/ --format yaml -o json", 0, "--output json has no effect");
+
+    for rest in ["a. --format env --separator .", "a/ --format json -o json"] {
+        let run = desk.sh(&format!("kv export {rest}"));
+        assert_eq!((run.code, &*run.err), (0, ""));
+    }
 }
 
 #[test]

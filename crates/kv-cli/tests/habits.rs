@@ -142,16 +142,13 @@ fn the_last_change_under_a_prefix_is_undone_in_several_transactions() {
     assert!(run.err.contains("leases have ended"), "{run:?}");
 
     desk.expect(
-        "kv undo p/ --prefix --revision 4; kv list",
+        "kv rollback p/ --to 3; kv list",
         "back at revision 3: 0 restored, 3 deleted\nother\np/a\np/b\n",
     );
 
     // A lease that was added is taken back, but a lock is not taken from its holder.
     desk.sh("kv lease grant 600 --id 8; kv put p/a a --lease 8; kv put p/8 held --lease 8");
-    desk.expect(
-        "kv undo p/ --prefix --revision 4 >/dev/null; kv lease ttl 8 --keys | tail -n +2",
-        "p/8\n",
-    );
+    desk.expect("kv rollback p/ --to 3 >/dev/null; kv lease ttl 8 --keys | tail -n +2", "p/8\n");
 
     desk.fails("kv undo p/ --prefix --since 10", 2, "unit");
     desk.fails("kv undo '' --prefix", 2, "empty");
@@ -247,7 +244,7 @@ fn prefix_is_accepted_wherever_people_add_it() {
     assert_eq!(desk.sh("kv role grant-permission r --prefix=true readwrite app/").code, 0);
 
     // For `import`, and after `--`, the word is data.
-    desk.expect("echo A=1 | kv import - --prefix=true --dry-run=true", "trueA\t1\n");
+    desk.expect("echo /A=1 | kv import - --prefix=true --dry-run=true", "true/A\t1\n");
     desk.expect("kv put -- k --prefix=true; kv get k", "ok\n--prefix=true\n");
 }
 

@@ -174,7 +174,10 @@ fn scalars_keep_their_spelling() {
         "e": "{}", "l": "[]", "s": "",
     });
     for format in ["json", "yaml"] {
-        assert_eq!(read(&["--separator", ".", "--format", format], document), expected);
+        assert_eq!(
+            read(&["--separator=.", "--empty-section={}", "--format", format], document),
+            expected
+        );
     }
 
     let yaml = "no: no\nmode: 010\nnull: 'null'\ntime: 1:30\nb: !!binary aGk=\ns: !!str ~\n---\n";
@@ -222,6 +225,8 @@ fn an_ambiguous_file_names_the_flag_that_resolves_it() {
         (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "--format quorate", json!({"a": "x y"})),
         (r#"{"key":"a","id":1}"#, "--format json", json!({"key": "a", "id": "1"})),
         ("{\n\"key\":\"a\",\"value\":\"1\"}", "--format quorate", json!({"a": "1"})),
+        ("a.b=Shop #1", "--format env", json!({"a.b": "Shop"})),
+        (r#"{"key":"a","value":"1","lease":7}"#, "--ignore-leases", json!({"a": "1"})),
         ("[7]", "--format json", json!({"0": "7"})),
         ("A=$B", "--literal", json!({"A": "$B"})),
         ("export C=1 D=2", "--literal", json!({"C": "1 D=2"})),
@@ -255,11 +260,9 @@ fn lines_that_are_shown_to_be_text_need_no_flag() {
 #[test]
 fn what_may_be_lost_causes_a_warning() {
     let consul = r#"[{"key":"d/","flags":0,"value":""},{"key":"d/a","flags":42,"value":"MQ=="}]"#;
-    let limited = r#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"MQ=="}],"count":4}"#;
 
     for (file, out, warning) in [
         (consul, "d/\t\nd/a\t1\n", "ignored (flags)"),
-        (limited, "a\t1\n", "only 1 of the 4 keys"),
         (r#"{"key":"YQ==","value":"aGk="}"#, "YQ==\taGk=\n", "look like base64"),
         (r#"{"header":{"revision":2}}"#, "", "no keys"),
         ("[]", "", "no keys"),
@@ -268,6 +271,17 @@ fn what_may_be_lost_causes_a_warning() {
         let run = dry(&["-"], file);
         assert!(run.code == 0 && run.out == out && run.err.contains(warning), "{file}: {run:?}");
     }
+}
+
+#[test]
+fn a_listing_that_a_limit_has_cut_off_is_rejected() {
+    let listing = |count: u32| {
+        let record = json!({"key": "YQ==", "value": "MQ=="});
+        json!({"header": {"revision": 2}, "kvs": [record], "count": count}).to_string()
+    };
+
+    assert_rejected(&dry(&["-"], listing(4)), "only 1 of the 4 keys");
+    assert_eq!(read(&[], listing(1)), json!({"a": "1"}));
 }
 
 #[test]
@@ -328,7 +342,10 @@ fn the_name_of_a_file_decides_only_where_its_content_does_not() {
     assert_eq!(named("flow.YML", "{a: 1}").out, "a\t1\n");
     assert_rejected(&named(".env.local", "a: 1"), "NAME=VALUE");
     assert_rejected(&named("app.ini", "a = 1"), ".ini files are not supported");
-    assert_eq!(named("header.toml", "[1]").out, "1\t{}\n");
+    assert_rejected(
+        &named("header.toml", "[1]"),
+        "sections are empty, but a key needs a value: 1;",
+    );
 
     for (name, expected) in
         [("a.env", "a.b\t1\n"), ("a.toml", "a/b\t1\n"), ("a.properties", "a.b\t1 #2\n")]
@@ -341,7 +358,8 @@ fn the_name_of_a_file_decides_only_where_its_content_does_not() {
 #[test]
 fn a_guessed_format_is_named() {
     for (file, format, expected) in [
-        ("a.b=Shop #1", ".env", "a.b\tShop\n"),
+        ("A=Shop #1", ".env", "A\tShop\n"),
+        ("a.b=Shop", ".env", "a.b\tShop\n"),
         ("//host/:token=1", ".env", "//host/:token\t1\n"),
         ("a: 1", "YAML", "a\t1\n"),
         ("z = 1\n[a]\nb = 2", "TOML", "z\t1\na/b\t2\n"),
@@ -400,7 +418,7 @@ ports = []
         "at": "2026-01-02 03:04:05.60Z", "a/b.c/path": "C:\\temp", "a/b.c/text": "é\t",
         "long": "one two", "empty": "{}", "hosts/0/ports": "[]", "hosts/1": "{}",
     });
-    assert_eq!(read(&[], file), expected);
+    assert_eq!(read(&["--empty-section={}"], file), expected);
 }
 
 #[test]

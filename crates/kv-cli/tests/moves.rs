@@ -196,23 +196,20 @@ fn later_writes_do_not_hide_a_move_from_undo() {
     let desk = desk("a/1 a/2");
     let moved = desk.sh("kv mv a/ b/ --prefix; kv put b/1 edited; kv put b/2 edited");
 
-    for undo in ["b/1", "b/ --prefix"] {
-        desk.fails(&format!("kv undo {undo} --revision 4"), 3, "moved the value of a/1 to b/1");
+    for undo in ["undo b/1 --revision 4", "rollback b/ --to 3"] {
+        desk.fails(&format!("kv {undo}"), 3, "moved the value of a/1 to b/1");
     }
 
     desk.sh("kv put a/2 new");
     assert_eq!(desk.follow(&moved, "undo").code, 3);
-    desk.expect("kv undo b/ --prefix --revision 4 --force >&2; kv list b/", "");
+    desk.expect("kv rollback b/ --to 3 --force >&2; kv list b/", "");
 }
 
 #[test]
 fn a_value_that_has_moved_out_and_back_does_not_stop_an_undo() {
     let desk = desk("app/db app/cfg");
     desk.sh("kv mv app/db tmp; kv mv tmp app/db; kv put app/cfg wrong");
-    desk.expect(
-        "kv undo app/ --prefix --revision 4",
-        "back at revision 3: 1 restored, 0 deleted\n",
-    );
+    desk.expect("kv rollback app/ --to 3", "back at revision 3: 1 restored, 0 deleted\n");
 }
 
 #[test]

@@ -16,9 +16,10 @@ const APPLY_PAGE: &str = include_str!("../../../docs/use/apply.md");
 const WRAPPER: &str = "if [ -e fault ]; then . ./fault; fi; exec \"$kv\" \"$@\"";
 
 /// The programs that the examples call.
-const PROGRAMS: [(&str, &str); 5] = [
+const PROGRAMS: [(&str, &str); 6] = [
     ("kv-cli", WRAPPER),
     ("systemctl", "echo \"$@\" >> reloads"),
+    ("chgrp", "[ -e \"$2\" ]"),
     ("server", "echo \"$host\" > seen; exec sleep 600"),
     ("work", "echo \"job: $1\" >> done"),
     ("migrate", "echo migrated >> log; [ ! -e broken ]"),
@@ -148,26 +149,44 @@ fn a_migration_runs_until_it_succeeds_and_not_again_after_a_timeout() {
 }
 
 #[test]
-fn a_file_goes_from_git_through_staging_to_a_service() {
-    assert_eq!(APPLY_PAGE.matches("```sh\n").count(), 4, "every example needs a test");
+fn each_environment_gets_its_own_values_from_git() {
+    assert_eq!(APPLY_PAGE.matches("```sh\n").count(), 5, "every example needs a test");
 
     let node = Node::start();
     write(&node, "app.yaml", "host: db1\n");
     assert_eq!(Example::run(&node, "Run it in CI"), Some(0));
-    assert_eq!(Example::run(&node, "Promote"), Some(0));
 
-    let _watch = Example::start(&node, "Give an application", 0);
-    wait_until("the first reload", || node.file("reloads") == "reload web\n");
+    write(&node, "base.yaml", "host: db2\npassword: none\n");
+    write(&node, "staging.yaml", "password: test\n");
+    write(&node, "prod.yaml", "password: real\n");
+    assert_eq!(Example::run(&node, "Share a file"), Some(0));
+    node.expect(&[
+        (&["get", "staging/password"], 0, "test\n"),
+        (&["get", "prod/password"], 0, "real\n"),
+    ]);
+
+    let _server = Example::start(&node, "Give a program", 0);
+    wait_until("the variable", || node.file("seen") == "db2\n");
+}
+
+#[test]
+fn a_service_gets_its_file_exactly_as_it_is_in_git() {
+    let node = Node::start();
     let dir = node.dir.path();
+    fs::create_dir(dir.join("config")).expect("a directory");
+    let deploy = |text: &str| {
+        write(&node, "config/web.yaml", text);
+        assert_eq!(Example::run(&node, "Give a service"), Some(0));
+    };
+
+    let first = "routes:\n  /z: a\n  /a: b\ndebug: False\n";
+    deploy(first);
+    let _watch = Example::start(&node, "Give a service", 1);
+    wait_until("the first reload", || node.file("reloads") == "reload web\n");
     fs::hard_link(dir.join("web.yaml"), dir.join("link")).expect("a link");
 
-    write(&node, "app.yaml", "host: db2\nport: 1\n");
-    assert_eq!(Example::run(&node, "Run it in CI"), Some(0));
-    assert_eq!(Example::run(&node, "Promote"), Some(0));
+    deploy("debug: True");
     wait_until("the second reload", || node.file("reloads").lines().count() == 2);
-    assert_eq!(node.file("web.yaml"), "host: db2\nport: 1\n");
-    assert_eq!(node.file("link"), "host: db1\n", "a reader could have seen half a file");
-
-    let _server = Example::start(&node, "Give an application", 1);
-    wait_until("the variable", || node.file("seen") == "db2\n");
+    assert_eq!(node.file("web.yaml"), "debug: True");
+    assert_eq!(node.file("link"), first, "a reader could have seen half a file");
 }

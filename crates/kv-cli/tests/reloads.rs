@@ -4,6 +4,7 @@ use std::fs;
 
 use kv_testkit::wait_until;
 
+use crate::desk::Desk;
 use crate::live::Node;
 
 /// Changes 40 keys in one revision.
@@ -38,9 +39,9 @@ fn a_command_runs_at_the_start_for_each_change_and_once_for_all_changes_during_a
 }
 
 #[test]
-fn a_folder_without_the_flag_for_a_prefix_causes_a_warning() {
-    let node = Node::start();
-    node.spawn(&["watch", "app/", "--batch", "--exec", "true"]).says("add --prefix");
+fn a_folder_without_the_flag_for_a_prefix_is_rejected() {
+    // The command ends a watch that has started after all.
+    Desk::new().fails("kv watch app/ --batch --exec sh -c 'kill $PPID'; :", 2, "add --prefix");
 }
 
 #[test]

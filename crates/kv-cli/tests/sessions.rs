@@ -128,29 +128,54 @@ fn the_lines_of_a_pasted_value_are_never_commands() {
 }
 
 #[test]
-fn a_password_in_a_name_causes_a_warning() {
+fn a_password_in_a_name_is_rejected_without_being_repeated() {
     let desk = Desk::new();
 
-    for (line, code) in [
-        ("echo secret | kv user add a:secret", 0),
-        ("echo secret >f; kv user add b:secret --new-password-file f", 0),
-        ("echo secret >f; echo user add c:secret --new-password-file f | kv", 0),
-        ("kv user add d:secret </dev/null", 2),
+    for line in [
+        "echo secret | kv user add a:secret",
+        "echo other >f; kv user add b:secret --new-password-file f",
+        "echo secret >f; echo user add c:secret --new-password-file f | kv",
+        "kv user add d:secret </dev/null",
     ] {
         let run = desk.sh(line);
-        assert!(run.code == code && run.err.contains("NAME:PASSWORD"), "{run:?}");
+        assert!(run.code == 2 && run.err.contains("NAME:PASSWORD"), "{run:?}");
         assert!(!run.err.contains("secret"), "{run:?}");
     }
-    desk.expect("kv user list", "a:secret\t\nb:secret\t\nc:secret\t\n");
+    desk.expect("kv user list", "");
 }
 
 #[test]
 fn a_name_may_contain_a_colon() {
     let desk = Desk::new();
 
-    desk.sh("kv user add a:1 --no-password; echo pw >f; kv user add b:2 --new-password-file f");
-    desk.fails("echo pw | kv user add c:3", 0, "part of the name");
-    desk.expect("kv user list", "a:1\t\nb:2\t\nc:3\t\n");
+    desk.sh("kv user add a:1 --no-password; echo pw | kv user add b:2 --force");
+    desk.expect("kv user list", "a:1\t\nb:2\t\n");
+}
+
+#[test]
+fn an_empty_key_grants_nothing_and_all_keys_need_their_flag() {
+    let desk = Desk::new();
+    desk.sh("kv role add web");
+
+    for selection in ["--prefix", "--from-key", "--to z"] {
+        desk.fails(&format!("kv role grant web readwrite \"$UNSET\" {selection}"), 2, "--all");
+    }
+    desk.expect("kv role get web", "");
+
+    for keys in ["--all", "'' --prefix"] {
+        desk.expect("kv role grant web read --all", "role web may read all keys\n");
+        desk.expect(&format!("kv role revoke web {keys} >/dev/null; kv role get web"), "");
+    }
+}
+
+#[test]
+fn audit_prints_every_record_unless_it_is_given_a_limit() {
+    let desk = Desk::new();
+    desk.sh("kv role add web; seq 120 | sed 's/.*/put key &/' | kv");
+
+    let count = |flags| desk.sh(&format!("kv audit key {flags}")).out.lines().count();
+    kv_testkit::wait_until("all records", || count("--limit 999") == 120);
+    assert_eq!((count(""), count("--limit 7")), (120, 7));
 }
 
 #[test]

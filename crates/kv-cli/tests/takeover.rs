@@ -230,6 +230,26 @@ fn users_passwords_and_permissions_are_imported_and_in_force() {
 }
 
 #[test]
+fn a_user_that_exists_already_gets_its_password_from_etcd() {
+    let server = Cluster::in_process(1);
+    server.wait_for_features();
+    let mut client = server.client();
+    for name in ["root", "ann"] {
+        client.add_user(name, Some("earlier".into())).expect("a user");
+    }
+    assert_eq!(run(&server, &["user", "grant", "root", "root"]).code, 0);
+    assert_eq!(run(&server, &["auth", "enable"]).code, 0);
+
+    let file = SNAPSHOT.replace("3.4.23", "3.7.4-users");
+    let import = run(&server, &["--user", "root:earlier", "import", "--from-snapshot", &file]);
+    assert_eq!(import.code, 0, "{import:?}");
+
+    for (login, code) in [("ann:secret", 0), ("root:toor", 0), ("ann:earlier", 6)] {
+        assert_eq!(run(&server, &["--user", login, "get", "a"]).code, code, "{login}");
+    }
+}
+
+#[test]
 fn a_file_of_another_kind_is_rejected_with_the_command_that_loads_it() {
     let server = Cluster::in_process(1);
     let dir = TempDir::new().expect("a directory");

@@ -74,6 +74,7 @@ fn a_second_undo_says_that_it_brings_the_change_back() {
     let desk = desk();
     let first = desk.sh("kv put app/K1 wrong; kv undo app/ --prefix");
     assert!(first.code == 0 && first.err.contains("to go further back"), "{first:?}");
+    assert!(first.err.contains(" rollback --to 1 app/"), "{first:?}");
 
     let second = desk.sh("kv undo app/ --prefix");
     assert!(second.err.contains("warning: revision 6 had itself reverted"), "{second:?}");
@@ -142,7 +143,7 @@ fn a_printed_undo_goes_to_its_own_cluster() {
     let desk = Desk::new();
     let other = Desk::new();
     other.sh("kv put app/db precious");
-    let import = desk.sh("echo A=1 | KV_ENDPOINTS=$SERVER kv import - --prefix app/db");
+    let import = desk.sh("echo /A=1 | KV_ENDPOINTS=$SERVER kv import - --prefix app/db");
 
     assert_eq!(
         other.follow(&import, "undo").out,
@@ -188,7 +189,7 @@ fn a_lock_stays_with_its_new_holder() {
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600); kv del app/lock; \
              kv put app/lock bob --lease $(kv lease grant 600)");
 
-    desk.expect("kv undo app/ --prefix --revision 3 >&2; kv get app/lock", "bob\n");
+    desk.expect("kv rollback app/ --to 2 >&2; kv get app/lock", "bob\n");
 }
 
 #[test]
@@ -260,7 +261,7 @@ fn an_undo_loses_no_value_that_was_moved_from_a_key_with_a_new_holder() {
     desk.sh("kv lease grant 600 --id 1f; kv lease grant 600 --id 2f; kv put app/a only --lease 1f");
     desk.sh("kv put app/b other; kv mv app/a app/b --force; kv put app/a new --lease 2f");
 
-    desk.fails("kv undo app/ --prefix --revision 4", 3, "--force");
+    desk.fails("kv rollback app/ --to 3", 3, "--force");
     desk.expect("kv get app/b", "only\n");
 }
 
@@ -281,12 +282,8 @@ fn an_undo_names_a_key_that_regains_a_lease() {
     let desk = Desk::new();
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600)");
 
-    for undo in ["app/lock", "app/ --prefix", "app/ --prefix --revision 3"] {
-        desk.fails(
-            &format!("kv del app/lock; kv undo {undo}"),
-            0,
-            "app/lock gets its earlier lease",
-        );
+    for undo in ["undo app/lock", "undo app/ --prefix", "rollback app/ --to 2"] {
+        desk.fails(&format!("kv del app/lock; kv {undo}"), 0, "app/lock gets its earlier lease");
     }
 }
 
@@ -331,7 +328,7 @@ fn a_dry_run_lists_what_the_undo_does_and_writes_nothing() {
     let desk = Desk::new();
     desk.sh("kv put a/edited 1; kv put a/gone 2; kv put a/edited 3; kv del a/gone; kv put a/new 4");
 
-    let run = desk.sh("kv undo a/ --prefix --revision 4 --dry-run");
+    let run = desk.sh("kv rollback a/ --to 3 --dry-run");
     assert_eq!(run.out, "restore\ta/edited\nrecreate\ta/gone\ndelete\ta/new\n");
     assert!(run.err.contains("2 would be restored, 1 would be deleted"), "{run:?}");
     desk.expect("kv undo a/new --dry-run", "delete\ta/new\n");
@@ -341,7 +338,7 @@ fn a_dry_run_lists_what_the_undo_does_and_writes_nothing() {
     assert_eq!(json["changes"][0]["current"]["value"], "3");
     assert_eq!(json["changes"][0]["restored"]["value"], "1");
 
-    desk.expect("kv undo a/ --prefix --revision 4", "back at revision 3: 2 restored, 1 deleted\n");
+    desk.expect("kv rollback a/ --to 3", "back at revision 3: 2 restored, 1 deleted\n");
 }
 
 #[test]
@@ -353,7 +350,7 @@ fn a_key_that_keeps_changing_is_named_and_can_be_skipped() {
     thread::scope(|scope| {
         let user = scope.spawn(|| {
             // An attempt may fit between two writes.
-            let undo = |_| desk.sh("kv undo app/ --prefix --revision 5 --skip app/K1");
+            let undo = |_| desk.sh("kv rollback app/ --to 4 --skip app/K1");
             let stopped = (0..1000).map(undo).find(|run| run.code != 0).unwrap();
             assert!(stopped.code == 3 && stopped.err.contains("changed 'app/it'"), "{stopped:?}");
             assert_eq!(desk.follow(&stopped, "to skip").code, 0);
@@ -368,19 +365,81 @@ fn a_key_that_keeps_changing_is_named_and_can_be_skipped() {
 }
 
 #[test]
-fn an_undo_warns_about_the_objects_of_kubernetes_only() {
-    let desk = Desk::new();
-    desk.sh("kv put /registry/namespaces/shop x; kv del /registry/namespaces/shop");
+fn an_undo_writes_an_object_of_kubernetes_only_with_force() {
+    for words in [
+        "undo /registry/namespaces/shop",
+        "undo /registry/namespaces/shop --revision 3-3",
+        "undo /registry/ --prefix",
+        "undo /registry/ --prefix --revision 3-3",
+        "rollback /registry/ --to 2",
+    ] {
+        let desk = Desk::new();
+        desk.sh("kv put /registry/namespaces/shop x; kv del /registry/namespaces/shop");
 
-    for words in
-        ["namespaces/shop --dry-run", " --prefix --dry-run", "namespaces/shop", " --prefix"]
-    {
-        let run = desk.sh(&format!("kv undo /registry/{words}"));
-        assert!(run.code == 0 && run.err.contains("shop belongs to Kubernetes"), "{run:?}");
+        for flag in ["--dry-run", ""] {
+            desk.fails(&format!("kv {words} {flag}"), 3, "shop belongs to Kubernetes");
+        }
+        desk.expect("kv list", "");
+
+        desk.expect(&format!("kv {words} --force >&2; kv list"), "/registry/namespaces/shop\n");
     }
+}
 
-    let run = desk.sh("kv put /registry/billing/1 host; kv undo /registry/billing/1");
-    assert!(run.code == 0 && !run.err.contains("Kubernetes"), "{run:?}");
+#[test]
+fn other_keys_beside_the_objects_of_kubernetes_are_reverted() {
+    let desk = Desk::new();
+    desk.expect("kv put /registry/billing/1 a >&2; kv undo /registry/billing/1 >&2; kv list", "");
+
+    desk.sh("kv put /registry/billing/1 b; kv put /registry/pods/shop/web x");
+    desk.fails("kv rollback /registry/ --to 3", 3, "web belongs to Kubernetes");
+    desk.expect("kv list", "/registry/pods/shop/web\n");
+}
+
+#[test]
+fn a_dead_registration_returns_only_with_force() {
+    let desk = Desk::new();
+    desk.sh("kv lease grant 600 --id 7; kv put services/web up --lease 7; kv del services/web");
+    desk.expect("kv undo services/web >&2; kv lease ttl 7 --keys | tail -n +2", "services/web\n");
+
+    desk.sh("kv lease revoke 7");
+    for flags in ["", "--dry-run", "--revision 5"] {
+        desk.fails(&format!("kv undo services/web {flags}"), 3, "add --force");
+    }
+    desk.expect("kv rollback services/ --to 4 >&2; kv list", "");
+
+    desk.expect("kv undo services/web --force >&2; kv list", "services/web\n");
+}
+
+#[test]
+fn a_released_lock_returns_only_with_force() {
+    let desk = Desk::new();
+    desk.sh("kv lease grant 600 --id 1f; kv put lock/1f '' --lease 1f; kv del lock/1f");
+
+    desk.fails("kv undo lock/1f", 3, "looks like a lock");
+    desk.expect("kv list", "");
+    desk.expect("kv undo lock/1f --force >&2; kv lease ttl 1f --keys | tail -n +2", "lock/1f\n");
+}
+
+#[test]
+fn a_bare_revision_reverts_no_later_change_of_the_prefix() {
+    for (choice, left) in [("only revision 3", "a/x\tgood\na/y\tnew\n"), ("later", "a/x\tgood\n")] {
+        let desk = Desk::new();
+        desk.sh("kv put a/x good; kv put a/x bad; kv put a/y new");
+
+        let undo = desk.sh("kv undo a/ --prefix --revision 3");
+        assert!(undo.code == 2 && undo.err.contains("revision 4 has changed a/y"), "{undo:?}");
+        desk.expect("kv list --values", "a/x\tbad\na/y\tnew\n");
+
+        assert_eq!(desk.follow(&undo, choice).code, 0);
+        desk.expect("kv list --values", left);
+    }
+}
+
+#[test]
+fn a_bare_revision_is_reverted_if_only_other_prefixes_have_changed_since() {
+    let desk = Desk::new();
+    desk.sh("kv put a/x good; kv put a/x bad; kv put b/y new");
+    desk.expect("kv undo a/ --prefix --revision 3", "back at revision 2: 1 restored, 0 deleted\n");
 }
 
 #[test]
@@ -399,7 +458,7 @@ fn one_revision_of_one_key_is_undone_unless_that_loses_a_value() {
 fn a_rollback_has_its_own_command_and_undo_says_when_it_is_one() {
     let desk = Desk::new();
     desk.sh("kv put db good; kv put db bad; kv put db-replica new");
-    desk.fails("kv undo db --prefix --revision 3 --dry-run", 0, "--revision 3-3 means only");
+    desk.fails("kv undo db --revision 3 --dry-run", 0, "--revision 3-3 means only");
 
     desk.fails("kv rollback db", 2, "--to");
     desk.fails("kv rollback '' --to 2", 2, "the prefix is empty");

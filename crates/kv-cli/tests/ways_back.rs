@@ -1,10 +1,9 @@
 //! A change of many keys can be seen beforehand, and reverted afterwards.
 
 use kv_client::kv_proto::Setting;
-use kv_testkit::{programs, wait_until};
+use kv_testkit::wait_until;
 
 use crate::desk::Desk;
-use crate::prompt::Person;
 use crate::runs::parsed;
 
 #[test]
@@ -239,24 +238,34 @@ fn the_history_has_times_in_a_cluster_without_users() {
 }
 
 #[test]
-fn an_ambiguous_argument_is_rejected_only_at_a_terminal() {
+fn a_time_with_two_meanings_is_rejected() {
     let desk = Desk::new();
     desk.sh("kv put app/a 1");
 
-    for (line, spellings) in [
-        ("rollback app/ --since 14:05:30", ["'today 14:05:30'", "14h5m30s"]),
-        ("undo app/a --since 14:05:30", ["'today 14:05:30'", "14h5m30s"]),
-    ] {
-        let mut program = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
-        program.args(["--endpoints", &desk.server.client_address(1)]);
-        let mut person = Person::running(&mut program);
-        person.sees("kv> ");
-        person.types(format!("{line}\r").as_bytes());
-        for spelling in spellings {
-            person.sees(spelling);
+    for command in ["rollback app/", "undo app/a", "diff app/", "audit"] {
+        for spelling in ["'today 14:05:30'", "14h5m30s"] {
+            desk.fails(&format!("kv {command} --since 14:05:30"), 2, spelling);
         }
+        desk.fails(&format!("kv {command} --since 10"), 2, "unit");
     }
 
     desk.expect("kv get app/a", "1\n");
-    desk.fails("kv rollback app/ --since 14:05:30", 0, "is a duration");
+    desk.expect("kv rollback app/ --since 14h5m30s >&2; kv list", "");
+}
+
+#[test]
+fn a_setting_whose_unit_is_missing_discards_no_history() {
+    let desk = Desk::new();
+
+    for (name, bare, meant) in [("keep-time", "72", "72h"), ("quota", "8", "8GiB")] {
+        let (set, get) = (format!("kv config set {name}"), format!("kv config get {name}"));
+        let before = desk.sh(&get).out;
+        desk.fails(&format!("{set} {bare}"), 2, &format!("write {meant}"));
+        desk.expect(&get, &before);
+
+        desk.expect(&format!("{set} {meant} >&2; {get}"), &format!("{meant}\n"));
+    }
+
+    desk.expect("kv config set keep-time 0", "keep-time is 0ms\n");
+    desk.expect("kv config set quota 2147483648", "quota is 2GiB\n");
 }

@@ -7,10 +7,10 @@ use std::vec;
 use futures_lite::stream;
 use kv_proto::{
     Compact, CompactReply, Delete, DeleteReply, KeyValue, LeaseCommand, LeaseQuery, LeaseReply,
-    Put, PutReply, Range, RangeReply, Revision, RpcError, Transaction, TransactionReply,
+    Put, PutReply, Range, RangeReply, Revision, RpcError, Transaction,
 };
 
-use crate::answer::Answer;
+use crate::answer::{Answer, TransactionAnswer};
 use crate::config::{Config, Options};
 use crate::counter_locks::CounterLocks;
 use crate::error::Error;
@@ -174,7 +174,7 @@ impl AsyncKv {
     pub async fn transaction(
         &self,
         transaction: &Transaction<'_>,
-    ) -> Result<Answer<TransactionReply>, Error> {
+    ) -> Result<TransactionAnswer, Error> {
         self.session().transaction(transaction).await
     }
 

@@ -79,12 +79,14 @@ impl Failure {
             // The end of the call cuts the last attempt short, which says nothing about the server.
             Self::TimedOut => 0,
             Self::NotSent(reason) if waiting_reason(reason).is_none() => 1,
-            Self::NotSent(_) | Self::Mismatch(_) => 2,
+            // Any node that may be of this client's cluster outranks those of another one.
+            Self::Mismatch(mismatch) if mismatch.is_foreign() => 2,
+            Self::NotSent(_) | Self::Mismatch(_) => 3,
             // A redirect only says that a leader exists, not why that leader did not respond.
-            Self::Rejected(RpcError::NotLeader { .. }) => 3,
-            Self::DeadEnd(_) => 4,
-            Self::NoResponse(_) => 5,
-            Self::Rejected(_) => 6,
+            Self::Rejected(RpcError::NotLeader { .. }) => 4,
+            Self::DeadEnd(_) => 5,
+            Self::NoResponse(_) => 6,
+            Self::Rejected(_) => 7,
         }
     }
 

@@ -50,13 +50,13 @@ impl Client {
 
     /// Adds a user. Without a password, it can log in only with a client certificate.
     pub fn add_user(&mut self, name: &str, password: Option<Secret>) -> Result<Answer<()>, Error> {
-        let hash = password.map(|password| self.hash(password)).transpose()?;
+        let hash = password.map(|password| self.hash_password(password)).transpose()?;
         self.change_auth(AuthCommand::AddUser { name: name.into(), hash })
     }
 
     /// Changes a user's password, which ends its logins.
     pub fn set_password(&mut self, name: &str, password: Secret) -> Result<Answer<()>, Error> {
-        let hash = self.hash(password)?;
+        let hash = self.hash_password(password)?;
         self.change_auth(AuthCommand::SetPassword { name: name.into(), hash })
     }
 
@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Has the server hash a password, so that the command in the log contains only the hash.
-    fn hash(&mut self, password: Secret) -> Result<Secret, Error> {
+    pub fn hash_password(&mut self, password: Secret) -> Result<Secret, Error> {
         self.ask(AuthCall::Hash(password), |reply| match auth(reply)? {
             AuthReply::Hash(hash) => Some(hash),
             _ => None,

@@ -12,7 +12,7 @@ use kv_proto::{
 
 use crate::answer::WRONG_REPLY;
 use crate::client::Client;
-use crate::connection::{Connection, ConnectionError, Connector};
+use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
 use crate::error::{Error, with_hint};
 use crate::pin::OpenError;
@@ -60,13 +60,24 @@ impl Client {
         let deadline = Deadline::after(timeout);
         let mut last_failure = (String::new(), "timed out before the first attempt".to_owned());
 
+        let mut foreign = None;
+        let mut has_found_own = false;
+
         let addresses = self.endpoints().all();
         for (tried, address) in addresses.iter().enumerate() {
             // A node that hangs must leave time for the remaining ones.
             let untried = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
             let attempt_deadline = deadline.part(untried);
 
-            match Backup::begin(address, self.connector(), timeout, options, &attempt_deadline) {
+            let opened = self.connector().open_admitted(address, &attempt_deadline);
+            match &opened {
+                Err(OpenError::Mismatch(why)) if why.is_foreign() => foreign = Some(*why),
+                Ok(_) | Err(OpenError::Mismatch(_)) => has_found_own = true,
+                Err(OpenError::Connection(_)) => {}
+            }
+
+            let begin = |it| Backup::begin(it, timeout, options, &attempt_deadline);
+            match opened.map_err(OpenError::flatten).and_then(begin) {
                 Ok(backup) => return Ok(backup),
                 Err(ConnectionError::Refused(error)) if !error.is_temporary() => {
                     return Err(Error::Server(error));
@@ -78,23 +89,23 @@ impl Client {
             }
         }
 
+        if let Some(why) = foreign.filter(|_| !has_found_own) {
+            return Err(why.into_permanent());
+        }
+
         let (address, reason) = last_failure;
         Err(Error::Unavailable { waited: deadline.allowed(), address, reason })
     }
 }
 
 impl Backup {
-    /// Connects to one node, and fetches the first piece to see whether the node provides a backup.
+    /// Fetches the first piece, to see whether the node provides a backup.
     fn begin(
-        address: &str,
-        connector: &Connector,
+        mut connection: Connection,
         timeout: Duration,
         options: BackupOptions,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let mut connection =
-            connector.open_admitted(address, deadline).map_err(OpenError::flatten)?;
-
         let version = connection.welcome().version;
         if version < SINCE_VERSION {
             return Err(ConnectionError::Refused(kv_proto::Error::UnsupportedVersion {

@@ -6,11 +6,10 @@ use kv_proto::standby::{StandbyCommand, StandbyStatus};
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, ClusterSettings, Command, Compact, CompactReply, Delete,
     DeleteReply, Import, KeyValue, LeaseCommand, LeaseQuery, LeaseReply, MemberCommand, Put,
-    PutReply, Range, RangeReply, Rpc, RpcReply, SettingsChange, Transaction, TransactionReply,
-    Write,
+    PutReply, Range, RangeReply, Rpc, RpcReply, SettingsChange, Transaction, Write,
 };
 
-use crate::answer::Answer;
+use crate::answer::{Answer, TransactionAnswer};
 use crate::background::block_on;
 use crate::client::Client;
 use crate::error::Error;
@@ -83,7 +82,7 @@ impl Client {
     pub fn transaction(
         &mut self,
         transaction: &Transaction<'_>,
-    ) -> Result<Answer<TransactionReply>, Error> {
+    ) -> Result<TransactionAnswer, Error> {
         block_on(self.session.transaction(transaction))
     }
 

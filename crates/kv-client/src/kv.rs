@@ -2,10 +2,10 @@
 
 use kv_proto::{
     Compact, CompactReply, Delete, DeleteReply, KeyValue, LeaseCommand, LeaseQuery, LeaseReply,
-    Put, PutReply, Range, RangeReply, Revision, Transaction, TransactionReply,
+    Put, PutReply, Range, RangeReply, Revision, Transaction,
 };
 
-use crate::answer::Answer;
+use crate::answer::{Answer, TransactionAnswer};
 use crate::async_kv::AsyncKv;
 use crate::background::block_on;
 use crate::client::Client;
@@ -237,10 +237,7 @@ impl Kv {
     /// # Errors
     ///
     /// Same as [`put`](Self::put). A failed comparison is not an error.
-    pub fn transaction(
-        &self,
-        transaction: &Transaction<'_>,
-    ) -> Result<Answer<TransactionReply>, Error> {
+    pub fn transaction(&self, transaction: &Transaction<'_>) -> Result<TransactionAnswer, Error> {
         block_on(self.0.transaction(transaction))
     }
 

@@ -104,6 +104,7 @@ mod version;
 pub mod watch;
 mod watches;
 
+pub use answer::TransactionAnswer;
 pub use asynchronous::{AsyncKv, AsyncWatcher};
 pub use auth::AuthStatus;
 pub use backup::{Backup, BackupOptions};

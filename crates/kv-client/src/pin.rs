@@ -7,12 +7,14 @@
 //! 3. A node that has no timeline at the handshake is asked for it. It responds ahead of the first
 //!    result from a state with a timeline, so the client has no such result without the timeline.
 //! 4. A password or a token goes only to a node that matches the pin.
+//! 5. The pin never changes, because revisions, leases and write IDs mean nothing in another
+//!    cluster. So a client that finds only nodes of another cluster fails with a permanent error.
 
 use std::sync::{Arc, OnceLock};
 
-use kv_proto::{AdminReply, RpcReply, RpcResponse};
+use kv_proto::{AdminReply, RpcError, RpcReply, RpcResponse};
 
-use crate::error::ConnectionError;
+use crate::error::{ConnectionError, Error};
 
 /// The ID of the request for the timeline. Other requests count up from 1.
 pub(crate) const TIMELINE_REQUEST: u64 = u64::MAX;
@@ -39,6 +41,19 @@ pub(crate) enum Mismatch {
     OtherTimeline,
     #[error("the node does not have the state of this cluster yet")]
     NoTimeline,
+}
+
+impl Mismatch {
+    /// Returns false for a node that may still be catching up with the cluster.
+    pub(crate) fn is_foreign(self) -> bool {
+        self != Self::NoTimeline
+    }
+
+    /// Returns the error of a client that has found no node of its own cluster either.
+    pub(crate) fn into_permanent(self) -> Error {
+        RpcError::invalid(format!("{self}: after a restore, read the keys again with a new client"))
+            .into()
+    }
 }
 
 impl ClusterPin {

@@ -14,11 +14,11 @@ use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::{
     AdminCall, AdminReply, Command, Compact, CompactReply, Delete, DeleteReply, Forward, KeyValue,
     LeaseCommand, LeaseQuery, LeaseReply, Limits, Outcome, Put, PutReply, Range, RangeReply, Rpc,
-    RpcError, RpcReply, Transaction, TransactionReply, Write, WriteId, WriteOutcome,
+    RpcError, RpcReply, Transaction, Write, WriteId, WriteOutcome,
 };
 use log::debug;
 
-use crate::answer::{Answer, WRONG_REPLY};
+use crate::answer::{Answer, TransactionAnswer, WRONG_REPLY};
 use crate::attempt::{FailedAttempt, Failure};
 use crate::background::{locked, sleep};
 use crate::clock::since_boot;
@@ -134,8 +134,10 @@ impl Session {
     pub(crate) async fn transaction(
         &mut self,
         transaction: &Transaction<'_>,
-    ) -> Result<Answer<TransactionReply>, Error> {
-        self.write(&Write::Transaction(transaction.clone()), reply!(Transaction)).await
+    ) -> Result<TransactionAnswer, Error> {
+        let write = Write::Transaction(transaction.clone());
+        let Answer { header, reply } = self.write(&write, reply!(Transaction)).await?;
+        Ok(TransactionAnswer { header, reply })
     }
 
     pub(crate) async fn compact(
@@ -346,6 +348,7 @@ impl Session {
         let mut route = Route::Direct;
         let mut free_redirects = FREE_REDIRECTS;
         let mut most_informative: Option<FailedAttempt> = None;
+        let mut attempts = 0;
 
         loop {
             let address = self.endpoints.current().to_owned();
@@ -398,12 +401,20 @@ impl Session {
             // Give up if no time would be left after the pause.
             let latest = FailedAttempt { address, failure: self.explain(failure) };
             let failed = latest.or(most_informative.take());
+            attempts += 1;
             if deadline.remaining().is_none_or(|left| left <= pause) {
                 let address = failed.address;
                 let reason = failed.failure.reason();
+                let has_tried_all = attempts >= self.endpoints.all().len();
                 return Err(match call {
                     Rpc::WriteOnce(..) if retry.is_in_doubt() => {
                         Error::NoAnswer { address, reason }
+                    }
+                    _ if let Failure::Mismatch(why) = failed.failure
+                        && why.is_foreign()
+                        && has_tried_all =>
+                    {
+                        why.into_permanent()
                     }
                     _ => Error::Unavailable { waited: deadline.allowed(), address, reason },
                 });

@@ -1,11 +1,8 @@
 //! A builder for transactions.
 
-use kv_proto::{
-    Compare, Delete, Operation, Operator, Put, Range, Revision, Target, Transaction,
-    TransactionReply,
-};
+use kv_proto::{Compare, Delete, Operation, Operator, Put, Range, Revision, Target, Transaction};
 
-use crate::answer::Answer;
+use crate::answer::TransactionAnswer;
 use crate::async_kv::AsyncKv;
 use crate::error::Error;
 use crate::kv::Kv;
@@ -146,8 +143,8 @@ impl Txn<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the request fails. For a failed comparison, see [`TransactionReply::succeeded`].
-    pub fn commit(self) -> Result<Answer<TransactionReply>, Error> {
+    /// Fails if the request fails. For a failed comparison, see [`TransactionAnswer`].
+    pub fn commit(self) -> Result<TransactionAnswer, Error> {
         self.kv.transaction(&self.transaction)
     }
 }
@@ -158,7 +155,7 @@ impl AsyncTxn<'_> {
     /// # Errors
     ///
     /// Same as [`Txn::commit`].
-    pub async fn commit(self) -> Result<Answer<TransactionReply>, Error> {
+    pub async fn commit(self) -> Result<TransactionAnswer, Error> {
         self.kv.transaction(&self.transaction).await
     }
 }

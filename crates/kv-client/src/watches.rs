@@ -17,13 +17,14 @@
 //!    from the others still reports its status and its old progress.
 //!
 //! Nodes of release 0.1.0, which has no watches, and nodes of another cluster are skipped. The
-//! watches end if all nodes are like that, for example after a backup was restored.
+//! watches end if all nodes are like that, for example after a backup was restored. An address
+//! that does not respond delays that by the client's timeout.
 
 use std::collections::HashMap;
 use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 use kv_proto::{Event, Range, Revision, Rpc, RpcError, RpcReply, RpcResponse, Watch};
@@ -35,9 +36,9 @@ use crate::attempt::{ATTEMPT_PARTS, Failure};
 use crate::background::{self, locked, sleep, within};
 use crate::connection::ConnectionError;
 use crate::deadline::Deadline;
-use crate::error::Error;
+use crate::error::{Error, waiting_reason};
 use crate::link::{FIRST_STREAM_ID, Link, Listener, Priority, SilenceLimits};
-use crate::pin::{Mismatch, OpenError};
+use crate::pin::OpenError;
 use crate::shared::SharedCluster;
 use crate::subscription::Subscription;
 use crate::version::expect_version;
@@ -87,6 +88,8 @@ enum Departure {
     NewerLeader(String),
     /// The node cannot serve this client at all.
     Rejected(Error),
+    /// No node has responded at the address, for this reason.
+    Unreachable(String),
     /// The node or the connection has failed, for this reason.
     Failed(String),
 }
@@ -207,6 +210,8 @@ impl Watches {
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         // The number of nodes in a row that cannot serve this client.
         let mut rejections = 0;
+        // The first rejection since a node of the cluster was last reached.
+        let mut rejected_since = None;
 
         loop {
             // How long the node may be silent before the watches leave it.
@@ -226,17 +231,30 @@ impl Watches {
 
             endpoints.learn_from(&self.shared.endpoints());
             rejections = if let Departure::Rejected(_) = departure { rejections + 1 } else { 0 };
+            let is_overdue = match departure {
+                Departure::Rejected(_) => {
+                    let timeout = self.shared.connector.config.timeout;
+                    rejected_since.get_or_insert_with(Instant::now).elapsed() >= timeout
+                }
+                Departure::Unreachable(_) => false,
+                Departure::NewerLeader(_) | Departure::Failed(_) => {
+                    rejected_since = None;
+                    false
+                }
+            };
+
             let why = match departure {
                 Departure::NewerLeader(address) => {
                     endpoints.redirect(&address);
                     continue;
                 }
-                Departure::Rejected(error) if rejections >= endpoints.all().len() => {
+                Departure::Rejected(error) if is_overdue || rejections >= endpoints.all().len() => {
+                    rejected_since = None;
                     self.end_all(&error);
                     error.to_string()
                 }
                 Departure::Rejected(error) => error.to_string(),
-                Departure::Failed(why) => why,
+                Departure::Unreachable(why) | Departure::Failed(why) => why,
             };
 
             debug!("the watches at {address} failed, resuming on another node: {why}");
@@ -497,14 +515,15 @@ impl From<OpenError> for Departure {
             OpenError::Connection(ConnectionError::Refused(error)) if !error.is_temporary() => {
                 Self::Rejected(Error::Server(error))
             }
-            OpenError::Connection(error) => Self::Failed(error.to_string()),
-            // The node may still be catching up with the cluster.
-            OpenError::Mismatch(why @ Mismatch::NoTimeline) => Self::Failed(why.to_string()),
-            OpenError::Mismatch(_) => {
-                let reason = "the node belongs to another cluster, perhaps a restored one: read \
-                              the keys again with a new client";
-                Self::Rejected(RpcError::invalid(reason).into())
+            OpenError::Connection(ConnectionError::Refused(error)) => {
+                Self::Failed(error.to_string())
             }
+            OpenError::Connection(error) => match error.to_string() {
+                why if waiting_reason(&why).is_some() => Self::Failed(why),
+                why => Self::Unreachable(why),
+            },
+            OpenError::Mismatch(why) if why.is_foreign() => Self::Rejected(why.into_permanent()),
+            OpenError::Mismatch(why) => Self::Failed(why.to_string()),
         }
     }
 }

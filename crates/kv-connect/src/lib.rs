@@ -10,7 +10,6 @@
 //!
 //! This crate is internal: its API may change in any release.
 
-pub mod ambiguity;
 mod args;
 pub mod context;
 mod endpoints;

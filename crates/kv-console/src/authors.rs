@@ -18,6 +18,9 @@ use crate::node::{Node, Peer, Requests};
 /// How long the audit log is searched.
 const AUDIT_TIME: Duration = Duration::from_secs(1);
 
+/// The maximum number of revisions by which the audit log corrects the members' records.
+const MAX_CORRECTION: u64 = 4096;
+
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Author {
@@ -142,4 +145,26 @@ pub(crate) fn revision_ago(node: &impl Node, millis: u64) -> Result<Revision> {
             Err(Failure::Invalid(why.into()))
         }
     }
+}
+
+/// Returns the last revision after `recorded` that the audit log dates no later than `time`.
+///
+/// The members' records give a change the time of the last one that has closely followed it. A row
+/// shows the exact time of the audit log, and must not fall outside a moment with that time.
+pub(crate) fn last_audited(
+    node: &impl Node,
+    recorded: Revision,
+    time: &str,
+) -> Result<Option<Revision>> {
+    let (header, status) = node.status()?;
+    let Some(own) = status.members.iter().find(|it| it.id == header.node_id) else {
+        return Ok(None);
+    };
+
+    let last = header.revision.get().min(recorded.get().saturating_add(MAX_CORRECTION));
+    let later: Vec<_> = (recorded.next().get()..=last).map(Revision::new).collect();
+    let authors = node.with_member(own, |peer| Ok(audited(peer, &later))).unwrap_or_default();
+
+    let is_in_time = |author: &Author| author.time.as_deref().is_some_and(|at| at <= time);
+    Ok(authors.into_iter().filter(|(_, it)| is_in_time(it)).map(|(revision, _)| revision).max())
 }

@@ -93,6 +93,8 @@ impl Selection {
 #[derive(Deserialize)]
 pub(crate) struct Ago {
     millis: u64,
+    /// The same moment in the format of the audit log.
+    time: String,
 }
 
 #[derive(Deserialize)]
@@ -348,5 +350,7 @@ pub(crate) fn compare(
 
 /// Returns the revision that the store had some time ago.
 pub(crate) fn moment(node: &impl Node, ago: &Ago) -> Result {
-    Ok(json!({ "revision": authors::revision_ago(node, ago.millis)?.to_string() }))
+    let recorded = authors::revision_ago(node, ago.millis)?;
+    let revision = authors::last_audited(node, recorded, &ago.time)?.unwrap_or(recorded);
+    Ok(json!({ "revision": revision.to_string() }))
 }

@@ -53,10 +53,6 @@ impl<'a, N: Node> LocalHistory<'a, N> {
         self.abbreviations.into_inner()
     }
 
-    pub(crate) fn is_kubernetes_object(&self, step: &Difference) -> bool {
-        self.abbreviations.borrow().is_kubernetes_object(step)
-    }
-
     pub(crate) fn check_keys(&self, count: usize) -> Result<()> {
         if count > MAX_KEYS {
             return Err(self.exceeded(&format!("more than {MAX_KEYS} keys have changed")));
@@ -181,6 +177,10 @@ impl<N: Node> History for LocalHistory<'_, N> {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>> {
         self.check_time()?;
         Ok(key::read(self.node, key, None)?.map(abbreviate))
+    }
+
+    fn is_kubernetes_object(&self, step: &Difference) -> bool {
+        self.abbreviations.borrow().is_kubernetes_object(step)
     }
 
     fn has_lease(&self, id: LeaseId) -> Result<bool> {

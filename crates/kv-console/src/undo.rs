@@ -2,9 +2,10 @@
 //!
 //! The preview names the revision that it has seen. The request to execute the plan names that
 //! revision again, so it does no more than was shown. Every key is guarded against a later change.
+//! A rollback must not do less than it says either, so it stops if further keys need reverting.
 //!
-//! Unlike `kv-cli`, the console has no `--force`, and skips Kubernetes' objects. Its rollback also
-//! skips every key that has gained, lost or changed a lease.
+//! Unlike `kv-cli`, the console has no `--force`. Its rollback also skips every key that has
+//! gained, lost or changed a lease.
 
 use std::collections::{BTreeSet, HashSet};
 use std::slice;
@@ -39,15 +40,11 @@ enum Action {
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
 pub(crate) struct Choice {
     #[serde(flatten)]
     action: Action,
     #[serde(default)]
     skip: Vec<Bytes>,
-    /// The pages always set this. Callers of 0.2.0 do not.
-    #[serde(default)]
-    skips_kubernetes: bool,
 }
 
 #[derive(Deserialize)]
@@ -64,14 +61,18 @@ struct Planned {
     abbreviations: Abbreviations,
 }
 
-pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
+/// Opens a history that has every acknowledged write.
+fn open_caught_up(node: &impl Node) -> Result<Past> {
     // A node that is catching up would plan only a part. A linearizable read reveals the lag.
     let (header, _) = node.retry(&Rpc::Admin(AdminCall::Settings))?;
     if !node.reaches(header.revision) {
         return Err(Failure::Invalid("this node is catching up: try again, or use another".into()));
     }
+    Past::open_current(node)
+}
 
-    let past = Past::open_current(node)?;
+pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
+    let past = open_caught_up(node)?;
     let seen = past.newest();
     let Planned { plan, lost_moves, abbreviations } = plan(node, &past, choice, seen)?;
 
@@ -122,13 +123,14 @@ fn may_revert(past: &Past, step: &Difference) -> bool {
 }
 
 pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) -> Result {
-    let past = Past::open_current(node)?;
+    let past = open_caught_up(node)?;
     let seen = seen.revision();
     // Behind a load balancer, the preview may come from a node that is ahead.
     if past.newest() < seen {
         return Err(Failure::Invalid("this node is behind the preview: try again".into()));
     }
 
+    let mut changed = missed_by_preview(node, &past, choice, seen)?;
     let Planned { plan, lost_moves, abbreviations } = plan(node, &past, choice, seen)?;
     if let Some(LostMove { revision, .. }) = lost_moves.first() {
         let why = format!("this would discard a value that revision {revision} has moved");
@@ -136,7 +138,7 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
     }
 
     // The guards alone would find a conflict only after the earlier transactions.
-    let changed = changed_since(&past, seen, &plan.steps)?;
+    changed.extend(changed_since(&past, seen, &plan.steps)?);
     if !changed.is_empty() {
         return Ok(conflict(0, &changed));
     }
@@ -160,6 +162,23 @@ pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) 
         }
     }
     Ok(json!({ "done": done, "revisions": revisions }))
+}
+
+/// Returns the keys that a rollback must revert because they were written after its preview.
+///
+/// A second plan decides that. A guard for the whole prefix would fail for every lock and every
+/// skipped key, so a busy prefix could never be rolled back.
+fn missed_by_preview(
+    node: &impl Node,
+    past: &Past,
+    choice: &Choice,
+    seen: Revision,
+) -> Result<BTreeSet<Vec<u8>>> {
+    let now = past.newest();
+    if now == seen || matches!(choice.action, Action::Undo { .. }) {
+        return Ok(BTreeSet::new());
+    }
+    changed_since(past, seen, &plan(node, past, choice, now)?.plan.steps)
 }
 
 /// The call `put-back` of 0.2.0, which reports a conflict before the first write as a status.
@@ -194,15 +213,15 @@ pub(crate) fn lost_move(node: &impl Node, step: &Difference, revision: Revision)
 fn plan(node: &impl Node, past: &Past, choice: &Choice, seen: Revision) -> Result<Planned> {
     let request = request(past, choice, seen)?;
     let prefix = prefix_argument(&request.prefix);
-    let alternative = format!("kv-cli undo --prefix --revision {} {prefix}", request.revisions);
+    let alternative = match &request.revisions {
+        Revisions::Only(spans) => format!("kv-cli undo --prefix --revision {spans} {prefix}"),
+        later @ Revisions::From(_) => format!("kv-cli rollback --to {} {prefix}", later.before()),
+    };
     let history = LocalHistory::new(node, past, seen, alternative);
 
     let mut plan = Plan::new(&history, &request)?;
     history.check_keys(plan.steps.len() + plan.skipped.len())?;
 
-    if choice.skips_kubernetes {
-        plan.skip(Reason::Kubernetes, |step| history.is_kubernetes_object(step));
-    }
     // Any leased key may be a lock, and nobody has chosen the changes of a rollback one by one.
     if matches!(choice.action, Action::Rollback { .. }) {
         plan.skip(Reason::LeaseChanged, |step| step.earlier_lease() != step.later_lease());
@@ -252,6 +271,7 @@ fn request(past: &Past, choice: &Choice, seen: Revision) -> Result<Request> {
         revisions,
         now: seen,
         rewrites: Rewrites::Keep,
+        may_write_kubernetes: false,
         excluded: choice.skip.iter().map(|key| key.0.clone()).collect(),
     })
 }

@@ -112,6 +112,10 @@ test("a prefix is rolled back, but never over a change that the preview has not 
     await sees(page.locator("del"), "unseen");
     await node.put("app/later", "stays");
     await confirm(page, "Roll back");
+    await sees(page, "Changed since the preview: app/later");
+
+    await press(page, "Skip 1 key");
+    await confirm(page, "Roll back");
     await seesToast(page, "Reverted 3 keys.");
   });
   const keys = ["app/kept", "app/gone", HOSTILE, "app/lock", "app/later", "apple"];
@@ -131,7 +135,7 @@ test("a rollback finds a conflict before it writes, and rejects a compacted or a
   assert.deepEqual([done, changed.map(atob)], [0, ["app/99"]]);
 
   await putMany(node, "app/more", 5000, "v");
-  assert.match((await call(node, "plan", request)).error, /more than 5000 keys.*kv-cli undo/);
+  assert.match((await call(node, "plan", request)).error, /more than 5000 keys.*kv-cli rollback/);
   await node.etcd("kv/compaction", { revision: seen });
   assert.match((await call(node, "put-back", { ...request, seen })).error, /compacted/);
   assert.equal(String(await node.get("app/98")), "wrong");
@@ -176,6 +180,64 @@ test("without users, times survive a crash, and lead to a moment", async () => {
   assert.equal(String(await node.get("app/key")), "first");
 });
 
+/** Rolls `app/` back to the time that the row of a change shows. */
+async function rollBackToRow(page, change, later) {
+  const shown = await entry(page, change).locator("b").first().innerText();
+  const today = await page.evaluate(() => new Date().toLocaleDateString("sv"));
+  await page.getByLabel("Up to").fill(`${today}T${shown}`.replace(/:00$/, ""));
+  await entry(page, later).waitFor({ state: "detached" });
+
+  await press(page, "Roll back to this moment…");
+  await confirm(page, "Roll back");
+  await seesToast(page, "Reverted 1 key.");
+}
+
+/** Waits until the clock shows these milliseconds of a second, one or two seconds from now. */
+const reach = (millis) => sleep(1000 * Math.ceil(Date.now() / 1000) + 1000 + millis - Date.now());
+
+/** A zone in which it is about noon, so that no row gets a date. */
+function noon() {
+  const hours = new Date().getUTCHours() - 12;
+  return { timezoneId: `Etc/GMT${hours < 0 ? "" : "+"}${hours}` };
+}
+
+test("a rollback to the time of a row keeps the change of that row", async () => {
+  const node = await startNode();
+  await node.put("app/key", "old");
+  await reach(300);
+  const good = await node.put("app/key", "good");
+  // The page sends the age of the moment, so a slow request arrives at a later moment.
+  await sleep(5000);
+  const bad = await node.put("app/key", "bad");
+
+  const use = async (page) => {
+    await page.getByLabel("Fold repeated changes").uncheck();
+    await rollBackToRow(page, good, bad);
+  };
+  await withPage(`${node.url}#changes/app/`, use, noon());
+  assert.equal(String(await node.get("app/key")), "good");
+});
+
+test("with users, the time of a row holds although the next second has a write", async () => {
+  const node = await startNode();
+  await node.etcd("auth/user/add", { name: "ann", password: "secret" });
+  await node.put("app/key", "old");
+  // The nodes' own records give both writes the time of the second.
+  await reach(700);
+  const good = await node.put("app/key", "good");
+  await sleep(800);
+  await node.put("other", "");
+  await sleep(5000);
+  const bad = await node.put("app/key", "bad");
+
+  const use = async (page) => {
+    await page.getByLabel("Fold repeated changes").uncheck();
+    await rollBackToRow(page, good, bad);
+  };
+  await withPage(`${node.url}#changes/app/`, use, noon());
+  assert.equal(String(await node.get("app/key")), "good");
+});
+
 test("a limited user sees only its keys, with their authors but without addresses", async () => {
   const node = await startNode();
   for (const name of ["root", "ann"]) {
@@ -216,7 +278,7 @@ test("a limited user sees only its keys, with their authors but without addresse
     assert.equal((await call(node, name, hidden, await login("ann"))).status, 403);
   }
   for (const name of ["changes", "moment", "top"]) {
-    const request = { prefix: "", millis: 1, order: "bytes", seconds: 60 };
+    const request = { prefix: "", millis: 1, time: "", order: "bytes", seconds: 60 };
     assert.equal((await call(node, name, request)).status, 401);
   }
   const { entries } = await call(node, "changes", { prefix: "" }, await login("root"));

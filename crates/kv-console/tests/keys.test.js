@@ -72,6 +72,29 @@ test("a restore keeps a live lease, and asks before a lock returns without one",
   });
 });
 
+test("an edit asks before it makes an expired key permanent", async () => {
+  await node.etcd("lease/grant", { ID: 3, TTL: 3600 });
+  await node.put("registration", "up", 3);
+  await openKey("registration", async (page) => {
+    await press(page, "Edit");
+    await editor(page).fill("draining");
+    await node.etcd("lease/revoke", { ID: 3 });
+    await sees(page, "deleted this key since");
+
+    for (const [choice, expected] of [
+      ["Cancel", undefined],
+      ["Save without a lease", "draining"],
+    ]) {
+      await press(page, "Save");
+      await press(page.getByRole("dialog"), "Overwrite their change");
+      await sees(page.getByRole("dialog"), "stays until it is deleted");
+      await press(page.getByRole("dialog"), choice);
+      if (expected) await seesToast(page, "Saved.");
+      assert.equal(await text("registration"), expected);
+    }
+  });
+});
+
 test("a save whose response is lost is recognised as the user's own", async () => {
   await node.put("lossy", "old");
   await openKey("lossy", async (page) => {

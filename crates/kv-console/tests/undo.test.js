@@ -124,6 +124,31 @@ test("a key that keeps changing is named, and can be skipped", async () => {
   assert.deepEqual(await values("app/host", "app/beat"), ["good", "4"]);
 });
 
+test("a rollback stops if other keys of its prefix have changed since the preview", async () => {
+  await node.etcd("lease/grant", { ID: 9, TTL: 3600 });
+  await commit(put("rb/a", "good"), put("rb/b", "good"));
+  const mistake = await node.put("rb/a", "bad");
+
+  await withPage(`${node.url}#changes/rb/`, async (page) => {
+    await press(entry(page, mistake), "Roll back prefix…");
+    await sees(page, "This will");
+    await commit(put("rb/b", "later"), put("rb/c", "later"));
+    await confirm(page, "Roll back", "restore 1 key");
+    await sees(page, "Changed since the preview: rb/b, rb/c");
+    assert.deepEqual(await values("rb/a"), ["bad"]);
+
+    // Neither a lock nor a key outside the prefix would be reverted, so they stop nothing.
+    await press(page, "Preview again");
+    await sees(page, "This will");
+    await node.put("rb/lock/9", "", 9);
+    await node.put("rb-other", "later");
+    await confirm(page, "Roll back", "restore 2 keys and delete 1 key");
+    await seesToast(page, "Reverted 3 keys.");
+  });
+  const found = await values("rb/a", "rb/b", "rb/c", "rb/lock/9");
+  assert.deepEqual(found, ["good", "good", undefined, ""]);
+});
+
 test("the objects of Kubernetes are read-only, and lead to the runbook", async () => {
   const fixture = (name) => readFileSync(new URL(`kubernetes/${name}.bin`, import.meta.url));
   await commit(put("/k8s/live", fixture("widget")), put("/k8s/gone", fixture("configmap")));

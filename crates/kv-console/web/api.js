@@ -41,7 +41,7 @@ export function nameCluster(text) {
   const url = `${protocol}//${hostname}:${port || (protocol === "https:" ? 443 : 80)}`;
   // A shell would expand the brackets of an IPv6 address.
   const own = `kv-cli --endpoints ${url.includes("[") ? `'${url}'` : url}`;
-  return text.replace(/kv-cli(?= undo --)/, () => invocation ?? own);
+  return text.replace(/kv-cli(?= (undo|rollback) --)/, () => invocation ?? own);
 }
 
 /** A browser reads each byte of a header as one character. @param {string | null} header */

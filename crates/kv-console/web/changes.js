@@ -66,6 +66,19 @@ function join(newer, older) {
   return [...rows.values()];
 }
 
+/**
+ * Returns the revision at the end of a second, because a row shows the whole second of its change.
+ * @param {number} second Its start, in milliseconds since 1970.
+ * @returns {Promise<string>}
+ */
+async function revisionAt(second) {
+  const end = second + 999;
+  const request = { millis: Math.max(0, Date.now() - end), time: new Date(end).toISOString() };
+  /** @type {{ revision: string }} */
+  const { revision } = await call("moment", request);
+  return revision;
+}
+
 /** What is shown for one prefix, one filter and one end. */
 class Timeline {
   /** @type {Found | null} */
@@ -128,9 +141,7 @@ class Timeline {
   }
 
   async #begin() {
-    const millis = this.until === null ? null : Math.max(0, Date.now() - this.until);
-    /** @type {{ revision?: string }} */
-    const { revision } = millis === null ? {} : await call("moment", { millis });
+    const revision = this.until === null ? undefined : await revisionAt(this.until);
     this.found = await this.#ask({ until: revision });
     await this.#fill();
   }

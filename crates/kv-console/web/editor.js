@@ -22,6 +22,8 @@ export class Draft {
   /** A text area turns every line ending into a line feed. @type {"lf" | "crlf" | "hex"} */
   #encoding;
   #original;
+  /** Whether the key had a lease when it was last seen. */
+  wasLeased = false;
 
   /**
    * @param {import("./viewer.js").Value} value

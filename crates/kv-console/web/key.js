@@ -48,6 +48,10 @@ const LEASE_NOTES = {
   differs: "The key does not regain the lease that this value had. Do not do this to a lock.",
 };
 
+const NO_LEASE =
+  "The key has lost its lease. Without one, it stays until it is deleted: a service would be " +
+  "registered, or a lock held for ever.";
+
 /** Unsaved edits, which survive navigation and a new login. @type {Map<Bytes, Draft>} */
 const drafts = new Map();
 
@@ -101,6 +105,8 @@ class OpenKey {
       return;
     const { isUnchanged, pair, compacted } = this.latest.value;
     if (!isUnchanged) {
+      const draft = drafts.get(this.key);
+      if (draft && pair) draft.wasLeased = pair.lease !== null;
       [this.pair, this.value, this.#wasRevealed] = [pair, new Value(pair), reveal];
       redraw();
     }
@@ -184,7 +190,9 @@ export async function refreshKey(key, stamp) {
 
 /** @param {OpenKey} open */
 function edit(open) {
-  drafts.set(open.key, new Draft(open.value, open.viewer.format(open.value), open.expected));
+  const draft = new Draft(open.value, open.viewer.format(open.value), open.expected);
+  draft.wasLeased = Boolean(open.pair?.lease);
+  drafts.set(open.key, draft);
   focus("#editor");
 }
 
@@ -275,6 +283,9 @@ async function save(open, draft) {
     if (!preview) return;
     ({ expected } = preview);
   }
+  // An existing key keeps its lease, but a new one has none.
+  if (draft.wasLeased && expected === "0" && !(await confirm(NO_LEASE, "Save without a lease")))
+    return;
   const isSaved = await write(open, "save", { ...change, expected });
   // The response to a write that has succeeded may get lost.
   const isThere = open.pair && !open.value.isHidden && open.value.bytes === value;
@@ -321,10 +332,7 @@ async function restore(open, question, revision) {
   const request = { ...change, expected: preview.expected, seen: preview.seen };
   let result = await write(open, "restore", request);
   if (result?.hasLeaseEnded) {
-    const warning =
-      "The key's lease has ended. Without it, the key stays until it is deleted: a lock would " +
-      "be held for ever.";
-    if (!(await confirm(warning, "Restore without a lease"))) return;
+    if (!(await confirm(NO_LEASE, "Restore without a lease"))) return;
     result = await write(open, "restore", { ...request, mayLoseLease: true });
   }
   if (!result) return;

@@ -175,7 +175,7 @@ export class UndoPreview {
   }
 
   get #request() {
-    return { ...this.#action.request, skip: this.#skipped, skipsKubernetes: true };
+    return { ...this.#action.request, skip: this.#skipped };
   }
 
   /** @param {Action} action @param {string[]} skipped */

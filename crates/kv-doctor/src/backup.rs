@@ -29,8 +29,8 @@ struct Problem<'a> {
 pub(crate) fn failure(details: &[Details]) -> Option<Finding> {
     let report = latest_report(details).filter(|it| it.is_stale)?;
 
-    // A retention that awaits its confirmation is never the reason.
-    let problem = report.problem.filter(|it| it.task != "retention");
+    // What only awaits a confirmation is never the reason.
+    let problem = report.problem.filter(|it| it.cause != "unconfirmed");
     let (reason, remedy) = match problem {
         Some(problem) => explain(problem, details),
         None => (report.age_text(), "start 'kv-backup run', or see its log"),
@@ -40,10 +40,21 @@ pub(crate) fn failure(details: &[Details]) -> Option<Finding> {
     Some(Finding::new(None, problem, format!("{remedy}; {TURN_OFF}")))
 }
 
+/// Reports an archiver that writes the secrets of a protected cluster in plaintext.
+pub(crate) fn leak(details: &[Details]) -> Option<Finding> {
+    latest_report(details)?.problem.filter(|it| it.is_plaintext())?;
+    Some(Finding::new(
+        None,
+        "the cluster has TLS or users, but its backup is not encrypted",
+        "restart 'kv-backup run' with a --recipient from 'kv-backup keygen', and later prune the \
+         old series; or with --plaintext, if everyone who can read the storage may read all data",
+    ))
+}
+
 /// Reports a problem that has not made the backup stale so far.
 pub(crate) fn warning(details: &[Details]) -> Option<Finding> {
     let report = latest_report(details).filter(|it| !it.is_stale)?;
-    let (reason, remedy) = explain(report.problem?, details);
+    let (reason, remedy) = explain(report.problem.filter(|it| !it.is_plaintext())?, details);
     Some(Finding::new(None, format!("warning: {reason}"), remedy))
 }
 
@@ -97,6 +108,10 @@ impl<'a> Problem<'a> {
         let labels = sample.strip_prefix("kv_backup_problem{task=\"")?.strip_suffix("\"}")?;
         let (task, cause) = labels.split_once("\",cause=\"")?;
         Some(Self { task, cause })
+    }
+
+    fn is_plaintext(self) -> bool {
+        (self.task, self.cause) == ("upload", "unconfirmed")
     }
 
     /// Returns the problem as a sentence, and the remedy.

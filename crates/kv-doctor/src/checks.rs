@@ -59,6 +59,7 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
 
     examine_settings(details, &mut findings);
     findings.extend(backup::failure(details));
+    findings.extend(backup::leak(details));
     findings
 }
 
@@ -198,8 +199,29 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let closed_ports = details.iter().filter_map(local_only);
 
     let of_nodes = starts.chain(hidden_ports).chain(closed_ports).chain(rejoins);
-    let openings = unprotected_ports(details);
+    let openings = unprotected_ports(details).into_iter().chain(peers_without_host(details));
     of_nodes.chain(backup).chain(openings).chain(safety::differences(details)).collect()
+}
+
+/// Names the members that the others admit only because they know their data directories.
+fn peers_without_host(details: &[Details]) -> Vec<Finding> {
+    let samples = details.iter().flat_map(|node| &node.metrics).flat_map(Metrics::samples);
+    let peers = samples.filter_map(|(name, _)| {
+        let id =
+            name.strip_prefix("kv_peer_certificate_lacks_host{peer=\"")?.strip_suffix("\"}")?;
+        id.parse().ok()
+    });
+
+    let finding = |id| {
+        Finding::new(
+            Some(id),
+            "warning: clients and nodes share a CA, and the certificate with which the node \
+             connects is not valid for its host, so it could not rejoin after losing its data",
+            "issue --peer-client-cert-file with the node's advertised host as a subjectAltName, or \
+             list its name in --peer-cert-allowed-cn on all members; then restart the node",
+        )
+    };
+    peers.collect::<BTreeSet<u64>>().into_iter().map(finding).collect()
 }
 
 fn local_only(node: &Details) -> Option<Finding> {

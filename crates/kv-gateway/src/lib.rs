@@ -73,8 +73,8 @@ pub use node::{
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
 pub use report::{
-    Awaited, ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport,
-    RecentReport, Report, RequestReport, StoreReport,
+    Awaited, ClientReport, Durations, LeaseReport, LogReport, OldCertificates, PeerReport,
+    PortReport, RaftReport, RecentReport, Report, RequestReport, StoreReport,
 };
 pub use settings::{MemberRules, Settings};
 pub use waiting::Waiting;

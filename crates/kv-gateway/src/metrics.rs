@@ -71,8 +71,7 @@ struct Numbers {
 impl Collector for Numbers {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);
-        let Report { node_id, version, raft, peers, log, store, commits, clients, .. } =
-            &self.report;
+        let Report { version, raft, log, store, commits, clients, .. } = &self.report;
 
         page.build_info(version)?;
         let cluster_version = CLUSTER_VERSION.trim_end_matches(".0");
@@ -85,8 +84,10 @@ impl Collector for Numbers {
 
         page.raft(raft)?;
         page.awaited(&raft.awaited_members)?;
-        page.peers(*node_id, peers, self.report.peer_connections_refused)?;
+        page.peers(&self.report)?;
         page.foreign_nodes(&self.report.foreign_nodes)?;
+        page.peers_without_host(&self.report.peers_without_host)?;
+        page.rotation(&self.report)?;
         page.last_rejoin(&self.report)?;
         page.capped_flags(&self.report)?;
         page.safety_options(&self.report)?;
@@ -220,7 +221,11 @@ impl Page<'_> {
         self.labelled(Gauge, "kv_foreign_node", help, values)
     }
 
-    fn peers(&mut self, own_id: u64, peers: &[PeerReport], refused: u64) -> fmt::Result {
+    fn peers(&mut self, report: &Report) -> fmt::Result {
+        let Report { node_id, member_ids, peers, peer_connections_refused, .. } = report;
+        // etcd writes the ids of members in hexadecimal.
+        let etcd_id = |id: u64| format!("{:x}", member_ids.translate(id));
+
         let lags = peers.iter().filter_map(|peer| Some((labels("peer", peer), peer.lag_entries?)));
         self.labelled(
             Gauge,
@@ -236,9 +241,8 @@ impl Page<'_> {
             "Whether the node can send to the peer",
             peers.iter().map(|peer| (labels("peer", peer), connected(peer))),
         )?;
-        let own_id = format!("{own_id:x}");
         let etcd_labels =
-            |peer: &PeerReport| [("Local", own_id.clone()), ("Remote", format!("{:x}", peer.id))];
+            |peer: &PeerReport| [("Local", etcd_id(*node_id)), ("Remote", etcd_id(peer.id))];
         self.labelled(
             Gauge,
             "etcd_network_active_peers",
@@ -248,19 +252,19 @@ impl Page<'_> {
 
         self.peer_counters(
             ["kv_peer_sent_bytes", "etcd_network_peer_sent_bytes"],
-            "To",
+            |id| ("To", etcd_id(id)),
             "Bytes sent to the peer",
             peers.iter().map(|peer| (peer, peer.sent_bytes)),
         )?;
         self.peer_counters(
             ["kv_peer_received_bytes", "etcd_network_peer_received_bytes"],
-            "From",
+            |id| ("From", etcd_id(id)),
             "Bytes received from the peer",
             peers.iter().map(|peer| (peer, peer.received_bytes)),
         )?;
         self.peer_counters(
             ["kv_peer_messages_failed", "etcd_network_peer_sent_failures"],
-            "To",
+            |id| ("To", etcd_id(id)),
             "Messages dropped because the peer was unreachable or too slow",
             peers.iter().map(|peer| (peer, peer.failed_messages)),
         )?;
@@ -268,11 +272,11 @@ impl Page<'_> {
         let help = "The round-trip time to the peer";
         let times = peers.iter().map(|it| (Some(("peer", it.id.to_string())), &it.round_trips));
         self.histogram("kv_peer_round_trip_seconds", help, times)?;
-        let times = peers.iter().map(|it| (Some(("To", format!("{:x}", it.id))), &it.round_trips));
+        let times = peers.iter().map(|it| (Some(("To", etcd_id(it.id))), &it.round_trips));
         self.histogram("etcd_network_peer_round_trip_time_seconds", help, times)?;
 
         let help = "Connections to the Raft port that the node refused";
-        self.counter(&["kv_peer_connections_refused"], help, refused)
+        self.counter(&["kv_peer_connections_refused"], help, *peer_connections_refused)
     }
 
     fn log(&mut self, log: &LogReport) -> fmt::Result {
@@ -484,6 +488,28 @@ impl Page<'_> {
         let Some(at) = report.rejoined_at else { return Ok(()) };
         let help = "When the node last rejoined with an empty data directory, since the Unix epoch";
         self.gauge(&["kv_rejoin_timestamp_seconds"], help, at)
+    }
+
+    fn peers_without_host(&mut self, peers: &[u64]) -> fmt::Result {
+        let help = "The peer's certificate lacks its host, although clients and nodes share a CA";
+        let values = peers.iter().map(|id| ([("peer", id.to_string())], 1));
+        self.labelled(Gauge, "kv_peer_certificate_lacks_host", help, values)
+    }
+
+    fn rotation(&mut self, report: &Report) -> fmt::Result {
+        /// A rotation begins with every user on the old CA, and each certificate is a series.
+        const MAX_OF_STATE: usize = 100;
+
+        let Some(old) = &report.old_certificates else { return Ok(()) };
+        self.gauge(&["kv_ca_rotating"], "The cluster trusts both an old and a new CA", 1)?;
+
+        let connected = old.connected.iter().take(MAX_OF_STATE).map(|it| (it, "connected"));
+        let unreplaced = old.unreplaced.iter().take(MAX_OF_STATE).map(|it| (it, "unreplaced"));
+        let values = connected.chain(unreplaced).map(|(serial, state)| {
+            ([("serial", format!("{serial:016x}")), ("state", state.to_owned())], 1)
+        });
+        let help = "A user's certificate from the old CA that is connected, or has no successor";
+        self.labelled(Gauge, "kv_old_ca_certificate", help, values)
     }
 
     fn certificates(&mut self, report: &Report) -> fmt::Result {
@@ -747,15 +773,14 @@ impl Page<'_> {
     fn peer_counters<'p>(
         &mut self,
         [name, etcd_name]: [&str; 2],
-        etcd_label: &'static str,
+        etcd_label: impl Fn(u64) -> (&'static str, String),
         help: &str,
         values: impl Iterator<Item = (&'p PeerReport, u64)> + Clone,
     ) -> fmt::Result {
         let own = values.clone().map(|(peer, value)| (labels("peer", peer), value));
         self.labelled(Counter, name, help, own)?;
 
-        // etcd writes the ids of members in hexadecimal.
-        let etcd = values.map(|(peer, value)| ([(etcd_label, format!("{:x}", peer.id))], value));
+        let etcd = values.map(|(peer, value)| ([etcd_label(peer.id)], value));
         self.labelled(Counter, etcd_name, help, etcd)
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kv_node::admission::Action;
 use kv_node::known_timeline::BootstrapKind;
+use kv_node::member_ids::MemberIds;
 use kv_node::memory::ResponseMemory;
 use kv_node::request_memory::RequestMemory;
 use kv_proto::auth::CertifiedUser;
@@ -135,6 +136,11 @@ pub trait Node: Send + Sync + 'static {
     /// show it. Cheap enough for every request.
     fn bootstrap(&self) -> Option<BootstrapKind> {
         Some(BootstrapKind::WithoutTimeline)
+    }
+
+    /// Returns the IDs of the members in etcd's API. Cheap enough for every request.
+    fn member_ids(&self) -> MemberIds {
+        MemberIds::default()
     }
 
     /// Returns the value that a limit of the cluster has now. Cheap enough for every request.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kv_limits::Limit;
 use kv_node::QuotaSummary;
+use kv_node::member_ids::MemberIds;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
@@ -17,6 +18,7 @@ use kv_proto::{Alarms, MemberProfiles, MemberRecords};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
     pub node_id: u64,
+    pub member_ids: MemberIds,
     pub version: &'static str,
     pub raft: RaftReport,
     pub peers: Vec<PeerReport>,
@@ -31,6 +33,8 @@ pub struct Report {
     pub is_membership_denied: bool,
     /// The claimed ids and the addresses of nodes of other clusters that it has met recently.
     pub foreign_nodes: Vec<(u64, String)>,
+    /// The peers whose certificates lack their hosts, although clients share the CA.
+    pub peers_without_host: Vec<u64>,
     /// When the node last rejoined with an empty data directory, in seconds since 1970.
     pub rejoined_at: Option<u64>,
     /// The [gate](crate::Gate) is closed.
@@ -58,6 +62,8 @@ pub struct Report {
     pub authority_expires_at: Option<u64>,
     /// When the next unrenewed user certificate expires, in Unix seconds.
     pub user_certificate_expires_at: Option<u64>,
+    /// During a rotation of the CAs: the users' certificates that still depend on the old one.
+    pub old_certificates: Option<OldCertificates>,
     /// `None` if the cluster has no continuous backup.
     pub backup: Option<BackupHealth>,
     pub standby: StandbyStatus,
@@ -73,6 +79,16 @@ impl Report {
         let corrupt = self.store.is_corrupt.then_some((Alarm::Corrupt, self.node_id));
         self.alarms.iter().chain(full).chain(corrupt).collect()
     }
+}
+
+/// The serial numbers of certificates from the CA that a rotation replaces. They stand for their
+/// users, whose names must not appear in the metrics, which need no login.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OldCertificates {
+    /// Those of open connections to this node.
+    pub connected: BTreeSet<u64>,
+    /// The valid ones whose users have no certificate from the new CA.
+    pub unreplaced: Vec<u64>,
 }
 
 /// What a new node that serves already still lacks to be ready.

@@ -175,6 +175,8 @@ fn complete_report() -> Report {
     report.port_expiries = vec![Limit::expiry(Resource::Ca, 1).of_port("raft").named("CN=ca")];
     report.authority_expires_at = Some(1);
     report.user_certificate_expires_at = Some(1);
+    report.peers_without_host = vec![2];
+    report.old_certificates.get_or_insert_default().unreplaced = vec![1];
 
     let problem = Some(ArchiveProblem::new(ArchiveTask::Upload, ProblemCause::Full));
     let age = Some(Duration::ZERO);

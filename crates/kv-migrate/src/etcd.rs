@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use addresses::Address;
-use etcd_file::{Auth, Reader};
+use etcd_file::{Auth, Reader, Role, User};
 use etcd_messages::{
-    AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, AuthenticateRequest,
-    AuthenticateResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue, LeaseLeasesResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse,
-    RangeRequest, RangeResponse, ResponseHeader, SnapshotResponse, StatusResponse,
+    AuthRoleListResponse, AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse,
+    AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, DeleteRangeRequest,
+    DeleteRangeResponse, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+    ResponseHeader, SnapshotResponse, StatusResponse,
 };
 use kv_client::kv_proto::Revision;
 use kv_client::kv_proto::standby::{Problem, SourceAuth, SourceCluster, SourceMember};
@@ -215,6 +216,20 @@ impl Etcd {
 
     /// Returns the cluster's ID and its members.
     pub fn cluster(&mut self) -> Result<SourceCluster> {
+        let cluster = self.listed_cluster()?;
+        if cluster.cluster_id != 0 {
+            return Ok(cluster);
+        }
+
+        Err(Error::Usage(format!(
+            "{} is a gRPC proxy, which hides the members that a switch must see stop: specify \
+             etcd's own client URLs with --from-etcd",
+            self.endpoints[self.current].address
+        )))
+    }
+
+    /// etcd's gRPC proxy lists only itself, and no cluster ID.
+    pub(crate) fn listed_cluster(&mut self) -> Result<SourceCluster> {
         let request = MemberListRequest { linearizable: true };
         let response: MemberListResponse = self.ask("Cluster/MemberList", &request)?;
 
@@ -459,6 +474,21 @@ impl Etcd {
             }
         }
         Ok(page)
+    }
+
+    /// Returns the users and roles without passwords and permissions. Needs no snapshot.
+    pub(crate) fn auth_outline(&mut self) -> Result<Auth> {
+        let AuthUserListResponse { users, .. } = self.ask("Auth/UserList", &())?;
+        let AuthRoleListResponse { roles, .. } = self.ask("Auth/RoleList", &())?;
+
+        let roles = roles.into_iter().map(|name| Role { name, permissions: Vec::new() }).collect();
+        let mut auth = Auth { roles, ..Auth::default() };
+        for name in users {
+            let request = AuthUserGetRequest { name: name.clone() };
+            let AuthUserGetResponse { roles, .. } = self.ask("Auth/UserGet", &request)?;
+            auth.users.push(User { name, hash: None, roles });
+        }
+        Ok(auth)
     }
 
     /// Downloads a snapshot for its users and roles: no other method returns the password hashes.

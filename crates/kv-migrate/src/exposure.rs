@@ -3,9 +3,7 @@
 //! Users are mirrored, but TLS is a matter of each node's flags. There are two kinds of evidence:
 //!
 //! 1. *Probes* show the advertised client addresses as a client without a certificate sees them.
-//!    What they find stops any mirror.
-//! 2. The nodes report all their *listeners*. Version 0.4.0 has made standbys without looking at
-//!    those, so what they reveal stops only the mirror of a new standby, and is otherwise an alert.
+//! 2. The nodes report all their *listeners*.
 //!
 //! A member that is down passes until the next check, and so do the listeners of a node of version
 //! 0.4.0. Firewalls and the choice of CAs are not examined.
@@ -49,19 +47,17 @@ pub fn find(source: &mut Etcd, standby: &mut Client) -> Result<Vec<String>> {
 }
 
 /// Waits until a node knows whether the mirror runs with `--allow-more-open`, which a node forgets
-/// at a restart. Returns false if none learns that: version 0.4.0 does not exchange it.
-pub(crate) fn wait_for_waiver(standby: &mut Client, phase: Phase) -> Result<bool> {
+/// at a restart. Gives up if no mirror tells them.
+pub(crate) fn wait_for_waiver(standby: &mut Client, phase: Phase) -> Result<()> {
     // During a switch, the mirror inspects nothing, and the source's writers are waiting.
     let patience = if phase == Phase::Mirroring { WAIVER_PATIENCE } else { Duration::ZERO };
 
     let began = Instant::now();
     loop {
         let nodes = nodes::ask(standby, Notes::default())?;
-        if nodes.iter().any(|node| node.report.notes.exposure.is_some()) {
-            return Ok(true);
-        }
-        if began.elapsed() >= patience {
-            return Ok(false);
+        let is_known = nodes.iter().any(|node| node.report.notes.exposure.is_some());
+        if is_known || began.elapsed() >= patience {
+            return Ok(());
         }
         thread::sleep(WAIVER_POLL_INTERVAL);
     }
@@ -86,8 +82,9 @@ pub(crate) fn check_new(source: &mut Etcd, standby: &mut Client) -> Result<()> {
     expect_none(&find_all(source, standby, &nodes)?)
 }
 
-/// Fails if a standby is too open for its mirror to go on.
+/// Fails if a standby is too open for its mirror to go on. The nodes then raise an alert.
 pub(crate) fn check_running(source: &mut Etcd, standby: &mut Client) -> Result<()> {
+    inspect(source, standby, Notes::default(), false)?;
     expect_none(&probe(source, standby)?)
 }
 
@@ -98,27 +95,22 @@ fn expect_none(found: &[String]) -> Result<()> {
     Err(Error::Source(Problem::MoreOpen, found.join("; ")))
 }
 
-/// The result of [`inspect`].
-pub(crate) struct Inspection {
-    pub(crate) exposures: Vec<String>,
-    /// What the mirror or any node knows about the source's changes.
-    pub(crate) notes: Notes,
-}
-
-/// Tells each node whether it is exposed, and what it has missed or forgotten of all notes.
+/// Tells each node whether it is exposed, and what it has missed or forgotten of all notes. Returns
+/// those notes, or fails if a node is exposed.
 pub(crate) fn inspect(
     source: &mut Etcd,
     standby: &mut Client,
     known: Notes,
     is_allowed: bool,
-) -> Result<Inspection> {
+) -> Result<Notes> {
     let nodes = nodes::ask(standby, known)?;
     let required = if is_allowed { None } else { Some(Required::of(source, standby, &nodes)?) };
 
-    let mut inspection = Inspection { exposures: Vec::new(), notes: nodes::merged_notes(&nodes) };
+    let notes = nodes::merged_notes(&nodes);
+    let mut found = Vec::new();
     for node in &nodes {
         let exposures = required.map(|required| required.exposures(node));
-        let mut news = inspection.notes;
+        let mut news = notes;
         news.exposure = Some(match exposures.as_deref() {
             None => Exposure::Allowed,
             Some([]) => Exposure::Closed,
@@ -128,9 +120,9 @@ pub(crate) fn inspect(
         if news != node.report.notes {
             standby.standby_node(&node.address, news)?;
         }
-        inspection.exposures.extend(exposures.into_iter().flatten());
+        found.extend(exposures.into_iter().flatten());
     }
-    Ok(inspection)
+    expect_none(&found).map(|()| notes)
 }
 
 /// What the standby's listeners must require.

@@ -182,6 +182,11 @@ impl Stream {
         }
     }
 
+    /// Returns whether the server has announced the end of the connection.
+    pub(crate) fn is_going_away(&self) -> bool {
+        self.channel.connection.is_going_away()
+    }
+
     /// Returns whether a response has begun whose last part is still to come.
     pub(crate) fn is_within_response(&self) -> bool {
         self.buffer.remaining_bytes.is_some()

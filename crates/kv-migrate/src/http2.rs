@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
@@ -47,6 +48,12 @@ impl Connection {
     /// Waits until a request can be sent. Fails if the connection has closed.
     pub fn ready(&self) -> ReadySendRequest<Bytes> {
         self.requests.clone().ready()
+    }
+
+    /// Returns whether the server has sent `GOAWAY`, which a killed process cannot do.
+    pub(crate) fn is_going_away(&self) -> bool {
+        let readiness = self.requests.clone().poll_ready(&mut Context::from_waker(Waker::noop()));
+        matches!(readiness, Poll::Ready(Err(error)) if error.is_go_away() && error.is_remote())
     }
 
     /// Returns the most specific cause for the failure of a request.

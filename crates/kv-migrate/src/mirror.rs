@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use kv_client::Client;
 use kv_client::kv_proto::admin::Alarm;
+use kv_client::kv_proto::auth::AuthCommand;
 use kv_client::kv_proto::standby::{Notes, Phase, Problem, SourceCluster, Step};
 use kv_client::kv_proto::{Revision, RpcError};
 
 use crate::compare::{self, Differences};
 use crate::error::{Error, Result};
-use crate::exposure::{self, Inspection};
 use crate::follower::{Follower, Users};
-use crate::{nodes, writer};
+use crate::{exposure, nodes, writer};
 
 /// How long a member of the source may take to respond before the next one is tried.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +41,8 @@ pub struct Options {
     pub compare_every: Duration,
     /// Mirror even into a standby that admits clients which the source rejects.
     pub allows_more_open: bool,
+    /// The operator states that the source has not been restored since this revision.
+    pub not_restored_since: Option<u64>,
 }
 
 /// What the operator may want to know. An event may repeat while its cause lasts.
@@ -57,11 +59,9 @@ pub enum Event<'a> {
     Compared(&'a Differences),
     /// The source has made a change that no cluster can store.
     Misfit(&'a str),
-    /// A listener of the running standby is more open than the source.
-    Exposed(&'a str),
     Retrying(&'a Error),
     WaitingForSwitch,
-    /// The source has accepted writes after its drain, so the mirror has cancelled the switch.
+    /// The keys or users of the source have changed after its drain, so the switch is cancelled.
     Thawed,
     WaitingForMirror,
 }
@@ -81,6 +81,7 @@ pub fn run(follower: Follower, options: Options, report: &mut dyn FnMut(Event<'_
         backoff: RETRY_PAUSE,
     };
     mirror.follower.source.set_timeout(SOURCE_TIMEOUT);
+    mirror.follower.not_restored_since = options.not_restored_since;
     if mirror.follower.standby.state().is_none() {
         mirror.attach()?;
     }
@@ -108,7 +109,7 @@ struct Mirror<'a> {
     admitted_revision: u64,
     comparison: Option<Task<Differences>>,
     next_comparison: Timer,
-    inspection: Option<Task<Inspection>>,
+    inspection: Option<Task<Notes>>,
     next_inspection: Timer,
     backoff: Duration,
 }
@@ -205,12 +206,12 @@ impl Mirror<'_> {
             Phase::Mirroring if yields && is_taken => (self.report)(Event::WaitingForMirror),
             Phase::Mirroring => {
                 self.follower.source.expect_cluster(state.source.cluster_id);
-                if state.problem == Some(Problem::WentBack) {
+                if state.problem == Some(Problem::WentBack) && !self.follower.is_vouched_for() {
                     self.check_recovery()?;
                 }
                 self.session(state.source)?;
             }
-            Phase::Drained if !is_recent && self.is_drain_outdated()? => {
+            Phase::Drained if self.is_drain_outdated(is_recent)? => {
                 self.follower.standby.send(Step::Cancel)?;
                 (self.report)(Event::Thawed);
             }
@@ -219,17 +220,20 @@ impl Mirror<'_> {
         Ok(state.phase)
     }
 
-    /// Somebody may disarm the alarm of an abandoned switch. A promotion would then trust the
-    /// drain, and lose every later write without a warning.
-    fn is_drain_outdated(&mut self) -> Result<bool> {
-        let Follower { source, standby, .. } = &mut self.follower;
-        // A drained source is about to stop, so a failure is no problem.
-        let Ok(header) = source.header() else { return Ok(false) };
+    /// No alarm prevents a change of the users, and somebody may disarm that of an abandoned
+    /// switch. A later command would trust the drain, and lose those changes without a warning.
+    fn is_drain_outdated(&mut self, is_recent: bool) -> Result<bool> {
+        let position = self.follower.standby.position();
+        let drained = self.follower.standby.revision().cast_signed();
 
-        // The read may have taken as long as a cancellation and another switch.
-        standby.refresh()?;
-        let is_drained = standby.state().is_some_and(|state| state.phase == Phase::Drained);
-        Ok(is_drained && header.revision.cast_unsigned() > standby.revision())
+        // A drained source is about to stop, so a failure is no problem. A switch that is still
+        // running can say more about a write.
+        let is_outdated = matches!(self.follower.has_current_users(), Ok(false))
+            || (!is_recent && self.follower.source.header().is_ok_and(|it| it.revision > drained));
+
+        // The reads may have taken as long as a cancellation and another switch.
+        self.follower.standby.refresh()?;
+        Ok(is_outdated && self.follower.standby.position() == position)
     }
 
     /// A source that has gone back soon passes the standby's revision again, with other changes.
@@ -237,7 +241,8 @@ impl Mirror<'_> {
         self.follower.sample()?;
         match self.follower.compare()? {
             Some(Differences { count: 0, .. }) => self.follower.report_progress(),
-            _ => Err(Error::went_back("it does not have the standby's state in its history")),
+            Some(_) => Err(Error::went_back("it does not have the standby's state in its history")),
+            None => Err(self.follower.possible_restore("its history lacks the standby's state")),
         }
     }
 
@@ -374,12 +379,8 @@ impl Mirror<'_> {
         if let Some(result) = take_result(&mut self.inspection) {
             let mut pause = exposure::INSPECTION_INTERVAL.min(self.options.compare_every);
             match result {
-                Ok(Inspection { exposures, notes }) => {
-                    self.follower.misfits.notes.merge(notes);
-                    for exposure in &exposures {
-                        (self.report)(Event::Exposed(exposure));
-                    }
-                }
+                Ok(notes) => self.follower.misfits.notes.merge(notes),
+                Err(error @ Error::Source(Problem::MoreOpen, _)) => return Err(error),
                 Err(error) => {
                     pause = POLL_INTERVAL;
                     (self.report)(Event::Retrying(&error));
@@ -463,10 +464,26 @@ impl Mirror<'_> {
                 self.backoff = MAX_RETRY_PAUSE.min(self.backoff * 2);
                 self.backoff
             }
+            Some(Problem::Denied) => return Err(self.close_after(error)),
             Some(_) => return Err(error),
         };
         (self.report)(Event::Retrying(&error));
         Ok(pause)
+    }
+
+    /// A source that rejects the mirror has enabled authentication. Its users cannot be read, so
+    /// the standby can only require a login of those that it has.
+    fn close_after(&mut self, denial: Error) -> Error {
+        let standby = &mut self.follower.standby;
+        if !standby.call(Client::auth_status).is_ok_and(|status| !status.is_enabled) {
+            return denial;
+        }
+
+        let state = match standby.call(|client| client.change_auth(AuthCommand::Enable)) {
+            Ok(_) => "The standby now requires a login too".to_owned(),
+            Err(why) => format!("Until then, the standby cannot require a login: {why}"),
+        };
+        Error::Source(Problem::Denied, format!("{denial}. {state}"))
     }
 
     fn record(&mut self, problem: Problem) -> Result<()> {

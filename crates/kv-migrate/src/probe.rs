@@ -3,10 +3,9 @@
 //! A probe asks for a watch of an empty range. Both servers reject that without a login or a
 //! quorum, keep the stream open, and name their cluster, member and revision in the response.
 
-use std::fmt;
 use std::io::ErrorKind;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, mem, thread};
 
 use etcd_messages::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion, WatchResponse,
@@ -27,6 +26,8 @@ pub(crate) enum Sighting {
         member: Option<u64>,
         revision: u64,
     },
+    /// The source has ended the stream after an announcement, so its process may still run.
+    GracefulStop,
     Standby,
     Refused,
     /// Anything that proves nothing, such as a timeout.
@@ -37,6 +38,7 @@ impl fmt::Display for Sighting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Source { .. } => "the source responds",
+            Self::GracefulStop => "the source is shutting down",
             Self::Standby => "the standby responds",
             Self::Refused => "connection refused",
             Self::Unclear(why) => why,
@@ -55,11 +57,12 @@ pub(crate) struct Prober {
 
 impl Prober {
     pub(crate) fn probe(&self, url: &str) -> Probe {
-        Probe { prober: self.clone(), endpoint: self.endpoint(url), stream: None }
+        Probe { prober: self.clone(), endpoint: self.endpoint(url), stream: None, is_ending: false }
     }
 
     pub(crate) fn look_at(&self, endpoint: Endpoint) -> Sighting {
-        Probe { prober: self.clone(), endpoint: Ok(endpoint), stream: None }.look()
+        Probe { prober: self.clone(), endpoint: Ok(endpoint), stream: None, is_ending: false }
+            .look()
     }
 
     pub(crate) fn endpoint(&self, url: &str) -> Result<Endpoint, String> {
@@ -115,16 +118,24 @@ pub(crate) struct Probe {
     endpoint: Result<Endpoint, String>,
     /// Only the source ends this stream. It is kept through any silence.
     stream: Option<Stream>,
+    /// The source has announced the end of that stream. A later reset would hide this.
+    is_ending: bool,
 }
 
 impl Probe {
     /// Asks on the stream. Makes a new connection only when the source has closed that.
     pub(crate) fn look(&mut self) -> Sighting {
-        if let Some(mut stream) = self.stream.take()
-            && let Ok(response) = stream.send(&request()).and_then(|()| next_header(&mut stream))
-        {
-            self.stream = Some(stream);
-            return self.interpret(Ok(response));
+        if let Some(mut stream) = self.stream.take() {
+            let response = stream.send(&request()).and_then(|()| next_header(&mut stream));
+            self.is_ending |= stream.is_going_away();
+
+            if response.is_ok() {
+                self.stream = Some(stream);
+                return self.interpret(response);
+            }
+            if mem::take(&mut self.is_ending) {
+                return Sighting::GracefulStop;
+            }
         }
 
         let mut stream = match self.connect() {

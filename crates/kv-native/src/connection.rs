@@ -381,10 +381,8 @@ impl Connection {
                 }
             }
 
-            let user = self.certified.as_deref();
             if let Some(joins) = &self.joins
-                && let Err(error) =
-                    joins.check_call(&request.call, self.caller, user, &*self.stream)
+                && let Err(error) = joins.check_call(&request.call, self.caller, &*self.stream)
             {
                 self.counters.failed(&error);
                 self.write(RpcResponse::Failed { id, error });

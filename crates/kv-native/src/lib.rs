@@ -74,7 +74,6 @@ use kv_node::reply::{Replies, Reply};
 use kv_node::request_memory::RequestMemory;
 use kv_node::watches::Watches;
 use kv_proto::Welcome;
-use kv_proto::auth::CertifiedUser;
 use kv_store::SharedAuth;
 use log::error;
 use mio::{Poll, Waker};
@@ -261,8 +260,7 @@ impl Clients {
     pub fn serve_nodes<F: Fn(NodeId) -> bool + Send + Sync + 'static>(
         &self,
         is_member: F,
-    ) -> impl Fn(Option<NodeId>, Option<CertifiedUser>, Arc<dyn Transport>) + Send + Sync + use<F>
-    {
+    ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + use<F> {
         self.entrance.clone().open(is_member, self.mailboxes.clone())
     }
 

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use kv_proto::Caller;
-use kv_proto::auth::CertifiedUser;
 use log::debug;
 use raft_core::NodeId;
 use wire::transport::Transport;
@@ -29,8 +28,7 @@ const MAX_MEMBER_CONNECTIONS: usize = MAX_CONNECTIONS + 2 * kv_gateway::MAX_THRE
 /// The maximum number of connections that wait for a thread.
 const MAX_ARRIVALS: usize = 4 * MAX_MEMBER_CONNECTIONS;
 
-/// A connection, with the user that the certificate of a joining node may belong to.
-type Arrival = (Caller, Option<Arc<CertifiedUser>>, Arc<dyn Transport>);
+type Arrival = (Caller, Arc<dyn Transport>);
 
 /// Tells whether a node is still a member.
 type IsMember = Arc<OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>>;
@@ -90,16 +88,15 @@ impl Entrance {
         self,
         is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
         mailboxes: Mailboxes,
-    ) -> impl Fn(Option<NodeId>, Option<CertifiedUser>, Arc<dyn Transport>) + Send + Sync + 'static
-    {
+    ) -> impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static {
         let Self { arrivals, is_member: slot } = self;
         // A node has one network, so a second function would be the same.
         let _ = slot.set(Box::new(is_member));
 
-        move |member, user, stream| {
+        move |member, stream| {
             let caller = member.map_or(Caller::Joining, |id| Caller::Member(id.get()));
             let thread = mailboxes.thread_of(member.map_or(0, NodeId::get));
-            match arrivals[thread].try_send((caller, user.map(Arc::new), stream)) {
+            match arrivals[thread].try_send((caller, stream)) {
                 Ok(()) => mailboxes.wake(thread),
                 Err(_) => {
                     debug!(

@@ -510,11 +510,11 @@ impl ClientThread {
     }
 
     fn accept_nodes(&mut self) {
-        while let Some((caller, certified, stream)) = self.nodes.next_arrival() {
+        while let Some((caller, stream)) = self.nodes.next_arrival() {
             let socket = stream.socket();
             match socket.set_nonblocking(true).and_then(|()| socket.peer_addr()) {
                 Ok(peer) => {
-                    self.accept(caller, Opened { stream, peer, certified, permit: None });
+                    self.accept(caller, Opened { stream, peer, certified: None, permit: None });
                 }
                 Err(error) => {
                     debug!(

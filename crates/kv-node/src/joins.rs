@@ -60,9 +60,10 @@ pub fn decide(applicant: Applicant<'_>, rules: JoinRules) -> Result<(), JoinReje
     match (applicant.seat, applicant.limited_user) {
         (Seat::Uninvited, _) if has_other_token => Err(JoinRejection::OtherToken),
         (Seat::Uninvited, _) if rules.needs_invitation => Err(JoinRejection::NotInvited),
-        (Seat::Uninvited | Seat::OfMember, Some(user)) => Err(JoinRejection::LimitedUser(user)),
-        // As in etcd, root's invitation outranks both the token and the certificate's name.
-        (Seat::Invited, _) | (_, None) => Ok(()),
+        (Seat::OfMember, Some(user)) => Err(JoinRejection::LimitedUser(user)),
+        // As in etcd, root's invitation outranks both the token and the certificate's name. A
+        // cluster that needs no invitation has no users.
+        (Seat::Invited | Seat::Uninvited, _) | (Seat::OfMember, None) => Ok(()),
     }
 }
 
@@ -81,8 +82,7 @@ impl fmt::Display for JoinRejection<'_> {
             Self::LimitedUser(user) => write!(
                 f,
                 "its peer certificate belongs to the user {:.64}, who lacks the role root: use the \
-                 certificate of a node, list the name in --peer-cert-allowed-cn on all members, \
-                 or, for a new member, run etcdctl member add first",
+                 certificate of a node, or list the name in --peer-cert-allowed-cn on all members",
                 user.escape_debug().to_string()
             ),
         }
@@ -106,7 +106,6 @@ mod tests {
             (open, Uninvited, Some(1), None, Ok(())),
             (open, Uninvited, Some(2), None, Err(OtherToken)),
             (restored, Uninvited, Some(2), None, Ok(())),
-            (open, Uninvited, Some(1), Some("ann"), Err(LimitedUser("ann"))),
             (closed, Uninvited, Some(1), None, Err(NotInvited)),
             (closed, Invited, Some(2), Some("ann"), Ok(())),
             (closed, OfMember, Some(2), None, Ok(())),

@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock};
 use kv_proto::{Revision, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 
+use crate::member_ids::MemberIds;
+
 /// How a cluster was bootstrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapKind {
@@ -22,7 +24,7 @@ pub struct KnownTimeline(Arc<Known>);
 #[derive(Debug, Default)]
 struct Known {
     id: OnceLock<u64>,
-    bootstrap: OnceLock<BootstrapKind>,
+    bootstrap: OnceLock<(BootstrapKind, MemberIds)>,
 }
 
 impl KnownTimeline {
@@ -33,7 +35,12 @@ impl KnownTimeline {
 
     /// Returns how the cluster was bootstrapped, once the state shows it.
     pub fn bootstrap(&self) -> Option<BootstrapKind> {
-        self.0.bootstrap.get().copied()
+        self.0.bootstrap.get().map(|(kind, _)| *kind)
+    }
+
+    /// Returns the IDs of etcd's API, which are final together with [`bootstrap`](Self::bootstrap).
+    pub fn member_ids(&self) -> MemberIds {
+        self.0.bootstrap.get().map_or_default(|(_, ids)| *ids)
     }
 
     /// Records what a state at this revision shows.
@@ -52,11 +59,10 @@ impl KnownTimeline {
         let bootstrap = match cluster.timeline {
             Timeline::Founded(id) => BootstrapKind::WithTimeline(id),
             Timeline::Original if !has_past => return,
-            Timeline::Original | Timeline::Awaited | Timeline::Named(_) => {
-                BootstrapKind::WithoutTimeline
-            }
+            Timeline::Awaited => return,
+            Timeline::Original | Timeline::Named(_) => BootstrapKind::WithoutTimeline,
         };
-        self.0.bootstrap.get_or_init(|| bootstrap);
+        self.0.bootstrap.get_or_init(|| (bootstrap, MemberIds::of(cluster.timeline)));
     }
 }
 
@@ -73,7 +79,7 @@ mod tests {
             (Timeline::Founded(7), TIMELINE_LEVEL, 1, Some(7), Some(WithTimeline(7))),
             (Timeline::Original, 0, 2, None, Some(WithoutTimeline)),
             (Timeline::Original, 3, 1, None, Some(WithoutTimeline)),
-            (Timeline::Awaited, 0, 1, None, Some(WithoutTimeline)),
+            (Timeline::Awaited, 0, 1, None, None),
             (Timeline::Named(7), 3, 1, None, Some(WithoutTimeline)),
             (Timeline::Named(7), TIMELINE_LEVEL, 1, Some(7), Some(WithoutTimeline)),
         ] {

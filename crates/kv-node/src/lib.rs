@@ -44,6 +44,7 @@ pub mod clock;
 pub mod joins;
 pub mod known_timeline;
 pub mod maintenance;
+pub mod member_ids;
 pub mod members;
 pub mod memory;
 pub mod operation_counts;

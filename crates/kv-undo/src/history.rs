@@ -60,6 +60,11 @@ pub trait History {
     /// Returns the current state of a key.
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Self::Error>;
 
+    /// An implementation that abbreviates values must judge the whole ones.
+    fn is_kubernetes_object(&self, step: &Difference) -> bool {
+        step.is_kubernetes_object()
+    }
+
     fn has_lease(&self, id: LeaseId) -> Result<bool, Self::Error>;
 
     /// Returns whether the user may write `key`, but not attach it to this lease.

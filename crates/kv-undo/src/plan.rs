@@ -20,6 +20,8 @@ pub struct Request {
     /// The plan ignores later revisions. The guards of its writes detect those.
     pub now: Revision,
     pub rewrites: Rewrites,
+    /// The user wants to bypass Kubernetes' API server.
+    pub may_write_kubernetes: bool,
     /// The keys that the user wants to keep as they are.
     pub excluded: BTreeSet<Vec<u8>>,
 }
@@ -63,6 +65,9 @@ impl Plan {
         plan.skip_expired(history)?;
         plan.skip(Reason::Lock, |step| step.pairs().any(is_lock));
         plan.skip_foreign(history)?;
+        if !request.may_write_kubernetes {
+            plan.skip(Reason::Kubernetes, |step| history.is_kubernetes_object(step));
+        }
 
         plan.sort();
         Ok(plan)

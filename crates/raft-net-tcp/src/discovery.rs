@@ -298,6 +298,15 @@ impl Discoverer {
         lock(&self.state).names.get(&member).is_some_and(|announced| announced == name)
     }
 
+    /// Returns true if `peer` was a member when this node's directory was created, and this node's
+    /// own certificate is not valid for its address.
+    pub(crate) fn lacks_host_towards(&self, peer: NodeId) -> bool {
+        let state = lock(&self.state);
+        state.first_hints.iter().any(|(id, _)| *id == peer)
+            && !is_wildcard(&state.address)
+            && !state.security.connects_as(&state.address)
+    }
+
     /// Returns the hash of the cluster's token, if it has one.
     pub(crate) fn token(&self) -> Option<u64> {
         lock(&self.state).marks.lineage.token

@@ -79,7 +79,8 @@ pub enum RefusalCode {
     /// 8: the accepting node cannot admit the connecting node now, and does not know which of the
     /// two is at fault.
     Undecided,
-    /// 9: the connecting node is rejoining with a certificate that the application
+    /// 9: the connecting node's certificate is not valid for its host although clients share the
+    /// CA, or it is rejoining with one that the application
     /// [rejects](crate::Requests::check_rejoins).
     Certificate,
     /// A reason that this release does not know.

@@ -12,9 +12,10 @@ use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
 use crate::compression::{self, CompressionError};
+use crate::directory::Claim;
 use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
-use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose, reachable};
+use crate::handshake::{self, HandshakeError, Hello, Identity, Protocol, Purpose, reachable};
 use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, PeerProcess};
@@ -25,7 +26,7 @@ use crate::problem::Problem;
 use crate::read_progress::{ReadProgress, Received};
 use crate::security::{MAX_TLS_TIMEOUT, Secured};
 use crate::sync::lock;
-use crate::{inquiry, requests, snapshot};
+use crate::{inquiry, peer_hosts, requests, snapshot};
 
 /// The pause after the system failed to accept a connection, because it lacks files or threads.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -155,7 +156,7 @@ fn serve(
     };
 
     let accepted = match protocol.purpose {
-        Purpose::Inquiry => return serve_inquiry(shared, stream, remote, &hello),
+        Purpose::Inquiry => return serve_inquiry(shared, connection, remote, &hello),
         Purpose::Requests | Purpose::Join => {
             return accept_requests(shared, protocol, connection, remote, &hello);
         }
@@ -176,7 +177,7 @@ fn serve(
     report(shared, link.peer, remote, &reason);
 }
 
-fn serve_inquiry(shared: &NetworkState, stream: &dyn Transport, remote: SocketAddr, hello: &Hello) {
+fn serve_inquiry(shared: &NetworkState, connection: &Secured, remote: SocketAddr, hello: &Hello) {
     let caller = hello.caller(Purpose::Inquiry, remote.ip());
     // A restored cluster expects a member at this address, so clients may reach two clusters.
     if let Some(caller) = &caller
@@ -186,7 +187,7 @@ fn serve_inquiry(shared: &NetworkState, stream: &dyn Transport, remote: SocketAd
     }
     shared.note_caller(caller);
 
-    if let Err(error) = inquiry::respond(shared, stream, hello) {
+    if let Err(error) = inquiry::respond(shared, connection, hello) {
         log::debug!("could not respond to the inquiry of {remote}: {error}");
     }
 }
@@ -232,6 +233,7 @@ fn accept_requests(
     let checked = requests::check(shared, hello, member).and_then(|()| {
         let Some(peer) = member else { return Ok(()) };
         shared.me.check_caller(hello)?;
+        peer_hosts::check(shared, connection, hello, remote.ip())?;
         if let Some(link) = &claimed {
             let name = connection.name.as_deref();
             shared.check_rejoin(link, hello.claim, Direction::Incoming, name)?;
@@ -247,7 +249,10 @@ fn accept_requests(
     }
 
     let details = member.and_then(|peer| shared.details(peer));
-    let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile(), details);
+    let is_stranger = member.is_none() && connection.may_be_client();
+    let claim = if is_stranger { Claim::default() } else { shared.me.claim };
+    let me = Identity { claim, ..shared.me.clone() };
+    let acceptance = me.acceptance(protocol, shared.known_peers.profile(), details);
     if let Err(error) = requests::hand_over(shared, member, connection, &acceptance) {
         log::debug!("could not accept a request connection from {remote}: {error}");
     }
@@ -265,7 +270,10 @@ fn accept_caller(
     let mut stream = &*connection.stream;
     let name = connection.name.as_deref();
     let peer = NodeId::new(hello.from);
-    let checked = shared.me.check_caller(hello);
+    let checked = shared
+        .me
+        .check_caller(hello)
+        .and_then(|()| peer_hosts::check(shared, connection, hello, remote.ip()));
     if let (Some(discoverer), Ok(())) = (&shared.discoverer, &checked) {
         discoverer.consider_caller(shared, hello, remote.ip());
     }

@@ -23,7 +23,8 @@ use wire::transport::Transport;
 use crate::dial;
 use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose, WirePosition};
 use crate::network_state::NetworkState;
-use crate::security::Security;
+use crate::peer_hosts;
+use crate::security::{Secured, Security};
 use crate::sync::SocketShutdown;
 
 /// The largest encoded roster: enough for hundreds of peers.
@@ -294,7 +295,7 @@ pub(crate) fn exchange_at(
 /// Responds to an inquiry at a running network.
 pub(crate) fn respond(
     shared: &NetworkState,
-    stream: &dyn Transport,
+    connection: &Secured,
     hello: &Hello,
 ) -> io::Result<()> {
     // Without discovery, a network does not know how recent its peers are.
@@ -307,7 +308,10 @@ pub(crate) fn respond(
     {
         roster.recovered_from = Recoveries::default();
     }
-    write_response(stream, response)
+    if connection.may_be_client() {
+        peer_hosts::hide_directories(&mut response);
+    }
+    write_response(&*connection.stream, response)
 }
 
 pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> io::Result<()> {

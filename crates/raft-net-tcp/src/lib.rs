@@ -66,7 +66,8 @@
 //! # Reading order
 //!
 //! - `config`, `directory`, `introduction`, `event` and `stats` are the interface.
-//! - `security` puts TLS between a socket and everything else.
+//! - `security` puts TLS between a socket and everything else, and `peer_hosts` ties a certificate
+//!   to a member.
 //! - `format` and `wire_types` encode messages, `handshake` the first frames of a connection.
 //!   `compression` compresses large frames.
 //! - `outbox` queues the messages for one peer; `direct_write` bypasses the queue when it is empty.
@@ -117,6 +118,7 @@ mod network_state;
 mod outbox;
 mod outgoing;
 mod panics;
+mod peer_hosts;
 mod peer_names;
 pub mod peers_file;
 mod pings;

@@ -27,6 +27,8 @@ pub(crate) struct Link {
     /// The process that this node has last connected to.
     pub(crate) process: Mutex<Option<PeerProcess>>,
     pub(crate) names: Mutex<PeerNames>,
+    /// The peer was admitted although its certificate [lacks its host](crate::peer_hosts).
+    pub(crate) lacks_host: AtomicBool,
     /// `None` if the application has made the node a peer.
     pub(crate) guest: Mutex<Option<Guest>>,
     /// The latest handshake of the peer had no details.
@@ -80,6 +82,7 @@ impl Link {
             recorded: Mutex::default(),
             process: Mutex::default(),
             names: Mutex::default(),
+            lacks_host: AtomicBool::new(false),
             guest: Mutex::new(guest),
             runs_earlier_release: AtomicBool::new(false),
             refuses: AtomicBool::new(false),

@@ -68,6 +68,13 @@ impl StatsReader {
         lock(&self.0.strangers).recent()
     }
 
+    /// Returns the peers whose certificates should be valid for their hosts, because clients share
+    /// the CA, but are not. They stay connected as long as they keep their data directories.
+    pub fn peers_without_host(&self) -> Vec<NodeId> {
+        let links = self.0.links.all().into_iter();
+        links.filter(|link| link.lacks_host.load(Ordering::Relaxed)).map(|link| link.peer).collect()
+    }
+
     /// Returns true if no peer is connected, and at least one rejects this node as a non-member.
     /// This node was then removed, or the peers have yet to learn that it was added.
     pub fn is_membership_denied(&self) -> bool {

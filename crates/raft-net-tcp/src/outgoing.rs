@@ -243,7 +243,8 @@ fn open_at(
     loop {
         let socket =
             dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
-        let Secured { stream, name } = shared.security.connect(socket, host_port, tls_timeout)?;
+        let Secured { stream, name, .. } =
+            shared.security.connect(socket, host_port, tls_timeout)?;
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
 
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {

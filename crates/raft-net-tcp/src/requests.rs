@@ -150,7 +150,7 @@ pub(crate) fn check(
 pub(crate) fn hand_over(
     shared: &NetworkState,
     member: Option<NodeId>,
-    Secured { stream, name }: &Secured,
+    Secured { stream, name, .. }: &Secured,
     acceptance: &[u8],
 ) -> io::Result<()> {
     (&**stream).write_all(acceptance)?;

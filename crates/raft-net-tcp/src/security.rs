@@ -22,6 +22,8 @@ pub struct Security {
     tls: Option<(PeerTls, Step)>,
     #[cfg(feature = "tls")]
     diversion: Option<Arc<Diversion>>,
+    #[cfg(feature = "tls")]
+    host_rule: Option<Arc<HostRule>>,
 }
 
 /// A connection that is ready for the Raft handshake.
@@ -29,16 +31,65 @@ pub(crate) struct Secured {
     pub(crate) stream: Arc<dyn Transport>,
     /// The Common Name in the other side's certificate, if that was verified.
     pub(crate) name: Option<String>,
+    /// The same stream, if its certificate must be valid for the caller's host.
+    #[cfg(feature = "tls")]
+    needs_host: Option<Arc<wire_tls::Stream>>,
 }
 
 impl Secured {
     fn plaintext(socket: Arc<TcpStream>) -> Self {
-        Self { stream: socket, name: None }
+        Self {
+            stream: socket,
+            name: None,
+            #[cfg(feature = "tls")]
+            needs_host: None,
+        }
     }
 
     #[cfg(feature = "tls")]
     fn tls(stream: Arc<wire_tls::Stream>) -> Self {
-        Self { name: stream.peer_common_name(), stream }
+        Self { name: stream.peer_common_name(), stream, needs_host: None }
+    }
+}
+
+#[cfg(feature = "tls")]
+impl Secured {
+    /// Returns true unless the certificate must be valid for the host in `address`, and is not.
+    pub(crate) fn may_act_for(&self, address: &str) -> bool {
+        self.needs_host.as_ref().is_none_or(|stream| stream.peer_covers(host_of(address)))
+    }
+
+    /// Returns true if the certificate needs a host and has none, as is usual for a client's.
+    pub(crate) fn may_be_client(&self) -> bool {
+        self.needs_host.as_ref().is_some_and(|stream| stream.peer_hosts().is_empty())
+    }
+}
+
+#[cfg(not(feature = "tls"))]
+#[expect(clippy::unused_self, reason = "as with the feature")]
+impl Secured {
+    pub(crate) fn may_act_for(&self, _address: &str) -> bool {
+        true
+    }
+
+    pub(crate) fn may_be_client(&self) -> bool {
+        false
+    }
+}
+
+#[cfg(feature = "tls")]
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Says whether the certificates of callers must be valid for their hosts now.
+#[cfg(feature = "tls")]
+struct HostRule(std::panic::AssertUnwindSafe<Box<dyn Fn() -> bool + Send + Sync>>);
+
+#[cfg(feature = "tls")]
+impl std::fmt::Debug for HostRule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("HostRule").finish_non_exhaustive()
     }
 }
 
@@ -64,6 +115,10 @@ impl std::fmt::Debug for Diversion {
 impl Security {
     /// Returns true if this node connects to others with TLS.
     pub fn dials_tls(&self) -> bool {
+        false
+    }
+
+    pub(crate) fn connects_as(&self, _address: &str) -> bool {
         false
     }
 
@@ -97,7 +152,18 @@ impl Security {
     /// [`Step::Accept`], the node accepts TLS besides plaintext. With [`Step::Dial`], it also
     /// connects with TLS. With [`Step::Require`], it rejects plaintext.
     pub fn moving_to_tls(tls: PeerTls, step: Step) -> Self {
-        Self { tls: Some((tls, step)), diversion: None }
+        Self { tls: Some((tls, step)), diversion: None, host_rule: None }
+    }
+
+    /// For a CA that signs the certificates of clients too. While `is_shared` returns true, a
+    /// caller's certificate must be valid for the host of the member that it claims to be.
+    ///
+    /// A member that still has the data directory on record is exempt, and is
+    /// [reported](crate::StatsReader::peers_without_host) instead.
+    #[must_use]
+    pub fn requiring_hosts(self, is_shared: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        let rule = HostRule(std::panic::AssertUnwindSafe(Box::new(is_shared)));
+        Self { host_rule: Some(Arc::new(rule)), ..self }
     }
 
     /// With TLS, passes a connection that begins with `first_bytes` to `handler`, unread and
@@ -120,6 +186,11 @@ impl Security {
     /// Returns true if this node connects to others with TLS.
     pub fn dials_tls(&self) -> bool {
         self.tls.as_ref().is_some_and(|(_, step)| *step != Step::Accept)
+    }
+
+    /// Returns true if this node connects with a certificate for the host in `address`.
+    pub(crate) fn connects_as(&self, address: &str) -> bool {
+        self.tls.as_ref().is_some_and(|(tls, _)| tls.connects_as(host_of(address)))
     }
 
     /// Secures a connection that this node has opened to `address` (`host:port`).
@@ -168,7 +239,12 @@ impl Security {
         if wire_tls::begins_handshake(&first) {
             let mut handshake = tls.server().accept(socket)?;
             return match handshake.finish(left()).map_err(HandshakeError::from) {
-                Ok(()) => Ok(Secured::tls(handshake.into_stream()?)),
+                Ok(()) => {
+                    let stream = handshake.into_stream()?;
+                    let is_shared = self.host_rule.as_ref().is_some_and(|rule| (*rule.0)());
+                    let needs_host = is_shared.then(|| Arc::clone(&stream));
+                    Ok(Secured { needs_host, ..Secured::tls(stream) })
+                }
                 // Only nodes ask for the server name with which this node connects itself. So the
                 // caller is probably a node with a certificate problem, and not a stray client.
                 Err(HandshakeError::Tls(why)) if handshake.asks_for_own_name() => {

@@ -96,6 +96,10 @@ impl Context {
         self.current().dates.in_use(&used_by_clients)
     }
 
+    pub(crate) fn open_streams(&self) -> Vec<Arc<Stream>> {
+        lock(&self.streams).iter().filter_map(|it| it.stream.upgrade()).collect()
+    }
+
     fn note_usage<'a>(&self, authorities: impl IntoIterator<Item = &'a AuthorityId>) {
         let now = Instant::now();
         let mut usage = lock(&self.usage);
@@ -113,6 +117,13 @@ impl Context {
         let has_new_trust = files.reload(level);
         let current = files.current();
         *lock(&self.current) = current.clone();
+
+        // A server can tell that a client has left the old CA only if the client reconnects.
+        if let (Role::Client, Some(identity)) = (self.role, &current.client_identity) {
+            for stream in self.open_streams() {
+                stream.close_unless_issued_like(identity);
+            }
+        }
 
         let mut streams = lock(&self.streams);
         streams.retain(|it| it.stream.strong_count() > 0);

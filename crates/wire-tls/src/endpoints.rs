@@ -181,6 +181,11 @@ impl ServerTls {
         self.0.expiries()
     }
 
+    /// Returns the open connections, if this server verifies certificates.
+    pub fn connections(&self) -> Vec<Arc<Stream>> {
+        self.0.open_streams()
+    }
+
     /// Returns true if a file has changed, and its new contents are invalid.
     pub fn has_invalid_files(&self) -> bool {
         self.0.current().is_stale
@@ -193,10 +198,8 @@ impl ServerTls {
         let identity = self.0.current().identity?;
         let leaf = identity.cert.first()?;
 
-        let is_covered =
-            trust::server_name(host).is_ok_and(|name| trust::is_valid_for(leaf, &name));
         explain::unfit(leaf, Purpose::Server, UnixTime::now())
-            .or_else(|| (!is_covered).then(|| explain::wrong_host(leaf, host)))
+            .or_else(|| (!trust::covers(leaf, host)).then(|| explain::wrong_host(leaf, host)))
     }
 
     /// Returns true if `other` trusts one of this server's authorities, or an issuer of one, and so
@@ -257,6 +260,12 @@ impl PeerTls {
 
     fn new(context: Arc<Context>) -> Self {
         Self { client: ClientTls::new(Arc::clone(&context)), server: ServerTls(context) }
+    }
+
+    /// Returns true if the certificate with which this node opens connections is valid for `host`.
+    pub fn connects_as(&self, host: &str) -> bool {
+        let identity = self.server.0.current().client_identity;
+        identity.is_some_and(|it| it.cert.first().is_some_and(|leaf| trust::covers(leaf, host)))
     }
 
     /// Returns the side that accepts connections.

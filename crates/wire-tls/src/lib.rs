@@ -18,7 +18,8 @@
 //! 1. A thread reads the files every second. Each key pair, the authorities and the revocation
 //!    lists are replaced separately, and only by contents that are valid.
 //! 2. A connection is closed when its certificate becomes revoked or untrusted. Expiry is checked
-//!    only in the handshake.
+//!    only in the handshake. A [`ClientTls`] also closes its connections when it gets a certificate
+//!    from another CA.
 //! 3. Sessions are never resumed, because that would skip the verification.
 //! 4. Every [`Error`] names the certificate or file, the cause and the remedy. None quotes a key.
 //!

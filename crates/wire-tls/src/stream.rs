@@ -26,7 +26,7 @@ use rustls::sign::CertifiedKey;
 use wire::transport::Transport;
 
 use crate::certificate::{Certificate, Name, Purpose};
-use crate::trust::Trust;
+use crate::trust::{self, Trust};
 use crate::{Error, Summary, explain, lock};
 
 /// The maximum number of bytes that are read from the socket in one call.
@@ -62,6 +62,10 @@ fn with_buffer<T>(
     let result = work(&mut buffer);
     let _ = key.try_with(|slot| slot.set(buffer));
     result
+}
+
+fn issuer_of(identity: &CertifiedKey) -> Option<Name<'_>> {
+    Some(Certificate::parse(identity.cert.first()?)?.issuer)
 }
 
 /// An open TLS connection. Use it as a [`Transport`].
@@ -151,6 +155,13 @@ impl Stream {
         leaf.and_then(|leaf| Certificate::parse(leaf)).map_or_default(|it| it.hosts())
     }
 
+    /// Returns true if the other side's certificate was verified, and is valid for this host.
+    pub fn peer_covers(&self, host: &str) -> bool {
+        let session = lock(&self.session);
+        let leaf = session.peer_certificates().and_then(<[_]>::first);
+        self.verified_at.is_some() && leaf.is_some_and(|leaf| trust::covers(leaf, host))
+    }
+
     fn of_peer(&self, field: fn(&Name<'_>) -> Option<String>) -> Option<String> {
         self.verified_at?;
         let session = lock(&self.session);
@@ -179,6 +190,15 @@ impl Stream {
 
         // This wakes any thread blocked on the socket. It fails only if the connection has ended.
         let _ = self.socket.shutdown(Shutdown::Both);
+    }
+
+    /// Closes the connection if it has presented a certificate of another CA than `identity`.
+    pub(crate) fn close_unless_issued_like(&self, identity: &CertifiedKey) {
+        let Some(presented) = &self.identity else { return };
+        if issuer_of(presented) != issuer_of(identity) {
+            // It fails only if the connection has ended.
+            let _ = self.socket.shutdown(Shutdown::Both);
+        }
     }
 
     /// Returns the outcome of a read, or `None` if that needs more bytes from the socket.

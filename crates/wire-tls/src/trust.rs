@@ -365,6 +365,11 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
     })
 }
 
+/// Like [`is_valid_for`], for a host that may be invalid.
+pub(crate) fn covers(leaf: &CertificateDer<'_>, host: &str) -> bool {
+    server_name(host).is_ok_and(|name| is_valid_for(leaf, &name))
+}
+
 /// Returns true if the subject alternative names of a certificate cover this host.
 pub(crate) fn is_valid_for(leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
     EndEntityCert::try_from(leaf)

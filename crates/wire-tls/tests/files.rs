@@ -202,3 +202,26 @@ fn a_list_that_has_lost_its_ca_is_reported_before_a_start_rejects_it() {
     assert!(ServerTls::load(files).is_err());
     wait_for("the warning", || running.has_invalid_files());
 }
+
+#[test]
+fn a_client_closes_its_connections_only_for_a_certificate_of_another_issuer() {
+    let pki = Pki::new();
+    let ca = pki.authority("ca", None);
+    pki.issue("server", &ca);
+    pki.issue("alice", &ca);
+    let server = server(&pki, "server");
+    let alice = client(&pki, "alice");
+    let [_kept, accepted] = connect(&alice, &server).unwrap();
+
+    pki.issue_with("alice", Some(&ca), |it| it.serial_number = Some(7.into()));
+    wait_for("the renewal", || {
+        connect(&alice, &server).unwrap()[1].peer_certificate().unwrap().serial == [7]
+    });
+    accepted.socket().set_nonblocking(true).unwrap();
+    let is_open =
+        || accepted.receive(&mut [0]).is_err_and(|it| it.kind() == std::io::ErrorKind::WouldBlock);
+    assert!(is_open());
+
+    pki.issue("alice", &pki.authority("other", None));
+    wait_for("the end of the connection", || !is_open());
+}

@@ -20,10 +20,21 @@
 {{- if not (regexMatch "^(age1[a-z0-9]+(,age1[a-z0-9]+)*)?$" $recipient) }}
 {{- fail "backup.recipient must be public keys (age1...), separated by commas: the secret key is needed only for a restore" }}
 {{- end }}
+{{- if and $recipient $backup.plaintext }}
+{{- fail "backup.plaintext contradicts backup.recipient: remove one of them" }}
+{{- end }}
+{{- $isDecided := or $recipient $backup.plaintext (regexMatch "--(recipient|plaintext)" ($backup.extraArgs | default list | join " ")) }}
+{{- if and (or $tls $backup.passwordSecret) (not $isDecided) }}
+{{- /* A running backup continues. Where the chart cannot see one, kv-backup itself rejects a new archive. */}}
+{{- if and (include "quorate.seesCluster" .) (not (lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-backup" $name))) }}
+{{- fail "the release has TLS or users, but its backup would not be encrypted: set backup.recipient to a key from 'kv-backup keygen', or backup.plaintext=true" }}
+{{- end }}
+{{- end }}
 {{- if and $tls .Values.tls.serverSecret (not $backup.clientSecret) }}
 {{- fail "with tls.serverSecret, the chart generates no client certificate for the backup: set backup.clientSecret" }}
 {{- end }}
 {{- $variables := dict "KV_BACKUP_URL" $url "KV_BACKUP_RECIPIENT" $recipient "KV_BACKUP_KEEP" $backup.keep }}
+{{- $_ := set $variables "KV_BACKUP_PLAINTEXT" $backup.plaintext }}
 {{- $_ := set $variables "KV_BACKUP_INSTANCE_CREDENTIALS" $backup.instanceCredentials }}
 {{- $_ := set $variables "AWS_ENDPOINT_URL" $backup.s3Endpoint }}
 {{- $_ := set $variables "AWS_REGION" $backup.s3Region }}

@@ -74,7 +74,7 @@ func (s *site) found() {
 		*backupBinary, "run", path("archive"),
 		"--credentials", path("root"), "--endpoints", strings.Join(s.endpoints(), ","),
 		"--recipient", Must(Run(*backupBinary, "keygen", path("key"))),
-		"--keep", "5m", "--full-interval", fullInterval}
+		"--keep", "5min", "--full-interval", fullInterval}
 	s.archiver.start()
 }
 

@@ -27,7 +27,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use strsim::{damerau_levenshtein, jaro_winkler};
 
-use crate::{Generated, bare_duration_warning, bare_size_warning};
+use crate::Generated;
+use crate::bare_number::{bare_duration_warning, bare_size_warning};
 
 /// The flags that say where the configuration is, and what to do with it.
 #[derive(Clone, Debug, Default, Args)]

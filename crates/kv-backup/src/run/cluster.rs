@@ -58,7 +58,7 @@ impl Cluster {
         })
     }
 
-    /// Finds the cluster, tells it to expect a backup, and returns its timeline.
+    /// Finds the cluster, and returns its timeline.
     pub(super) fn discover(&self) -> Result<u64, Failure> {
         let previous = self.known().timeline;
         let timeline = match previous {
@@ -72,12 +72,27 @@ impl Cluster {
         // A node whose release lacks continuous backup can still name the other members.
         self.first(|address| self.learn_members(address, &mut self.log_in(address)?))?;
         self.check_service()?;
+        Ok(timeline)
+    }
 
+    /// Tells the discovered cluster to expect a backup.
+    pub(super) fn announce(&self) -> Result<(), Failure> {
         if !self.known().is_announced {
             self.announce_backup()?;
             self.known().is_announced = true;
         }
-        Ok(timeline)
+        Ok(())
+    }
+
+    /// Returns true if the discovered cluster has TLS or users.
+    pub(super) fn is_protected(&self) -> Result<bool, Failure> {
+        if self.login.uses_tls() {
+            return Ok(true);
+        }
+
+        let users =
+            self.first(|address| self.client(address)?.users().map_err(|it| of_client(&it)));
+        Ok(!users?.is_empty())
     }
 
     /// Returns true if the endpoints now belong to another cluster, as after a restore, and the

@@ -22,6 +22,8 @@ pub(super) struct Health(Arc<Mutex<Results>>);
 struct Results {
     reach: Option<Reach>,
     problems: BTreeMap<ArchiveTask, ProblemCause>,
+    /// The archive of a protected cluster is unencrypted, and the operator has not asked for that.
+    is_exposed: bool,
 }
 
 /// How far the series of the current session reaches.
@@ -56,6 +58,10 @@ impl Health {
         result
     }
 
+    pub(super) fn set_exposed(&self, is_exposed: bool) {
+        self.lock().is_exposed = is_exposed;
+    }
+
     /// Keeps the problems, because a new session repairs nothing.
     pub(super) fn end_session(&self) {
         self.lock().reach = None;
@@ -71,11 +77,15 @@ impl Health {
         let results = self.lock();
         let is_working = results.problems.keys().all(|task| *task == ArchiveTask::Retention);
         // The later tasks depend on the earlier ones.
-        let first_problem = results.problems.first_key_value();
+        let first_problem = results.problems.first_key_value().map(|(task, cause)| (*task, *cause));
+        // Every release of a node relays this pair. It leaves the backup restorable.
+        let is_exposed = results.is_exposed && is_working && results.reach.is_some();
+        let exposure = is_exposed.then_some((ArchiveTask::Upload, ProblemCause::Unconfirmed));
 
         let mut call = LogCall::default();
         call.consistency = Consistency::Stale;
-        call.problem = first_problem.map(|(task, cause)| ArchiveProblem::new(*task, *cause));
+        call.problem =
+            exposure.or(first_problem).map(|(task, cause)| ArchiveProblem::new(task, cause));
         call.archived = results.reach.map(|reach| {
             let age_millis = reach.current_at.elapsed().as_millis();
             let mut archived = Archived::default();

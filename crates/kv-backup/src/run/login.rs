@@ -43,6 +43,10 @@ impl Login {
         self.config.timeout
     }
 
+    pub(super) fn uses_tls(&self) -> bool {
+        self.config.tls.is_some()
+    }
+
     pub(super) fn anonymous(&self) -> Config {
         // The archiver follows a restored cluster, so it shares no pin between its connections.
         let mut config = self.config.for_one_cluster();

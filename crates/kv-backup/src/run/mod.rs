@@ -66,12 +66,11 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
     args.location.check()?;
     signals::catch()?;
 
-    // A new archive has no recorded retention that would expose this mistake.
-    args.keep().warn_if_misleading();
-
     // The announcement precedes the first access to the storage, which may fail or hang for ever.
-    // If the cluster is down, each session tries again.
-    let _ = cluster.discover();
+    // If the cluster is down, or the archiver may yet be rejected, a session makes it instead.
+    if cluster.discover().is_ok() && is_exposed(args, &cluster) == Ok(false) {
+        let _ = cluster.announce();
+    }
 
     let health = Health::default();
     let result = reports::during(&cluster, &health, || {
@@ -83,6 +82,12 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
         reports::send_last(&cluster, &health);
     }
     result
+}
+
+/// Returns true if the archive would reveal what the cluster protects, without the operator's
+/// consent.
+fn is_exposed(args: &RunArgs, cluster: &Cluster) -> Result<bool, Failure> {
+    Ok(args.recipient.is_empty() && !args.plaintext && cluster.is_protected()?)
 }
 
 struct Archiver<'a> {
@@ -148,6 +153,9 @@ impl<'a> Archiver<'a> {
 
     fn session(&mut self) -> Result<(), Failure> {
         let timeline = self.cluster.discover()?;
+        self.check_exposure()?;
+        self.cluster.announce()?;
+
         let start = self.health.track(ArchiveTask::Open, self.find_start(timeline))?;
         let Some(Start { id, series, tip: (number, tip) }) = start else {
             // The series grows, so this archiver may be able to continue from its new end.
@@ -214,6 +222,33 @@ impl<'a> Archiver<'a> {
             (Uploaded::LostRace, ..) => self.stand_by(id),
             (Uploaded::All, ..) => {}
         }
+        Ok(())
+    }
+
+    /// Rejects a new archive that would be exposed. An existing one continues, because a backup
+    /// must survive an upgrade and a restore, and `doctor` fails instead.
+    fn check_exposure(&self) -> Result<(), Failure> {
+        let is_exposed = is_exposed(self.args, &self.cluster)?;
+        self.health.set_exposed(is_exposed);
+        if !is_exposed || self.has_started {
+            return Ok(());
+        }
+
+        let remedy = "pass --recipient with a key from 'kv-backup keygen', or --plaintext if \
+                      everyone who can read the storage may read all data";
+        let listed = self.archive.series().inspect_err(|_| {
+            // The nodes report a storage that fails only if they expect a backup.
+            let _ = self.cluster.announce();
+        });
+        let (series, _) = self.health.track(ArchiveTask::Open, listed)?;
+        if series.is_empty() {
+            let url = self.archive.storage.url();
+            return Err(Failure::usage(format!(
+                "the cluster has TLS or users, but {url} would not be encrypted: {remedy}"
+            )));
+        }
+
+        warn!("the cluster has TLS or users, but this archiver does not encrypt: {remedy}");
         Ok(())
     }
 

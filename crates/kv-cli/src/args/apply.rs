@@ -1,24 +1,34 @@
 //! The arguments of `apply`.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args};
 use flags::whole;
 
 use crate::args::import::{FileFormat, ImportArgs, MigrationArgs, NullAction};
 
+/// The flags that say how a file becomes several keys.
+const FOR_KEYS: [&str; 7] =
+    ["prune", "format", "separator", "null", "empty_section", "document", "literal"];
+
 /// Arguments of `apply`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("target").required(true).args(["prefix", "as_key"])))]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 pub(crate) struct ApplyArgs {
-    /// The file, or - for standard input, in any format that 'import' reads
-    #[arg(value_hint = clap::ValueHint::FilePath)]
-    pub(crate) file: PathBuf,
+    /// The files, or - for standard input, in any format that 'import' reads. A later file
+    /// overrides the earlier ones
+    #[arg(value_name = "FILE", required = true, value_hint = clap::ValueHint::FilePath)]
+    pub(crate) files: Vec<PathBuf>,
     /// Put this text in front of every key, such as app/
     #[arg(long)]
-    pub(crate) prefix: OsString,
+    prefix: Option<OsString>,
+    /// Store the whole file, unchanged, as the value of this key
+    #[arg(long, value_name = "KEY", conflicts_with_all = FOR_KEYS)]
+    pub(crate) as_key: Option<OsString>,
     /// Also delete the keys with the prefix that are not in the file, except for leased keys and
     /// Kubernetes' objects
     #[arg(long)]
@@ -39,8 +49,8 @@ pub(crate) struct ApplyArgs {
     /// Store a null in JSON or YAML as an empty value, or leave its key as it is [default: skip]
     #[arg(long, value_name = "ACTION")]
     null: Option<NullAction>,
-    /// Store this value for an empty section, such as 'tls: {}'. Traefik needs 'true' [default: the
-    /// text {}, with a warning]
+    /// Store this value for an empty section, such as 'tls: {}'. Traefik needs 'true' [default:
+    /// reject the file]
     #[arg(long, value_name = "VALUE")]
     empty_section: Option<String>,
     /// Apply the Nth document of a YAML or properties file that has several
@@ -52,11 +62,16 @@ pub(crate) struct ApplyArgs {
 }
 
 impl ApplyArgs {
+    /// Returns the prefix, which is empty with `--as-key`.
+    pub(crate) fn prefix(&self) -> &[u8] {
+        self.prefix.as_deref().unwrap_or_default().as_bytes()
+    }
+
     /// Returns the arguments with which `import` reads the same keys and values.
     pub(crate) fn for_reading(&self) -> ImportArgs {
         ImportArgs {
-            file: Some(self.file.clone()),
-            prefix: Some(self.prefix.clone()),
+            file: None,
+            prefix: self.prefix.clone(),
             dry_run: self.dry_run,
             format: self.format,
             separator: self.separator.clone(),

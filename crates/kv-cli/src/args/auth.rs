@@ -22,9 +22,9 @@ pub(crate) struct AuditArgs {
     /// Show only the records since TIME, such as 7d (ago), 14:05 or 'yesterday 14:05'
     #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     pub(crate) since: Option<Since>,
-    /// Show at most the newest N records
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = whole(1..=u32::MAX))]
-    pub(crate) limit: u32,
+    /// Show only the newest N records [default: all]
+    #[arg(long, value_name = "N", value_parser = whole(1..=u32::MAX))]
+    pub(crate) limit: Option<u32>,
 }
 
 /// Subcommands of `auth`.
@@ -51,6 +51,9 @@ pub(crate) enum UserAction {
         /// Let the user log in only with a client certificate
         #[arg(long, conflicts_with = "new_password_file")]
         no_password: bool,
+        /// Accept a colon in the name of a user with a password. It is part of the name
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         password: NewPassword,
     },
@@ -131,21 +134,30 @@ pub(crate) enum RoleAction {
         /// The kind of access
         #[arg(value_enum)]
         access: Access,
-        /// The key
-        key: OsString,
         #[command(flatten)]
-        selection: Selection,
+        keys: PermittedKeys,
     },
     /// Remove a permission. Name its keys exactly as they were granted
     #[command(alias = "revoke-permission")]
     Revoke {
         /// The name of the role
         name: String,
-        /// The key
-        key: OsString,
         #[command(flatten)]
-        selection: Selection,
+        keys: PermittedKeys,
     },
+}
+
+/// The keys of a permission.
+#[derive(Debug, Args)]
+pub(crate) struct PermittedKeys {
+    /// The key
+    #[arg(required_unless_present = "all")]
+    pub(crate) key: Option<OsString>,
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+    /// Select every key in the store (omit KEY)
+    #[arg(long, conflicts_with_all = ["key", "prefix", "to", "from_key"])]
+    all: bool,
 }
 
 /// What a permission allows.

@@ -281,15 +281,22 @@ pub(crate) enum CertAction {
         /// a certificate, 'cert revoke --user NAME' means the same
         #[arg(long = "all-of", value_name = "NAME", conflicts_with = "certificate")]
         holder: Option<String>,
+        /// Accept a serial number that 'cert list' does not show
+        #[arg(long, conflicts_with = "holder")]
+        force: bool,
     },
     /// Replace the authorities of a secure cluster, for example after removing a member
     ///
     /// Afterwards the cluster trusts the old and the new authority. Give every client new
-    /// credentials, and run this command again with --finish.
+    /// credentials, and run this command again with --finish. That fails, and names them, while
+    /// users have no new certificate or are connected with an old one.
     Rotate {
         /// Drop the old authority, and invalidate all its certificates and all login tokens
         #[arg(long)]
         finish: bool,
+        /// Finish although users still depend on the old authority, and lock them out
+        #[arg(long, requires = "finish")]
+        force: bool,
     },
     /// Show the authorities of a secure cluster, and the next step of a rotation or a move to TLS
     Status,
@@ -496,7 +503,7 @@ pub(crate) struct DiffArgs {
     #[arg(required_unless_present = "since")]
     pub(crate) from: Option<u64>,
     /// Compare with the state at TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
-    #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     #[arg(conflicts_with = "from")]
     pub(crate) since: Option<Since>,
     /// Compare values of several lines line by line [default: with --since, or on a terminal]
@@ -513,19 +520,19 @@ pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Ranges, such as 7-7 or 7-9,12-12, undo exactly those revisions. A single number also reverts
-    /// all later changes
+    /// Ranges, such as 7-7 or 7-9,12-12, undo exactly those revisions. A single number returns KEY
+    /// to its value before revision N. With --prefix, it must be the latest change
     #[arg(long, alias = "rev", value_name = "N")]
     pub(crate) revision: Option<Revisions>,
     /// Roll back to TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
-    #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     #[arg(conflicts_with = "revision")]
     pub(crate) since: Option<Since>,
     /// Treat KEY as a prefix: revert the latest revision that has changed any such key
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Also discard a value that was moved here from a key that is not restored, or that a later
-    /// revision has written again
+    /// Also write Kubernetes' objects, restore KEY without its lease, and discard a value that was
+    /// moved here from a key that is not restored, or that a later revision has written again
     #[arg(long)]
     pub(crate) force: bool,
     /// With --prefix, leave this key as it is. Can be repeated
@@ -534,6 +541,9 @@ pub(crate) struct UndoArgs {
     /// List what would be restored and deleted, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// The command is `rollback`, so the user means the later revisions too.
+    #[arg(skip)]
+    pub(crate) is_rollback: bool,
 }
 
 /// Arguments of `rollback`.
@@ -549,9 +559,10 @@ pub(crate) struct RollbackArgs {
     #[arg(required_unless_present = "since", conflicts_with = "since")]
     to: Option<u64>,
     /// Roll back to TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
-    #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     since: Option<Since>,
-    /// Also discard a value that was moved here from a key that is not restored
+    /// Also write Kubernetes' objects, and discard a value that was moved here from a key that is
+    /// not restored
     #[arg(long)]
     force: bool,
     /// Leave this key as it is. Can be repeated
@@ -565,7 +576,7 @@ pub(crate) struct RollbackArgs {
 impl From<RollbackArgs> for UndoArgs {
     fn from(RollbackArgs { prefix, to, since, force, skip, dry_run, .. }: RollbackArgs) -> Self {
         let revision = to.map(|to| Revisions::From(Revision::new(to).next()));
-        Self { key: prefix, revision, since, prefix: true, force, skip, dry_run }
+        Self { key: prefix, revision, since, prefix: true, force, skip, dry_run, is_rollback: true }
     }
 }
 
@@ -809,6 +820,9 @@ pub(crate) enum MemberAction {
         /// ID of the node to remove
         #[arg(value_parser = node_id)]
         id: u64,
+        /// Its Raft or client address. A node that is running needs this, because every cluster has
+        /// the same IDs
+        address: Option<addresses::Address>,
     },
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct ExportArgs {
 }
 
 /// The formats of configuration files. Doc comments on the variants would lengthen the help.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ExportFormat {
     #[value(alias = "yml")]
     Yaml,

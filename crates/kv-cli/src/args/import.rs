@@ -34,8 +34,8 @@ pub(crate) struct ImportArgs {
     /// Store a null in JSON or YAML as an empty value, or skip it [default: skip, with a note]
     #[arg(long, value_name = "ACTION", conflicts_with_all = MIGRATIONS)]
     pub(crate) null: Option<NullAction>,
-    /// Store this value for an empty section, such as 'tls: {}'. Traefik needs 'true' [default: the
-    /// text {}, with a warning]
+    /// Store this value for an empty section, such as 'tls: {}'. Traefik needs 'true' [default:
+    /// reject the file]
     #[arg(long, value_name = "VALUE", conflicts_with_all = MIGRATIONS)]
     pub(crate) empty_section: Option<String>,
     /// Import the Nth document of a YAML or properties file that has several
@@ -93,6 +93,9 @@ pub(crate) struct MigrationArgs {
     /// Finish after the initial copy instead of waiting for Enter
     #[arg(long, requires = "from_etcd")]
     pub(crate) now: bool,
+    /// Do not run this check of etcd
+    #[arg(long, value_name = "CHECK", value_delimiter = ',', requires = "from_etcd")]
+    pub(crate) skip_check: Vec<EtcdCheck>,
     /// Copy a snapshot from 'etcdctl snapshot save', including revisions, leases and users, into a
     /// new cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "skip"])]
@@ -103,6 +106,13 @@ pub(crate) struct MigrationArgs {
     pub(crate) abort: bool,
     #[command(flatten)]
     pub(crate) etcd: Box<EtcdArgs>,
+}
+
+/// What stops `import --from-etcd`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum EtcdCheck {
+    ApiV2,
+    Clients,
 }
 
 /// How `import --from-etcd` connects and logs in.

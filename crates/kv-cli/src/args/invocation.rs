@@ -105,9 +105,17 @@ impl Invocation {
 
     /// Returns an `undo` of a key or a prefix, whose `flags` are quoted already.
     pub(crate) fn undo_with(&self, flags: &str, key: &[u8]) -> String {
-        let word = self.quote(key);
+        self.with_key(&format!("undo {flags}"), key)
+    }
+
+    /// Returns the command that returns a prefix to the revision `to`.
+    pub(crate) fn rollback(&self, prefix: &[u8], to: impl Display) -> String {
+        self.with_key(&format!("rollback --to {to}"), prefix)
+    }
+
+    fn with_key(&self, words: &str, key: &[u8]) -> String {
         let dashes = if key.starts_with(b"-") { "-- " } else { "" };
-        format!("{}undo {flags} {dashes}{word}", self.0)
+        self.command(&format!("{words} {dashes}{}", self.quote(key)))
     }
 }
 

@@ -53,6 +53,10 @@ pub(crate) struct MirrorArgs {
     /// Mirror even if etcd requires TLS or client certificates and the standby does not
     #[arg(long, env = "KV_MIGRATE_ALLOW_MORE_OPEN")]
     pub(crate) allow_more_open: bool,
+    /// State that etcd has not been restored since the standby's revision, so that the keys which
+    /// it lacks were deleted. The mirror asks for this if it cannot tell
+    #[arg(long, value_name = "REVISION", value_parser = flags::whole(1..=u64::MAX))]
+    pub(crate) not_restored_since: Option<u64>,
     /// Stay idle instead of exiting when the standby opens, or when etcd was replaced or restored.
     /// This is for a supervisor that restarts every process, such as Kubernetes
     #[arg(long, env = "KV_MIGRATE_LINGER")]

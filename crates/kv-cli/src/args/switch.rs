@@ -13,7 +13,8 @@ pub(crate) struct SwitchArgs {
     /// from restarting [default: wait until you have done that]
     #[arg(long, value_name = "COMMAND")]
     pub(crate) stop_source: Option<String>,
-    /// Exit once the source is frozen and drained. Stop its members then, and run 'migrate promote'
+    /// Exit once the source is frozen and drained. Stop its members then, and repeat the switch
+    /// with --assume-down
     #[arg(long, conflicts_with_all = ["stop_source", "dry_run", "cancel"])]
     pub(crate) freeze_only: bool,
     /// Only run the checks

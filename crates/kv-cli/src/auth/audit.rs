@@ -8,12 +8,13 @@ use std::io::Write;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 
-use kv_client::Client;
 use kv_client::kv_proto::Event;
 use kv_client::kv_proto::audit::{AuditFilter, AuditPage, AuditRecord};
+use kv_client::{Client, Error};
 
 use crate::args::auth::AuditArgs;
 use crate::args::since::Since;
+use crate::cluster::each_node;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::events::Author;
@@ -30,9 +31,10 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let pages = ask_all(&filter(args)?, args.limit, client)?;
+    let limit = args.limit.unwrap_or(u32::MAX);
+    let (pages, missing) = ask_all(&filter(args)?, limit, client)?;
     let mut records = merge(&pages);
-    let older_count = records.len().saturating_sub(args.limit as usize);
+    let older_count = records.len().saturating_sub(limit as usize);
     let records = records.split_off(older_count);
 
     if pages.iter().all(|page| page.oldest_index.is_none()) {
@@ -45,7 +47,15 @@ pub(crate) fn run(
     written(match format {
         Format::Json => output::json(out, &records),
         _ => output::rows(out, format, COLUMNS, records.iter().map(row)),
-    })
+    })?;
+
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Unhealthy(format!(
+        "the records are incomplete, because each node keeps its own logins and denials: {}",
+        missing.join("; ")
+    )))
 }
 
 /// Returns who has made these changes, by revision, as far as one node knows.
@@ -101,9 +111,6 @@ fn filter(args: &AuditArgs) -> Result<AuditFilter, Failure> {
         None if args.selection.is_range() => Some(args.selection.range(b"")?),
         None => None,
     };
-    if let Some(since) = args.since {
-        since.warn_if_misleading();
-    }
 
     Ok(AuditFilter::Records {
         keys: range.map(|range| (range.key, range.range_end)),
@@ -112,37 +119,41 @@ fn filter(args: &AuditArgs) -> Result<AuditFilter, Failure> {
     })
 }
 
-/// Returns one page from each node that responds. Fails only if none does.
+/// Returns one page from each node that responds, and why the others have sent none. Fails only if
+/// none responds.
 fn ask_all(
     filter: &AuditFilter,
     limit: u32,
     client: &mut Client,
-) -> Result<Vec<AuditPage>, Failure> {
+) -> Result<(Vec<AuditPage>, Vec<String>), Failure> {
+    let members = each_node::members(client)?;
+    let results = each_node::in_parallel(&members, |member| -> Result<_, Error> {
+        match &member.client_address {
+            Some(address) if !client.is_other_cluster(address)? => {
+                client.audit(address, filter, limit).map(Some)
+            }
+            _ => Ok(None),
+        }
+    });
+
     let mut pages = Vec::new();
     let mut missing = Vec::new();
     let mut first_error = None;
-
-    for node in client.cluster_status()?.nodes {
-        let address = node.member.client_address.filter(|_| node.status.is_ok());
-        match address.map(|address| client.audit(&address, filter, limit)) {
-            Some(Ok(page)) => pages.push(page),
-            Some(Err(error)) => {
+    for (member, result) in members.iter().zip(results) {
+        match result {
+            Ok(Some(page)) => pages.push(page),
+            Ok(None) => missing.push(format!("the address of node {} is unknown", member.id)),
+            Err(error) => {
+                missing.push(format!("node {} does not respond", member.id));
                 first_error.get_or_insert(error);
-                missing.push(node.member.id);
             }
-            None => missing.push(node.member.id),
         }
     }
 
-    if pages.is_empty()
-        && let Some(error) = first_error
-    {
-        return Err(error.into());
+    match first_error {
+        Some(error) if pages.is_empty() => Err(error.into()),
+        _ => Ok((pages, missing)),
     }
-    for id in missing {
-        output::warn(&format!("node {id} does not respond, so its logins and denials are missing"));
-    }
-    Ok(pages)
 }
 
 /// Returns the records of a page, oldest first.

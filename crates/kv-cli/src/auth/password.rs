@@ -15,7 +15,6 @@ use crate::args::auth::NewPassword;
 use crate::args::import::EtcdArgs;
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::output;
 
 /// Returns the credentials of a user who wants to log in.
 pub(super) fn for_user(user: &str, args: &LoginArgs, input: Input) -> Result<Credentials, Failure> {
@@ -52,29 +51,6 @@ fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, String), Failure
         _ => prompt(&format!("Password for {} in etcd: ", shown(user)), "--etcd-password-file")?,
     };
     Ok((user.into(), password))
-}
-
-/// As [`new`], but warns of etcdctl's `NAME:PASSWORD`. Splitting that word instead would give a
-/// name such as `system:admin` a password that anybody can guess.
-pub(super) fn for_new_user(
-    name: &str,
-    args: &NewPassword,
-    input: Input,
-) -> Result<Secret, Failure> {
-    let Some((_, after_colon)) = name.split_once(':') else { return new(name, args, input) };
-
-    if args.new_password_file.is_none() {
-        output::warn("the colon is part of the name: this command does not take NAME:PASSWORD");
-    }
-
-    let password = new(name, args, input)?;
-    if password.expose() == after_colon {
-        output::warn(
-            "the name reveals the password: if you meant NAME:PASSWORD, delete this user, and add \
-             NAME with a new password",
-        );
-    }
-    Ok(password)
 }
 
 /// Reads a new password from a file or a pipe, or else asks for it twice.

@@ -11,7 +11,7 @@ use kv_client::kv_proto::{Range, prefix_end};
 use serde_json::{Map, Value, json};
 
 use super::{print_names, shown};
-use crate::args::auth::{Access, RoleAction};
+use crate::args::auth::{Access, PermittedKeys, RoleAction};
 use crate::escape::for_shell;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
@@ -34,8 +34,14 @@ pub(crate) fn run(
         RoleAction::Grant { name, .. } | RoleAction::Revoke { name, .. } if name == ROOT => {
             return Err(Failure::Usage("the role root always has every permission".into()));
         }
-        RoleAction::Grant { name, access, key, selection } => {
-            let Range { key, range_end, .. } = selection.range(key.as_bytes())?;
+        // An unset variable in a script must not open the store.
+        RoleAction::Grant { keys: PermittedKeys { key: Some(key), .. }, .. } if key.is_empty() => {
+            let why = "KEY is empty, so this could give access to every key: specify a key, or use \
+                       --all by itself";
+            return Err(Failure::Usage(why.into()));
+        }
+        RoleAction::Grant { name, access, keys } => {
+            let Range { key, range_end, .. } = range_of(&keys)?;
             let (right, verb) = match access {
                 Access::Read => (Right::Read, "read"),
                 Access::Write => (Right::Write, "write"),
@@ -46,8 +52,8 @@ pub(crate) fn run(
             let permission = Permission::new(right, key, range_end);
             (AuthCommand::GrantPermission { role: name.clone(), permission }, name, text)
         }
-        RoleAction::Revoke { name, key, selection } => {
-            let Range { key, range_end, .. } = selection.range(key.as_bytes())?;
+        RoleAction::Revoke { name, keys } => {
+            let Range { key, range_end, .. } = range_of(&keys)?;
             let text = format!("has lost its permission for {}", describe_keys(&key, &range_end));
             (AuthCommand::RevokePermission { role: name.clone(), key, range_end }, name, text)
         }
@@ -57,6 +63,14 @@ pub(crate) fn run(
 
     let text = format!("role {} {outcome}", shown(&name));
     output::result(out, format, &text, &json!({ "role": name }))
+}
+
+fn range_of(keys: &PermittedKeys) -> Result<Range, Failure> {
+    match &keys.key {
+        Some(key) => keys.selection.range(key.as_bytes()),
+        // Only `--all` has no key.
+        None => Ok(Range::prefix(b"")),
+    }
 }
 
 fn list(permissions: &[Permission], format: Format, out: &mut impl Write) -> Result<(), Failure> {

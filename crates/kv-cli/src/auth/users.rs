@@ -26,15 +26,21 @@ pub(crate) fn run(
         UserAction::Get { name } => {
             return print_names(out, format, "role", &client.roles_of(&name)?);
         }
-        UserAction::Add { name, roles, no_password, password } => {
+        UserAction::Add { name, roles, no_password, force, password } => {
+            // Splitting the word instead would give a name such as `system:admin` a password that
+            // anybody can guess. The message must not repeat the word.
+            if name.contains(':') && !no_password && !force {
+                let why = "this command does not take NAME:PASSWORD, which would publish the \
+                           password as part of the name: give only the name, or add --force if the \
+                           name has a colon";
+                return Err(Failure::Usage(why.into()));
+            }
+
             // A mistyped role fails before the prompt, and leaves no half-made user behind.
             expect_roles_exist(&roles, client)?;
 
-            let password = if no_password {
-                None
-            } else {
-                Some(password::for_new_user(&name, &password, input)?)
-            };
+            let password =
+                if no_password { None } else { Some(password::new(&name, &password, input)?) };
             client.add_user(&name, password).map_err(Failure::Write)?;
             grant_initial_roles(&name, roles, client)?;
             (name, "was added".to_owned())

@@ -27,12 +27,16 @@ pub(crate) fn run(
         CertAction::Check(args) => return check(args, files, format, out),
         CertAction::Client { name, out } => keyring::issue(name, out.as_deref(), client),
         CertAction::List => return keyring::list(client, format, out),
-        CertAction::Revoke { certificate: Some(which), .. } => keyring::revoke(which, client),
+        CertAction::Revoke { certificate: Some(which), force, .. } => {
+            keyring::revoke(which, *force, client)
+        }
         CertAction::Revoke { holder, .. } => {
             keyring::revoke_all_of(holder.as_deref().unwrap_or_default(), client)
         }
-        CertAction::Rotate { finish: false } => keyring::rotate(client),
-        CertAction::Rotate { finish: true } => keyring::finish_rotation(files, client),
+        CertAction::Rotate { finish: false, .. } => keyring::rotate(client),
+        CertAction::Rotate { finish: true, force } => {
+            keyring::finish_rotation(files, *force, client)
+        }
         CertAction::Status => keyring::status(client),
     };
     report.map_err(keyring::explain_denial)?.print(format, out)

@@ -174,7 +174,11 @@ fn ask_endpoint(address: &str, config: &Config) -> Result<Option<Endpoint>, Erro
 }
 
 /// Fetches the metrics of the node at this client address.
-fn fetch_metrics(address: &str, config: &Config, deadline: &Deadline) -> io::Result<Metrics> {
+pub(super) fn fetch_metrics(
+    address: &str,
+    config: &Config,
+    deadline: &Deadline,
+) -> io::Result<Metrics> {
     let left = || deadline.remaining().ok_or(io::ErrorKind::TimedOut);
     // A member may advertise an address that this machine has no route to.
     let connect = |to| TcpStream::connect_timeout(&to, deadline.remaining()?).ok();

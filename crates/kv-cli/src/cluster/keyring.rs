@@ -9,21 +9,24 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use durable_fs::{AtomicWrite, path_error};
-use kv_client::kv_proto::certificates::{
-    CertificateList, ListedCertificate, RENEWAL_WARNING_SECONDS,
-};
+use kv_client::kv_proto::certificates::{ListedCertificate, RENEWAL_WARNING_SECONDS};
 use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStatus, Stage};
 use kv_client::kv_proto::{Member, RpcError};
 use kv_client::{Client, tls};
 use kv_connect::tls::{CA_FILE, ENDPOINTS_FILE, IDENTITY_FILE, TlsArgs};
 use serde_json::{Value, json};
 
+use super::each_node;
+use super::old_ca::Obstacles;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
 /// The interval between two checks of a CA rotation's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval between two searches for the users of the old CA. Each reads all members' metrics.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A result as text and as JSON.
 pub(crate) struct Report {
@@ -99,8 +102,19 @@ fn endpoints_for(file: &Path, client: &Client) -> Result<Vec<String>, Failure> {
         output::note(&format!("when more nodes join, add their addresses to {}", file.display()));
     }
 
-    // The client's addresses come first: they work from here, and the advertised ones may not.
-    let mut addresses = client.endpoints().all().to_vec();
+    // The client's addresses come first: they work from here, and the advertised ones may not. But
+    // the client may also know removed members, whose addresses anyone can have by now.
+    let known = client.endpoints().all();
+    let is_member = |id| members.iter().any(|member| member.id == id);
+    let are_current = each_node::in_parallel(known, |address| {
+        let is_advertised = members.iter().any(|it| it.client_address.as_ref() == Some(address));
+        is_advertised
+            || client.is_other_cluster(address).is_ok_and(|is_other| !is_other)
+                && client.status(address).is_ok_and(|it| is_member(it.reply.node.member.id))
+    });
+
+    let current = known.iter().zip(are_current).filter(|(_, is_current)| *is_current);
+    let mut addresses: Vec<_> = current.map(|(address, _)| address.clone()).collect();
     for advertised in members.into_iter().filter_map(|member| member.client_address) {
         if !addresses.contains(&advertised) {
             addresses.push(advertised);
@@ -136,7 +150,7 @@ fn write_private(dir: &Path, files: &[(&str, &str)]) -> io::Result<()> {
 }
 
 /// Revokes the certificate that is in a file or a directory, or has a serial number.
-pub(super) fn revoke(which: &Path, client: &mut Client) -> Result<Report, Failure> {
+pub(super) fn revoke(which: &Path, force: bool, client: &mut Client) -> Result<Report, Failure> {
     let digits = if which.exists() {
         read_revocable_serial(which, client)?
     } else {
@@ -150,15 +164,19 @@ pub(super) fn revoke(which: &Path, client: &mut Client) -> Result<Report, Failur
         }
     };
 
-    client.change_keyring(KeyringCommand::Revoke { serial }).map_err(Failure::Write)?;
-
-    // An unknown serial number is only a warning, because some certificates are never listed.
-    if !which.exists()
-        && let Ok(CertificateList { certificates, .. }) = client.certificates()
-        && certificates.iter().all(|listed| listed.serial != serial)
-    {
-        output::warn("no listed certificate has this serial number: check it for a typing error");
+    // The cluster revokes any number, so a typing error would leave the certificate valid.
+    let is_certain = force
+        || which.exists()
+        || client.certificates()?.certificates.iter().any(|listed| listed.serial == serial);
+    if !is_certain {
+        return Err(Failure::Usage(format!(
+            "no certificate in 'kv-cli cert list' has the serial number {}, so nothing was \
+             revoked: correct it, name the certificate's file, or add --force for an unlisted one",
+            serial_text(serial)
+        )));
     }
+
+    client.change_keyring(KeyringCommand::Revoke { serial }).map_err(Failure::Write)?;
 
     let serial = serial_text(serial);
     let text = format!("revoked the certificate {serial}");
@@ -251,7 +269,11 @@ pub(super) fn rotate(client: &mut Client) -> Result<Report, Failure> {
 }
 
 /// Finishes a rotation, and waits until the old CA is dropped.
-pub(super) fn finish_rotation(files: &TlsArgs, client: &mut Client) -> Result<Report, Failure> {
+pub(super) fn finish_rotation(
+    files: &TlsArgs,
+    force: bool,
+    client: &mut Client,
+) -> Result<Report, Failure> {
     let KeyringStatus { stage, authorities, .. } = client.keyring_status()?;
     if stage == Stage::Trusted
         && let Some(newest) = authorities.last()
@@ -265,8 +287,35 @@ pub(super) fn finish_rotation(files: &TlsArgs, client: &mut Client) -> Result<Re
         )));
     }
 
+    if stage == Stage::Trusted && !force {
+        expect_old_ca_unused(client)?;
+    }
+
     client.change_keyring(KeyringCommand::FinishRotation).map_err(Failure::Write)?;
     wait_for(Stage::Settled, client)
+}
+
+/// Fails if users still depend on the old CA, or a member cannot tell.
+fn expect_old_ca_unused(client: &mut Client) -> Result<(), Failure> {
+    let began = Instant::now();
+    loop {
+        let obstacles = Obstacles::find(client)?;
+        let reasons = obstacles.describe();
+        if reasons.is_empty() {
+            return Ok(());
+        }
+
+        // A client needs a moment to reload new files, but nobody gets a certificate by waiting.
+        if !obstacles.unreplaced.is_empty() || began.elapsed() > client.config().timeout {
+            return Err(Failure::Usage(format!(
+                "the old authority is still needed, so the rotation was not finished: {}. Give \
+                 these users credentials from 'kv-cli cert client' and restart their clients, \
+                 revoke their certificates, or add --force to lock them out",
+                reasons.join("; ")
+            )));
+        }
+        thread::sleep(SEARCH_INTERVAL);
+    }
 }
 
 /// Waits until every member has confirmed a stage.

@@ -3,8 +3,8 @@
 use std::io::Write;
 
 use addresses::Address;
-use kv_client::Client;
 use kv_client::kv_proto::{Member, MemberCommand, NewMember, Role};
+use kv_client::{Client, NodeRow};
 use kv_doctor::{Details, Observation};
 use serde::Serialize;
 use serde_json::json;
@@ -47,11 +47,39 @@ pub(crate) fn run(
         MemberAction::Promote { id } => {
             (id, MemberCommand::Promote { id }, "will become a voter once it has caught up")
         }
-        MemberAction::Remove { id } => (id, MemberCommand::Remove { id }, "was removed"),
+        MemberAction::Remove { id, ref address } => {
+            check_removal(&client.cluster_status()?.nodes, id, address.as_ref())?;
+            (id, MemberCommand::Remove { id }, "was removed")
+        }
     };
 
     client.change_members(command).map_err(Failure::Write)?;
     output::result(out, format, &format!("node {id} {done}"), &json!({ "id": id }))
+}
+
+/// Rejects a removal that may be meant for another cluster, which has the same IDs.
+fn check_removal(nodes: &[NodeRow], id: u64, address: Option<&Address>) -> Result<(), Failure> {
+    // The cluster itself reports an unknown ID, or a removal that is complete.
+    let Some(NodeRow { member, status, .. }) = nodes.iter().find(|row| row.member.id == id) else {
+        return Ok(());
+    };
+
+    let shown = escape::for_shell(member.raft_address.as_bytes());
+    let mut known = [Some(&member.raft_address), member.client_address.as_ref()].into_iter();
+    let why = match address.map(Address::to_string) {
+        Some(given) if known.any(|it| it.is_some_and(|it| it.eq_ignore_ascii_case(&given))) => {
+            return Ok(());
+        }
+        Some(given) => format!(
+            "node {id} of this cluster is at {shown}, not at {given}: check the ID and the endpoints"
+        ),
+        None if status.is_err() => return Ok(()),
+        None => format!(
+            "node {id} is running at {shown}: if this is the right cluster, add that address to \
+             the command"
+        ),
+    };
+    Err(Failure::Usage(why))
 }
 
 #[derive(Serialize)]

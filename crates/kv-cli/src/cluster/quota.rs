@@ -112,6 +112,13 @@ fn set(
 /// Rejects or points out a prefix that probably covers other keys than the operator intends.
 fn check_prefix(rule: &QuotaRule) -> Result<(), Failure> {
     let prefix = escape::cell(&rule.prefix);
+    if rule.prefix.split(|byte| *byte == b'/').any(|name| name.ends_with(b"*")) {
+        return Err(Failure::Usage(format!(
+            "the * in {prefix} is no wildcard: end the prefix before it, and to limit each child \
+             of that prefix, add --each-child"
+        )));
+    }
+
     match rule.prefix.last() {
         None | Some(b'/') => {}
         // The next slash would end the child, so all keys of the folder would be in the same one.
@@ -120,10 +127,6 @@ fn check_prefix(rule: &QuotaRule) -> Result<(), Failure> {
                 "with --each-child, the prefix must end with /, and {prefix} does not"
             )));
         }
-        Some(b'*') => output::note(&format!(
-            "warning: the * in {prefix} is no wildcard: to limit each child of a prefix, use \
-             --each-child"
-        )),
         Some(_) => output::note(&format!(
             "warning: {prefix} does not end with /, so keys such as {prefix}2/key share its quota"
         )),

@@ -2,10 +2,8 @@
 
 use std::io::Write;
 
-use flags::{Size, bare_duration_warning, bare_size_warning, duration};
-use flags::{UNLIMITED, setting_text};
+use flags::{setting_text, setting_value};
 use kv_client::Client;
-use kv_client::kv_proto::settings::Unit;
 use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
 use serde::Serialize;
 
@@ -73,9 +71,10 @@ fn set(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let invalid = |why| Failure::Usage(format!("invalid value {typed:?} for {setting}: {why}"));
     let number = match typed {
         DEFAULT => None,
-        _ => Some(parse_value(setting, typed)?),
+        _ => Some(setting_value(setting, typed).map_err(invalid)?),
     };
 
     let change: SettingsChange = [(setting, number)].into_iter().collect();
@@ -91,46 +90,4 @@ fn set(
 fn row(setting: Setting, stored: &ClusterSettings, in_force: &ClusterSettings) -> Row {
     let value = setting_text(setting, in_force.limit(setting));
     Row::new(setting, value, stored.get(setting))
-}
-
-/// Parses a value as the corresponding flag of `kv-server` does.
-fn parse_value(setting: Setting, text: &str) -> Result<u64, Failure> {
-    let (value, warning) = match setting.unit() {
-        _ if text == UNLIMITED => (Ok(u64::MAX), None),
-        Unit::Millis => (
-            duration(text).map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
-            bare_duration_warning(setting.name(), text),
-        ),
-        Unit::Bytes => {
-            (text.parse().map(|Size(bytes)| bytes), bare_size_warning(setting.name(), text))
-        }
-        // The cluster checks the range, which differs from setting to setting.
-        _ => (text.parse().map_err(|_| "expected a whole number".to_owned()), None),
-    };
-
-    if let Some(warning) = warning {
-        log::warn!("{warning}");
-    }
-    value.map_err(|why| Failure::Usage(format!("invalid value {text:?} for {setting}: {why}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_read_as_they_are_shown() {
-        for (setting, text) in [
-            (Setting::KeepTime, "90s"),
-            (Setting::SnapshotRate, "32MiB"),
-            (Setting::KeepRevisions, "10000"),
-            (Setting::MaxLeases, "unlimited"),
-        ] {
-            let value = parse_value(setting, text).expect("it is valid");
-            assert_eq!(setting_text(setting, value), text);
-
-            let said = parse_value(setting, "much").expect_err("it is no value").to_string();
-            assert!(said.contains(setting.name()) && said.contains("expected"), "{said}");
-        }
-    }
 }

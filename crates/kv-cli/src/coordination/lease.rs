@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::{EventKind, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, RpcError};
 use kv_client::{Client, Kv, Options};
-use log::warn;
 use serde::Serialize;
 
 use crate::args::commands::LeaseAction;
@@ -48,7 +47,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match *action {
         LeaseAction::Grant { ttl, id } => grant(id, ttl, client, format, out),
-        LeaseAction::Revoke { id, dry_run: true } => preview_revoke(id, client)?.print(format, out),
+        LeaseAction::Revoke { id, dry_run: true } => preview_revoke(id, client, format, out),
         LeaseAction::Revoke { id, .. } => revoke(id, client, format, invocation, out),
         LeaseAction::KeepAlive { id, once } => {
             let renewal = if once { Renewal::Once } else { Renewal::UntilInterrupted };
@@ -106,20 +105,33 @@ fn revoke(
     Ok(())
 }
 
-fn preview_revoke(id: LeaseId, client: &mut Client) -> Result<Preview, Failure> {
+fn preview_revoke(
+    id: LeaseId,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
     let reply = client.query_leases(LeaseQuery::TimeToLive { id, keys: true })?.reply;
     let LeaseReply::Remaining { keys, more, .. } = reply else {
         return Err(kv_client::Error::from(RpcError::LeaseNotFound { lease: id }).into());
     };
-    if more {
-        warn!("more keys would be deleted: the list does not fit in one response");
-    }
 
     let mut preview = Preview::default();
     for key in &keys {
         preview.add(EventKind::Delete, key);
     }
-    Ok(preview)
+    preview.print(format, out)?;
+    expect_all_keys(more)
+}
+
+/// Fails if the size of a response has ended the list of a lease's keys.
+fn expect_all_keys(has_more: bool) -> Result<(), Failure> {
+    if has_more {
+        let why = "the lease has more keys than fit in one response: \
+                   'kv-cli get PREFIX --prefix -o json' shows the lease of each key";
+        return Err(Failure::Incomplete(why.into()));
+    }
+    Ok(())
 }
 
 /// Renews a lease, and prints its TTL each time. Fails if the lease has expired.
@@ -185,9 +197,6 @@ fn time_to_live(
     else {
         return Err(Failure::NotFound);
     };
-    if more {
-        warn!("the list of keys is truncated: it does not fit in one response");
-    }
 
     if format == Format::Json {
         let keys = keys.iter().map(|key| {
@@ -200,7 +209,8 @@ fn time_to_live(
             remaining_ms: remaining_millis,
             keys: has_keys.then(|| keys.collect()),
         };
-        return written(output::json(out, &remaining));
+        written(output::json(out, &remaining))?;
+        return expect_all_keys(more);
     }
 
     let granted = Duration::from_millis(granted_millis);
@@ -209,7 +219,7 @@ fn time_to_live(
     for key in &keys {
         written(output::line(out, &escape::shown(key)))?;
     }
-    Ok(())
+    expect_all_keys(more)
 }
 
 fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {

@@ -23,8 +23,6 @@ pub(super) fn oldest(kv: &Kv, keys: &Range) -> Result<Revision, Failure> {
 
 /// Returns the revision that was current at the time of `--since`. It may have been compacted.
 pub(super) fn revision_at(since: Since, client: &mut Client) -> Result<Revision, Failure> {
-    since.warn_if_misleading();
-
     let nodes = client.cluster_status()?.nodes;
     let mut known = Vec::new();
     for node in nodes.iter().filter(|node| node.status.is_ok()) {

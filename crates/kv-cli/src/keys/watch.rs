@@ -43,7 +43,9 @@ pub(crate) fn run(
         // The first run does not wait for a change, so this mistake would seem to work.
         if range.range_end.is_empty() && range.key.ends_with(b"/") {
             let key = escape::abridged(&range.key);
-            output::warn(&format!("watching only the key {key}: for the keys in it, add --prefix"));
+            return Err(Failure::Usage(format!(
+                "this would miss every change of the keys in {key}: add --prefix"
+            )));
         }
         return watch_batch::run(args, &watch, kv, environment);
     }

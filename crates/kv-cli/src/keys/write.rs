@@ -128,7 +128,7 @@ fn guarded<T>(
     expected: fn(OperationReply) -> Option<T>,
 ) -> Result<Answer<T>, Failure> {
     let transaction = transaction.or_else([Range::key(key).into()]);
-    let Answer { header, reply } = client.transaction(&transaction).map_err(Failure::Write)?;
+    let Answer { header, reply } = client.transaction(&transaction).map_err(Failure::Write)?.into();
 
     match reply.replies.into_iter().next() {
         Some(OperationReply::Range(range)) if !reply.succeeded => {

@@ -123,7 +123,10 @@ fn describe(report: &Report<'_>, settings: &BTreeMap<Setting, u64>) -> String {
         format!("Leases:        {}{shortest}", report.leases),
         format!("Users:         {}, authentication is {auth}", report.users),
     ];
-    lines.extend(report.quota_bytes.map(|bytes| format!("Quota:         {}", output::size(bytes))));
+    lines.extend(report.quota_bytes.map(|bytes| match bytes {
+        0 => "Quota:         none".to_owned(),
+        _ => format!("Quota:         {}", output::size(bytes)),
+    }));
     lines.extend(report.connections.map(|count| format!("Connections:   up to {count} a member")));
     if !report.certificate_names.is_empty() {
         let names: Vec<_> = report.certificate_names.iter().map(String::as_str).collect();

@@ -18,7 +18,6 @@ const MAX_REMEMBERED: usize = 100;
 pub(super) fn run(args: &MirrorArgs, client: &Client) -> Result<(), Failure> {
     match follow(args, client) {
         Ok(()) if args.linger => {}
-        // After a restart, the mirror could take a restored source for a compacted one.
         Err(Failure::Unhealthy(why)) if args.linger => output::warn(&why),
         result => return result,
     }
@@ -31,8 +30,11 @@ pub(super) fn run(args: &MirrorArgs, client: &Client) -> Result<(), Failure> {
 
 fn follow(args: &MirrorArgs, client: &Client) -> Result<(), Failure> {
     let (source, standby) = super::connect(&args.source, client)?;
-    let options =
-        Options { compare_every: args.compare_every, allows_more_open: args.allow_more_open };
+    let options = Options {
+        compare_every: args.compare_every,
+        allows_more_open: args.allow_more_open,
+        not_restored_since: args.not_restored_since,
+    };
 
     let mut logged = BTreeSet::new();
     mirror::run(Follower::new(source, standby), options, &mut |event| {
@@ -77,7 +79,6 @@ fn describe(event: &Event<'_>) -> String {
         Event::Misfit(what) => {
             format!("warning: {what}; the standby cannot store that, before or after a switch")
         }
-        Event::Exposed(sentence) => format!("warning: {sentence}"),
         Event::Retrying(error) => format!("warning: {error}; retrying"),
         Event::WaitingForSwitch => "a switch is in progress; waiting for its result".into(),
         Event::Thawed => {

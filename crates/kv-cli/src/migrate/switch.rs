@@ -61,7 +61,7 @@ pub(super) fn switch(
     let survey = run.switch.survey(&args.fence.assume_down)?;
     if !survey.doubts.is_empty() {
         let remedy = if phase == Phase::Drained && survey.serving.is_empty() {
-            format!("run: {}", run.promotion(&survey.doubts))
+            format!("run: {} {}", run.command("switch"), run.statement(&survey.doubts))
         } else {
             format!("add {}", run.statement(&survey.doubts))
         };
@@ -96,7 +96,7 @@ pub(super) fn switch(
         let text = format!(
             "the source is frozen, and drained at revision {revision}; neither side accepts writes"
         );
-        output::note("Do not change the source's users or roles now: that would not be copied.");
+        output::note("a change of the source's users or roles now cancels the switch");
         return run.print(&text, format, out);
     }
 
@@ -255,6 +255,7 @@ impl<'a> Run<'a> {
     }
 
     fn check(&mut self, skipped: &[Check], phase: Phase) -> Result<(), Failure> {
+        output::note("running the checks, which may read all keys of each member");
         let found = self.switch.check(skipped, &self.args.assume_down, observe_with_settings);
         self.concerns = found.map_err(|error| match (phase, &error) {
             (Phase::Mirroring, kv_migrate::Error::Source(Problem::Unreachable, _)) => {
@@ -389,7 +390,7 @@ impl<'a> Run<'a> {
     fn report(&self, Survey { serving, doubts }: &Survey) {
         if serving.is_empty() {
             // Another process lacks this one's streams, so it needs a statement for every member.
-            let remedy = format!("press Ctrl-C, and run: {}", self.promotion_without_members());
+            let remedy = format!("press Ctrl-C, and run: {}", self.completion());
             output::warn(&explain(doubts, &remedy));
         } else {
             output::note(&format!("waiting: the source still responds at {}", serving.join(", ")));
@@ -438,7 +439,7 @@ impl<'a> Run<'a> {
             "if the switch does not complete:\n  to cancel it: {}\n  to finish it, once every \
              member of the source has exited: {}",
             self.command("switch --cancel"),
-            self.promotion_without_members()
+            self.completion()
         )
     }
 
@@ -446,8 +447,9 @@ impl<'a> Run<'a> {
         format!("{} {}", self.command("promote"), self.statement(doubts))
     }
 
-    fn promotion_without_members(&self) -> String {
-        format!("{} {}", self.command("promote"), self.assume_down(&self.switch.members()))
+    /// `promote` would also open a standby whose drain has been discarded.
+    fn completion(&self) -> String {
+        format!("{} {}", self.command("switch"), self.assume_down(&self.switch.members()))
     }
 
     /// Returns the flag that adds these members to those that the operator has named.

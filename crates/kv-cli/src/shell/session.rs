@@ -225,15 +225,12 @@ impl Session {
                 let scope = if prefix { Scope::Prefix } else { Scope::Key };
                 history::run(key.as_bytes(), scope, &self.kv()?, &mut self.client, format, &mut out)
             }
-            Action::Undo(args) => {
-                undo::explain_single_revision(&args);
-                self.undo(&args, &mut out)
-            }
+            Action::Undo(args) => self.undo(&args, &mut out),
             Action::Rollback(args) => self.undo(&args.into(), &mut out),
             Action::Diff(args) => {
                 diff::diff(&args, &self.kv()?, &mut self.client, format, &mut out)
             }
-            Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
+            Action::Export(args) => export::export(&args, &self.kv()?, format, &mut out),
             Action::Apply(args) => {
                 let kv = self.kv()?;
                 apply::run(&args, &kv, &mut self.client, format, &self.invocation, input, &mut out)

@@ -46,7 +46,10 @@
 //! let no_wait = Wait::at_most(Duration::ZERO);
 //! if let Some(lock) = kv.lock_with("jobs/nightly", Duration::from_secs(10), &no_wait)? {
 //!     // Do the work, then write the result only if the lock is still held.
-//!     kv.txn().compare(lock.compare()).put("report", "42").commit()?;
+//!     let answer = kv.txn().compare(lock.compare()).put("report", "42").commit()?;
+//!     if !answer.reply.succeeded {
+//!         eprintln!("the lock was lost, so the report was not written");
+//!     }
 //! }
 //! # Ok(())
 //! # }

@@ -36,7 +36,7 @@ impl<N: Node> Etcd<N> {
         }
 
         let report = self.node.report().await?;
-        let member = request.member_id;
+        let member = self.translate(request.member_id);
         let mut listed = BTreeSet::new();
         match (action, kind) {
             (AlarmAction::Get, _) => {
@@ -55,9 +55,9 @@ impl<N: Node> Etcd<N> {
             _ => {}
         }
 
-        let alarm = |(kind, member_id)| {
+        let alarm = |(kind, id)| {
             let kind = if kind == Alarm::NoSpace { AlarmType::Nospace } else { AlarmType::Corrupt };
-            AlarmMember { member_id, alarm: kind as i32 }
+            AlarmMember { member_id: self.translate(id), alarm: kind as i32 }
         };
         Ok(AlarmResponse { header, alarms: listed.into_iter().map(alarm).collect() })
     }

@@ -55,7 +55,7 @@ impl<N: Node> Etcd<N> {
             self.calls.confirm_here().await?;
         }
         let (header, members) = self.members().await?;
-        Ok(MemberListResponse { header: Some(header), members })
+        Ok(MemberListResponse { header: Some(header), members: self.translate_all(members) })
     }
 
     /// Announces a member. It takes its place when it starts with `--join`.
@@ -91,7 +91,8 @@ impl<N: Node> Etcd<N> {
             .await?;
 
         let (header, members) = self.members().await?;
-        let member = members.iter().find(|member| member.id == id).cloned();
+        let members = self.translate_all(members);
+        let member = members.iter().find(|member| member.id == self.translate(id)).cloned();
         Ok(MemberAddResponse { header: Some(header), member, members })
     }
 
@@ -112,6 +113,7 @@ impl<N: Node> Etcd<N> {
         &self,
         MemberRemoveRequest { id }: MemberRemoveRequest,
     ) -> Result<MemberRemoveResponse> {
+        let id = self.translate(id);
         self.calls.confirm().await?;
         // A node that removes itself may not be able to list the members afterwards.
         let (header, mut members) = self.members().await?;
@@ -130,7 +132,7 @@ impl<N: Node> Etcd<N> {
 
         // The removal is final, but the next list must show that too. The removed node itself gets
         // no further entries.
-        if id != self.member_id {
+        if id != self.node_id {
             let unlisted = async {
                 while self.calls.status().await?.1.members.iter().any(|member| member.id == id) {
                     tokio::time::sleep(CHANGE_PAUSE).await;
@@ -139,13 +141,14 @@ impl<N: Node> Etcd<N> {
             };
             tokio::time::timeout(CHANGE_TIMEOUT, unlisted).await.unwrap_or(Err(TIMED_OUT))?;
         }
-        Ok(MemberRemoveResponse { header: Some(header), members })
+        Ok(MemberRemoveResponse { header: Some(header), members: self.translate_all(members) })
     }
 
     pub(super) async fn member_update(
         &self,
         MemberUpdateRequest { id, peer_urls }: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse> {
+        let id = self.translate(id);
         let address = address(&peer_urls, self.peer_scheme())?;
         let members = self.confirmed_members().await?;
         let name = find(&members, id)?.name.clone();
@@ -159,7 +162,7 @@ impl<N: Node> Etcd<N> {
             MemberCommand::Move { id, raft_address: address, client_address: String::new() };
         self.change_members(command).await?;
         // If this is the node that moves, the leader may not reach it any more.
-        if id != self.member_id {
+        if id != self.node_id {
             self.calls.confirm().await?;
         }
 
@@ -167,13 +170,14 @@ impl<N: Node> Etcd<N> {
         for member in members.iter_mut().filter(|member| member.id == id) {
             member.peer_urls.clone_from(&peer_urls);
         }
-        Ok(MemberUpdateResponse { header: Some(header), members })
+        Ok(MemberUpdateResponse { header: Some(header), members: self.translate_all(members) })
     }
 
     pub(super) async fn member_promote(
         &self,
         MemberPromoteRequest { id }: MemberPromoteRequest,
     ) -> Result<MemberPromoteResponse> {
+        let id = self.translate(id);
         if !find(&self.confirmed_members().await?, id)?.is_learner {
             return Err(NOT_A_LEARNER);
         }
@@ -187,7 +191,7 @@ impl<N: Node> Etcd<N> {
         self.calls.confirm().await?;
 
         let (header, members) = self.members().await?;
-        Ok(MemberPromoteResponse { header: Some(header), members })
+        Ok(MemberPromoteResponse { header: Some(header), members: self.translate_all(members) })
     }
 
     /// Applies etcd's `--strict-reconfig-check`, if it is enabled.
@@ -292,7 +296,7 @@ impl<N: Node> Etcd<N> {
 
         let expects_names = self.shared.settings.member_rules.expects_names;
         let is_initial = |id| records.0.get(&id).is_none_or(|it| it.wanted == Wanted::Unchanged);
-        let is_bootstrapped_as_etcd = is_initial(self.member_id)
+        let is_bootstrapped_as_etcd = is_initial(self.node_id)
             || profiles.0.iter().any(|(id, profile)| is_initial(*id) && has_etcd_flags(profile));
 
         let members = members.into_iter().map(|member| {
@@ -326,6 +330,14 @@ impl<N: Node> Etcd<N> {
         });
 
         Ok((ResponseHeader { revision: 0, ..self.header(&header) }, members.collect()))
+    }
+
+    /// Gives the members of a response the IDs of etcd's API. Until then, they have their nodes'.
+    fn translate_all(&self, mut members: Vec<messages::Member>) -> Vec<messages::Member> {
+        for member in &mut members {
+            member.id = self.translate(member.id);
+        }
+        members
     }
 
     fn peer_scheme(&self) -> Scheme {

@@ -52,14 +52,15 @@ impl<N: Node> Etcd<N> {
         let header = self.current_header().await?;
         let report = self.node.report().await?;
         let alarms = report.all_alarms().into_iter();
-        let alarms = alarms.map(|(kind, id)| format!("memberID:{id} alarm:{} ", kind.name()));
+        let alarms = alarms
+            .map(|(kind, id)| format!("memberID:{} alarm:{} ", self.translate(id), kind.name()));
         let no_leader = report.raft.leader.is_none().then(|| NO_LEADER.message.into_owned());
 
         Ok(StatusResponse {
             header: Some(header),
             version: VERSION.to_owned(),
             db_size: signed(report.store.size_bytes),
-            leader: report.raft.leader.unwrap_or_default(),
+            leader: self.translate(report.raft.leader.unwrap_or_default()),
             raft_index: report.raft.commit_index,
             raft_term: report.raft.term,
             raft_applied_index: report.raft.applied_index,
@@ -131,11 +132,11 @@ impl<N: Node> Etcd<N> {
         request: MoveLeaderRequest,
     ) -> Result<MoveLeaderResponse> {
         let report = self.node.report().await?;
-        let target = request.target_id;
+        let target = self.translate(request.target_id);
         if !report.raft.is_leader {
             return Err(NOT_LEADER);
         }
-        if target == self.member_id {
+        if target == self.node_id {
             return Ok(MoveLeaderResponse::default());
         }
         if !report.peers.iter().any(|peer| peer.id == target && !peer.is_learner) {

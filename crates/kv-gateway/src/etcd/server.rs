@@ -42,7 +42,7 @@ pub(crate) struct Etcd<N: Node> {
     pub(super) calls: Calls<N>,
     /// Queries the state of this node.
     pub(crate) node: NodeQueries<N>,
-    pub(super) member_id: u64,
+    pub(super) node_id: u64,
     /// The client's connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// The client's connection is beyond the limit, and will soon be asked to leave.
@@ -83,7 +83,7 @@ impl<N: Node> Etcd<N> {
         Self {
             calls: Calls::new(Arc::clone(&node), settings.response_timeout),
             node: NodeQueries::new(node, settings.response_timeout),
-            member_id: settings.node_id,
+            node_id: settings.node_id,
             drain: Drain::default(),
             renewals: Arc::default(),
             is_encrypted: false,
@@ -115,7 +115,7 @@ impl<N: Node> Etcd<N> {
         Self {
             calls: self.calls.for_caller(caller),
             node: self.node.for_caller(caller),
-            member_id: self.member_id,
+            node_id: self.node_id,
             is_encrypted: self.is_encrypted,
             is_in_reserve: self.is_in_reserve,
             drain: self.drain.clone(),
@@ -158,10 +158,15 @@ impl<N: Node> Etcd<N> {
         ResponseHeader {
             cluster_id: self.visible_cluster_id(),
             // Even if the response comes from the leader, the client talks to this node.
-            member_id: self.member_id,
+            member_id: self.translate(self.node_id),
             revision: convert::revision(header.revision),
             raft_term: term,
         }
+    }
+
+    /// Translates between the ID of a node and its member ID, in either direction.
+    pub(super) fn translate(&self, id: u64) -> u64 {
+        self.calls.node().member_ids().translate(id)
     }
 
     /// Returns a header with the revision that this node has.

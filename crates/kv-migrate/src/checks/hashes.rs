@@ -2,13 +2,20 @@
 //!
 //! The mirror reads one member at a time. If that member has silently lost writes, the standby
 //! equals it, and lacks those writes too.
+//!
+//! Hashes are quick, but stall a large member. Where they give no result, each member is compared
+//! with the standby, page by page.
+
+use std::{panic, thread};
 
 use etcd_messages::{HashKVRequest, HashKVResponse};
+use kv_client::Client;
+use kv_client::kv_proto::standby::Phase;
 
 use super::source::Member;
-use super::{Check, Concern, SourceView};
+use super::{Check, Concern, SourceView, StandbyView};
 use crate::grpc::Status;
-use crate::{Error, Result};
+use crate::{Error, Result, compare, survey, writer};
 
 /// A compaction between two members' hashes makes them incomparable, so there are several attempts.
 const ATTEMPTS: [Target; 3] = [Target::Agreed, Target::Latest, Target::Agreed];
@@ -35,12 +42,13 @@ enum Outcome {
     TooLarge,
 }
 
-pub(super) fn compare(source: &mut SourceView) -> Vec<Concern> {
+pub(super) fn compare(source: &mut SourceView, standby: Option<&StandbyView>) -> Vec<Concern> {
     let mut concerns = Vec::new();
     if source.members.len() > 1 {
-        concerns.extend(compare_members(&mut source.members));
+        concerns.extend(compare_members(&mut source.members, standby));
     }
 
+    // Such a member stops a switch anyway, until the operator states that it is down.
     if !source.missing.is_empty() {
         concerns.push(Check::Hashes.warning(format!(
             "these members of etcd do not respond at their client URLs, so their keys were not \
@@ -51,34 +59,74 @@ pub(super) fn compare(source: &mut SourceView) -> Vec<Concern> {
     concerns
 }
 
-fn compare_members(members: &mut [Member]) -> Option<Concern> {
-    let unknown = |why: &str| {
-        Check::Hashes.warning(format!(
-            "cannot compare the members of etcd: {why}; run 'etcdctl endpoint hashkv --cluster'"
-        ))
+fn compare_members(members: &mut [Member], standby: Option<&StandbyView>) -> Option<Concern> {
+    let outcome = match (compare_hashes(members), standby) {
+        // An interrupted switch has passed this check, and its mirror is idle.
+        (Ok(Outcome::Incomparable | Outcome::TooLarge), Some(standby))
+            if standby.state.phase != Phase::Mirroring =>
+        {
+            return None;
+        }
+        (Ok(Outcome::Incomparable | Outcome::TooLarge), Some(standby)) => {
+            compare_keys(members, &standby.client)
+        }
+        (outcome, _) => outcome,
     };
 
+    match outcome {
+        Ok(Outcome::Equal) => None,
+        Ok(Outcome::Different(evidence)) => Some(Check::Hashes.failure(format!(
+            "the members of etcd disagree, so a standby may lack writes: {evidence}. Replace the \
+             wrong member, and then mirror etcd into a new standby"
+        ))),
+        Ok(Outcome::Incomparable | Outcome::TooLarge) => Some(Check::Hashes.warning(
+            "the keys of etcd's members cannot be compared without a standby, because etcd is \
+             large or compacts often: 'kv-cli migrate switch --dry-run' compares them",
+        )),
+        Err(error) => Some(Check::Hashes.failure(format!(
+            "cannot compare the members of etcd: {error}; try again, or run 'etcdctl endpoint \
+             hashkv --cluster'"
+        ))),
+    }
+}
+
+fn compare_keys(members: &mut [Member], standby: &Client) -> Result<Outcome> {
+    let evidence_of = |member: &mut Member, mut client: Client| -> Result<Option<String>> {
+        let found = compare::while_following(&mut client, &mut member.etcd)?;
+        expect_member(member.etcd.header()?.member_id, member)?;
+
+        Ok(found.examples.first().map(|(key, _)| {
+            let key = survey::key_text(key);
+            format!(
+                "{} differs from the standby in {} keys, such as {key}",
+                member.name, found.count
+            )
+        }))
+    };
+
+    // Each comparison leaves its member idle for half of the time, so they can run together.
+    let evidence = thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for member in members {
+            let client = writer::duplicate(standby)?;
+            threads.push(scope.spawn(move || evidence_of(member, client)));
+        }
+
+        let results =
+            threads.into_iter().map(|it| it.join().unwrap_or_else(|why| panic::resume_unwind(why)));
+        results.filter_map(Result::transpose).collect::<Result<Vec<_>>>()
+    })?;
+    Ok(if evidence.is_empty() { Outcome::Equal } else { Outcome::Different(evidence.join("; ")) })
+}
+
+fn compare_hashes(members: &mut [Member]) -> Result<Outcome> {
     for target in ATTEMPTS {
-        match attempt(members, target) {
-            Ok(Outcome::Equal) => return None,
-            Ok(Outcome::Different(evidence)) => {
-                return Some(Check::Hashes.failure(format!(
-                    "the members of etcd disagree, so a standby may lack writes: {evidence}. \
-                     Replace the wrong member, and then mirror etcd into a new standby"
-                )));
-            }
-            Ok(Outcome::Incomparable) => {}
-            Ok(Outcome::TooLarge) => {
-                return Some(Check::Hashes.warning(
-                    "the keys of etcd's members were not compared, because hashing so large a \
-                     database stalls their writes: run 'etcdctl endpoint hashkv --cluster' when a \
-                     pause is harmless",
-                ));
-            }
-            Err(error) => return Some(unknown(&error.to_string())),
+        let outcome = attempt(members, target)?;
+        if !matches!(outcome, Outcome::Incomparable) {
+            return Ok(outcome);
         }
     }
-    Some(unknown("their compactions keep interfering"))
+    Ok(Outcome::Incomparable)
 }
 
 fn attempt(members: &mut [Member], target: Target) -> Result<Outcome> {
@@ -132,10 +180,15 @@ fn hash_of(member: &mut Member, revision: i64) -> Result<Option<HashKVResponse>>
         Err(status) => return Err(member.etcd.failed(&status)),
     };
 
-    if response.header.as_ref().is_some_and(|header| header.member_id != member.id) {
-        return Err(Error::other(format!("the URL of {} leads to several members", member.name)));
-    }
+    expect_member(response.header.as_ref().map_or(member.id, |it| it.member_id), member)?;
     Ok(Some(response))
+}
+
+fn expect_member(responder: u64, member: &Member) -> Result<()> {
+    if responder == member.id {
+        return Ok(());
+    }
+    Err(Error::other(format!("the URL of {} leads to several members", member.name)))
 }
 
 struct Hash<'a> {

@@ -95,7 +95,7 @@ fn difference(name: &str, expected: Identity, found: Identity, node: &str) -> Op
              does not, so a switch locks out every user without a password: start that node with \
              --client-cert-auth"
         )),
-        (Identity::Nobody, _) => Check::Logins.warning(format!(
+        (Identity::Nobody, _) => Check::Logins.failure(format!(
             "the standby's node at {node} takes the certificate of {name:?} for a login, and etcd \
              does not: remove --client-cert-auth, unless each certificate may act as the user of \
              its Common Name"

@@ -3,8 +3,8 @@
 //! A check asks both sides the same question, and compares the responses. It sends only reads, and
 //! none while the source is frozen by this process.
 //!
-//! A certain outage or loss is a [failure](Severity::Failure). A mere risk is a
-//! [warning](Severity::Warning), and so is a question to which the source does not respond.
+//! A certain outage is a [failure](Severity::Failure), and so is a loss or a leak that cannot be
+//! ruled out. The mere risk of an outage is a [warning](Severity::Warning).
 //!
 //! | caller | has | runs |
 //! | --- | --- | --- |
@@ -26,7 +26,7 @@ mod web;
 
 pub use self::source::SourceView;
 pub use self::standby::{Observe, StandbyView};
-use crate::{Result, exposure};
+use crate::{Etcd, Result, exposure};
 
 /// A check that the operator can waive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,9 +99,15 @@ pub struct Concern {
 /// Runs the checks that need no standby.
 pub fn of_source(source: &mut SourceView) -> Vec<Concern> {
     let mut concerns = Vec::new();
-    concerns.extend(hashes::compare(source));
-    concerns.extend(web::keys_of_api_v2(source));
+    concerns.extend(hashes::compare(source, None));
+    concerns.extend(web::keys_of_api_v2(&mut source.etcd, &source.endpoints));
     concerns
+}
+
+/// Looks for keys of API v2 at the URLs that the operator has given.
+pub fn api_v2(source: &mut Etcd) -> Option<Concern> {
+    let endpoints = source.endpoints().to_vec();
+    web::keys_of_api_v2(source, &endpoints)
 }
 
 /// Runs the checks that need only what the standby has stored about its source.
@@ -145,14 +151,14 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
     }
 
     match check {
-        Check::ApiV2 => concerns.extend(web::keys_of_api_v2(source)),
+        Check::ApiV2 => concerns.extend(web::keys_of_api_v2(&mut source.etcd, &source.endpoints)),
         Check::Certificates => {
             concerns.extend(certificates::dial_as_clients(source, standby)?);
             concerns.extend(certificates::unadvertised_names(source, standby));
         }
         Check::Connections => concerns.extend(capacity::connections(source, standby)),
         Check::Exposure => concerns.extend(exposures(source, standby)?),
-        Check::Hashes => concerns.extend(hashes::compare(source)),
+        Check::Hashes => concerns.extend(hashes::compare(source, Some(standby))),
         Check::Health => concerns.extend(standby.health()),
         Check::Limits => {
             concerns.extend(limits::misfits(standby)?);
@@ -169,14 +175,11 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
     Ok(concerns)
 }
 
-/// An exposure is only a warning if the mirror may have a waiver that no node knows of.
 fn exposures(source: &mut SourceView, standby: &mut StandbyView) -> Result<Vec<Concern>> {
-    let found = exposure::find(&mut source.etcd, &mut standby.client)?;
-    if found.is_empty() || !exposure::wait_for_waiver(&mut standby.client, standby.state.phase)? {
-        return Ok(found.into_iter().map(|text| Check::Exposure.warning(text)).collect());
+    let mut found = exposure::find(&mut source.etcd, &mut standby.client)?;
+    if !found.is_empty() {
+        exposure::wait_for_waiver(&mut standby.client, standby.state.phase)?;
+        found = exposure::find(&mut source.etcd, &mut standby.client)?;
     }
-
-    // The waiver may have arrived during the wait.
-    let found = exposure::find(&mut source.etcd, &mut standby.client)?;
     Ok(found.into_iter().map(|text| Check::Exposure.failure(text)).collect())
 }

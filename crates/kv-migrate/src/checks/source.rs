@@ -39,7 +39,7 @@ pub(super) struct Member {
 impl SourceView {
     /// Examines a source that has no standby.
     pub fn of(etcd: &mut Etcd) -> Result<Self> {
-        let cluster = etcd.cluster()?;
+        let cluster = etcd.listed_cluster()?;
         let access = etcd.access().clone();
         // etcd's gRPC proxy lists the members without the cluster's ID.
         let source_id = etcd.header()?.cluster_id;
@@ -107,9 +107,9 @@ impl SourceView {
         self.metric(OPEN_FILES).max()
     }
 
-    /// Returns the size at which the first member raises `NOSPACE`.
+    /// Returns the size at which the first member raises `NOSPACE`, or 0 if none has a quota.
     pub fn quota_bytes(&self) -> Option<u64> {
-        self.metric("etcd_server_quota_backend_bytes").min()
+        self.metric("etcd_server_quota_backend_bytes").min_by_key(|&bytes| (bytes == 0, bytes))
     }
 
     /// Returns the value of a metric at each member that reports it.

@@ -7,7 +7,7 @@ use kv_doctor::Metrics;
 use wire::timed::TimedReader;
 
 use super::certificates::probe_tls;
-use super::{Check, Concern, SourceView};
+use super::{Check, Concern};
 use crate::etcd::Endpoint;
 use crate::{Access, Etcd, http2};
 
@@ -23,15 +23,15 @@ pub(super) fn metrics(member: &Etcd) -> Metrics {
 }
 
 /// API v2 has its own keys, which neither a watch nor a snapshot of API v3 includes.
-pub(super) fn keys_of_api_v2(source: &mut SourceView) -> Option<Concern> {
+pub(super) fn keys_of_api_v2(etcd: &mut Etcd, endpoints: &[Endpoint]) -> Option<Concern> {
     // Each member has its own `--enable-v2`.
     let mut serves_http = false;
-    for endpoint in &source.endpoints {
-        let response = get(endpoint, &source.prober.access, "/v2/keys").unwrap_or_default();
+    for endpoint in endpoints {
+        let response = get(endpoint, etcd.access(), "/v2/keys").unwrap_or_default();
         serves_http |= response.starts_with("HTTP/");
         if may_have_keys(&response) {
-            return Some(Check::ApiV2.warning(format!(
-                "etcd serves keys of its API v2 at {}/v2/keys, and a standby neither copies nor \
+            return Some(Check::ApiV2.failure(format!(
+                "etcd serves keys of its API v2 at {}/v2/keys, and Quorate neither copies nor \
                  serves those: move their applications to API v3 first",
                 endpoint.url()
             )));
@@ -40,11 +40,12 @@ pub(super) fn keys_of_api_v2(source: &mut SourceView) -> Option<Concern> {
 
     // With `--listen-client-http-urls`, API v2 is at URLs that etcd does not advertise. Releases
     // after 3.5 no longer serve it.
-    let may_serve_v2 = !serves_http && source.etcd.status().ok()?.version.starts_with("3.5.");
+    let is_old = |version: &str| version.starts_with("3.4.") || version.starts_with("3.5.");
+    let may_serve_v2 = !serves_http && is_old(&etcd.status().ok()?.version);
     may_serve_v2.then(|| {
-        Check::ApiV2.warning(
+        Check::ApiV2.failure(
             "etcd serves no HTTP at its client URLs, so it may have keys of API v2 elsewhere, \
-             which a standby neither copies nor serves: check that no member has --enable-v2",
+             which Quorate neither copies nor serves: check that no member has --enable-v2",
         )
     })
 }

@@ -16,6 +16,7 @@ use kv_client::kv_proto::standby::{Problem, Step};
 use kv_client::kv_proto::{Range, Revision};
 
 use super::batch::{self, Batch};
+use super::restores::Ancestry;
 use super::sorter::{BY_KEY, BY_REVISION, Sorter};
 use super::watch::{History, Watch};
 use super::{BATCH_TIME, Follower, MAX_BACKLOG};
@@ -173,7 +174,9 @@ impl Follower {
         // An interrupted copy may have left its last revision incomplete.
         let complete = reached - u64::from(is_copying);
 
+        let mut ancestry = Ancestry::default();
         let mut collect = |joined| {
+            ancestry.add(&joined);
             let (change, known_creation) = match joined {
                 Joined::Both { ours, theirs } if ours == theirs => return Ok(()),
                 Joined::Both { ours, theirs } => (theirs, ours.created),
@@ -209,6 +212,8 @@ impl Follower {
                 }
             })
         })?;
+
+        self.check_deletions(ancestry, revision)?;
         Ok(sorter)
     }
 }

@@ -71,6 +71,8 @@ pub struct Follower {
     source_revision: u64,
     /// How far the source's Raft log had got while the watch worked.
     log_position: Option<LogPosition>,
+    /// The operator's statement, which counts only while the standby is at this revision.
+    pub(crate) not_restored_since: Option<u64>,
     /// Revisions that the standby has yet to reach, each with a time when the source had no later.
     samples: VecDeque<(u64, Instant)>,
     /// The time of the newest sample that the standby has reached.
@@ -90,6 +92,7 @@ impl Follower {
             copied_revision: None,
             source_revision: 0,
             log_position: None,
+            not_restored_since: None,
             samples: VecDeque::new(),
             current_at: None,
         }

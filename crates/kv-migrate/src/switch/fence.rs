@@ -5,7 +5,8 @@
 //! 1. A member is *gone* if it has closed a stream that this process held, and its address then
 //!    refuses connections or responds as the standby. A refusal alone is no proof: during a
 //!    graceful shutdown, etcd serves its streams for seconds after it has closed its listener.
-//!    Its [peer port](PeerPorts) must be closed too, if this process could reach that.
+//!    Its [peer port](PeerPorts) must be closed too, if this process could reach that. After a
+//!    graceful shutdown, nothing else shows that the member has exited.
 //! 2. For any other member, the operator must state that it is down.
 //! 3. No statement counts while some address responds as the source.
 //!
@@ -32,6 +33,8 @@ struct Evidence {
     latest: Option<Sighting>,
     /// The members that have responded here. `None` is a learner, which does not tell its ID.
     reached: BTreeSet<Option<u64>>,
+    /// The last member that responded here has left in a graceful shutdown.
+    has_stopped_gracefully: bool,
 }
 
 /// A member of which it is unknown whether it serves clients.
@@ -122,7 +125,14 @@ impl Fence {
 
         for (url, sighting) in first.into_iter().chain(self.sightings.try_iter()) {
             let evidence = self.addresses.entry(url).or_default();
+            // Only the next probe says where the address leads now.
+            if sighting == Sighting::GracefulStop {
+                evidence.has_stopped_gracefully = true;
+                continue;
+            }
+
             if let Sighting::Source { member, revision } = sighting {
+                evidence.has_stopped_gracefully = false;
                 evidence.reached.insert(member);
                 self.highest_revision = self.highest_revision.max(revision);
             }
@@ -202,13 +212,23 @@ impl Fence {
 
         let is_unclear =
             |url: &&String| matches!(self.addresses[*url].latest, Some(Sighting::Unclear(_)));
-        if let Some(url) = witnesses.find(is_unclear) {
+        if let Some(url) = witnesses.clone().find(is_unclear) {
             return Some(describe(url));
         }
 
-        let peer = self.peer_ports.open_address(member.id)?;
         let has_left = urls_that_respond(&self.addresses, member.id).is_empty();
-        has_left.then(|| format!("{peer}: its peer port is still open, as during a shutdown"))
+        if !has_left || self.peer_ports.has_closed(member.id) {
+            return None;
+        }
+        if let Some(peer) = self.peer_ports.open_address(member.id) {
+            return Some(format!("{peer}: its peer port is still open, as during a shutdown"));
+        }
+
+        let url = witnesses.find(|url| self.addresses[*url].has_stopped_gracefully)?;
+        Some(format!(
+            "{url}: it has begun a graceful shutdown, whose end shows only at its peer port, which \
+             cannot be reached from here"
+        ))
     }
 }
 
@@ -231,7 +251,7 @@ fn keep_probing(mut probe: Probe, url: &str, sightings: &Sender<(String, Sightin
 mod tests {
     use std::net::TcpListener;
 
-    use super::Sighting::{Refused, Standby};
+    use super::Sighting::{GracefulStop, Refused, Standby};
     use super::*;
 
     const MEMBER: Sighting = Sighting::Source { member: Some(1), revision: 5 };
@@ -261,6 +281,7 @@ mod tests {
     fn a_member_is_gone_once_it_has_left_the_addresses_where_it_was_reached() {
         assert!(is_closed(&[], &[("own", MEMBER), ("own", Refused)]));
         assert!(is_closed(&[], &[("own", MEMBER), ("second", SILENCE), ("own", Standby)]));
+        assert!(is_closed(&[], &[("own", GracefulStop), ("own", MEMBER), ("own", Refused)]));
     }
 
     #[test]
@@ -269,6 +290,7 @@ mod tests {
             &[("own", Refused)][..],
             &[("own", Standby)],
             &[("own", MEMBER), ("own", SILENCE)],
+            &[("own", MEMBER), ("own", GracefulStop), ("own", Refused)],
             &[("own", OTHER_MEMBER), ("own", Refused)],
             &[("balancer", MEMBER), ("balancer", Standby)],
             &[("own", MEMBER), ("second", MEMBER), ("own", Refused), ("second", SILENCE)],

@@ -11,6 +11,7 @@
 //! 2. That alarm is disarmed only if the drain was never sent, or if the standby has been seen
 //!    mirroring at a later position. In both cases, no command of that switch can open it.
 //! 3. The standby opens only when no member of the source can renew a lease (`fence`).
+//! 4. A change of the source's users discards the drain (`user_watch`).
 //!
 //! Writes pause from the freeze to the opening. So everything that grows with the data comes before
 //! the freeze, and so do logins.
@@ -21,6 +22,7 @@ mod alarms;
 mod fence;
 mod peer_ports;
 mod preconditions;
+mod user_watch;
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -33,6 +35,7 @@ use kv_client::kv_proto::standby::{Phase, SourceCluster, Standby, Step};
 use self::alarms::Alarms;
 use self::fence::Fence;
 pub use self::fence::{Destination, Doubt, OldAddress};
+use self::user_watch::UserWatch;
 use crate::checks::{self, Check, Concern, Observe, SourceView, StandbyView};
 use crate::members::{is_named, name_of, own_urls_of};
 use crate::probe::Prober;
@@ -57,6 +60,9 @@ const REPORT_DELAY_MILLIS: u64 = 1000;
 
 /// Added to the revision by a promotion, as by a restore, because clocks differ.
 const MARGIN_REVISIONS: u64 = 1_000_000_000;
+
+const USERS_CHANGED: &str = "the source's users have changed since the drain, so the standby is \
+    mirroring again. Start any member that has stopped, and repeat the switch";
 
 /// The members of the source, as this process sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,6 +105,7 @@ pub struct Switch {
     alarms: Alarms,
     prober: Prober,
     fence: Option<Fence>,
+    user_watch: Option<UserWatch>,
 }
 
 impl Switch {
@@ -119,7 +126,15 @@ impl Switch {
         source.set_timeout(SOURCE_TIMEOUT);
         let follower = Follower::new(source, standby);
         let alarms = Alarms::of(timeline);
-        Ok(Self { follower, source: cluster, peer_urls: Vec::new(), alarms, prober, fence: None })
+        Ok(Self {
+            follower,
+            source: cluster,
+            peer_urls: Vec::new(),
+            alarms,
+            prober,
+            fence: None,
+            user_watch: None,
+        })
     }
 
     /// Returns the phase that was read last.
@@ -232,6 +247,7 @@ impl Switch {
             self.follower.standby.send(Step::Attach(self.source.clone()))?;
         }
         self.follower.sync_users()?;
+        self.watch_users()?;
 
         // Each round copies what has arrived during the last one, for as long as that pays off.
         let mut previous = Duration::MAX;
@@ -246,6 +262,27 @@ impl Switch {
             }
             previous = elapsed;
         }
+    }
+
+    /// Prefers the members' own URLs, because the freeze may empty a balancer.
+    fn watch_users(&mut self) -> Result<()> {
+        let mut urls = self.fence()?.serving();
+        urls.sort_by_key(|url| self.source.endpoints.contains(url));
+
+        let mut clients: Vec<_> = urls.iter().filter_map(|url| self.prober.client(url)).collect();
+        clients.push(self.follower.source.another());
+        for client in &mut clients {
+            client.set_timeout(SOURCE_TIMEOUT);
+        }
+
+        let watch = UserWatch::start(clients, self.follower.users_version())
+            .map_err(|error| Error::other(format!("cannot start a thread: {error}")))?;
+        self.user_watch = Some(watch);
+        Ok(())
+    }
+
+    fn have_users_changed(&self) -> bool {
+        self.user_watch.as_ref().is_some_and(UserWatch::has_changed)
     }
 
     /// Freezes the source, copies the rest, and returns the final revision.
@@ -383,23 +420,34 @@ impl Switch {
 
         if matches!(self.follower.has_current_users(), Ok(false)) {
             self.return_to_mirror()?;
-            return Err(Error::other("the source's users have changed since the drain"));
+            return Err(Error::other(USERS_CHANGED));
         }
-        Ok(())
+        self.watch_users()
     }
 
-    /// Fails if the switch was cancelled, or if the source has accepted writes since the drain.
+    /// Fails if the switch was cancelled, or if the source has changed since the drain.
     pub fn confirm_drain(&mut self) -> Result<()> {
         let position = self.follower.standby.position();
         let status = self.follower.standby.call(Client::standby);
         // An election in the standby must not cost the streams that this process holds.
         if status.is_ok_and(|it| it.reply.standby.is_none_or(|it| it.position != position)) {
-            return Err(Error::Moved);
+            // The mirror cancels a switch for the same reason.
+            let have_users_changed = self.have_users_changed();
+            return Err(if have_users_changed {
+                Error::other(USERS_CHANGED)
+            } else {
+                Error::Moved
+            });
         }
         self.expect_frozen()
     }
 
     fn expect_frozen(&mut self) -> Result<()> {
+        if self.have_users_changed() {
+            self.return_to_mirror()?;
+            return Err(Error::other(USERS_CHANGED));
+        }
+
         let latest = self.fence()?.highest_revision();
         if latest <= self.revision() {
             return Ok(());
@@ -422,6 +470,7 @@ impl Switch {
     pub fn open(&mut self) -> Result<()> {
         self.expect_gone()?;
         self.expect_frozen()?;
+        self.user_watch = None;
         self.follower.standby.send(Step::Open)
     }
 

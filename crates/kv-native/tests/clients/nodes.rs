@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::{Connection, ConnectionError, Deadline};
 use kv_native::Bounds;
-use kv_proto::auth::CertifiedUser;
 use kv_proto::{
     AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Principal,
     Put, Range, Rpc, RpcRequest, Watch,
@@ -24,12 +23,12 @@ fn deadline() -> Deadline {
 
 /// Passes a new connection to `accept`, and returns its other end.
 fn connect(
-    accept: &impl Fn(Option<NodeId>, Option<CertifiedUser>, Arc<dyn Transport>),
+    accept: &impl Fn(Option<NodeId>, Arc<dyn Transport>),
     caller: Option<NodeId>,
 ) -> Connection {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    accept(caller, None, Arc::new(listener.accept().unwrap().0));
+    accept(caller, Arc::new(listener.accept().unwrap().0));
     Connection::over(Arc::new(stream), &deadline()).unwrap()
 }
 

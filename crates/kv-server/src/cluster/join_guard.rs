@@ -48,9 +48,9 @@ impl JoinGuard {
 
     /// Returns the user that an unfamiliar name in a peer certificate stands for, if the client
     /// port would take it for one. Reads this node's certificate files.
-    pub(crate) fn user_named(&self, name: &str) -> Option<CertifiedUser> {
+    fn user_named(&self, name: &str) -> Option<CertifiedUser> {
         let names_users = self.client_tls.as_ref().is_some_and(|tls| tls.names_users);
-        let may_be_user = names_users && self.admits_clients() && !self.tls.is_own_peer_name(name);
+        let may_be_user = names_users && self.tls.shares_ca() && !self.tls.is_own_peer_name(name);
         may_be_user.then(|| CertifiedUser::new(name.to_owned(), None))
     }
 
@@ -59,7 +59,6 @@ impl JoinGuard {
         &self,
         change: &MemberCommand,
         caller: Caller,
-        user: Option<&CertifiedUser>,
         stream: &dyn Transport,
     ) -> Result<(), RpcError> {
         let MemberCommand::Add { id, raft_address, client_address, .. } = change else {
@@ -83,7 +82,7 @@ impl JoinGuard {
         let is_announced = record.is_some_and(MemberRecord::is_announced);
         let seat = if is_authorized || is_announced { Seat::Invited } else { Seat::Uninvited };
 
-        self.check(seat, user).map_err(|why| {
+        self.check(seat, None).map_err(|why| {
             let mut rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
             if rejections.is_due((), Instant::now()) {
                 warn!("rejected a new member at {}: {why}", raft_address.escape_debug());
@@ -120,10 +119,6 @@ impl JoinGuard {
     fn is_secure(&self) -> bool {
         self.client_tls.as_ref().is_some_and(|tls| tls.is_automatic)
     }
-
-    fn admits_clients(&self) -> bool {
-        self.client_tls.as_ref().is_some_and(|tls| self.tls.admits_as_peers(tls))
-    }
 }
 
 impl JoinCheck for JoinGuard {
@@ -131,13 +126,12 @@ impl JoinCheck for JoinGuard {
         &self,
         call: &Rpc<'_>,
         caller: Caller,
-        user: Option<&CertifiedUser>,
         stream: &dyn Transport,
     ) -> Result<(), RpcError> {
         if let Rpc::Write(bytes) = call
             && let Some(ClusterCommand::Members(change)) = operator_command(bytes)
         {
-            return self.check_change(&change, caller, user, stream);
+            return self.check_change(&change, caller, stream);
         }
         Ok(())
     }

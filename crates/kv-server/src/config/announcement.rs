@@ -1,8 +1,6 @@
 //! [`Announcement`]: what a node tells its cluster after each start.
 
 use clap::Args;
-use flags::{Size, whole};
-use kv_proto::settings::Unit;
 use kv_proto::{MemberProfile, Setting, SettingsChange};
 
 /// The flags that end up in the replicated state.
@@ -53,14 +51,7 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, as in max-txn-ops=256")?;
     let setting = name.parse::<Setting>()?;
 
-    let value = match (value.parse(), setting.unit()) {
-        (Ok(number), _) => number,
-        _ if value == "unlimited" => u64::MAX,
-        (_, Unit::Millis) => flags::duration(value)?.as_millis().try_into().unwrap_or(u64::MAX),
-        (_, Unit::Bytes) => value.parse::<Size>()?.0,
-        _ => whole(0..=u64::MAX)(value)?,
-    };
-
+    let value = flags::setting_value(setting, value)?;
     setting.check(value)?;
     Ok((setting, value))
 }

@@ -273,8 +273,8 @@ pub struct ResolveOptions {
     #[arg(long, group = "resolution")]
     pub rejoin: bool,
 
-    /// That cluster is unrelated, or gone for good. An empty node counts as new, and a suspended
-    /// node serves its data again
+    /// That cluster is unrelated, or gone for good. An empty node counts as new, a suspended node
+    /// serves its data again, and a restored node starts without the others
     #[arg(long, group = "resolution")]
     pub separate: bool,
 }

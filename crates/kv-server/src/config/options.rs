@@ -226,6 +226,10 @@ pub struct EtcdOptions {
     #[arg(long, hide = true, requires = "etcd_layout", alias = "take-over-alone")]
     pub(crate) force_new_cluster: bool,
 
+    /// Reject a takeover if etcd has keys of its API v2
+    #[arg(long, hide = true, requires = "etcd_layout")]
+    pub(crate) had_api_v2: bool,
+
     /// Reject changes of the members through etcd's API as etcd does, if they endanger the quorum
     #[arg(long, hide = true)]
     pub(crate) strict_reconfig_check: bool,
@@ -328,8 +332,9 @@ pub struct HistoryOptions {
     #[arg(long, value_name = "N", value_parser = whole(0..=u64::MAX))]
     pub keep_revisions: Option<u64>,
 
-    /// How long to keep past revisions readable; 0 means no time limit
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = flags::duration)]
+    /// How long to keep past revisions readable, such as 72h; 0 means no time limit
+    #[arg(long, value_name = "TIME", default_value = "0s")]
+    #[arg(value_parser = flags::setting_duration)]
     pub keep_time: Duration,
 
     /// `keep_time` is the default, which must not replace a stored setting.
@@ -501,7 +506,7 @@ fn size_limit(text: &str) -> Result<u64, String> {
     if text.trim().eq_ignore_ascii_case("unlimited") {
         return Ok(u64::MAX);
     }
-    let bytes = Some(text.parse::<Size>()?.0).filter(|bytes| *bytes > 0);
+    let bytes = Some(flags::setting_size(text)?).filter(|bytes| *bytes > 0);
     bytes.ok_or_else(|| "expected a size above 0, as in 8GiB, or 'unlimited'".to_owned())
 }
 

@@ -189,6 +189,8 @@ pub(crate) struct TlsSettings {
     pub(crate) peers: Option<PeerTls>,
     /// Any certificate from the peers' authority is accepted, whatever its name.
     admits_any_peer_name: bool,
+    /// The TLS of the client port, once it is loaded.
+    client_server: Arc<OnceLock<ServerTls>>,
     /// The certificates that the operator has given this node for the Raft port.
     peer_identities: Vec<KeyFiles>,
     pub(crate) step: Step,
@@ -237,8 +239,13 @@ impl TlsOptions {
             key_files(self.peer_cert_file.as_ref(), self.peer_key_file.as_ref()),
             key_files(self.peer_client_cert_file.as_ref(), self.peer_client_key_file.as_ref()),
         ];
+        let client_server = match &clients {
+            ClientCertificate::Loaded(server) => OnceLock::from(server.clone()),
+            _ => OnceLock::new(),
+        };
         Ok(TlsSettings {
             clients,
+            client_server: Arc::new(client_server),
             names_users: self.client_cert_auth,
             peers,
             admits_any_peer_name: self.admits_any_peer_name(),
@@ -381,6 +388,7 @@ impl TlsOptions {
             names_users: true,
             peers: Some(PeerTls::load(peers).map_err(failed)?),
             admits_any_peer_name: true,
+            client_server: Arc::default(),
             peer_identities: Vec::new(),
             step,
         };
@@ -463,15 +471,34 @@ impl TlsOptions {
 impl TlsSettings {
     /// Returns the protection of the Raft port.
     pub(crate) fn security(&self) -> Security {
-        let peers = self.peers.clone();
-        peers.map_or_else(Security::default, |tls| Security::moving_to_tls(tls, self.step))
+        let Some(peers) = self.peers.clone() else { return Security::default() };
+
+        // The CA files may change while the node runs.
+        let settings = self.clone();
+        Security::moving_to_tls(peers, self.step).requiring_hosts(move || settings.shares_ca())
     }
 
-    /// Returns true if the Raft port accepts the certificates of these clients.
-    pub(crate) fn admits_as_peers(&self, clients: &ClientPortTls) -> bool {
-        let shares_authority =
-            |peers: &PeerTls| clients.server.shares_authority_with(peers.server());
-        self.admits_any_peer_name && self.peers.as_ref().is_some_and(shares_authority)
+    /// Returns true if TLS on the Raft port accepts the certificates of clients.
+    pub(crate) fn shares_ca(&self) -> bool {
+        let ports = self.client_server.get().zip(self.peers.as_ref());
+        self.admits_any_peer_name
+            && ports.is_some_and(|(clients, peers)| clients.shares_authority_with(peers.server()))
+    }
+
+    /// Rejects a certificate that other members would not accept from a new node at this address.
+    pub(crate) fn check_new_member(&self, address: &Address) -> Result<(), String> {
+        let host = address.host();
+        let is_covered = self.peers.as_ref().is_some_and(|peers| peers.connects_as(host));
+        if is_covered || is_anywhere(address) || !self.shares_ca() {
+            return Ok(());
+        }
+
+        Err(format!(
+            "clients and nodes share a CA, so the certificate with which this node connects to \
+             others must be valid for its host {host}: add that subjectAltName to \
+             --peer-client-cert-file or else --peer-cert-file, or list the certificate's name in \
+             --peer-cert-allowed-cn on all members"
+        ))
     }
 
     /// Returns true if one of this node's peer certificates has this Common Name. Reads the files,
@@ -543,6 +570,7 @@ impl TlsSettings {
             }
         };
 
+        self.client_server.get_or_init(|| server.clone());
         let is_automatic = self.automatic()?.is_some();
         Ok(Some(ClientPortTls {
             server,

@@ -22,6 +22,8 @@ pub(super) struct EtcdFlags {
     pub(super) unknown: Vec<String>,
     /// A sentence for each restriction of access that was given, but is not among the values.
     pub(super) lost_restrictions: Vec<String>,
+    /// A variable or the file has `enable-v2`, which is not among the values.
+    pub(super) has_api_v2: bool,
 }
 
 impl EtcdFlags {
@@ -171,6 +173,8 @@ impl EtcdFlags {
 
     /// Notes a name that etcd ignores too. `place` says where it stands.
     fn note_unknown(&mut self, name: &str, value: &str, place: &str) {
+        self.has_api_v2 |= name == "enable-v2" && switch_value(value) == Some("true");
+
         let is_meant =
             |flag: &Flag| flag.restricts_access(value) && flags::resembles(name, flag.name);
 
@@ -185,14 +189,23 @@ impl EtcdFlags {
 
     /// `place` is the flag's name as the user has written it, for error messages.
     fn set(&mut self, flag: Flag, value: &str, place: &str) -> Result<(), String> {
-        let value = match (flag.is_switch, &*value.trim().to_lowercase()) {
-            (true, "1" | "t" | "true" | "y" | "yes" | "on") => "true",
-            (true, "0" | "f" | "false" | "n" | "no" | "off") => "false",
-            (true, "") | (false, _) => value.trim(),
-            (true, _) => return Err(format!("{place} is {value:?}: expected true or false")),
+        let value = if flag.is_switch {
+            switch_value(value)
+                .ok_or_else(|| format!("{place} is {value:?}: expected true or false"))?
+        } else {
+            value.trim()
         };
         self.values.insert(flag.name, value.to_owned());
         Ok(())
+    }
+}
+
+fn switch_value(value: &str) -> Option<&'static str> {
+    match &*value.trim().to_lowercase() {
+        "1" | "t" | "true" | "y" | "yes" | "on" => Some("true"),
+        "0" | "f" | "false" | "n" | "no" | "off" => Some("false"),
+        "" => Some(""),
+        _ => None,
     }
 }
 

@@ -11,7 +11,6 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
 use addresses::{Address, hide_password};
-use flags::Size;
 use kv_node::members::Members;
 use kv_proto::Setting;
 use kv_proto::limits::{DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
@@ -284,7 +283,7 @@ impl<'a> Translator<'a> {
 
     fn set(&mut self, flag: &str, setting: Setting, value: u64) -> Result<(), String> {
         setting.check(value).map_err(|why| format!("--{flag} cannot be honoured: {why}"))?;
-        self.flag("set", format!("{setting}={value}"));
+        self.flag("set", format!("{setting}={}", flags::setting_text(setting, value)));
         Ok(())
     }
 
@@ -413,20 +412,25 @@ impl<'a> Translator<'a> {
         self.flag("peer-urls", urls);
         let token = self.given.get("initial-cluster-token").unwrap_or(DEFAULT_TOKEN);
         self.flag("member-record", MemberRecord::file_name(&advertised.address, token));
+        if self.given.has_api_v2 {
+            self.switch("had-api-v2");
+        }
         if self.given.is_on("force-new-cluster") {
             self.switch("force-new-cluster");
         }
 
-        // As in etcd, the other flags that begin with `initial` count only at the first start.
+        // A copy of a cluster must find its own members, and not the original. A restored member
+        // must find the others that may have been restored.
+        let others = members.iter().filter(|(other, _)| *other != name);
+        let others = joined(others.map(|(_, urls)| &urls[0].address));
+        if (stored.identity.is_some() || stored.has_etcd_data) && !others.is_empty() {
+            self.flag("initial-peers", others);
+        }
+
+        // As in etcd, the flags that begin with `initial` otherwise count only at the first start.
         if let Some(stored) = &stored.identity {
             self.flag("node-id", stored.node_id.get());
             self.flag("cluster-id", format!("{:x}", stored.cluster_id));
-            // Except that a copy of a cluster must find its own members, and not the original.
-            let others = members.iter().filter(|(other, _)| *other != name);
-            let others = joined(others.map(|(_, urls)| &urls[0].address));
-            if !others.is_empty() {
-                self.flag("initial-peers", others);
-            }
             return Ok(());
         }
 
@@ -652,7 +656,8 @@ impl<'a> Translator<'a> {
         if self.given.get(QUOTA).is_some_and(|quota| quota.starts_with('-')) {
             self.flag("quota", "unlimited");
         } else {
-            self.flag("quota", Size(self.number(QUOTA)?.unwrap_or(DEFAULT_QUOTA_BYTES)));
+            let bytes = self.number(QUOTA)?.unwrap_or(DEFAULT_QUOTA_BYTES);
+            self.flag("quota", flags::setting_text(Setting::Quota, bytes));
         }
         self.switch("keep-alarms");
         Ok(())

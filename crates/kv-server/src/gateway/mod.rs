@@ -22,6 +22,7 @@ use kv_node::admission::{Action, inspect};
 use kv_node::admission::{Admitted, Operation, admit, admit_request};
 use kv_node::audit::Client;
 use kv_node::known_timeline::BootstrapKind;
+use kv_node::member_ids::MemberIds;
 use kv_node::memory::ResponseMemory;
 use kv_node::replica::{Event, Request, RequestId};
 use kv_node::reply::Reply;
@@ -282,6 +283,10 @@ impl Node for GatewayEntrance {
 
     fn bootstrap(&self) -> Option<BootstrapKind> {
         self.calls.timeline.bootstrap()
+    }
+
+    fn member_ids(&self) -> MemberIds {
+        self.calls.timeline.member_ids()
     }
 
     fn limit(&self, setting: Setting) -> u64 {

@@ -10,12 +10,13 @@ use kv_gateway::{
     Report, RequestReport, StoreReport,
 };
 use kv_native::{Bounds, ClientCounters};
+use kv_node::member_ids::MemberIds;
 use kv_node::replica::Inspection;
 use kv_node::request_memory::RequestMemory;
 use kv_node::shared::SharedStandbyNode;
 use kv_node::watches::Watches;
 use kv_proto::Setting;
-use kv_store::LeaseCounts;
+use kv_store::{LeaseCounts, SharedAuth};
 use raft_core::{NodeId, RoleKind};
 use raft_net_tcp::PeerStats;
 use raft_node::replica::{DiskState, NodeStatus};
@@ -41,6 +42,7 @@ pub(crate) struct Reporter {
     pub(crate) gate: Gate,
     pub(crate) watches: Watches,
     pub(crate) ports: PortProtection,
+    pub(crate) auth: SharedAuth,
     pub(crate) capped_flags: Vec<Setting>,
     pub(crate) safety_options: Vec<(&'static str, bool)>,
     pub(crate) standby_node: SharedStandbyNode,
@@ -53,6 +55,8 @@ impl Reporter {
     pub(super) fn collect(&self, round_trips: &RoundTrips) -> Report {
         let (peers, peer_connections_refused) = self.peers(round_trips);
         let foreign_nodes = self.meters.network.foreign_nodes().into_iter();
+        let without_host = self.meters.network.peers_without_host().into_iter();
+        let secure_clients = self.ports.of_secure_clients();
 
         Report {
             version: kv_node::VERSION,
@@ -60,6 +64,9 @@ impl Reporter {
             peer_connections_refused,
             is_membership_denied: self.meters.network.is_membership_denied(),
             foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
+            peers_without_host: without_host.map(NodeId::get).collect(),
+            old_certificates: secure_clients
+                .and_then(|port| secure::old_certificates(&self.auth.get(), port)),
             rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
             is_catching_up: !self.gate.is_open(),
             capped_flags: self.capped_flags.iter().map(|it| it.name()).collect(),
@@ -143,6 +150,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let NodeStatus { raft, counters, leaders_seen, disk, awaited_members, .. } = &replica.status;
 
     report.node_id = raft.id.get();
+    report.member_ids = MemberIds::of(store.cluster().timeline);
     report.members = Arc::clone(&replica.members);
 
     for port in &mut report.ports {

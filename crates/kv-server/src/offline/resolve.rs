@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::path::Path;
 
+use kv_data_dir::restored_alone::RestoredAlone;
 use kv_data_dir::{Unfinished, ownership, set_aside};
 use raft_node::life_cycle::Markers;
 use raft_node::{Resolution, Superseded};
@@ -18,6 +19,14 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
     let dir = &options.dir;
     if options.bootstrap {
         return permit_bootstrap(dir, out);
+    }
+
+    if options.separate
+        && let Some(record) = RestoredAlone::read(dir)?
+    {
+        RestoredAlone { is_confirmed: true, ..record }.write(&Tree::new(dir))?;
+        let shown = dir.display();
+        return Ok(writeln!(out, "the restored node in {shown} will start without the others")?);
     }
 
     let (resolution, effect) = if options.rejoin {

@@ -4,7 +4,7 @@
 //! 1. The whole snapshot is checked before anything is written.
 //! 2. The backup of a secure cluster makes a secure one, unless the operator says otherwise.
 //! 3. Members that are restored with different lists become separate clusters. So a list that is
-//!    known to be incomplete is rejected, and a single node is marked for a check at its start.
+//!    known to be incomplete is rejected, and the node is marked for a check at its start.
 
 use std::io::{self, Write};
 
@@ -77,8 +77,8 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     };
     let first_keyring = first_keyring.transpose().map_err(OfflineError::Rejected)?;
 
-    let record = record_for_first_start(summary.timeline, &summary.profiles).to_string();
-    let mut records = Vec::from_iter(is_alone.then_some((RESTORED_ALONE, record.as_bytes())));
+    let record = record_for_first_start(&summary.profiles).to_string();
+    let mut records = vec![(RESTORED_ALONE, record.as_bytes())];
     // This is a new cluster, whose flags may lack the client CA that has protected the old one.
     if start != MemberStart::AsEtcd {
         records.push((LOCAL_ONLY, b""));
@@ -118,10 +118,10 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     Ok(print_next_steps(node_id, &members, &start, out)?)
 }
 
-fn record_for_first_start(old_timeline: Option<u64>, old: &MemberProfiles) -> RestoredAlone {
+fn record_for_first_start(old: &MemberProfiles) -> RestoredAlone {
     let addresses = old.0.values().filter_map(|profile| address_of(profile.peer_urls.first()?));
     let old_members = addresses.map(|address| address.to_string()).collect();
-    RestoredAlone { old_timeline, old_members, rival: None }
+    RestoredAlone { old_members, ..RestoredAlone::default() }
 }
 
 fn address_of(peer_url: &str) -> Option<Address> {

@@ -23,12 +23,14 @@ mod issue;
 mod join_token;
 mod prepare;
 pub(crate) mod reset;
+mod rotation;
 mod saved;
 
 pub(crate) use self::agent::{Agent, AgentThread};
 pub(crate) use self::files::has_credentials;
 pub(crate) use self::issue::{now, presented, validity_of};
 pub(crate) use self::prepare::{follow_keyring, prepare};
+pub(crate) use self::rotation::old_certificates;
 pub(crate) use self::saved::{
     FirstKeyring, has_only_own_authority, keyring_file, newest_authority,
 };

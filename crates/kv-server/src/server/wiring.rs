@@ -290,12 +290,8 @@ impl<'a> Wiring<'a> {
     fn connect_nodes(&self, engine: &Engine<KvBackend>, clients: &Clients) -> NodeCalls {
         let network = engine.requests();
         let members = engine.requests();
-        let serve = clients.serve_nodes(move |id| members.is_member(id));
+        network.accept(clients.serve_nodes(move |id| members.is_member(id)));
 
-        let joins = Arc::clone(&self.joins);
-        network.accept_named(move |member, name, stream| {
-            serve(member, name.and_then(|name| joins.user_named(&name)), stream);
-        });
         let joins = Arc::clone(&self.joins);
         network.check_rejoins(move |name| joins.check_rejoin(name));
 
@@ -333,6 +329,7 @@ impl<'a> Wiring<'a> {
             gate: self.gate.clone(),
             watches: watches.clone(),
             ports,
+            auth: self.shared.auth.clone(),
             capped_flags: self.settings.announcement.capped_flags.clone(),
             safety_options,
             standby_node: self.shared.standby_node.clone(),

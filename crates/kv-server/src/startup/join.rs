@@ -303,7 +303,7 @@ fn check_role(role: NewMember, view: &ClusterView, id: u64) -> Result<(), String
         )),
         (_, NewMember::ReplacementOf(old)) => Err(format!(
             "'member add' has announced it as an additional member: start it without \
-             --replace, and then run 'kv-cli member remove {old}'"
+             --replace, and then run 'kv-cli member remove {old} ADDRESS'"
         )),
         (_, NewMember::Learner) => Err(format!(
             "'member add' has announced it as a voter: start it without --learner, or run \

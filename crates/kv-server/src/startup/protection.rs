@@ -98,10 +98,10 @@ impl PortProtection {
             warnings.push(format!("other nodes may reject this node: {why}"));
         }
 
-        if clients.is_some_and(|clients| settings.tls.admits_as_peers(clients)) {
+        if settings.tls.shares_ca() {
             warnings.push(
-                "clients and nodes share an authority, so any client certificate can act as a \
-                 node: use separate authorities, or add --peer-cert-allowed-cn"
+                "clients and nodes share an authority, so a client whose certificate has a host \
+                 name could pose as a node: use separate authorities, or add --peer-cert-allowed-cn"
                     .into(),
             );
         }
@@ -160,6 +160,12 @@ impl PortProtection {
             ExpiryKind::RevocationList if !self.is_secure => Some(Resource::RevocationList),
             _ => None,
         }
+    }
+
+    /// Returns the TLS of the client port, if the cluster issues the certificates.
+    pub(crate) fn of_secure_clients(&self) -> Option<&ServerTls> {
+        let [clients, _] = &self.all;
+        clients.tls.as_ref().filter(|_| self.is_secure)
     }
 
     pub(crate) fn report(&self) -> Vec<PortReport> {

@@ -59,8 +59,10 @@ impl RaftPort {
     pub(crate) fn open(settings: &Settings) -> Result<Self, StartError> {
         let address = settings.raft_bind;
         let in_use = |source| raft_net_tcp::StartError::Listen { address, source };
-        let listener = TcpListener::bind(address).map_err(in_use)?;
+        Self::on(TcpListener::bind(address).map_err(in_use)?, settings)
+    }
 
+    pub(super) fn on(listener: TcpListener, settings: &Settings) -> Result<Self, StartError> {
         let security = settings.tls.security();
         let heartbeat_interval = settings.timing.heartbeat_interval;
         let inquirer = Inquirer::start(Some(&listener), &security, heartbeat_interval)?;
@@ -96,6 +98,8 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
 
     let mut settings = placement::settings(&options, &mut waiting)?;
     settings.halt = Halt::restarting();
+    check_peer_certificate(&settings)?;
+    let address_in_flags = settings.own_address();
 
     let sequence = Sequence {
         markers: Markers::new(&settings.data_dir),
@@ -110,7 +114,8 @@ pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartErr
     };
     let (settings, raft_port) = sequence.run()?;
 
-    restored_alone::check(&settings)?;
+    let mut waiting = Waiting::new(&early_ports);
+    let raft_port = restored_alone::check(&settings, &address_in_flags, raft_port, &mut waiting)?;
     Ok(PreparedStart { settings, early_ports, raft_port })
 }
 
@@ -125,6 +130,10 @@ pub fn check_start(options: &NodeOptions) -> Result<Settings, StartError> {
     let mut options = options.clone();
     secure::follow_keyring(&mut options)?;
     let settings = placement::preview(&options)?;
+    check_peer_certificate(&settings)?;
+    if takeover::is_due(&settings) && !settings.data_dir.join(META_FILE).exists() {
+        takeover::check_api_v2(&settings)?;
+    }
 
     let would_bootstrap = !has_data(&settings.data_dir) && settings.contacts.is_empty();
     match settings.root_password_variable {
@@ -137,6 +146,17 @@ pub fn check_start(options: &NodeOptions) -> Result<Settings, StartError> {
 
 fn has_data(dir: &Path) -> bool {
     dir.join(META_FILE).exists() || takeover::layout::has_etcd_data(dir)
+}
+
+/// Rejects a new node that the other members would take for a client, before it claims a seat.
+fn check_peer_certificate(settings: &Settings) -> Result<(), StartError> {
+    let is_alone = settings.contacts.is_empty() && settings.members.iter().count() == 1;
+    if is_alone || has_data(&settings.data_dir) {
+        return Ok(());
+    }
+
+    let checked = settings.tls.check_new_member(&settings.own_address());
+    checked.map_err(|why| StartError::Flags(SettingsError(why)))
 }
 
 /// Rejects a new node whose operator has misspelled a protection. One with data has run without it

@@ -8,10 +8,12 @@
 //!
 //! `restore` takes that time from the backup, and `recover` from the file that a running node keeps
 //! (`revision_time`). They leave a [`Bump`] in the new data directory. The node reads it at its
-//! start, and proposes the revision if it is the first leader.
+//! start, and proposes the revision if it is the first leader. [`etcd_restore`] has the rule for
+//! etcd's snapshots, which have no time.
 //!
 //! What this does not do: it does not order clusters that were made from different backups.
 
+pub(crate) mod etcd_restore;
 mod revision_time;
 
 use std::fmt;
@@ -20,6 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_data_dir::names::REVISION_BUMP;
 use kv_data_dir::optional;
+use kv_node::member_ids::MemberIds;
 use kv_proto::{ClusterCommand, Revision};
 use kv_store::{RevisionTime, Store, Timeline};
 use log::warn;
@@ -141,7 +144,12 @@ pub(crate) fn begin_timeline(settings: &Settings, store: &Store) -> ClusterComma
     {
         warn!("{warning}");
     }
-    ClusterCommand::BeginTimeline { id: seed(NodeId::new(settings.node_id)), revision }
+
+    // A cluster that is older than timelines gets one in its upgrade, and keeps its member IDs.
+    let is_upgraded = store.cluster().timeline == Timeline::Original && store.applied_index() > 0;
+    let random = seed(NodeId::new(settings.node_id));
+    let id = if is_upgraded { random } else { MemberIds::new_timeline(random) };
+    ClusterCommand::BeginTimeline { id, revision }
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ fn history_outlives_a_deletion_within_keep_memory_and_the_metrics_show_how_much_
     let keys: Vec<_> = (0..512).map(|number| format!("long/{number:04000}")).collect();
     for keys in keys.chunks(128) {
         let puts = keys.iter().map(|key| Operation::Put(Put::new(key.as_bytes(), b"")));
-        client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
+        _ = client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
     }
     client.delete_with(Delete { key: b"long/", range_end: b"long0", prev: false }).unwrap();
     client.put(b"key", b"later").unwrap();

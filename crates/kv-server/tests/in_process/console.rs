@@ -104,7 +104,7 @@ fn sizes_and_searches_continue_across_slices() {
     let keys: Vec<_> = (0..KEYS).map(|number| format!("k/{number:04}")).collect();
     for keys in keys.chunks(125) {
         let puts: Vec<_> = keys.iter().map(|it| Put::new(it.as_bytes(), b"v").into()).collect();
-        client.transaction(&Transaction::new([], puts)).unwrap();
+        _ = client.transaction(&Transaction::new([], puts)).unwrap();
     }
     let send = |name, request| console_call(&address, None, name, &request).1;
     // The first page does not wait for the sum.

@@ -54,7 +54,7 @@ fn the_largest_value_passes_a_follower_and_stays_readable_under_a_lower_limit() 
 
     let kv = cluster.kv();
     assert_eq!(kv.get("key").unwrap().unwrap().value.len(), LARGEST);
-    kv.transaction(&Transaction::new([], [Range::key("key").into()])).unwrap();
+    _ = kv.transaction(&Transaction::new([], [Range::key("key").into()])).unwrap();
 
     let mut watch =
         kv.watch(Watch::key("key").from_revision(first.next()).with_previous()).unwrap();
@@ -161,7 +161,7 @@ fn the_first_large_request_after_an_upgrade_raises_the_level_and_succeeds() {
     assert_eq!(level(&cluster, leader), 7);
 
     upgraded_cluster(1).kv().put("key", vec![7; 3 << 20]).unwrap();
-    upgraded_cluster(1).kv().transaction(&long_read()).unwrap();
+    _ = upgraded_cluster(1).kv().transaction(&long_read()).unwrap();
 }
 
 #[test]

@@ -40,10 +40,10 @@ fn every_replica_refuses_the_same_leases_and_transactions() {
     client.change_leases(&grant(4)).unwrap();
 
     let deletes = |count| Transaction::new([], vec![Delete::key(b"key").into(); count]);
-    client.transaction(&deletes(128)).unwrap();
+    _ = client.transaction(&deletes(128)).unwrap();
     assert_beyond(client.transaction(&deletes(129)), Setting::MaxTxnOps, 128);
     cluster.set(Setting::MaxTxnOps, 200);
-    client.transaction(&deletes(200)).unwrap();
+    _ = client.transaction(&deletes(200)).unwrap();
     let nested = Transaction::new([], []).or_else([deletes(201).into()]);
     assert_beyond(client.transaction(&nested), Setting::MaxTxnOps, 200);
 

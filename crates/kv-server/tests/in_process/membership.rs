@@ -68,8 +68,8 @@ fn the_last_voter_that_may_lead_is_not_removed() {
 
     let mut etcd = grpc::Client::connect(&cluster.client_address(2)).unwrap();
     let method = "/etcdserverpb.Cluster/MemberRemove";
-    let failure =
-        etcd.call::<MemberRemoveResponse>(method, &MemberRemoveRequest { id: 1 }).unwrap_err();
+    let request = MemberRemoveRequest { id: kv_testkit::etcd::member_id(&mut etcd, 1) };
+    let failure = etcd.call::<MemberRemoveResponse>(method, &request).unwrap_err();
     assert!(failure.code == 9 && failure.message.contains("--never-lead"), "{failure}");
 
     for address in cluster.endpoints() {

@@ -144,6 +144,21 @@ impl Auth {
         records.into_iter().filter_map(listed).collect()
     }
 
+    /// Returns the serial numbers of the valid certificates whose users have none from `authority`.
+    pub fn certificates_not_replaced_by(&self, authority: u32, now_unix_seconds: u64) -> Vec<u64> {
+        let valid = self.certificates.issued.values().filter(|it| {
+            self.has_authority(it.id)
+                && self.rights.contains_key(&it.user_id)
+                && !self.is_revoked(it.user_id, it.id)
+                && it.expires_at > now_unix_seconds
+        });
+        let (new, old): (Vec<&IssuedCertificate>, Vec<_>) =
+            valid.partition(|it| it.id.authority == authority);
+
+        let moved: BTreeSet<u32> = new.iter().map(|it| it.user_id).collect();
+        old.iter().filter(|it| !moved.contains(&it.user_id)).map(|it| it.id.serial).collect()
+    }
+
     /// Returns the certificates whose users will be locked out when they expire, the next first.
     pub fn unrenewed_certificates(&self, now_unix_seconds: u64) -> Vec<ListedCertificate> {
         let mut all = self.list_certificates();

@@ -5,10 +5,10 @@ pub mod watch;
 
 use kv_gateway::etcd::messages::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, Member,
-    MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
-    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, RequestOpRequest, TxnRequest,
-    TxnResponse,
+    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
 };
 
 use crate::grpc::{Client, Failure};
@@ -94,7 +94,14 @@ impl Served {
     }
 }
 
-/// Members.
+/// Returns the ID under which etcd's API of a running cluster shows the node with this ID.
+pub fn member_id(client: &mut Client, node_id: u64) -> u64 {
+    let list: MemberListResponse =
+        client.call("/etcdserverpb.Cluster/MemberList", &MemberListRequest::default()).unwrap();
+    (list.header.unwrap().member_id & (u64::MAX << 32)) | node_id
+}
+
+/// Members. The methods take the IDs of nodes.
 impl Served {
     pub fn add_member(&mut self, is_learner: bool) -> Member {
         let peer_urls = urls(&free_address());
@@ -105,6 +112,7 @@ impl Served {
     }
 
     pub fn remove_member(&mut self, id: u64) -> Result<MemberRemoveResponse, Failure> {
+        let id = member_id(&mut self.client, id);
         self.client.call("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id })
     }
 
@@ -113,11 +121,13 @@ impl Served {
         id: u64,
         address: &str,
     ) -> Result<MemberUpdateResponse, Failure> {
+        let id = member_id(&mut self.client, id);
         let request = MemberUpdateRequest { id, peer_urls: urls(address) };
         self.client.call("/etcdserverpb.Cluster/MemberUpdate", &request)
     }
 
     pub fn promote_member(&mut self, id: u64) -> Result<MemberPromoteResponse, Failure> {
+        let id = member_id(&mut self.client, id);
         self.client.call("/etcdserverpb.Cluster/MemberPromote", &MemberPromoteRequest { id })
     }
 }

@@ -60,6 +60,8 @@ const CASES: &[(&[&str], Expected)] = &[
     (&[S3, S3_SECRET, "backup.s3CaSecret=ca"], Renders("SSL_CERT_FILE")),
     (&[S3, S3_SECRET, "backup.passwordSecret=root"], Renders("KV_PASSWORD")),
     (&[S3, S3_SECRET, OWN_TLS, "backup.clientSecret=own"], Renders("secretName: \"own\"")),
+    (&[S3, S3_SECRET, "backup.plaintext=true"], Renders("KV_BACKUP_PLAINTEXT")),
+    (&[S3, S3_SECRET, "backup.plaintext=true,backup.recipient=age1abc"], Rejects("contradicts")),
     (&[S3, S3_ROLE], Renders("KV_BACKUP_INSTANCE_CREDENTIALS")),
     (&[BACKUP, S3_SECRET], Rejects("backup.url must be")),
     (&[BACKUP, "backup.url=/elsewhere", CLAIM], Rejects("backup.url must be")),

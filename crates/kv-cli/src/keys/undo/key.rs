@@ -3,8 +3,8 @@
 //! The step to take is a [`Difference`]: `before` is the pair to restore, and `after` is the
 //! current one. Either is `None` if the key does not exist at that time.
 //!
-//! If the earlier lease is gone, the key is restored without one. The key of a lock would then be
-//! held forever, so it needs `--force`. So does a key whose lease belongs to another user.
+//! A key that cannot regain its earlier lease needs `--force`, and then returns without one. A dead
+//! service would otherwise be registered for ever. Locks and Kubernetes' objects need it too.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -35,6 +35,13 @@ pub(super) fn run(
     invocation: &Invocation,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    if let Some(Revisions::From(first)) = args.revision {
+        output::note(&format!(
+            "--revision {first} also reverts all later changes; --revision {first}-{first} means \
+             only that revision"
+        ));
+    }
+
     let key = args.key.as_bytes();
     let now = kv.get(key)?;
     let changed = match (chosen, &now) {
@@ -63,6 +70,9 @@ pub(super) fn run(
         moved::expect_none(&lost, &revisions, invocation)?;
     }
 
+    if !args.force && !difference.is_empty() && difference.is_kubernetes_object() {
+        return Err(Failure::Comparison(restore::describe_kubernetes(key, 0)));
+    }
     restore::warn_of_kubernetes(slice::from_ref(&difference));
     settle_lease(&mut difference, args, &history)?;
     if difference.is_empty() {
@@ -80,7 +90,7 @@ pub(super) fn run(
         return written(dry_run::print(&[difference], format, out));
     }
 
-    // If the earlier lease has only just expired, a second write restores the key without it.
+    // The earlier lease may have expired only just now.
     let mut outcome = write(&difference, kv);
     if outcome.as_ref().is_err_and(is_lease_missing) {
         settle_lease(&mut difference, args, &history)?;
@@ -164,18 +174,20 @@ fn settle_lease(
     let (Some(lease), Some(pair)) = (regained, &mut difference.before) else { return Ok(()) };
     let key = escape::abridged(&pair.key);
 
-    let (why, needs_force) = if history.has_lease(lease)? {
-        if !history.is_foreign_lease(lease, &pair.key)? {
-            return Ok(());
-        }
-        (format!("the lease of {key} belongs to another user"), true)
-    } else if kv_undo::is_lock(pair) {
-        (format!("{key} looks like a lock whose lease has ended, so nobody would release it"), true)
+    let why = if !history.has_lease(lease)? {
+        format!("the lease of {key} has ended, so its owner may be gone")
+    } else if history.is_foreign_lease(lease, &pair.key)? {
+        format!("the lease of {key} belongs to another user")
+    } else if kv_undo::is_lock(pair) && !args.force {
+        return Err(Failure::Comparison(format!(
+            "{key} looks like a lock, which its earlier holder would never release; to restore it \
+             anyway, add --force"
+        )));
     } else {
-        (format!("lease {lease} has expired or was revoked"), false)
+        return Ok(());
     };
-    if needs_force && !args.force {
-        let why = format!("{why}; to restore it without a lease, add --force");
+    if !args.force {
+        let why = format!("{why}; to restore it without a lease, so that it stays, add --force");
         return Err(Failure::Comparison(why));
     }
 
@@ -193,6 +205,7 @@ fn exact_step(args: &UndoArgs, revisions: &Revisions, kv: &Kv) -> Result<Differe
         revisions: revisions.clone(),
         now: kv.revision()?,
         rewrites: if args.force { Rewrites::Revert } else { Rewrites::Keep },
+        may_write_kubernetes: args.force,
         excluded: BTreeSet::new(),
     };
     let oldest = retained::oldest(kv, &Range::key(key))?;
@@ -204,6 +217,9 @@ fn exact_step(args: &UndoArgs, revisions: &Revisions, kv: &Kv) -> Result<Differe
     }
 
     // The plan has no step for the key, so the command fails with the reason.
+    if !plan.skipped_for(Reason::Kubernetes).is_empty() {
+        return Err(Failure::Comparison(restore::describe_kubernetes(key, 0)));
+    }
     let key = escape::abridged(key);
     let why = match plan.skipped.first() {
         Some((_, Reason::Overwritten)) => format!("a later revision has changed {key}"),

@@ -26,7 +26,7 @@ use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::keys::retained;
-use crate::output::{self, Format};
+use crate::output::Format;
 
 pub(crate) fn run(
     args: &UndoArgs,
@@ -38,7 +38,6 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let chosen = match args.since {
         Some(since) => {
-            since.expect_unambiguous().map_err(Failure::Usage)?;
             let last_kept = retained::revision_at(since, client)?;
             Some(Revisions::From(last_kept.next()))
         }
@@ -49,15 +48,5 @@ pub(crate) fn run(
         prefix::run(args, chosen, kv, client, format, invocation, out)
     } else {
         key::run(args, chosen.as_ref(), kv, format, invocation, out)
-    }
-}
-
-/// Says that `--revision 7` is a rollback, because it reads like an undo of only that revision.
-pub(crate) fn explain_single_revision(args: &UndoArgs) {
-    if let Some(Revisions::From(first)) = args.revision {
-        output::note(&format!(
-            "--revision {first} also reverts all later changes; --revision {first}-{first} means \
-             only that revision"
-        ));
     }
 }

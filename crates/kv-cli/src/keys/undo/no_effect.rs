@@ -3,11 +3,11 @@
 //! `undo` never goes further back by itself. A user who writes a value and then undoes that write
 //! expects the value from just before it, even if both are equal.
 
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Kv;
 use kv_client::kv_proto::{EventKind, Range, Revision};
-use kv_connect::ambiguity;
 use kv_undo::{Difference, Events, History, Revisions, Spans};
 
 use super::latest::{self, WINDOW};
@@ -32,7 +32,9 @@ pub(super) fn report(
     };
 
     let is_repeatable = args.revision.is_some() || args.since.is_some();
-    if is_repeatable && !ambiguity::is_at_terminal() {
+    let is_typed =
+        io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+    if is_repeatable && !is_typed {
         output::warn(&format!("no value was changed: {why}"));
         return Ok(());
     }
@@ -64,8 +66,11 @@ fn advice(
         return Some(format!("going back before revision {first} would only delete keys"));
     }
 
-    let scope = if args.prefix { "--prefix " } else { "" };
-    let command = invocation.undo_with(&format!("{scope}--revision {first}"), key);
+    let command = if args.prefix {
+        invocation.rollback(key, Revisions::From(first).before())
+    } else {
+        invocation.undo_with(&format!("--revision {first}"), key)
+    };
     Some(format!("to revert to the last values that were different, run: {command}"))
 }
 

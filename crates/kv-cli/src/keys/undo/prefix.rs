@@ -1,12 +1,14 @@
 //! `undo --prefix` and `rollback`: return the keys with a prefix to an earlier state.
 //!
 //! The exit code is 3 if a key keeps a newer value because its earlier lease is gone, if that
-//! lease belongs to another user, or if the undo would discard a moved value.
+//! lease belongs to another user, if the key belongs to Kubernetes, or if the undo would discard a
+//! moved value.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 
-use kv_client::kv_proto::{Range, Revision};
+use kv_client::kv_proto::{Range, Revision, Watch};
 use kv_client::{Client, Kv};
 use kv_undo::{Difference, Plan, Reason, Request, Revisions, Rewrites, Spans};
 use serde_json::json;
@@ -133,10 +135,61 @@ fn request(
         revisions,
         now,
         rewrites: if args.force { Rewrites::Revert } else { Rewrites::Keep },
+        may_write_kubernetes: args.force,
         excluded: args.skip.iter().map(|key| key.as_bytes().to_vec()).collect(),
     };
     expect_retained(&request, oldest)?;
+    if matches!(args.revision, Some(Revisions::From(_))) && !args.is_rollback {
+        expect_no_later_change(&request, args, kv, invocation)?;
+    }
     Ok((request, latest))
+}
+
+/// Fails if `--revision 7` would revert more than revision 7, which is all that it seems to say.
+fn expect_no_later_change(
+    Request { prefix, revisions, now, .. }: &Request,
+    args: &UndoArgs,
+    kv: &Kv,
+    invocation: &Invocation,
+) -> Result<(), Failure> {
+    let named = revisions.first();
+    if named >= *now {
+        return Ok(());
+    }
+
+    let mut later = kv.changes(Watch::prefix(prefix.as_slice()).from_revision(named.next()))?;
+    let Some(event) = later.next().transpose()? else { return Ok(()) };
+    Err(Failure::Usage(format!(
+        "nothing was changed: after revision {named}, revision {} has changed {}\n\
+         to revert only revision {named}, run: {}\n\
+         to revert all later changes too, run: {}",
+        event.kv.mod_revision,
+        escape::abridged(&event.kv.key),
+        invocation.undo(prefix, with_options(Spans::from_iter([named]), args, &[], invocation)),
+        invocation.rollback(prefix, with_options(revisions.before(), args, &[], invocation)),
+    )))
+}
+
+/// Appends the user's options to the revisions of a suggested command.
+fn with_options(
+    revisions: impl Display,
+    args: &UndoArgs,
+    also_skipped: &[&[u8]],
+    invocation: &Invocation,
+) -> String {
+    let mut words = vec![revisions.to_string()];
+    if args.force {
+        words.push("--force".into());
+    }
+    if args.dry_run {
+        words.push("--dry-run".into());
+    }
+
+    let skipped = args.skip.iter().map(|key| key.as_bytes());
+    for key in skipped.chain(also_skipped.iter().copied()) {
+        words.push(format!("--skip={}", invocation.quote(key)));
+    }
+    words.join(" ")
 }
 
 /// Fails if the request names revisions that were compacted, or that do not exist yet.
@@ -193,7 +246,7 @@ fn explain(latest: &Latest, prefix: &[u8], kv: &Kv, invocation: &Invocation) {
              these are back now"
         ));
     } else {
-        let further = invocation.undo(prefix, previous);
+        let further = invocation.rollback(prefix, earlier);
         output::note(&format!(
             "only revision {revision} was reverted; to go further back, run: {further}"
         ));
@@ -211,7 +264,7 @@ fn warn_of_skipped(plan: &Plan) {
         let keys = plan.skipped_for(reason);
         if let Some(example) = keys.first() {
             output::warn(&format!(
-                "{} of the keys {explanation}; 'undo KEY' reverts one, such as {}",
+                "{} of the keys {explanation}; 'undo KEY --force' reverts one, such as {}",
                 keys.len(),
                 escape::abridged(example)
             ));
@@ -261,6 +314,12 @@ fn expect_complete(plan: &Plan) -> Result<(), Failure> {
         reasons.push(format!("{key} is skipped, because its lease belongs to another user"));
     }
 
+    let objects = plan.skipped_for(Reason::Kubernetes);
+    if let Some(example) = objects.first() {
+        let why = restore::describe_kubernetes(example, objects.len() - 1);
+        reasons.push(format!("skipped: {why}"));
+    }
+
     if let Some(example) = plan.stranded.first() {
         let example = escape::abridged(example);
         reasons.push(format!("keys such as {example} keep their new values, without a lease"));
@@ -278,16 +337,18 @@ struct Retry<'a> {
 
 impl Retry<'_> {
     fn command(&self, also_skipped: &[&[u8]]) -> String {
-        let mut words = vec![self.revisions.to_string()];
-        if self.args.force {
-            words.push("--force".into());
-        }
+        let Self { args, revisions, invocation } = self;
+        let prefix = args.key.as_bytes();
 
-        let skipped = self.args.skip.iter().map(|key| key.as_bytes());
-        for key in skipped.chain(also_skipped.iter().copied()) {
-            words.push(format!("--skip={}", self.invocation.quote(key)));
+        match revisions {
+            Revisions::From(_) => {
+                let to = with_options(revisions.before(), args, also_skipped, invocation);
+                invocation.rollback(prefix, to)
+            }
+            Revisions::Only(spans) => {
+                invocation.undo(prefix, with_options(spans, args, also_skipped, invocation))
+            }
         }
-        self.invocation.undo(self.args.key.as_bytes(), words.join(" "))
     }
 
     /// Adds the progress to a failure after `done` keys.

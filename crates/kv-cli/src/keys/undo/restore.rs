@@ -88,16 +88,27 @@ pub(super) fn warn_of_leases(reverted: &[Difference]) {
     }
 }
 
-/// Warns if any of these keys is an object of Kubernetes.
+/// Says why an object of Kubernetes, and `others` like it, are not reverted.
+pub(super) fn describe_kubernetes(example: &[u8], others: usize) -> String {
+    format!(
+        "{}{} belongs to Kubernetes, which may delete a restored object again, and with a \
+         namespace everything in it; use kubectl, or follow \
+         docs/repair/recover-keys.md#recover-a-deleted-namespace; to bypass the API server, add \
+         --force",
+        escape::abridged(example),
+        and_more(others)
+    )
+}
+
+/// Names the objects of Kubernetes that `--force` writes. The user may have added it for another
+/// reason.
 pub(super) fn warn_of_kubernetes(steps: &[Difference]) {
-    let mut objects = steps.iter().filter(|step| step.is_kubernetes_object());
+    let mut objects = steps.iter().filter(|step| !step.is_empty() && step.is_kubernetes_object());
     let Some(example) = objects.next() else { return };
 
     let others = and_more(objects.count());
     output::warn(&format!(
-        "{}{others} belongs to Kubernetes, and undo bypasses the API server: Kubernetes may delete \
-         a restored object again, and with a namespace everything in it; use kubectl, or follow \
-         docs/repair/recover-keys.md#recover-a-deleted-namespace",
+        "{}{others} belongs to Kubernetes, and --force bypasses the API server",
         escape::abridged(example.key())
     ));
 }

@@ -1,7 +1,6 @@
 //! Compares a file with the cluster, and decides which keys `apply` changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Kv;
 use kv_client::kv_proto::{Bytes, KeyValue, Range, Revision};
@@ -21,10 +20,10 @@ pub(super) fn plan(
 ) -> Result<Plan, Failure> {
     let mut plan = Plan::default();
 
-    // Only a warning, because a document may have a section that is named like its prefix.
-    let prefix = args.prefix.as_bytes();
+    let prefix = args.prefix();
     let repeating = names_with_prefix(&file, prefix);
     if let Some(name) = repeating.first().filter(|_| repeating.len() == file.values.len()) {
+        // Only a warning, because a document may have a section that is named like its prefix.
         output::warn(&format!(
             "every name in the file already starts with the prefix, which gives keys such as {}; \
              to avoid that, remove the prefix from the file, or pass --prefix ''",
@@ -39,7 +38,7 @@ pub(super) fn plan(
 
         // An empty entry has not left the file. It may be a template's variable that was not set.
         let value = file.values.remove(&*stored.key);
-        let is_skipped = value.is_none() && file.skipped.contains(&*stored.key);
+        let is_skipped = value.is_none() && file.shape.skipped.contains(&*stored.key);
         if value.is_none() && !is_skipped && !args.prune {
             continue;
         }
@@ -87,7 +86,7 @@ pub(super) fn plan(
 /// Returns the smallest range with all keys that may change.
 pub(super) fn range(file: &Content, args: &ApplyArgs) -> Option<Range> {
     if args.prune {
-        return Some(Range::prefix(args.prefix.as_bytes()));
+        return Some(Range::prefix(args.prefix()));
     }
 
     let (first, _) = file.values.first_key_value()?;

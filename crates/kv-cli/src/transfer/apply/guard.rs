@@ -3,7 +3,8 @@
 //! A guard on the changed keys is not enough: two runs that change different keys would both
 //! succeed, and leave a mix of their files. A transaction has too few comparisons for every key, so
 //! one comparison covers the whole range. That also fails for keys that the file does not govern,
-//! such as a lock. The write is then retried.
+//! such as a lock. The write is then retried. If that keeps failing, only the written keys are
+//! guarded, and the others are compared again at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,6 @@ use super::compare;
 use crate::args::apply::ApplyArgs;
 use crate::failure::Failure;
 use crate::keys::undo::restore;
-use crate::output;
 use crate::transfer::import::Content;
 
 /// Each further attempt reads the range twice.
@@ -26,7 +26,7 @@ const MAX_ATTEMPTS: usize = 4;
 pub(super) struct Guard {
     range: Range,
     /// The keys of the file, with and without a value.
-    wanted: BTreeSet<Vec<u8>>,
+    wanted: BTreeMap<Vec<u8>, Vec<u8>>,
     skipped: BTreeSet<Vec<u8>>,
     prunes: bool,
     /// No other client has changed a governed key between the comparison and this revision.
@@ -41,8 +41,8 @@ impl Guard {
         let Some(range) = compare::range(file, args) else { return Ok(None) };
         Ok(Some(Self {
             range,
-            wanted: file.values.keys().cloned().collect(),
-            skipped: file.skipped.clone(),
+            wanted: file.values.clone(),
+            skipped: file.shape.skipped.clone(),
             prunes: args.prune,
             checked: kv.revision()?,
             covers_range: true,
@@ -69,14 +69,27 @@ impl Guard {
 
             // A busy neighbour must not block a deployment for ever.
             self.covers_range = false;
-            output::warn(
-                "cannot guard all keys of the file, because other keys among them keep changing, \
-                 or a limit is exceeded; only the keys that differ are guarded",
-            );
         }
 
         let revision = restore::write(batch, client).map_err(Failure::Write)?;
         revision.ok_or_else(|| conflict(&restore::changed_keys(batch, kv)))
+    }
+
+    /// After the last write, fails if the result is a mix with an edit that no guard has covered.
+    pub(super) fn confirm(&self, kv: &Kv) -> Result<(), Failure> {
+        if self.covers_range {
+            return Ok(());
+        }
+
+        let stored = self.read(kv.revision()?, kv)?;
+        let differs = |pair: &&KeyValue| {
+            self.wanted.get(&*pair.key).is_none_or(|value| **value != *pair.value)
+        };
+        let edited = stored.values().filter(differs).map(|pair| &*pair.key);
+        let deleted = self.wanted.keys().map(Vec::as_slice).filter(|it| !stored.contains_key(*it));
+
+        let changed: Vec<_> = edited.chain(deleted).collect();
+        if changed.is_empty() { Ok(()) } else { Err(conflict(&changed)) }
     }
 
     /// Returns `None` if nothing was written, although no governed key is known to have changed.
@@ -141,7 +154,7 @@ impl Guard {
     /// Returns whether the file decides on the key's value, or that the key must not exist.
     fn governs(&self, pair: &KeyValue) -> bool {
         let is_spared = self.skipped.contains(&*pair.key) || compare::protection(pair).is_some();
-        self.wanted.contains(&*pair.key) || self.prunes && !is_spared
+        self.wanted.contains_key(&*pair.key) || self.prunes && !is_spared
     }
 
     fn range_at(&self, revision: Revision) -> Range {

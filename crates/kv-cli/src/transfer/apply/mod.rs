@@ -1,23 +1,22 @@
 //! `apply FILE`: makes the keys with a prefix match a file, and writes only the differences.
 //!
-//! 1. [`import`] reads the whole file, so a syntax error changes nothing.
+//! 1. [`files`] reads all input, so a syntax error changes nothing. It merges several files, or
+//!    with `--as-key`, takes one as the value of a single key.
 //! 2. [`compare`] plans an undo whose earlier state is the file. In each step, `before` is
 //!    therefore the wanted pair, and `after` is the stored one.
-//!    [`promotion`] rejects a plan that empties the prefix by mistake, and [`leftovers`] names
-//!    what stays.
+//!    [`whole_keys`] rejects a plan that empties the prefix by mistake.
 //! 3. [`guard`] writes the steps, on the condition that no key of the file has changed since.
 //! 4. [`report`] prints them.
 //!
 //! The command keeps no state in the cluster, so it does not know which file has written a key.
 
 mod compare;
+mod files;
 mod guard;
-mod leftovers;
-mod promotion;
 mod report;
+mod whole_keys;
 
 use std::io::Write;
-use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::Limits;
 use kv_client::{Client, Kv};
@@ -48,17 +47,16 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     // `app` also covers `apple/`, and an empty prefix usually comes from an unset shell variable.
-    if args.prune && !prefix::is_folder(args.prefix.as_bytes(), &args.separator) {
+    if args.prune && !prefix::is_folder(args.prefix(), &args.separator) {
         return Err(Failure::Usage(format!(
             "--prune needs a prefix that ends with the separator {}, because {} can also match \
              unrelated keys",
             escape::abridged(args.separator.as_bytes()),
-            escape::abridged(args.prefix.as_bytes())
+            escape::abridged(args.prefix())
         )));
     }
-    prefix::warn_unless_folder(args.prefix.as_bytes(), &args.separator);
 
-    let file = import::read_all(&args.file, &args.for_reading(), input, client)?;
+    let file = files::read(args, input, client)?;
     if args.prune && file.values.is_empty() {
         let why = "--prune rejects an empty file, which would delete every key with the prefix: \
                    if you mean that, use 'delete --prefix'";
@@ -66,8 +64,9 @@ pub(crate) fn run(
     }
 
     let mut guard = Guard::new(&file, args, kv)?;
-    if !args.prune {
-        leftovers::warn(&file, args, kv);
+    if !args.prune && !file.is_export && args.as_key.is_none() {
+        let keys = file.values.keys().map(Vec::as_slice);
+        import::expect_no_leftovers(keys, &file.shape, &args.for_reading(), kv)?;
     }
 
     let exported_keys = file.is_export.then_some(file.values.len());
@@ -76,7 +75,7 @@ pub(crate) fn run(
         None => Plan::default(),
     };
     if let Some(keys) = exported_keys {
-        promotion::expect_overlap(&plan, keys, args, kv, invocation)?;
+        whole_keys::expect_overlap(&plan, keys, args)?;
     }
 
     let batches = divide(&plan, client)?;
@@ -108,7 +107,7 @@ pub(crate) fn run(
 
     let printed = written(report::print(&plan.steps, args, format, out));
     receipt.print("this change", kv, invocation);
-    printed
+    guard.map_or(Ok(()), |guard| guard.confirm(kv)).and(printed)
 }
 
 /// Divides the plan into transactions within the cluster's limits, and warns if it takes several.

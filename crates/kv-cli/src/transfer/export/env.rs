@@ -1,7 +1,11 @@
 //! Writes keys as a `.env` file that a POSIX shell and `import` read in the same way.
+//!
+//! `kubectl --from-env-file` and `docker run --env-file` keep quotes as part of a value, so only a
+//! value that needs quotes gets them.
 
 use super::file::{Rejection, Setting};
 use crate::escape;
+use crate::transfer::import::{check_unquoted, is_wrapped_base64};
 
 /// Bash evaluates the values of these variables, however they are quoted, and so can run commands.
 const EVALUATED: [&str; 14] = [
@@ -22,10 +26,24 @@ const EVALUATED: [&str; 14] = [
 ];
 
 pub(super) fn render(settings: &[Setting<'_>]) -> Result<String, Rejection> {
-    settings.iter().map(|it| assignment(*it).map_err(|why| Rejection::new(it.name, why))).collect()
+    let values = settings.iter().map(|it| text(*it).map_err(|why| Rejection::new(it.name, why)));
+    let values = values.collect::<Result<Vec<_>, _>>()?;
+
+    // The last line comes first, because `import` may take a line to continue the one before it.
+    let mut lines: Vec<String> = Vec::new();
+    for (Setting { name, .. }, value) in settings.iter().zip(values).rev() {
+        let plain = format!("{name}={value}");
+        let next = lines.last().map_or("", String::as_str);
+        let is_safe = !needs_quotes(value) && !is_wrapped_base64(&plain, next);
+        lines.push(if is_safe { plain } else { format!("{name}={}", quote(value)) });
+    }
+
+    lines.reverse();
+    Ok(lines.join("\n") + "\n")
 }
 
-fn assignment(Setting { name, value }: Setting<'_>) -> Result<String, &'static str> {
+/// Returns the value of a setting that the format can express.
+fn text(Setting { name, value }: Setting<'_>) -> Result<&str, &'static str> {
     let is_identifier = name.starts_with(|char: char| !char.is_ascii_digit())
         && name.chars().all(|char| char.is_ascii_alphanumeric() || char == '_');
     if !is_identifier {
@@ -36,11 +54,18 @@ fn assignment(Setting { name, value }: Setting<'_>) -> Result<String, &'static s
         return Err("names a variable whose value a shell evaluates: use --format yaml");
     }
 
-    let value = str::from_utf8(value)
+    str::from_utf8(value)
         .ok()
         .filter(|text| !needs_escapes(text))
-        .ok_or("has a value with control characters or binary data: use --format yaml")?;
-    Ok(format!("{name}={}\n", quote(value)))
+        .ok_or("has a value with control characters or binary data: use --format yaml")
+}
+
+/// A shell expands neither patterns nor braces in an assignment, so these need no quotes.
+fn needs_quotes(text: &str) -> bool {
+    // Some readers of .env files begin a comment even inside a word.
+    let is_syntax = |char: char| char.is_whitespace() || "'\"\\`$&|;<>()#".contains(char);
+    let has_home_directory = text.starts_with('~') || text.contains(":~");
+    text.contains(is_syntax) || has_home_directory || check_unquoted(text).is_err()
 }
 
 /// A POSIX shell has no escapes, so a value must be written as it is.

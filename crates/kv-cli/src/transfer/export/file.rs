@@ -11,7 +11,7 @@ use kv_client::kv_proto::KeyValue;
 use super::{env, json, yaml};
 use crate::args::export::{ExportArgs, ExportFormat};
 use crate::failure::Failure;
-use crate::output::written;
+use crate::output::{self, Format, written};
 use crate::transfer::import::MAX_DOCUMENT_BYTES;
 use crate::transfer::prefix;
 use crate::{escape, interrupt};
@@ -27,12 +27,25 @@ pub(super) struct Setting<'a> {
 pub(super) struct Rejection {
     /// The key without the prefix.
     name: Vec<u8>,
-    why: &'static str,
+    why: String,
 }
 
 impl Rejection {
-    pub(super) fn new(name: impl AsRef<[u8]>, why: &'static str) -> Self {
-        Self { name: name.as_ref().to_vec(), why }
+    pub(super) fn new(name: impl AsRef<[u8]>, why: impl Into<String>) -> Self {
+        Self { name: name.as_ref().to_vec(), why: why.into() }
+    }
+}
+
+/// These are only warnings, because the file is right, and `--output` may come from a variable.
+pub(super) fn warn_of_unused_flags(format: ExportFormat, output_format: Format, args: &ExportArgs) {
+    let ignores_separator = prefix::ignores_separator(args.prefix.as_bytes(), &args.separator);
+    if format == ExportFormat::Env && ignores_separator {
+        output::warn("--separator has no effect here: it is only for JSON and YAML documents");
+    }
+    if output_format == Format::Json && format != ExportFormat::Json {
+        output::warn(
+            "--output json has no effect here: --format decides what an export looks like",
+        );
     }
 }
 
@@ -43,7 +56,6 @@ pub(super) fn write(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let prefix = args.prefix.as_bytes();
-    prefix::warn_unless_folder(prefix, &args.separator);
 
     // After a mistyped prefix or a deletion, an empty file would replace a service's configuration.
     let pairs = collect(pairs)?;
@@ -92,14 +104,22 @@ fn render(
     format: ExportFormat,
     args: &ExportArgs,
 ) -> Result<String, Rejection> {
+    let prefix = args.prefix.as_bytes();
+    let separator = &args.separator;
+    let is_folder = prefix.is_empty() || prefix::is_folder(prefix, separator);
+
     let mut settings = Vec::new();
     for pair in pairs {
-        let name = &pair.key[args.prefix.len()..];
+        let name = &pair.key[prefix.len()..];
 
-        // Applied to `prod/`, the names below `staging` would replace all keys with `prod//NAME`.
-        let is_folder = prefix::is_folder(args.prefix.as_bytes(), &args.separator);
-        if !is_folder && !args.prefix.is_empty() && name.starts_with(args.separator.as_bytes()) {
-            let why = "would get a name that starts with the separator: end the prefix with it";
+        // Below `app`, the key `app/host` would be named `/host`, and `apple` would be `le`.
+        let has_separator = !is_folder && name.starts_with(separator.as_bytes());
+        if has_separator || prefix::splits_word(prefix, name, separator) {
+            let why = format!(
+                "would get the name {}, because the prefix lacks a final separator: {}",
+                escape::abridged(name),
+                prefix::suggest_folder(prefix, separator)
+            );
             return Err(Rejection::new(name, why));
         }
 
@@ -116,8 +136,8 @@ fn render(
     }
 
     match format {
-        ExportFormat::Yaml => yaml::render(&settings, &args.separator),
-        ExportFormat::Json => json::render(&settings, &args.separator),
+        ExportFormat::Yaml => yaml::render(&settings, separator),
+        ExportFormat::Json => json::render(&settings, separator),
         ExportFormat::Env => env::render(&settings),
     }
 }

@@ -15,7 +15,7 @@ pub(super) fn render(settings: &[Setting<'_>], separator: &str) -> Result<String
         return Err(Rejection::new(binary.name, why));
     }
 
-    let text = print(&convert(Element::Map(tree::nest(settings, separator)))) + "\n";
+    let text = print(&convert(Element::Map(tree::nest(settings, separator)?))) + "\n";
     if let Some(name) = import::listing_field(&text) {
         let why = "has a name with which 'apply' would read the JSON as a list of records: use \
                    --format yaml, or a shorter prefix";

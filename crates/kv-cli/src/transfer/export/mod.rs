@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::interrupt;
 use crate::output::pairs::json_text;
 use crate::output::progress::ProgressBar;
-use crate::output::{self, written};
+use crate::output::{self, Format, written};
 
 /// One line of an export.
 #[derive(Debug, Serialize)]
@@ -77,7 +77,12 @@ impl Record {
     }
 }
 
-pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result<(), Failure> {
+pub(crate) fn export(
+    args: &ExportArgs,
+    kv: &Kv,
+    output_format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
     let mut range = Range::prefix(args.prefix.as_bytes());
     range.options.revision = args.revision.map(Revision::new);
     if let Some(after) = &args.after {
@@ -93,6 +98,7 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
     let rest = first.reply.next_key.map(|key| kv.pairs(Range { key: key.to_vec(), ..range }));
     let pairs = first.reply.kvs.into_iter().map(Ok).chain(rest.into_iter().flatten());
     if let Some(format) = args.format {
+        file::warn_of_unused_flags(format, output_format, args);
         return file::write(pairs, format, args, out);
     }
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::file::Setting;
+use super::file::{Rejection, Setting};
+use crate::escape;
+use crate::transfer::import::is_placeholder;
 
 /// Below this depth, names keep their separators. It is within the depth that `import` reads.
 const MAX_DEPTH: usize = 32;
@@ -20,9 +22,24 @@ pub(super) enum Element<'a> {
 
 pub(super) type Fields<'a> = BTreeMap<&'a str, Element<'a>>;
 
-/// Returns the fields of the root, which is never a list.
-pub(super) fn nest<'a>(settings: &[Setting<'a>], separator: &str) -> Fields<'a> {
-    fields(settings, separator, 0)
+/// Returns the fields of the root, which is never a list. The settings are sorted by name.
+pub(super) fn nest<'a>(settings: &[Setting<'a>], separator: &str) -> Result<Fields<'a>, Rejection> {
+    // Beside `allow: []`, no application would look for `allow/0`. Either key may be the stale one.
+    for placeholder in settings.iter().filter(|it| is_placeholder(it.value)) {
+        let path = format!("{}{separator}", placeholder.name);
+        let next = settings.get(settings.partition_point(|it| it.name < path.as_str()));
+
+        if let Some(hidden) = next.filter(|it| it.name.starts_with(&path)) {
+            let why = format!(
+                "stands for an empty list or section, and would hide {}: delete whichever is \
+                 outdated, or export without --format",
+                escape::abridged(hidden.name.as_bytes())
+            );
+            return Err(Rejection::new(placeholder.name, why));
+        }
+    }
+
+    Ok(fields(settings, separator, 0))
 }
 
 fn fields<'a>(settings: &[Setting<'a>], separator: &str, depth: usize) -> Fields<'a> {

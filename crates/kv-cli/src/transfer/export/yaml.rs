@@ -22,7 +22,7 @@ pub(super) fn render(settings: &[Setting<'_>], separator: &str) -> Result<String
         return Err(Rejection::new(long.name, "is too long for a name in YAML: use --format json"));
     }
 
-    let root = Element::Map(tree::nest(settings, separator));
+    let root = Element::Map(tree::nest(settings, separator)?);
     Ok(lines(&root).join("\n") + "\n")
 }
 

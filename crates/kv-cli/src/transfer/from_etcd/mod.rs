@@ -29,13 +29,13 @@ use kv_client::kv_proto::{
     Import, ImportedChange, LeaseCommand, LeaseId, Limits, Range, Revision, Setting, lease,
 };
 use kv_migrate::source::{Pair, Scan, Selection, Source};
-use kv_migrate::{Etcd, compare};
+use kv_migrate::{Etcd, checks, compare};
 use platform::ProgressLine;
 use serde::Serialize;
 
 use self::snapshot::Snapshot;
 use self::users::Users;
-use crate::args::import::MigrationArgs;
+use crate::args::import::{EtcdCheck, MigrationArgs};
 use crate::auth::password::etcd_access;
 use crate::failure::Failure;
 use crate::input::Input;
@@ -90,9 +90,15 @@ pub(crate) fn run(
 
     // A user that cannot be imported is named before anything is written.
     Users::plan(&source.auth()?)?.check(client)?;
+    if !args.skip_check.contains(&EtcdCheck::ApiV2)
+        && let Some(concern) = observer.as_mut().and_then(checks::api_v2)
+    {
+        let remedy = "Only if no application is affected, add --skip-check api-v2";
+        return Err(Failure::Usage(format!("{}\n{remedy}", concern.text)));
+    }
 
     let mut migration = Migration::begin(client)?;
-    let users = match migration.run(&mut *source, observer, args.now) {
+    let users = match migration.run(&mut *source, observer, args) {
         Ok(users) => users,
         Err(failure) if migration.has_started => {
             return Err(Failure::Unfinished(Box::new(failure)));
@@ -223,7 +229,7 @@ impl<'a> Migration<'a> {
         &mut self,
         source: &mut dyn Source,
         observer: Option<Etcd>,
-        finishes_now: bool,
+        args: &MigrationArgs,
     ) -> Result<Users, Failure> {
         if observer.is_some() {
             // Reading a running etcd takes a while, and one stray write in that time would make the
@@ -234,14 +240,7 @@ impl<'a> Migration<'a> {
 
         self.round(source)?;
         match observer {
-            Some(mut etcd) if !finishes_now => self.follow_until_unused(&mut etcd)?,
-            Some(_) => {
-                output::warn(
-                    "--now finishes even if clients still use etcd: their later writes are lost, \
-                     and their locks can get a second holder",
-                );
-                self.compare(source)?;
-            }
+            Some(mut etcd) => self.follow_until_unused(&mut etcd, args)?,
             None => self.compare(source)?,
         }
 
@@ -249,7 +248,7 @@ impl<'a> Migration<'a> {
         // this step detects such a cluster.
         self.start()?;
         // The users are read again, because they may have changed while the keys were mirrored.
-        let users = Users::plan(&source.auth()?)?;
+        let mut users = Users::plan(&source.auth()?)?;
         users.create(self.client)?;
 
         self.finish(source)?;
@@ -257,19 +256,38 @@ impl<'a> Migration<'a> {
     }
 
     /// Mirrors until the operator has pressed Enter, both stores are equal, and no client is seen.
-    fn follow_until_unused(&mut self, etcd: &mut Etcd) -> Result<(), Failure> {
-        eprintln!(
-            "The cluster is now mirroring etcd. Stop the applications that write to etcd, press \
-             Enter, and restart them with the new address."
-        );
+    fn follow_until_unused(
+        &mut self,
+        etcd: &mut Etcd,
+        args: &MigrationArgs,
+    ) -> Result<(), Failure> {
+        if !args.now {
+            eprintln!(
+                "The cluster is now mirroring etcd. Stop the applications that write to etcd, \
+                 press Enter, and restart them with the new address."
+            );
+        }
 
         let mut finding = None;
         loop {
-            self.follow(etcd, finding.as_deref())?;
+            if args.now {
+                self.round(etcd)?;
+            } else {
+                self.follow(etcd, finding.as_deref())?;
+            }
             self.compare(etcd)?;
+            if args.skip_check.contains(&EtcdCheck::Clients) {
+                return Ok(());
+            }
 
             finding = self.find_client(etcd)?;
             let Some(finding) = &finding else { return Ok(()) };
+            if args.now {
+                return Err(Failure::Source(format!(
+                    "{finding}: stop that client. Only if its writes and locks do not matter, add \
+                     --skip-check clients"
+                )));
+            }
             output::warn(&format!(
                 "{finding}, so the import has not finished: stop that client, and press Enter again"
             ));

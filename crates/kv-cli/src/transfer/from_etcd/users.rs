@@ -3,17 +3,18 @@
 use etcd_file::{Auth, Unsupported};
 use kv_client::Client;
 use kv_client::kv_proto::RpcError;
-use kv_client::kv_proto::auth::{AuthCommand, AuthError, ROOT};
+use kv_client::kv_proto::auth::{AuthCommand, AuthError, ROOT, Secret};
 
 use crate::escape;
 use crate::failure::Failure;
-use crate::output;
 
 /// The changes that create the users and roles of another store.
 pub(super) struct Users {
     changes: Vec<AuthCommand>,
     /// Whether the source has authentication enabled.
     is_enabled: bool,
+    /// The names and password hashes of the users that the cluster had already.
+    existing: Vec<(String, Secret)>,
 }
 
 impl Users {
@@ -25,7 +26,7 @@ impl Users {
                 escape::abridged(name.as_bytes())
             ))
         })?;
-        Ok(Self { changes, is_enabled: auth.is_enabled })
+        Ok(Self { changes, is_enabled: auth.is_enabled, existing: Vec::new() })
     }
 
     /// Fails if the cluster cannot have users, or if one of its roles would give them more rights.
@@ -55,41 +56,50 @@ impl Users {
     }
 
     /// Creates the users and roles. Those of an interrupted import may exist already.
-    pub(super) fn create(&self, client: &mut Client) -> Result<(), Failure> {
+    pub(super) fn create(&mut self, client: &mut Client) -> Result<(), Failure> {
         for change in &self.changes {
             let Err(error) = client.change_auth(change.clone()) else { continue };
             match (error.rpc_error(), change) {
                 (Some(RpcError::Auth(AuthError::RoleExists)), _) => {}
-                // Replacing root's password would end the login of this very command.
+                // A new password may end the login of this very command, so it comes last.
                 (
                     Some(RpcError::Auth(AuthError::UserExists)),
-                    AuthCommand::AddUser { name, .. },
-                ) => {
-                    let name = escape::abridged(name.as_bytes());
-                    output::warn(&format!(
-                        "the user {name} exists already, and keeps its password"
-                    ));
-                }
+                    AuthCommand::AddUser { name, hash },
+                ) => self.existing.extend(hash.clone().map(|hash| (name.clone(), hash))),
                 _ => return Err(Failure::Write(error)),
             }
         }
         Ok(())
     }
 
-    /// Enables authentication if the source had it enabled. This must be the last write, because
-    /// this client has no password.
-    pub(super) fn enable(&self, client: &mut Client) -> Result<(), Failure> {
+    /// Puts the source's logins in force, if it had authentication enabled. This must be the last
+    /// write, because this client may have none of them.
+    pub(super) fn enable(mut self, client: &mut Client) -> Result<(), Failure> {
         if !self.is_enabled {
             return Ok(());
         }
 
-        let Err(error) = client.change_auth(AuthCommand::Enable) else {
+        let Err(error) = self.replace_logins(client) else {
             eprintln!("Authentication is enabled, with etcd's users and passwords.");
             return Ok(());
         };
 
         let rest = "all keys and users were imported, but the cluster may be open to everyone: run \
-                    'kv-cli auth enable'";
+                    'kv-cli auth enable', and set the passwords of the users that it had before";
         Err(Failure::Client(error).with_advice(rest))
+    }
+
+    fn replace_logins(&mut self, client: &mut Client) -> Result<(), kv_client::Error> {
+        let status = client.auth_status()?;
+        self.existing.sort_by_key(|(name, _)| status.user.as_ref() == Some(name));
+
+        for (name, hash) in self.existing.drain(..) {
+            client.change_auth(AuthCommand::SetPassword { name, hash })?;
+        }
+
+        if !status.is_enabled {
+            client.change_auth(AuthCommand::Enable)?;
+        }
+        Ok(())
     }
 }

@@ -8,6 +8,7 @@ use kv_client::kv_proto::{Command, LeaseChange, LeaseCommand, LeaseId, Limits, P
 use crate::args::import::ImportArgs;
 use crate::escape;
 use crate::failure::Failure;
+use crate::transfer::prefix;
 
 /// A valid put, with `--prefix` applied.
 #[derive(Debug)]
@@ -22,15 +23,21 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Fails if no cluster would accept the key or the value.
+    /// Fails if no cluster would accept the key or the value, or if the prefix runs into the name.
     pub(super) fn new(
         line: u64,
-        key: &[u8],
+        name: &[u8],
         value: Vec<u8>,
         args: &ImportArgs,
     ) -> Result<Self, String> {
-        let key = prefixed(key, args);
+        let key = prefixed(name, args);
         let entry = Self { line, key, value, lease: None, ttl_millis: None };
+
+        let start = &entry.key[..entry.key.len() - name.len()];
+        if prefix::splits_word(start, name, &args.separator) {
+            let advice = prefix::suggest_folder(start, &args.separator);
+            return Err(entry.invalid(&format!("the prefix lacks a final separator; {advice}")));
+        }
 
         let limits = Limits::highest();
         Command::Put(entry.put()).validate(&limits).map_err(|error| entry.invalid(&error))?;

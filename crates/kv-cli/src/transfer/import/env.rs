@@ -109,7 +109,7 @@ fn has_second_statement(line: &str, value: &str) -> bool {
 
 /// Finds the output of `base64`, which is wrapped. With its padding, its last line would be read as
 /// an assignment.
-fn is_wrapped_base64(line: &str, next: &str) -> bool {
+pub(crate) fn is_wrapped_base64(line: &str, next: &str) -> bool {
     // The widths of Ruby, OpenSSL and coreutils.
     const WIDTHS: [usize; 3] = [60, 64, 76];
 

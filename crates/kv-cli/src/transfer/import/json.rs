@@ -227,9 +227,13 @@ pub(super) fn read(
                     .into(),
             );
         }
+        // A copy would lack the other keys, and `apply --prune` would delete them.
         if count > listed.len() {
-            let listed = listed.len();
-            warnings.push(format!("the file has only {listed} of the {count} keys of its query"));
+            return Err(format!(
+                "the file has only {} of the {count} keys of its query: repeat the query without a \
+                 limit, or pass just these records, as with jq -c '.kvs[]'",
+                listed.len()
+            ));
         }
 
         for record in listed {

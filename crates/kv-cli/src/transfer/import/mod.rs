@@ -4,7 +4,8 @@
 //! 2. [`records`] reads what `export`, `get`, Consul and etcdctl write, one per line or inside
 //!    [`json`]. Other JSON, [`yaml`] and [`toml`] become a [`tree`]. [`mod@env`] and
 //!    [`properties`] read flat lists of names.
-//! 3. Each of them yields one [`entry`] per key, which the [`writer`] stores.
+//! 3. Each of them yields one [`entry`] per key, which the [`writer`] stores, unless the cluster
+//!    has [`leftovers`] of an earlier version of the file.
 //!
 //! Where a file has two plausible meanings, the import fails and names the flag that chooses one.
 //! Everything is checked before the first write, except for lines from a pipe, which are streamed.
@@ -15,10 +16,13 @@
 //! lines that `export` would write. It contacts the cluster only for a value above the default size
 //! limit.
 
+mod content;
 mod detect;
 mod entry;
 mod env;
 mod json;
+mod leftovers;
+mod lists;
 mod properties;
 mod records;
 mod source;
@@ -29,21 +33,22 @@ mod unused;
 mod writer;
 mod yaml;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 use kv_client::{Client, Kv};
 use serde::Serialize;
 
+pub(super) use self::content::Content;
+pub(super) use self::env::is_wrapped_base64;
 pub(super) use self::json::listing_field;
+pub(super) use self::leftovers::expect_no_leftovers;
 use self::source::Source;
-pub(super) use self::text::MAX_DOCUMENT_BYTES;
+pub(super) use self::text::{MAX_DOCUMENT_BYTES, check_unquoted};
+pub(super) use self::tree::is_placeholder;
 use self::writer::Writer;
 use super::export::Record;
-use super::{from_etcd, prefix};
-use crate::args::import::{FileFormat, ImportArgs};
+use super::from_etcd;
+use crate::args::import::ImportArgs;
 use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
@@ -73,12 +78,14 @@ pub(crate) fn run(
         return from_etcd::run(&args.migration, client, format, input, out);
     };
 
-    let prefix = args.prefix.as_deref().unwrap_or_default();
-    prefix::warn_unless_folder(prefix.as_bytes(), &args.separator);
-
     let source = Source::open(path, args, input, client)?;
     if args.dry_run {
         return preview(source, args, format, out);
+    }
+    if let Source::Document { entries, summary } = &source
+        && summary.format.is_some()
+    {
+        expect_no_leftovers(entries.iter().map(|entry| &*entry.key), &summary.shape, args, kv)?;
     }
 
     let mut receipt = Receipt::default();
@@ -179,51 +186,4 @@ fn preview(
     let noun = if keys == 1 { "key" } else { "keys" };
     let _ = writeln!(io::stderr(), "dry run: {keys} {noun} read, nothing stored");
     Ok(())
-}
-
-/// All keys of a file, with `--prefix` applied.
-pub(super) struct Content {
-    pub(super) values: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The keys that the file names without a value.
-    pub(super) skipped: BTreeSet<Vec<u8>>,
-    /// What the keys of each list start with.
-    pub(super) lists: BTreeSet<Vec<u8>>,
-    /// Whether the file consists of records, which have whole keys.
-    pub(super) is_export: bool,
-}
-
-/// Reads a file to its end, for `apply`. Of two records with one key, the later one counts.
-pub(super) fn read_all(
-    path: &Path,
-    args: &ImportArgs,
-    input: Input,
-    client: &mut Client,
-) -> Result<Content, Failure> {
-    let mut values = BTreeMap::new();
-    let summary = Source::open(path, args, input, client)?.for_each(args, |entry, _| {
-        // Without its lease, an exported lock would be held for ever.
-        if entry.lease.is_some() {
-            return Err(Failure::Usage(format!(
-                "line {} gives {} a lease: remove that key from the file, or use 'import'",
-                entry.line,
-                escape::abridged(&entry.key)
-            )));
-        }
-
-        values.insert(entry.key, entry.value);
-        Ok(())
-    })?;
-
-    summary.warn();
-    let mut lists: BTreeSet<_> = summary.shape.lists.into_iter().collect();
-    if summary.format == Some(FileFormat::Properties) {
-        lists.extend(values.keys().flat_map(|key| properties::lists_of(key)));
-    }
-
-    Ok(Content {
-        values,
-        skipped: summary.shape.skipped.into_iter().collect(),
-        lists,
-        is_export: summary.format.is_none(),
-    })
 }

@@ -11,6 +11,7 @@ use std::str::Chars;
 
 use super::entry::Entry;
 use super::text::is_unusual_space;
+use super::tree::Shape;
 use crate::args::import::ImportArgs;
 use crate::escape;
 
@@ -33,13 +34,15 @@ pub(super) fn read(
     text: &str,
     args: &ImportArgs,
     warnings: &mut Vec<String>,
+    shape: &mut Shape,
 ) -> Result<Vec<Entry>, String> {
     let mut entries: Vec<Entry> = Vec::new();
     let mut positions = HashMap::new();
 
-    for (number, line) in select(documents(text), args, warnings)? {
+    for (number, line) in select(documents(text), args)? {
         let (name, value) = property(&line).map_err(|why| format!("line {number} {why}"))?;
         let entry = Entry::new(number, name.as_bytes(), value.into_bytes(), args)?;
+        shape.lists.extend(lists_of(&entry.key));
 
         let position: usize = *positions.entry(name).or_insert(entries.len());
         let Some(earlier) = entries.get_mut(position) else {
@@ -57,7 +60,7 @@ pub(super) fn read(
 }
 
 /// Returns what the keys of each list around this key start with. Spring writes `allow[0]`.
-pub(super) fn lists_of(key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+fn lists_of(key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let starts = (1..key.len()).filter(|&at| key[at - 1] == b'[' && key[at].is_ascii_digit());
     starts.map(|at| key[..at].to_vec())
 }
@@ -66,11 +69,7 @@ pub(super) fn lists_of(key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 type Document = Vec<(u64, String)>;
 
 /// Returns the document that `--document` selects, or else all of them as one, as Java reads them.
-fn select(
-    documents: Vec<Document>,
-    args: &ImportArgs,
-    warnings: &mut Vec<String>,
-) -> Result<Document, String> {
+fn select(documents: Vec<Document>, args: &ImportArgs) -> Result<Document, String> {
     let count = documents.len();
     if let Some(number) = args.document {
         return (1..)
@@ -79,13 +78,23 @@ fn select(
             .ok_or_else(|| format!("there is no document {number}: the file has {count}"));
     }
 
-    if count > 1 {
-        warnings.push(format!(
-            "the file has {count} Spring documents, which are merged whatever their profiles: \
-             choose one with --document N, from 1"
+    let lines = documents.concat();
+    let condition = lines.iter().find(|(_, line)| is_condition(line));
+    if let Some((number, _)) = condition.filter(|_| count > 1) {
+        return Err(format!(
+            "the file has {count} Spring documents, and line {number} limits one to a profile or \
+             platform: choose one with --document N, from 1, or split the file, and 'apply' the \
+             parts that you need together"
         ));
     }
-    Ok(documents.concat())
+    Ok(lines)
+}
+
+/// Returns whether a line makes Spring read its document only in some environments.
+fn is_condition(line: &str) -> bool {
+    let name = &line[..name_length(line)];
+    // `spring.profiles` had this meaning before Spring Boot 2.4.
+    name.starts_with("spring.config.activate.") || name.split('[').next() == Some("spring.profiles")
 }
 
 /// Returns whether a line is Spring's separator, which is never part of a longer comment.

@@ -249,7 +249,13 @@ impl<'a> Records<'a> {
         match record.lease(origin) {
             _ if args.ignore_leases => {}
             Some(id) => entry = entry.with_lease(id, record.lease_ttl_ms)?,
-            None if record.lease.as_ref().is_some_and(|lease| *lease != 0) => self.ignore("lease"),
+            // Without its lease, a copied lock would be held for ever.
+            None if record.lease.as_ref().is_some_and(|lease| *lease != 0 && *lease != "0") => {
+                return Err(format!(
+                    "line {line} has a lease that is not a hexadecimal string: add --format etcd \
+                     if it comes from etcdctl, or --ignore-leases to make its key permanent"
+                ));
+            }
             None => {}
         }
 

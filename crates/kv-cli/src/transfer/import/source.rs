@@ -10,7 +10,7 @@ use kv_client::Client;
 
 use super::entry::{Entry, SizeCheck};
 use super::records::{Origin, Records};
-use super::tree::Shape;
+use super::tree::{Shape, name_keys};
 use super::{detect, env, json, properties, text, toml, tree, unused, yaml};
 use crate::args::import::{FileFormat, ImportArgs};
 use crate::failure::Failure;
@@ -18,9 +18,6 @@ use crate::input::Input;
 use crate::input::lines::Lines;
 use crate::transfer::file_kind::FileKind;
 use crate::{escape, interrupt, output};
-
-/// The maximum number of skipped keys that a note names.
-const MAX_NAMED: usize = 10;
 
 type AnyLines = Box<dyn Iterator<Item = Result<Vec<u8>, Failure>>>;
 
@@ -245,15 +242,39 @@ fn parse_document(
         None => why,
     })?;
 
+    if guess.is_some() && format == FileFormat::Env && resembles_properties(text, &entries, args) {
+        return Err("the names have dots, and the values would differ in a properties file: add \
+                    --format env, properties or toml"
+            .into());
+    }
+
     summary.notes.extend(guess);
     let is_flat = matches!(format, FileFormat::Env | FileFormat::Properties);
     summary.format = (is_flat || summary.shape.is_tree).then_some(format);
 
-    if args.null.is_none() && !summary.shape.skipped.is_empty() {
-        summary.notes.push(describe_skipped(&summary.shape.skipped));
+    let Shape { skipped, empty_lists, .. } = &summary.shape;
+    if args.null.is_none() && !skipped.is_empty() {
+        summary.notes.push(format!(
+            "skipped keys without a value: {}; to store them, add --null empty",
+            name_keys(skipped)
+        ));
     }
-    describe_invented(summary);
+    if !empty_lists.is_empty() {
+        summary.notes.push(format!("empty lists become the text []: {}", name_keys(empty_lists)));
+    }
     Ok(entries)
+}
+
+/// Returns whether a text that was read as `.env` is likely Java's properties, with other values.
+fn resembles_properties(text: &str, entries: &[Entry], args: &ImportArgs) -> bool {
+    let mut names = text.lines().filter_map(env::assignment);
+    if !names.any(|(name, _)| name.contains('.')) {
+        return false;
+    }
+
+    let read = properties::read(text, args, &mut Vec::new(), &mut Shape::default());
+    let values = entries.iter().map(|entry| &entry.value);
+    !read.is_ok_and(|others| others.iter().map(|entry| &entry.value).eq(values))
 }
 
 fn parse_as(
@@ -265,7 +286,7 @@ fn parse_as(
     let Summary { shape, warnings, .. } = summary;
     let entries = match format {
         FileFormat::Env => env::read(text, args)?,
-        FileFormat::Properties => properties::read(text, args, warnings)?,
+        FileFormat::Properties => properties::read(text, args, warnings, shape)?,
         FileFormat::Toml => tree::flatten(toml::parse(text)?, "toml", args, shape)?,
         FileFormat::Yaml => tree::flatten(yaml::parse(text, args)?, "yaml", args, shape)?,
         _ => json::read(text, args, warnings, shape)?,
@@ -273,34 +294,6 @@ fn parse_as(
 
     expect_no_conflicts(&entries, format)?;
     Ok(entries)
-}
-
-/// Names every key whose value is not in the file. Any of them may have switched TLS off.
-fn describe_invented(Summary { shape, notes, warnings, .. }: &mut Summary) {
-    let names = |keys: &[Vec<u8>]| {
-        keys.iter().map(|it| escape::abridged(it)).collect::<Vec<_>>().join(", ")
-    };
-
-    if !shape.empty_sections.is_empty() {
-        warnings.push(format!(
-            "empty sections become the text {{}}, which an application may read as \"off\": {}; \
-             choose their value with --empty-section, such as true for Traefik",
-            names(&shape.empty_sections)
-        ));
-    }
-    if !shape.empty_lists.is_empty() {
-        notes.push(format!("empty lists become the text []: {}", names(&shape.empty_lists)));
-    }
-}
-
-fn describe_skipped(keys: &[Vec<u8>]) -> String {
-    let mut names: Vec<_> = keys.iter().take(MAX_NAMED).map(|key| escape::abridged(key)).collect();
-    if keys.len() > MAX_NAMED {
-        names.push(format!("and {} more", keys.len() - MAX_NAMED));
-    }
-
-    let names = names.join(", ");
-    format!("skipped keys without a value: {names}; to store them, add --null empty")
 }
 
 /// Fails if two entries give one key different values.

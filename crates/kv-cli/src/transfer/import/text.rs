@@ -94,7 +94,7 @@ fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
 
 /// Fails if unquoted text has characters that look like syntax but would be stored, as happens when
 /// it is copied from a web page or a word processor.
-pub(super) fn check_unquoted(text: &str) -> Result<(), String> {
+pub(crate) fn check_unquoted(text: &str) -> Result<(), String> {
     const QUOTES: [char; 6] = ['“', '”', '„', '‘', '’', '‚'];
 
     if text.strip_prefix(QUOTES).is_some_and(|rest| rest.ends_with(QUOTES)) {

@@ -1,6 +1,6 @@
 //! Turns a JSON, YAML or TOML document into keys: the path to a scalar is the key of its text.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::entry::{Entry, prefixed};
 use crate::args::import::{ImportArgs, NullAction};
@@ -8,6 +8,14 @@ use crate::escape;
 
 /// The maximum nesting of a document, which bounds the recursion over it.
 pub(super) const MAX_DEPTH: usize = 64;
+
+/// The maximum number of keys that a message names.
+const MAX_NAMED: usize = 10;
+
+/// Returns whether a value stands for an empty list or section.
+pub(crate) fn is_placeholder(value: &[u8]) -> bool {
+    matches!(value, b"[]" | b"{}")
+}
 
 /// A part of a document.
 #[derive(Clone, Debug)]
@@ -54,17 +62,19 @@ pub(super) fn too_deep(line: u64) -> String {
 
 /// What the entries of a document do not show. The keys have `--prefix` applied.
 #[derive(Default)]
-pub(super) struct Shape {
+pub(crate) struct Shape {
     /// Whether the file was read as a tree. A JSON file may consist of records instead.
     pub(super) is_tree: bool,
     /// The keys that have no entry because they are null.
-    pub(super) skipped: Vec<Vec<u8>>,
-    /// The keys that get the text `{}` without the user's choice.
-    pub(super) empty_sections: Vec<Vec<u8>>,
+    pub(crate) skipped: BTreeSet<Vec<u8>>,
+    /// The keys that get the value of `--empty-section`.
+    pub(super) empty_sections: BTreeSet<Vec<u8>>,
     /// The keys that get the text `[]`.
-    pub(super) empty_lists: Vec<Vec<u8>>,
+    pub(super) empty_lists: BTreeSet<Vec<u8>>,
+    /// The paths that have fields or items below them.
+    pub(super) parents: BTreeSet<Vec<u8>>,
     /// What the keys of each list start with.
-    pub(super) lists: Vec<Vec<u8>>,
+    pub(super) lists: BTreeSet<Vec<u8>>,
 }
 
 /// Returns the entries of a document. `format` is the value of `--format` that stands for it.
@@ -79,7 +89,7 @@ pub(super) fn flatten(
         Element::Null => Vec::new(),
         Element::Map(fields) => fields,
         Element::List(items) if args.format.is_some() => {
-            shape.lists.push(prefixed(&[], args));
+            shape.lists.insert(prefixed(&[], args));
             items
         }
         // More likely, these are records of a kind that is not known here.
@@ -98,7 +108,26 @@ pub(super) fn flatten(
 
     let mut entries = Vec::new();
     add(children, &[], args, &mut entries, shape)?;
+
+    // No value suits every application, and the wrong one switches a route's TLS off.
+    if args.empty_section.is_none() && !shape.empty_sections.is_empty() {
+        return Err(format!(
+            "these sections are empty, but a key needs a value: {}; add --empty-section true for \
+             Traefik, which reads any other value as \"off\", or --empty-section '{{}}' to store \
+             that text",
+            name_keys(&shape.empty_sections)
+        ));
+    }
     Ok(entries)
+}
+
+/// Returns the first keys for a message, and the number of the others.
+pub(super) fn name_keys(keys: &BTreeSet<Vec<u8>>) -> String {
+    let mut names: Vec<_> = keys.iter().take(MAX_NAMED).map(|key| escape::abridged(key)).collect();
+    if keys.len() > MAX_NAMED {
+        names.push(format!("and {} more", keys.len() - MAX_NAMED));
+    }
+    names.join(", ")
 }
 
 /// Appends an entry for every leaf under `children`, with `path` in front of its key.
@@ -115,29 +144,29 @@ fn add(
 
         // In YAML, a list becomes null when its last item is removed.
         if matches!(element, Element::List(_) | Element::Null) {
-            shape.lists.push(prefixed(&below(), args));
+            shape.lists.insert(prefixed(&below(), args));
         }
 
         let value = match (element, args.null) {
             (Element::Scalar(value), _) => value,
             // Empty lists and maps have no leaves, so they would vanish without a key of their own.
             (Element::List(items), _) if items.is_empty() => {
-                shape.empty_lists.push(prefixed(&key, args));
+                shape.empty_lists.insert(prefixed(&key, args));
                 b"[]".to_vec()
             }
             (Element::Map(fields), _) if fields.is_empty() => {
-                if args.empty_section.is_none() {
-                    shape.empty_sections.push(prefixed(&key, args));
-                }
-                args.empty_section.as_deref().unwrap_or("{}").into()
+                shape.empty_sections.insert(prefixed(&key, args));
+                let Some(value) = &args.empty_section else { continue };
+                value.clone().into_bytes()
             }
             (Element::List(children) | Element::Map(children), _) => {
+                shape.parents.insert(prefixed(&key, args));
                 add(children, &below(), args, entries, shape)?;
                 continue;
             }
             (Element::Null, Some(NullAction::Empty)) => Vec::new(),
             (Element::Null, Some(NullAction::Skip) | None) => {
-                shape.skipped.push(prefixed(&key, args));
+                shape.skipped.insert(prefixed(&key, args));
                 continue;
             }
         };

@@ -4,12 +4,12 @@ use std::os::unix::ffi::OsStrExt;
 
 use crate::args::import::FileFormat::{self, Env, Json, Properties, Toml, Yaml};
 use crate::args::import::ImportArgs;
+use crate::transfer::prefix::ignores_separator;
 
 /// Returns a warning for each such flag. A file of records has no `format`.
 pub(super) fn flags(args: &ImportArgs, format: Option<FileFormat>) -> Vec<String> {
-    // The separator also says how a prefix ends, whatever the format.
     let prefix = args.prefix.as_deref().unwrap_or_default().as_bytes();
-    let has_separator = args.separator != "/" && !prefix.ends_with(args.separator.as_bytes());
+    let has_separator = ignores_separator(prefix, &args.separator);
 
     let is = |formats: &[FileFormat]| format.is_some_and(|format| formats.contains(&format));
     let is_nested = is(&[Json, Yaml, Toml]);

@@ -2,13 +2,18 @@
 //!
 //! As in a restore, all files are created in a separate directory, and the `meta` file moves up
 //! last. So an interrupted conversion starts over.
+//!
+//! A takeover keeps etcd's revisions. What `etcdutl` has restored lacks the later ones, so it
+//! continues at a [higher revision and term](etcd_restore).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use addresses::Address;
 use etcd_file::{HighWater, Member, ReadError, Version, WalSummary};
 use kv_data_dir::Stage;
 use kv_data_dir::names::{self, CONVERTING, Role};
+use kv_data_dir::restored_alone::RestoredAlone;
 use kv_node::members::Members;
 use kv_node::snapshots::write_members;
 use kv_proto::auth::AuthCommand;
@@ -21,12 +26,13 @@ use kv_proto::{
     Write,
 };
 use kv_store::{Position, Store, StoreError};
-use log::error;
+use log::{error, info};
 use raft_storage::{META_FILE, Tree};
 
 use super::{Database, addresses, explain};
 use crate::offline::OfflineError;
 use crate::offline::new_cluster::ClusterOrigin;
+use crate::timeline::{etcd_restore, unix_micros};
 
 /// What a node needs besides etcd's database.
 pub(crate) struct Conversion<'a> {
@@ -114,7 +120,17 @@ impl Conversion<'_> {
         // Unlike a bootstrap, this leaves the cluster id that clients see as it was.
         state.cluster(&ClusterCommand::NameTimeline { id: timeline, is_founding: false })?;
 
-        state.copy_keys(database)?;
+        let now_micros = unix_micros(Duration::ZERO);
+        let compacted = if wal.is_restored && !database.reader.is_bumped()? {
+            let current = database.revision().map_err(OfflineError::Rejected)?;
+            let first = etcd_restore::first_revision(current, now_micros);
+            info!("the restored cluster continues at revision {first}, and is compacted up to it");
+            first.get()
+        } else {
+            database.reader.compacted()?
+        };
+
+        state.copy_keys(database, compacted)?;
         if state.has_large_values {
             state.cluster(&ClusterCommand::RaiseFeatureLevel(LARGE_REQUESTS_LEVEL))?;
         }
@@ -132,7 +148,13 @@ impl Conversion<'_> {
         let (_, state_digest) = state.store.digest();
         drop(state);
 
-        let origin = ClusterOrigin { at, state_digest, term: high_water.term.max(at.term) };
+        let mut term = high_water.term.max(at.term);
+        if wal.is_restored {
+            term = term.max(etcd_restore::first_term(now_micros));
+            RestoredAlone::default().write(tree).map_err(OfflineError::Disk)?;
+        }
+
+        let origin = ClusterOrigin { at, state_digest, term };
         origin.create_log(tree, wal.member_id, &listed, wal.cluster_id)?;
         Ok(listed)
     }
@@ -182,9 +204,8 @@ impl StateBuilder {
         self.apply(&bytes)?.map_err(|why| rejected("its users or members", why))
     }
 
-    /// Copies all versions, so that watches resume where they were.
-    fn copy_keys(&mut self, database: &mut Database) -> Result<(), OfflineError> {
-        let compacted = database.reader.compacted()?;
+    /// Copies all versions, so that watches resume where they were, unless that is `compacted`.
+    fn copy_keys(&mut self, database: &mut Database, compacted: u64) -> Result<(), OfflineError> {
         let mut revision = Revision::FRESH.get();
         let mut changes = Changes::new();
 
@@ -211,7 +232,7 @@ impl StateBuilder {
 
         self.seed(revision, &changes, compacted)?;
         // The last revisions may have been deletions, which a compaction has removed.
-        self.seed(revision.max(database.reader.compacted()?), &Changes::new(), compacted)
+        self.seed(revision.max(compacted), &Changes::new(), compacted)
     }
 
     /// Stores the changes of one revision.

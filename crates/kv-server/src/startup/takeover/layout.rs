@@ -149,6 +149,23 @@ pub(crate) fn is_replaced(dir: &Path, wal_dir: Option<&Path>) -> Result<bool, St
     Ok(is_gone)
 }
 
+/// Explains the problem if `member/` is on a volume, and the data directory has none of its own.
+/// That suffices for etcd, but a container would lose this node's data.
+pub(super) fn misplaced_volume(dir: &Path) -> Option<String> {
+    let device = |name: &str| fs::metadata(dir.join(name)).map(|it| it.dev()).ok();
+    let own = device(".")?;
+    let is_misplaced = device(MEMBER)? != own && device("..")? == own;
+
+    let shown = dir.display();
+    is_misplaced.then(|| {
+        format!(
+            "only {shown}/member is on a volume, but this node keeps its data beside that \
+             directory: mount the volume at {shown}, with its present files in a subdirectory \
+             member, or mount a second volume there"
+        )
+    })
+}
+
 /// Makes the node follow `member/`, or fails if it would ignore data there.
 pub(in crate::startup) fn prepare(
     dir: &Path,
@@ -187,12 +204,12 @@ pub(in crate::startup) fn prepare_on(
         ));
     }
 
-    let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
-    if is_etcd && device(&dir.join(MEMBER)).is_some_and(|it| Some(it) != device(dir)) {
-        warn!(
-            "{shown}/member is on another file system, but this node keeps its data in {shown} \
-             itself: make sure that this is persistent too"
-        );
+    if let Some(problem) = misplaced_volume(dir).filter(|_| is_etcd) {
+        // An upgrade must not stop a node whose data has survived there so far.
+        if !has_log {
+            return Err(format!("{problem}. Nothing was changed"));
+        }
+        warn!("{problem}");
     }
 
     // Without a log, the takeover cleans up, once it has verified etcd's files.

@@ -6,10 +6,34 @@ use std::path::Path;
 use etcd_file::{ReadError, v2_keys};
 
 use super::marker::MARKER;
-use crate::offline::etcd::SNAP;
+use crate::config::Settings;
+use crate::offline::etcd::{SNAP, WAL};
 
 /// How many keys or files a warning names.
 const MAX_NAMES: usize = 5;
+
+/// Fails if applications may still use keys of API v2. Those of an etcd that did not serve them
+/// were out of reach already. This only reads, so etcd may be running.
+pub(in crate::startup) fn check_api_v2(settings: &Settings) -> Result<(), String> {
+    if !settings.etcd.had_api_v2 {
+        return Ok(());
+    }
+
+    // A takeover has its own error for a log that cannot be read.
+    let dir = &settings.data_dir;
+    let wal_dir = settings.etcd_wal_dir.clone().unwrap_or_else(|| dir.join(WAL));
+    let keys = Vec::from_iter(v2_keys(&dir.join(SNAP), &wal_dir).unwrap_or_default());
+    if keys.is_empty() {
+        return Ok(());
+    }
+
+    Err(format!(
+        "etcd serves keys of its API v2, which a takeover would leave behind: {}. Move their \
+         applications to API v3, and then remove ETCD_ENABLE_V2, or enable-v2 from the \
+         configuration file",
+        list(&keys)
+    ))
+}
 
 /// Returns a sentence for each kind of such data. This only reads, so etcd may be running.
 pub(super) fn warnings(dir: &Path, wal_dir: &Path) -> Vec<String> {

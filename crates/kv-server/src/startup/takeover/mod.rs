@@ -42,7 +42,7 @@ use addresses::Address;
 use etcd_file::{HighWater, Member};
 use kv_data_dir::Unfinished;
 use kv_node::members::Members;
-use log::{info, warn};
+use log::info;
 use raft_core::NodeId;
 use raft_lifecycle::Marks;
 use raft_net_tcp::{Reception, Roster};
@@ -50,6 +50,7 @@ use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use self::choice::{Found, Step};
+pub(super) use self::left_behind::check_api_v2;
 use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
 use crate::config::{Settings, state_file};
@@ -100,6 +101,7 @@ fn take_over(
     // The lock of the database keeps etcd from starting meanwhile.
     let mut database = Database::open(dir.path())?.with_wal_dir(settings.etcd_wal_dir.as_deref());
     let wal = database.wal()?;
+    check_api_v2(settings)?;
     let applied_index = database.applied_index;
     let revision = database.revision()?;
 
@@ -125,13 +127,6 @@ fn take_over(
          revision {revision}",
         own.id, wal.cluster_id
     );
-    if wal.is_restored {
-        warn!(
-            "after etcdutl's restore, the Raft term starts over: unless the restore had a new \
-             --initial-cluster-token, restart Patroni. Unless it had --bump-revision, restart all \
-             clients that watch, such as Kubernetes' API servers"
-        );
-    }
 
     let own_address = own_address(&own, settings)?;
     let mut negotiation = Negotiation::open(settings, members, offer, &own_address)?;
@@ -271,7 +266,7 @@ impl Negotiation {
         database: &Database,
         waiting: &mut Waiting<'_>,
     ) -> Result<Option<Roster>, String> {
-        // A restore never gives way to the old cluster, so its only member has nobody to ask.
+        // A restore never gives way to the old cluster, so its only member needs no offers.
         let is_restored_alone = self.own.wal.is_restored && self.members.len() == 1;
         if settings.etcd.force_new_cluster || is_restored_alone {
             let members = [self.members[0].0.clone()];

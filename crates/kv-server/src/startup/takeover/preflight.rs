@@ -36,6 +36,7 @@ fn examine_files(settings: &Settings) -> Vec<String> {
     // Under `sudo`, the rights of etcd's user count. That user has created this directory.
     let _as_etcd = ownership::act_as_owner(&dir.join(SNAP));
     let mut warnings = Vec::from_iter(missing_permission(dir));
+    warnings.extend(layout::misplaced_volume(dir));
 
     if !layout::has_etcd_data(dir) {
         // A missing permission may hide etcd's files.

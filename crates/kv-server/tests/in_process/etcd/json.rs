@@ -7,11 +7,12 @@ use kv_testkit::http::{begin_post, post, post_with};
 
 #[test]
 fn every_call_is_there_with_json() {
-    let served = Served::in_process(1);
+    let mut served = Served::in_process(1);
+    let id = kv_testkit::etcd::member_id(&mut served.client, 1);
     let address = served.cluster.client_address(1);
     let (status, put) = post(&address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert_eq!(status, 200, "{put}");
-    assert!(put.contains(r#""member_id":"1","revision":"2""#), "{put}");
+    assert!(put.contains(&format!(r#""member_id":"{id}","revision":"2""#)), "{put}");
     let (_, got) = post(&address, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
     let pair =
         r#"{"key":"Zm9v","create_revision":"2","mod_revision":"2","version":"1","value":"YmFy"}"#;
@@ -21,7 +22,7 @@ fn every_call_is_there_with_json() {
     assert_eq!(post(&address, "/v3/kv/put", ""), (400, refused));
     assert_eq!(post(&address, "/v3/nope", "{}").0, 404);
     let (_, status) = post(&address, "/v3beta/maintenance/status", "{}");
-    assert!(status.contains(r#""leader":"1""#), "{status}");
+    assert!(status.contains(&format!(r#""leader":"{id}""#)), "{status}");
 }
 
 /// A page of another origin could otherwise change a store that only its reader's machine reaches.

@@ -16,7 +16,7 @@ fn revisions_are_those_of_the_store_and_of_the_write() {
     let header = empty.header.unwrap();
     assert_eq!((header.revision, empty.count, empty.kvs.len()), (1, 0, 0));
     assert!(header.cluster_id != 0 && header.raft_term > 0);
-    assert_eq!(header.member_id, 1);
+    assert_eq!(header.member_id, kv_testkit::etcd::member_id(&mut served.client, 1));
 
     assert_eq!(served.put("key", "1").header.unwrap().revision, 2);
     assert_eq!(served.put("other", "1").header.unwrap().revision, 3);
@@ -98,7 +98,7 @@ fn long_ranges_come_whole_in_every_order() {
         let puts =
             chunk.iter().map(|key| kv_proto::Put::new(key.as_bytes(), &key.as_bytes()[3..]).into());
         let puts = kv_proto::Transaction::new([], puts.collect::<Vec<_>>());
-        native.transaction(&puts).unwrap();
+        _ = native.transaction(&puts).unwrap();
     }
 
     let ascending = served.range(&range("0", "\0"));
@@ -183,7 +183,7 @@ fn every_node_takes_writes_and_reads_its_own() {
         let mut client = connect(&served.cluster, id);
         let written: PutResponse = client.call(PUT, &put("key", "value")).unwrap();
         let header = written.header.unwrap();
-        assert_eq!(header.member_id, id as u64);
+        assert_eq!(header.member_id, kv_testkit::etcd::member_id(&mut client, id as u64));
         revisions.push(header.revision);
         // Even a read that asks no other node sees it.
         let read = RangeRequest { serializable: true, ..range("key", "") };

@@ -14,7 +14,7 @@ use kv_gateway::etcd::messages::{
     PutResponse, RangeRequest, RangeStreamResponse, ServingStatus, SnapshotRequest,
     SnapshotResponse, StatusRequest, StatusResponse,
 };
-use kv_testkit::etcd::{PUT, Served, connect, failure, keys, put, range};
+use kv_testkit::etcd::{PUT, Served, connect, failure, keys, member_id, put, range};
 use kv_testkit::http::metrics;
 use kv_testkit::users::{enable_auth, token};
 use kv_testkit::{Cluster, TIMEOUT, wait_for};
@@ -57,19 +57,42 @@ fn members_have_names_and_addresses_that_clients_can_use() {
 }
 
 #[test]
+fn neither_a_bare_node_id_nor_that_of_another_cluster_names_a_member() {
+    let mut served = Served::in_process(3);
+    let foreign = member_id(&mut Served::in_process(1).client, 3);
+
+    for id in [3, foreign] {
+        let path = "/etcdserverpb.Cluster/MemberRemove";
+        let removed = served.client.call::<MemberRemoveResponse>(path, &MemberRemoveRequest { id });
+        assert_eq!(removed, Err(failure(5, "etcdserver: member not found")), "{id:x}");
+    }
+
+    // All members agree on the IDs, also after a restart.
+    let id = member_id(&mut served.client, 3);
+    served.cluster.stop(2);
+    served.cluster.restart(2);
+    assert_eq!(member_id(&mut connect(&served.cluster, 2), 3), id);
+    let labels = format!("Remote=\"{id:x}\"");
+    assert!(
+        kv_testkit::http::get(&served.cluster.client_address(1), "/metrics").1.contains(&labels)
+    );
+}
+
+#[test]
 fn leadership_moves_to_whom_the_leader_is_told() {
     let served = Served::in_process(3);
     let leader = served.cluster.leader();
     let mut client = connect(&served.cluster, leader);
     let status: StatusResponse = client.call(STATUS, &StatusRequest::default()).unwrap();
-    assert_eq!((status.leader, status.header.unwrap().member_id), (leader as u64, leader as u64));
+    let own = member_id(&mut client, leader as u64);
+    assert_eq!((status.leader, status.header.unwrap().member_id), (own, own));
     assert_eq!(status.version.split('.').filter(|part| part.parse::<u32>().is_ok()).count(), 3);
     assert!(status.db_size > 0 && status.raft_applied_index > 0 && status.errors.is_empty());
     let unknown =
         client.call::<MoveLeaderResponse>(MOVE_LEADER, &MoveLeaderRequest { target_id: 77 });
     assert_eq!(unknown, Err(failure(9, "etcdserver: bad leader transferee")));
     let target = leader % 3 + 1;
-    let request = MoveLeaderRequest { target_id: target as u64 };
+    let request = MoveLeaderRequest { target_id: member_id(&mut client, target as u64) };
     let moved: MoveLeaderResponse = client.call(MOVE_LEADER, &request).unwrap();
     assert_eq!(moved.header, None);
     assert_eq!(served.cluster.leader(), target);
@@ -335,5 +358,5 @@ fn a_voter_that_never_starts_costs_no_majority() {
     let too_few = "etcdserver: re-configuration failed due to not enough started members";
     assert_eq!(served.remove_member(1), Err(failure(9, too_few)));
     assert_eq!(served.remove_member(2).unwrap().members.len(), 1);
-    assert_eq!(served.add_member(false).id, 3);
+    assert_eq!(served.add_member(false).id, member_id(&mut served.client, 3));
 }

@@ -69,7 +69,7 @@ fn operations_see_those_before_them_and_share_a_revision() {
     let done = served.txn(&request).unwrap();
     assert!(done.succeeded);
     let header = done.header.unwrap();
-    assert_eq!((header.revision, header.member_id), (3, 1));
+    assert_eq!((header.revision, header.member_id & 0xffff_ffff), (3, 1));
     let answers: Vec<_> = done.responses.into_iter().map(|it| it.response.unwrap()).collect();
     let [
         ResponseOpResponse::ResponseRange(before),

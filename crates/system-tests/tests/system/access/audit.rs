@@ -41,7 +41,7 @@ fn every_node_records_the_author_of_each_change_through_both_protocols() {
     root.change_leases(&LeaseCommand::Grant { id: Some(lease), ttl_millis: 1 << 20 }).unwrap();
     let mut leased = Put::new(b"leased", b"");
     leased.lease = LeaseChange::Attach(lease);
-    root.transaction(&Transaction::new([], [leased.into()])).unwrap();
+    _ = root.transaction(&Transaction::new([], [leased.into()])).unwrap();
     root.change_leases(&LeaseCommand::Revoke { id: lease }).unwrap();
     root.set_password("ann", "hush".into()).unwrap();
 

@@ -288,6 +288,107 @@ fn eleven_years_need_an_operator_only_where_doctor_has_asked_for_one() {
 }
 
 #[test]
+fn a_rotation_finishes_only_when_no_user_depends_on_the_old_ca() {
+    let mut operator = Operator::new(2);
+    operator.bootstrap();
+
+    let mut watch = programs::command(programs::path("kv-cli"));
+    watch.arg("--credentials").arg(operator.cluster.directory().join("alice"));
+    watch.args(["--endpoints", &format!("https://{}", operator.cluster.client_address(2))]);
+    let watch = Process::spawn(watch.args(["--timeout", "30s", "watch", "web/key"]));
+    let assert_watches = |value: &str| {
+        wait_until("the event", || {
+            operator.as_root(&format!("put web/key {value}"));
+            watch.log().contains(value)
+        });
+    };
+    assert_watches("before");
+
+    operator.as_root("cert rotate");
+    let assert_stops = |reason| {
+        let (code, said) = operator.try_as(operator.root(), "5s", "cert rotate --finish");
+        assert!(code == 2 && said.contains(reason), "{said}");
+        assert!(operator.as_root("cert status").starts_with("rotating"));
+    };
+    assert_stops("alice has no new certificate");
+
+    operator.as_root("cert client alice --out undeployed");
+    assert_stops("alice uses an old certificate at node");
+
+    // The running client reloads these files.
+    operator.as_root("cert client alice");
+    assert!(operator.as_root("cert rotate --finish").starts_with("ready"));
+    assert_watches("after");
+}
+
+#[test]
+fn a_rotation_can_lock_a_user_out_on_request() {
+    let mut operator = Operator::new(1);
+    operator.bootstrap();
+
+    operator.as_root("cert rotate");
+    assert!(operator.as_root("cert rotate --finish --force").starts_with("ready"));
+
+    let (code, said) = operator.try_as("alice", "5s", "put web/key value");
+    assert!(code == 4 && said.contains("certificate"), "{said}");
+}
+
+#[test]
+fn a_mistyped_serial_number_is_not_reported_as_revoked() {
+    let mut operator = Operator::new(1);
+    operator.bootstrap();
+    let serial = operator.as_root("cert list")[..16].to_owned();
+    let mistyped = format!("{:016x}", u64::from_str_radix(&serial, 16).unwrap() ^ 1);
+
+    let (code, said) = operator.try_as(operator.root(), "30s", &format!("cert revoke {mistyped}"));
+    assert!(code == 2 && said.contains("nothing was revoked"), "{said}");
+    assert!(!operator.as_root("cert status").contains("revoked"));
+
+    operator.as_root(&format!("cert revoke {serial}"));
+    assert_eq!(operator.states(), ["alice revoked"]);
+    operator.as_root(&format!("cert revoke {mistyped} --force"));
+    assert!(operator.as_root("cert status").contains(&mistyped));
+}
+
+#[test]
+fn new_credentials_list_no_removed_member_but_another_name_of_a_current_one() {
+    let mut operator = Operator::new(2);
+    operator.bootstrap();
+    let [kept, removed] = [1, 2].map(|id| operator.cluster.client_address(id));
+    let alias = kept.replace("127.0.0.1", "localhost");
+
+    let remove = kv_proto::MemberCommand::Remove { id: 2 };
+    let mut root = crate::access::secure::root(&operator.cluster, 1);
+    root.change_members(remove).unwrap();
+    wait_until("the removal", || !operator.as_root("member list").contains(&removed));
+
+    operator.as_root(&format!("--endpoints https://{alias},https://{removed} cert client alice"));
+    let listed = fs::read_to_string(operator.cluster.directory().join("alice/endpoints")).unwrap();
+    assert_eq!(listed, format!("https://{alias},https://{kept}\n"));
+}
+
+#[test]
+fn audit_waits_for_a_slow_node_and_fails_without_the_records_of_a_silent_one() {
+    let mut operator = Operator::new(3);
+    operator.bootstrap();
+    let audit = |timeout| operator.try_as(operator.root(), timeout, "audit");
+
+    // The pause is the fault: it is longer than `status` waits for a node.
+    operator.cluster.signal(3, Signal::STOP);
+    let (code, said) = std::thread::scope(|scope| {
+        let result = scope.spawn(|| audit("60s"));
+        std::thread::sleep(std::time::Duration::from_secs(4));
+        operator.cluster.signal(3, Signal::CONT);
+        result.join().unwrap()
+    });
+    assert!(code == 0 && !said.contains("does not respond"), "{said}");
+
+    operator.cluster.kill(3);
+    let (code, said) = operator.try_as(operator.root(), "30s", "audit");
+    assert!(code == 3 && said.contains("alice") && said.contains("node 3 does not"), "{said}");
+}
+
+#[test]
 fn a_cluster_that_was_bootstrapped_under_a_wrong_clock_can_be_entered() {
     let mut operator = Operator::with_clock(2, 400);
     operator.bootstrap();

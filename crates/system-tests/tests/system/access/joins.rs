@@ -5,11 +5,14 @@ use kv_client::{Client, Config};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::{MemberCommand, NewMember};
 use kv_testkit::{Cluster, TIMEOUT, programs, rejected, run, users, wait_until};
+use raft_net_tcp::tls::PeerTls;
+use raft_net_tcp::{Security, inquire};
 
 use super::secure;
 use crate::pki::Pki;
 
-const UNANNOUNCED: &str = "the cluster expects no member at the node's address";
+const UNANNOUNCED: &str = "expects no member at the node's address: run 'kv-cli member add";
+const NEEDS_HOST: &str = "clients and nodes share a CA, so the certificate";
 const OF_ANN: &str = "belongs to the user ann";
 
 /// A cluster with the operator's certificates, and with authentication. The users `ann`, `bob` and
@@ -37,6 +40,15 @@ impl Site {
         for name in [ROOT, "ann", "bob", "node", "no-user"] {
             pki.issue(name, &ca);
             pki.issue(&format!("peer-{name}"), &peer_ca);
+        }
+
+        // The certificates of clients: without a host, and with one that no member has.
+        let elsewhere = rcgen::SanType::DnsName("app.test".try_into().unwrap());
+        for (name, hosts) in [("hostless", vec![]), ("elsewhere", vec![elsewhere])] {
+            for (prefix, ca) in [("", &ca), ("peer-", &peer_ca)] {
+                let name = format!("{prefix}{name}");
+                pki.issue_with(&name, Some(ca), |it| it.subject_alt_names.clone_from(&hosts));
+            }
         }
 
         let mut site = Self { cluster: Cluster::unstarted(1), pki, peer_prefix };
@@ -75,6 +87,14 @@ impl Site {
             command.arg(format!("--{port}trusted-ca-file")).arg(path("ca", "crt"));
         }
         self.cluster.spawn_as(node, command);
+    }
+
+    /// Returns the flags with which a node presents the certificate of `name` when it connects.
+    fn connecting_as(&self, name: &str) -> [String; 2] {
+        [("cert", "crt"), ("key", "key")].map(|(flag, extension)| {
+            let file = self.pki.path(&format!("{}{name}.{extension}", self.peer_prefix));
+            format!("--peer-client-{flag}-file={}", file.display())
+        })
     }
 
     fn spawn_joiner(&mut self, name: &str, flags: &[&str]) -> usize {
@@ -125,7 +145,7 @@ impl Site {
 fn assert_rejected(cluster: &mut Cluster, node: usize, reason: &str) {
     wait_until("the decision", || cluster.ready_as(node).is_some() || !cluster.is_running(node));
     let log = cluster.latest_log(node);
-    assert!(log.contains(reason) && log.contains("member add"), "{log}");
+    assert!(log.contains(reason), "{log}");
     assert_eq!(cluster.wait_for_exit(node).code(), Some(1));
 }
 
@@ -278,6 +298,121 @@ fn a_member_rejoins_with_its_own_certificate_but_not_with_that_of_another_user()
     site.cluster.stop(1);
     site.spawn(1, "node", &[]);
     site.rejoin(node, "bob");
+}
+
+#[test]
+fn with_a_shared_ca_a_new_node_needs_a_certificate_for_its_host() {
+    let mut site = Site::with_shared_ca(&[]);
+    let node = site.cluster.add(&["--join", &site.cluster.raft_address(1)]);
+    announce(&mut site.root(), 2, site.cluster.raft_address(node));
+
+    for name in ["hostless", "elsewhere"] {
+        let [cert, key] = site.connecting_as(name);
+        site.spawn(node, "node", &[&cert, &key]);
+        wait_until("the decision", || {
+            site.cluster.ready_as(node).is_some() || !site.cluster.is_running(node)
+        });
+        assert!(site.cluster.latest_log(node).contains(NEEDS_HOST));
+    }
+    assert!(site.root().membership().unwrap().reply.records.0[&2].is_announced());
+
+    site.spawn(node, "node", &[]);
+    site.wait_for_data(node);
+}
+
+#[test]
+fn with_a_shared_ca_the_members_reject_a_rejoin_with_a_certificate_for_no_host_or_another() {
+    let mut site = Site::with_shared_ca(&[]);
+    let node = site.join("node");
+
+    for name in ["hostless", "elsewhere"] {
+        // With this flag, the node does not check itself, and leaves the decision to node 1.
+        site.cluster.wipe(node);
+        site.spawn(node, name, &["--peer-cert-allowed-cn=node"]);
+        site.cluster.confirm_rejoin(node);
+        assert_rejected(&mut site.cluster, node, NEEDS_HOST);
+    }
+    site.rejoin(node, "node");
+}
+
+#[test]
+fn with_a_shared_ca_a_member_whose_certificate_lacks_its_host_stays_and_doctor_names_it() {
+    let mut site = Site::with_shared_ca(&[]);
+    let node = site.join("node");
+    let is_named = |site: &Site| {
+        site.cli(1, &["doctor"]).1.contains("node 2: warning: clients and nodes share a CA")
+    };
+    assert!(!is_named(&site));
+
+    // Neither side has seen the other with a better certificate since its start.
+    let [cert, key] = site.connecting_as("hostless");
+    for id in [node, 1] {
+        site.cluster.stop(id);
+    }
+    for id in [1, node] {
+        site.spawn(id, "node", &[&cert, &key]);
+        site.cluster.wait_until_ready(id);
+    }
+
+    site.root().put(b"later", b"v").unwrap();
+    wait_until("the write", || {
+        site.cli(node, &["get", "--consistency=stale", "later"]).0 == Some(0)
+    });
+    wait_until("the finding", || is_named(&site));
+}
+
+#[test]
+fn with_a_shared_ca_a_certificate_without_a_host_learns_no_id_of_a_data_directory() {
+    let mut site = Site::with_shared_ca(&[]);
+    site.join("node");
+
+    for (name, is_told) in [("node", true), ("hostless", false)] {
+        let [cert, key] = ["crt", "key"].map(|it| site.pki.path(&format!("{name}.{it}")));
+        let mut options = Options::default();
+        options.identity = Some(KeyFiles::new(cert, key));
+        options.trusted_ca_file = Some(site.pki.path("ca.crt"));
+        let security = Security::tls(PeerTls::load(options).unwrap());
+
+        let roster = inquire(&site.cluster.raft_address(1), &security, TIMEOUT).unwrap();
+        let ids = [roster.directory, roster.peers[0].directory];
+        assert_eq!(ids.map(|id| id.is_some()), [is_told; 2], "{name}");
+    }
+}
+
+#[test]
+fn with_a_shared_ca_members_whose_certificates_all_lack_their_hosts_can_be_restored() {
+    let mut site = Site::with_shared_ca(&[]);
+    let file = site.pki.path("backup.snap");
+    assert_eq!(site.cli(1, &["snapshot", "save", file.to_str().unwrap()]).0, Some(0));
+
+    site.cluster = Cluster::unstarted(2);
+    for id in 1..=2 {
+        let mut restore = programs::server();
+        restore.args(["restore", "--node-id", &id.to_string(), "--cluster"]);
+        restore.arg(site.cluster.member_list()).arg("--snapshot").arg(&file);
+        assert_eq!(run(restore.arg("--data-dir").arg(site.cluster.data_dir(id))).0, Some(0));
+
+        let [cert, key] = site.connecting_as("hostless");
+        site.spawn(id, "node", &[&cert, &key]);
+    }
+
+    site.wait_for_data(1);
+    site.root().put(b"later", b"v").unwrap();
+}
+
+#[test]
+fn with_separate_cas_or_permitted_names_a_node_connects_without_a_host() {
+    let permitted = "--peer-cert-allowed-cn=node,hostless";
+    for (mut site, flags) in
+        [(Site::with_shared_ca(&[permitted]), &[permitted][..]), (Site::with_separate_cas(), &[])]
+    {
+        let node = site.cluster.add(&["--join", &site.cluster.raft_address(1)]);
+        announce(&mut site.root(), 2, site.cluster.raft_address(node));
+
+        let [cert, key] = site.connecting_as("hostless");
+        site.spawn(node, "node", &[&[&*cert, &*key], flags].concat());
+        site.wait_for_data(node);
+    }
 }
 
 #[test]

@@ -179,7 +179,7 @@ fn the_rules_hold_for_every_parent_and_at_every_depth() {
 
     // An archiver announces itself to the cluster that it follows.
     site.output("@ --context prod lock a -- sh -c 'export -p' > outer");
-    let backup = ". ./outer; exec \"$BACKUP\" run archive --credentials staging";
+    let backup = ". ./outer; exec \"$BACKUP\" run archive --plaintext --credentials staging";
     Process::spawn(&mut site.shell(backup)).wait_for_log("set backup-max-age");
     assert!(site.output("@ --context staging config get backup-max-age").contains("10m"));
 }
@@ -222,7 +222,7 @@ fn the_variables_of_etcdctl_win_if_the_script_has_changed_them() {
     assert_eq!(site.output("@ --context staging get flag"), "up\n");
 
     site.output("@ --context prod lock a -- sh -c 'export -p' > outer");
-    let backup = format!(". ./outer; exec {as_root} \"$BACKUP\" run archive");
+    let backup = format!(". ./outer; exec {as_root} \"$BACKUP\" run archive --plaintext");
     Process::spawn(&mut site.shell(&backup)).wait_for_log("set backup-max-age");
     assert!(site.output("@ --context staging config get backup-max-age").contains("10m"));
 }

@@ -690,7 +690,7 @@ fn a_raft_port_may_be_as_open_as_the_peer_port_of_the_source() {
 }
 
 #[test]
-fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirror() {
+fn an_open_listener_of_a_running_standby_is_reported_and_stops_the_mirror() {
     let files = Files::new();
     let source = files.start(1, &[]);
     let mut standby = files.start(1, &[]);
@@ -712,7 +712,8 @@ fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirro
     let extra = free_address();
     standby.stop(1);
     standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
-    mirror.wait_for_log(&format!("warning: etcd requires TLS, but the listener {extra}"));
+    assert_eq!(mirror.wait_for_exit().code(), Some(2));
+    assert!(mirror.log().contains(&format!("TLS, but the listener {extra}")), "{}", mirror.log());
     assert!(matches!(&exposures()[..], [sentence] if sentence.contains(&extra)));
     assert!(get(&extra, "/metrics").1.contains("kv_standby_more_open 1"));
 
@@ -725,32 +726,21 @@ fn an_open_listener_of_a_running_standby_is_reported_but_does_not_stop_the_mirro
     let [at_source, at_standby] =
         [&source, &standby].map(|it| Kv::with_config(it.endpoints(), files.config("bob")).unwrap());
     at_source.put("later", "1").unwrap();
-    wait_until("the key", || at_standby.get("later").is_ok_and(|pair| pair.is_some()));
+    assert_eq!(run(&mut command).0, Some(2));
+    assert_eq!(at_standby.get("later").unwrap(), None);
 
-    let warning = format!("warning: etcd requires TLS, but the listener {extra}");
-    let dry_run = |standby: &_| run(files.migrate("switch", &source, standby).arg("--dry-run"));
-    let (code, _, said) = dry_run(&standby);
-    assert!(code == Some(2) && said.contains(&extra) && !said.contains(&warning), "{said}");
-
-    mirror.kill();
     let mut mirror = Process::spawn(command.arg("--allow-more-open"));
+    mirror.wait_for_log("both stores are equal");
     wait_until("the waiver", || get(&extra, "/metrics").1.contains("kv_standby_more_open 0"));
-    assert_eq!(exposures(), Vec::<String>::new());
+    let dry_run = |standby: &_| run(files.migrate("switch", &source, standby).arg("--dry-run"));
+    assert_eq!(dry_run(&standby).0, Some(0));
 
-    // A restart forgets the waiver. Neither nodes nor mirrors of version 0.4.0 ever report it.
+    // A restart forgets the waiver.
     mirror.kill();
     standby.stop(1);
     standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
-    let (_, _, said) = dry_run(&standby);
-    assert!(said.contains(&warning), "{said}");
-
-    // A running mirror tells a restarted node only at its next inspection, which the check awaits.
-    let mirror = Process::spawn(&mut files.mirror(&source, &standby));
-    mirror.wait_for_log(&warning);
-    standby.stop(1);
-    standby.restart_with(1, &[&format!("--client-bind=http://{extra}")]);
     let (code, _, said) = dry_run(&standby);
-    assert!(code == Some(2) && said.contains(&extra) && !said.contains(&warning), "{said}");
+    assert!(code == Some(2) && said.contains("add --skip-check exposure"), "{said}");
 }
 
 #[test]

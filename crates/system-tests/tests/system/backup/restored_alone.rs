@@ -1,14 +1,18 @@
-//! Nodes that were restored without a member list never serve as separate clusters.
+//! Nodes that were restored with different member lists never serve as separate clusters.
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
-use kv_testkit::programs::server;
-use kv_testkit::{Cluster, rejected, run, wait_until};
+use kv_client::{BackupOptions, Kv, Options};
+use kv_proto::Watch;
+use kv_testkit::programs::{resolve, server};
+use kv_testkit::{Cluster, TIMEOUT, run, wait_for};
 
-use crate::backup::restore::{everything, one_with_backup};
+use crate::backup::restore::{download, everything, one_with_backup, restore};
 
-const REJECTION: &str = "would serve as a separate cluster";
+const SILENT: &str = "has not reported that it is empty";
+const SERVING: &str = "serves another cluster";
 
 fn restore_alone(cluster: &Cluster, node: usize, file: &Path) {
     let mut command = server();
@@ -21,60 +25,86 @@ fn restore_alone(cluster: &Cluster, node: usize, file: &Path) {
 }
 
 #[track_caller]
-fn assert_is_rejected(cluster: &Cluster, node: usize) {
-    let (code, error) = rejected(&mut cluster.command(node));
-    assert!(code == Some(1) && error.contains(REJECTION), "{error}");
+fn assert_waits(cluster: &mut Cluster, node: usize, other: usize, why: &str) {
+    cluster.spawn(node);
+    cluster.wait_for_log(node, &format!("{} {why}", cluster.raft_address(other)));
+    assert_eq!(cluster.ready_as(node), None);
 }
 
 #[test]
-fn only_the_first_to_start_serves_and_the_others_join_it_once_they_are_empty() {
+fn nodes_that_were_each_restored_alone_wait_until_all_but_one_are_empty() {
     let (old, file) = one_with_backup();
     let mut cluster = Cluster::unstarted(3);
     cluster.numbers().for_each(|node| restore_alone(&cluster, node, &file));
 
-    cluster.restart(2);
-    assert_is_rejected(&cluster, 1);
-    assert_is_rejected(&cluster, 3);
-
-    // A supervisor retries while the serving node restarts.
-    cluster.stop(2);
-    assert_is_rejected(&cluster, 1);
-    cluster.restart(2);
+    assert_waits(&mut cluster, 2, 1, SILENT);
+    assert_waits(&mut cluster, 1, 2, "is starting");
+    assert_waits(&mut cluster, 3, 2, "is starting");
 
     for node in [1, 3] {
         cluster.wipe(node);
-        cluster.restart(node);
     }
+    for node in [1, 3] {
+        cluster.spawn(node);
+    }
+    cluster.numbers().for_each(|node| _ = cluster.wait_until_ready(node));
     cluster.wait_for_voters(&[1, 2, 3]);
     assert_eq!(everything(&mut cluster.client_of(3)), everything(&mut old.client()));
 }
 
 #[test]
-fn at_most_one_of_three_concurrent_starts_succeeds() {
-    let (_old, file) = one_with_backup();
+fn the_operator_confirms_one_node_and_the_others_keep_waiting() {
+    let (old, file) = one_with_backup();
     let mut cluster = Cluster::unstarted(3);
     cluster.numbers().for_each(|node| restore_alone(&cluster, node, &file));
 
-    cluster.numbers().for_each(|node| cluster.spawn(node));
-    let is_rejected = |node: &usize| cluster.log(*node).contains(REJECTION);
-    wait_until("every node to decide", || {
-        cluster.numbers().all(|node| is_rejected(&node) || cluster.ready_as(node).is_some())
-    });
-    assert!(cluster.numbers().filter(is_rejected).count() >= 2);
+    assert_waits(&mut cluster, 2, 3, SILENT);
+    resolve(&cluster.data_dir(2), "--separate");
+    cluster.wait_until_ready(2);
+    assert_eq!(everything(&mut cluster.client_of(2)), everything(&mut old.client()));
+    assert_waits(&mut cluster, 1, 2, SERVING);
+
+    // The confirmed node restarts without another confirmation.
+    cluster.stop(2);
+    assert_waits(&mut cluster, 3, 2, SILENT);
+    cluster.restart(2);
 }
 
 #[test]
-fn join_is_rejected_only_if_the_contact_has_data_of_its_own() {
+fn a_directory_that_is_removed_during_the_wait_is_no_confirmation() {
     let (_old, file) = one_with_backup();
     let mut cluster = Cluster::unstarted(2);
-    for (node, contact) in [(1, 2), (2, 1)] {
-        restore_alone(&cluster, node, &file);
-        let contact = cluster.raft_address(contact);
-        cluster.set_member_flags(node, &["--join", &contact]);
+    restore_alone(&cluster, 1, &file);
+    assert_waits(&mut cluster, 1, 2, SILENT);
+
+    fs::rename(cluster.data_dir(1), cluster.directory().join("old")).unwrap();
+    assert_eq!(cluster.wait_for_exit(1).code(), Some(1));
+    assert!(!cluster.data_dir(1).exists());
+}
+
+#[test]
+fn members_with_the_complete_list_wait_for_one_that_serves_alone() {
+    let (old, file) = one_with_backup();
+    let mut cluster = Cluster::unstarted(3);
+    restore_alone(&cluster, 1, &file);
+    resolve(&cluster.data_dir(1), "--separate");
+    cluster.restart(1);
+
+    for node in [2, 3] {
+        assert_eq!(restore(&cluster, node, &file).0, Some(0));
+        assert_waits(&mut cluster, node, 1, SERVING);
     }
 
-    cluster.restart(1);
-    assert_is_rejected(&cluster, 2);
+    // A supervisor restarts a waiting node while the serving one restarts.
+    cluster.kill(1);
+    cluster.kill(2);
+    assert_waits(&mut cluster, 2, 1, SILENT);
+
+    cluster.wipe(1);
+    assert_eq!(restore(&cluster, 1, &file).0, Some(0));
+    cluster.spawn(1);
+    cluster.numbers().for_each(|node| _ = cluster.wait_until_ready(node));
+    assert_eq!(everything(&mut cluster.client_of(2)), everything(&mut old.client()));
 }
 
 #[test]
@@ -91,17 +121,44 @@ fn nodes_that_share_a_file_with_join_become_one_cluster() {
         let (code, _, warning) = run(&mut restore);
         assert!(code == Some(0) && warning.contains("separate cluster"), "{warning}");
     }
-    cluster.restart(1);
-    assert_is_rejected(&cluster, 2);
+    assert_waits(&mut cluster, 1, 2, SILENT);
+    assert_waits(&mut cluster, 2, 1, "is starting");
 
-    // The rejection ends when the other node is seen to be empty.
-    cluster.stop(1);
+    cluster.kill(1);
     cluster.wipe(1);
     cluster.spawn(1);
-    cluster.wait_for_log(1, "waiting");
-    cluster.restart(2);
     cluster.wait_until_ready(1);
     assert_eq!(everything(&mut cluster.client_of(1)), everything(&mut old.client()));
+}
+
+/// One of the addresses that the client knows stays silent, because the new cluster is smaller.
+#[test]
+fn a_client_of_the_old_cluster_fails_with_a_permanent_error() {
+    let mut cluster = Cluster::start(2);
+    let options = Options { timeout: Duration::from_secs(2) };
+    let kv = Kv::with_options(cluster.endpoints(), options).unwrap();
+    let client = cluster.client();
+    let mut watcher = wait_for("a watch", || kv.watch(Watch::key("key")).ok());
+
+    let file = cluster.directory().join("backup.snap");
+    cluster.wait_for_features();
+    fs::write(&file, download(&client, BackupOptions::default())).unwrap();
+    cluster.kill_all();
+    assert!(kv.get("key").unwrap_err().is_temporary());
+
+    cluster.wipe(1);
+    restore_alone(&cluster, 1, &file);
+    resolve(&cluster.data_dir(1), "--separate");
+    cluster.restart(1);
+
+    let errors = [
+        kv.get("key").unwrap_err(),
+        watcher.next_within(TIMEOUT).unwrap_err(),
+        client.backup(BackupOptions::default()).unwrap_err(),
+    ];
+    for error in errors {
+        assert!(!error.is_temporary() && error.to_string().contains("a new client"), "{error}");
+    }
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn a_backlog_of_expensive_transactions_expires_no_lease_that_is_renewed() {
     for batch in 0..400 {
         let keys: Vec<_> = (0..125).map(|it| format!("key/{batch}/{it}")).collect();
         let puts: Vec<_> = keys.iter().map(|it| Put::new(it.as_bytes(), b"").into()).collect();
-        client.transaction(&Transaction::new([], puts)).unwrap();
+        _ = client.transaction(&Transaction::new([], puts)).unwrap();
     }
 
     let all = Compare::new(b"key/", Operator::Greater, Target::Version(0)).up_to(b"key0");

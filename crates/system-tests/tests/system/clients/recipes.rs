@@ -33,7 +33,7 @@ fn a_watch_has_no_gap_and_no_duplicate_across_leader_changes() {
         scope.spawn(move || {
             for number in 0..COUNT {
                 let key = format!("n/{number:04}");
-                kv.txn().if_missing(&key).put(&key, "").commit().unwrap();
+                _ = kv.txn().if_missing(&key).put(&key, "").commit().unwrap();
                 written.store(number, Ordering::SeqCst);
             }
         });

@@ -220,7 +220,7 @@ fn a_host_with_the_charts_command_line_joins_once_it_is_admitted() {
     cluster.wait_for_voters(&[1, 2, 3, 4]);
 
     // An initial member that was removed returns under a new id, and keeps it after a restart.
-    member(&["remove", "1"]);
+    member(&["remove", "1", &cluster.raft_address(1)]);
     cluster.kill(1);
     cluster.wipe(1);
     cluster.wait_for_voters(&[2, 3, 4]);

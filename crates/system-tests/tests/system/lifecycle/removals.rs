@@ -12,6 +12,7 @@ fn remove(cluster: &Cluster, through: usize, id: u64) -> Result<(), Error> {
 
 fn remove_as_etcd(cluster: &Cluster, through: usize, id: u64) -> Result<(), Failure> {
     let mut client = EtcdClient::connect(&cluster.client_address(through)).unwrap();
+    let id = kv_testkit::etcd::member_id(&mut client, id);
     let path = "/etcdserverpb.Cluster/MemberRemove";
     client.call::<MemberRemoveResponse>(path, &MemberRemoveRequest { id }).map(drop)
 }
@@ -56,6 +57,27 @@ fn a_running_member_is_not_removed_while_the_dead_leader_is_replaced() {
         cluster.client().put(b"key", b"value").unwrap_or_else(|_| panic!("after: {error}"));
         assert!(!cluster.client().membership().unwrap().reply.records.is_removed(1), "{error}");
     }
+}
+
+#[test]
+fn kv_cli_removes_a_running_member_only_at_its_address_and_a_stopped_one_by_its_id() {
+    let mut cluster = Cluster::start(5);
+    cluster.client().transfer_leadership(Some(1)).unwrap();
+    let endpoints = [cluster.client_address(1)];
+    let remove =
+        |words: &[&str]| run(programs::cli(&endpoints).args(["member", "remove"]).args(words));
+
+    for words in [&["2"][..], &["2", &cluster.raft_address(3)]] {
+        let (code, _, why) = remove(words);
+        assert!(code == Some(2) && why.contains(&cluster.raft_address(2)), "{why}");
+    }
+    assert_eq!(members(&cluster, 1), [1, 2, 3, 4, 5]);
+
+    assert_eq!(remove(&["2", &cluster.raft_address(2)]).0, Some(0));
+    assert_eq!(remove(&["3", &cluster.client_address(3)]).0, Some(0));
+    cluster.kill(4);
+    assert_eq!(remove(&["4"]).0, Some(0));
+    assert_eq!(cluster.client_of(1).membership().unwrap().reply.voters, [1, 5]);
 }
 
 /// The removed node never learns of the configuration without it.

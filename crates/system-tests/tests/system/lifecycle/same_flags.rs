@@ -448,7 +448,7 @@ fn assert_serves_everything(cluster: &Cluster) {
     // `Cluster::kv` would wait for the feature level.
     let kv = Kv::with_options(cluster.running_endpoints(), Options { timeout: TIMEOUT }).unwrap();
     kv.lease(Duration::from_mins(1)).unwrap();
-    kv.txn().if_missing("key").put("key", "value").commit().unwrap();
+    _ = kv.txn().if_missing("key").put("key", "value").commit().unwrap();
     assert!(kv.get("key").unwrap().is_some());
 }
 

@@ -22,7 +22,7 @@ fn add(etcd: &AsEtcd, url: String) -> Result<(), String> {
 
 fn remove(etcd: &AsEtcd, id: u64) -> Result<(), String> {
     let method = "/etcdserverpb.Cluster/MemberRemove";
-    let remove = MemberRemoveRequest { id };
+    let remove = MemberRemoveRequest { id: kv_testkit::etcd::member_id(&mut etcd.grpc('a'), id) };
     let removed = etcd.grpc('a').call::<MemberRemoveResponse>(method, &remove);
     removed.map(drop).map_err(|why| format!("{why:?}"))
 }
@@ -129,7 +129,7 @@ fn only_a_changed_flag_replaces_the_peer_urls_of_a_member_update() {
     // Member c misses the update.
     etcd.kill("c");
     let peer_urls = vec![updated, "http://spare.example:1".to_owned()];
-    let update = MemberUpdateRequest { id: 3, peer_urls: peer_urls.clone() };
+    let update = MemberUpdateRequest { id: etcd.members('a')[2].id, peer_urls: peer_urls.clone() };
     // The killed member may have been the leader.
     wait_for_ok("the update", || {
         etcd.grpc('a').call::<MemberUpdateResponse>("/etcdserverpb.Cluster/MemberUpdate", &update)
@@ -205,7 +205,7 @@ fn a_started_member_without_etcds_flags_and_without_a_name_gets_the_default_name
         let has_default_name = || {
             let mut members = etcd.members('a').into_iter();
             let member = members.find(|it| it.peer_urls == [etcd.peer_url(name)])?;
-            (member.name == format!("node{}", member.id)).then_some(())
+            (member.name == format!("node{}", member.id & 0xffff_ffff)).then_some(())
         };
         wait_for("the default name", has_default_name);
     }
@@ -219,7 +219,7 @@ fn a_member_from_member_add_has_no_name_while_it_catches_up() {
 
     // This is the first thing that the member does when it starts.
     let join = MemberCommand::Add {
-        id: etcd.members('a')[1].id,
+        id: etcd.members('a')[1].id & 0xffff_ffff,
         raft_address: etcd.peer_address('b'),
         client_address: etcd.client_address('b'),
         role: NewMember::Voter,

@@ -4,17 +4,23 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
+use kv_proto::{Revision, Watch};
 use kv_testkit::faults::SmallDisk;
 use kv_testkit::http::get;
-use kv_testkit::{programs, run, wait_for};
+use kv_testkit::{TIMEOUT, programs, run, wait_for};
 
+use crate::backup::restore::FIFTEEN_DIGITS;
 use crate::migration::fixtures::{AsEtcd, EXISTING, unpack};
 use crate::migration::takeover::{AGED, has_placeholder, value};
 
 const RESTORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/etcd-restored.tar.gz");
 
 const DISK_MEGABYTES: usize = 64;
+
+/// The samples `a`, `b` and `c` have fixed peer ports.
+static SAMPLE_PORTS: Mutex<()> = Mutex::new(());
 
 /// Replaces `member/` with that of a sample, in which the key `state` is `good`.
 fn restore(etcd: &AsEtcd, name: char, sample: &str) {
@@ -126,8 +132,39 @@ fn a_member_directory_on_another_disk_stays_there() {
 }
 
 #[test]
-fn a_member_directory_may_be_a_mount_point() {
+fn a_node_does_not_begin_beside_a_volume_that_is_mounted_only_at_member() {
     let mut etcd = AsEtcd::new();
+    let data = etcd.data_dir('a');
+    let _disk = SmallDisk::mount(&data.join("member"), DISK_MEGABYTES);
+
+    assert!(etcd.rejected('a', "a", &[]).contains("mount the volume at"));
+    restore_in_place(&etcd);
+    assert!(etcd.rejected('a', "a", &[]).contains("mount the volume at"));
+    assert!(names(&data) == ["member"] && !has_placeholder(&data));
+}
+
+#[test]
+fn a_node_that_has_its_data_beside_such_a_volume_keeps_running() {
+    let mut etcd = AsEtcd::new();
+    let member = etcd.data_dir('a').join("member");
+    etcd.start("a", "a", &[]);
+    etcd.kv('a').put("state", "current").unwrap();
+    etcd.stop('a');
+
+    let saved = etcd.directory().join("saved");
+    copy(&member, &saved);
+    let _disk = SmallDisk::mount(&member, DISK_MEGABYTES);
+    copy(&saved, &member);
+
+    etcd.start("a", "a", &[]);
+    assert_eq!(state(&etcd, 'a'), "current");
+    etcd.wait_for_log('a', "mount the volume at");
+}
+
+#[test]
+fn a_member_directory_may_be_a_mount_point_within_another_volume() {
+    let mut etcd = AsEtcd::new();
+    let _outer = SmallDisk::mount(&etcd.data_dir('a'), 2 * DISK_MEGABYTES);
     let member = etcd.data_dir('a').join("member");
     let _disk = SmallDisk::mount(&member, DISK_MEGABYTES);
 
@@ -200,7 +237,7 @@ fn a_restore_under_a_running_node_counts_at_its_next_start() {
     etcd.wait_until_serving("ab");
     etcd.kill("ab");
 
-    etcd.start("a", "ab", &[]);
+    etcd.start("a", "a", &[]);
     assert_eq!(state(&etcd, 'a'), "good");
 }
 
@@ -267,6 +304,7 @@ fn a_member_directory_that_restores_nothing_stops_the_start() {
 
 #[test]
 fn a_restore_takes_effect_with_a_majority_also_on_one_machine_after_the_other() {
+    let _turn = SAMPLE_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let mut etcd = AsEtcd::with_peer_ports([61_031, 61_032, 61_033]);
     let spawn_restored = |etcd: &mut AsEtcd, name: char| {
         restore(etcd, name, &name.to_string());
@@ -331,7 +369,7 @@ fn a_limit_above_the_maximum_is_capped_from_the_first_request_on_and_is_reported
 }
 
 #[test]
-fn a_restore_ignores_an_old_wal_dir_and_names_the_clients_to_restart() {
+fn a_restore_ignores_an_old_wal_dir() {
     let mut etcd = AsEtcd::new();
     unpack(AGED, etcd.directory());
     restore(&etcd, 'a', "alone");
@@ -339,5 +377,91 @@ fn a_restore_ignores_an_old_wal_dir_and_names_the_clients_to_restart() {
     etcd.start("a", "a", &["--wal-dir=a.wal"]);
 
     assert_eq!(state(&etcd, 'a'), "good");
-    etcd.wait_for_log('a', "restart Patroni");
+}
+
+#[test]
+fn members_that_etcdutl_has_restored_alone_wait_until_all_but_one_are_empty() {
+    let mut etcd = AsEtcd::new();
+    for name in "abc".chars() {
+        restore(&etcd, name, "alone");
+    }
+
+    etcd.spawn("a", "abc", &[]);
+    etcd.wait_for_log('a', "has not reported that it is empty");
+    etcd.spawn("bc", "abc", &[]);
+    for name in "abc".chars() {
+        let log = etcd.wait_for_log(name, "may have data of its own");
+        assert!(!log.contains("ready to serve") && !has_placeholder(&etcd.data_dir(name)));
+    }
+
+    // A waiting node does not go on with a snapshot that has been replaced.
+    restore(&etcd, 'b', "alone");
+    assert!(etcd.wait_for_failure('b').contains("start again"));
+
+    etcd.kill("c");
+    for name in "bc".chars() {
+        fs::remove_dir_all(etcd.data_dir(name)).unwrap();
+    }
+    etcd.spawn("bc", "abc", &EXISTING);
+    etcd.wait_until_serving("a");
+    assert_eq!(state(&etcd, 'a'), "good");
+}
+
+/// As under kubeadm, the flags of `a` list only itself, and it needs no confirmation.
+#[test]
+fn a_member_that_was_restored_alone_and_a_restored_majority_never_both_serve() {
+    let _turn = SAMPLE_PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut etcd = AsEtcd::with_peer_ports([61_031, 61_032, 61_033]);
+    let serving =
+        |etcd: &AsEtcd, name| format!("{} serves another cluster", etcd.peer_address(name));
+    let restore_all = |etcd: &AsEtcd| {
+        for (name, sample) in [('a', "alone"), ('b', "b"), ('c', "c")] {
+            restore(etcd, name, sample);
+        }
+    };
+
+    restore_all(&etcd);
+    etcd.start("a", "a", &[]);
+    etcd.spawn("bc", "abc", &[]);
+    let rival = serving(&etcd, 'a');
+    wait_for("the converting member to wait", || {
+        "bc".chars().find(|name| etcd.wait_for_log(*name, "taking over").contains(&rival))
+    });
+    etcd.kill("abc");
+
+    // In the other order, `a` learns of the cluster from its calls.
+    restore_all(&etcd);
+    etcd.start("bc", "abc", &[]);
+    etcd.spawn("a", "a", &[]);
+    assert!(!etcd.wait_for_log('a', &serving(&etcd, 'b')).contains("ready to serve"));
+}
+
+#[test]
+fn revisions_and_the_term_rise_with_each_restore_but_not_with_a_restart() {
+    let mut etcd = AsEtcd::new();
+    let numbers = |etcd: &AsEtcd| {
+        let header = etcd.kv('a').with(|client| client.put(b"key", b"")).unwrap().header;
+        (header.revision.get(), header.term)
+    };
+
+    restore(&etcd, 'a', "alone");
+    etcd.start("a", "a", &[]);
+    let (first, term) = numbers(&etcd);
+    assert!((1_000_000_000..FIFTEEN_DIGITS).contains(&first) && term > 1000, "{first} {term}");
+
+    etcd.kill("a");
+    etcd.start("a", "a", &[]);
+    let (seen, _) = numbers(&etcd);
+    assert_eq!(seen, first + 1);
+
+    etcd.kill("a");
+    restore(&etcd, 'a', "alone");
+    etcd.start("a", "a", &[]);
+    let (second, later_term) = numbers(&etcd);
+    assert!(second > seen + 1 && later_term >= term, "{second} {later_term}");
+
+    let mut watch = Watch::key("key");
+    watch.options.from = Some(Revision::new(seen + 1));
+    let end = etcd.kv('a').watch(watch).and_then(|mut it| it.next_within(TIMEOUT)).unwrap_err();
+    assert!(end.to_string().contains("compacted"), "{end}");
 }

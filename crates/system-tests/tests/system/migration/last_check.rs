@@ -34,8 +34,16 @@ fn a_forgotten_writer_fails_an_import_without_input_which_stays_resumable() {
     assert!(new.kv().put("early", "").is_err());
 
     let words = ["import", "--now", "--from-etcd", &old.client_address(1)];
+    let mut second = Process::spawn(programs::cli(&new.endpoints()).args(words));
+    wait_for("the second import to exit", || {
+        writer.put("late", "").unwrap();
+        second.exit_status()
+    });
+    assert!(second.log().contains("add --skip-check clients"), "{}", second.log());
+    assert!(new.kv().put("early", "").is_err());
+
     let (code, _, err) = run(programs::cli(&new.endpoints()).args(words));
-    assert!(code == Some(0) && err.contains("warning: --now"), "{err}");
+    assert_eq!(code, Some(0), "{err}");
     assert_eq!(new.kv().get("late").unwrap(), writer.get("late").unwrap());
 }
 

@@ -274,6 +274,40 @@ fn a_source_that_was_restored_with_a_bumped_revision_deletes_nothing() {
     }
 }
 
+/// Returns a standby with the keys `a` and `b`, whose source has since dropped one in a jump.
+fn after_a_small_bump(dropped: &str) -> Stores {
+    let stores = Stores::start();
+    let mut source = ScriptedMirror::attach(stores.source.client());
+    source.finish_copy(1, &[]);
+    source.follow(&[(2, "a", Some("1")), (3, "b", Some("1"))]);
+    stores.mirror().kill();
+    source.finish_copy(10_002, &[(4, dropped, None)]);
+    stores
+}
+
+#[test]
+fn a_mirror_that_starts_after_a_small_bump_drops_the_newest_key_only_on_the_operators_word() {
+    let stores = after_a_small_bump("b");
+    // The statement of an earlier occasion does not count.
+    for flags in [&[][..], &[], &["--not-restored-since=2"]] {
+        let mut mirror = Process::spawn(stores.command().args(flags));
+        mirror.wait_for_log("once with --not-restored-since 3");
+        assert_eq!(mirror.wait_for_exit().code(), Some(3));
+        assert!(stores.standby.client().get(b"b").unwrap().reply.is_some());
+    }
+
+    let _mirror = Process::spawn(stores.command().arg("--not-restored-since=3"));
+    stores.assert_equal_at(Revision::new(10_002));
+    wait_until("no problem", || stores.state().problem.is_none());
+}
+
+#[test]
+fn a_source_that_has_the_newest_key_has_really_deleted_an_older_one() {
+    let stores = after_a_small_bump("a");
+    let _mirror = stores.mirror();
+    stores.assert_equal_at(Revision::new(10_002));
+}
+
 #[test]
 fn a_running_mirror_notices_a_restore_with_a_small_bump() {
     let mut stores = Stores::start();
@@ -375,6 +409,22 @@ fn users_are_mirrored_and_the_mirror_keeps_its_login() {
 
     root.put(b"a", b"1").unwrap();
     wait_until("the key", || reader.get(b"a").is_ok_and(|answer| answer.reply.is_some()));
+}
+
+#[test]
+fn a_mirror_that_the_source_locks_out_leaves_no_open_standby() {
+    let stores = Stores::start();
+    stores.put("a", "1");
+    let mut root = users::add_users(&stores.source);
+    let mut mirror = stores.mirror();
+
+    root.change_auth(AuthCommand::Enable).unwrap();
+    assert!(!mirror.wait_for_exit().success());
+    assert!(stores.standby.client().get(b"a").unwrap_err().rpc_error().unwrap().needs_login());
+
+    let mut command = stores.command();
+    Process::spawn(command.arg("--etcd-user=root").env("ETCDCTL_PASSWORD", PASSWORD))
+        .wait_for_log(EQUAL);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use kv_client::{BackupOptions, Client, Options};
-use kv_testkit::programs::server;
+use kv_testkit::programs::{resolve, server};
 use kv_testkit::{TIMEOUT, rejected, run, wait_until};
 
 use crate::backup::restore::download;
@@ -47,21 +47,25 @@ fn restore_without_flags(etcd: &AsEtcd, name: char) {
 }
 
 #[test]
-fn of_the_members_that_were_restored_without_flags_only_the_first_to_start_serves() {
+fn of_the_members_that_were_restored_without_flags_only_the_confirmed_one_serves() {
     let mut etcd = three_with_backup();
     etcd.kill("ab");
 
-    // The old member that still runs does not prevent the start.
     restore_without_flags(&etcd, 'b');
-    etcd.start("b", "abc", &[]);
+    etcd.spawn("b", "abc", &[]);
+    etcd.wait_for_log('b', &format!("{} has data of its own", etcd.peer_address('c')));
     etcd.kill("c");
+    resolve(&etcd.data_dir('b'), "--separate");
+    etcd.wait_until_serving("b");
 
     // As under kubeadm, the first member's flags do not name the node that serves.
     for (name, initial) in [('a', "a"), ('c', "abc")] {
         restore_without_flags(&etcd, name);
-        let error = etcd.rejected(name, initial, &[]);
-        assert!(error.contains("would serve as a separate cluster"), "{error}");
-        assert!(error.contains("--initial-cluster-state=existing"), "{error}");
+        etcd.spawn(&name.to_string(), initial, &[]);
+        let serving = format!("{} serves another cluster", etcd.peer_address('b'));
+        let log = etcd.wait_for_log(name, &serving);
+        assert!(log.contains("--initial-cluster-state=existing"), "{log}");
+        etcd.kill(&name.to_string());
     }
 
     // Both remedies of the message work.
@@ -69,7 +73,7 @@ fn of_the_members_that_were_restored_without_flags_only_the_first_to_start_serve
     etcd.start("c", "abc", &EXISTING);
     assert!(client(&etcd, 'c').get(b"before").unwrap().reply.is_some());
 
-    fs::remove_file(etcd.data_dir('a').join("restored-alone")).unwrap();
+    resolve(&etcd.data_dir('a'), "--separate");
     etcd.start("a", "a", &[]);
 }
 
@@ -91,8 +95,11 @@ fn three_members_are_restored_as_one_cluster_or_not_at_all() {
         command.args(["--cluster", &etcd.peer_address(name)]);
         assert_eq!(run(command.arg("--data-dir").arg(etcd.data_dir(name))).0, Some(0));
     }
+    resolve(&etcd.data_dir('a'), "--separate");
     etcd.start("a", "abc", &[]);
-    assert!(etcd.rejected('b', "abc", &[]).contains("has data of its own"));
+    etcd.spawn("b", "abc", &[]);
+    etcd.wait_for_log('b', "serves another cluster");
+    etcd.kill("b");
 
     fs::remove_dir_all(etcd.data_dir('b')).unwrap();
     etcd.start("b", "abc", &EXISTING);

@@ -2,14 +2,14 @@
 //! show traits of etcd that a Quorate source lacks.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{net, thread};
 
 use h2::RecvStream;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use http::{Request, Response};
-use kv_gateway::etcd::messages::{RangeRequest, WatchResponse};
+use kv_gateway::etcd::messages::{MemberListResponse, RangeRequest, WatchResponse};
 use prost::Message;
 use prost::bytes::{Buf, Bytes, BytesMut};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,6 +39,7 @@ struct Shared {
     hook: Box<dyn Fn(Read) + Send + Sync>,
     max_page_bytes: AtomicUsize,
     largest_page_bytes: AtomicUsize,
+    hides_members: AtomicBool,
     disconnection: Notify,
 }
 
@@ -53,6 +54,7 @@ impl SourceProxy {
             hook: Box::new(hook),
             max_page_bytes: usize::MAX.into(),
             largest_page_bytes: 0.into(),
+            hides_members: false.into(),
             disconnection: Notify::new(),
         });
         let served = Arc::clone(&shared);
@@ -68,6 +70,11 @@ impl SourceProxy {
 
     pub(super) fn largest_page_bytes(&self) -> usize {
         self.shared.largest_page_bytes.load(Ordering::SeqCst)
+    }
+
+    /// Lists neither the members nor the cluster's ID, like `etcd grpc-proxy`.
+    pub(super) fn hide_members(&self) {
+        self.shared.hides_members.store(true, Ordering::SeqCst);
     }
 
     /// Closes all connections.
@@ -147,7 +154,13 @@ async fn forward(
 
     let mut out = responder.send_response(Response::from_parts(head, ()), false)?;
     while let Some(message) = next {
-        let message = if method == "Watch" { lengthen_keys(message)? } else { message };
+        let message = match &*method {
+            "Watch" => lengthen_keys(message)?,
+            "MemberList" if shared.hides_members.load(Ordering::SeqCst) => {
+                MemberListResponse::default().encode_to_vec().into()
+            }
+            _ => message,
+        };
         out.send_data(framed(&message), false)?;
         next = responses.next().await?;
     }

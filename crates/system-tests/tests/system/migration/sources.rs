@@ -221,6 +221,50 @@ fn no_value_is_copied_while_the_users_are_known_to_be_outdated() {
 }
 
 #[test]
+fn the_standby_requires_a_login_before_the_users_are_downloaded() {
+    let stores = Stores::start();
+    stores.put("ann/key", "1");
+    let (reached, is_reached) = bounded(1);
+    let (proceed, may_proceed) = bounded::<()>(0);
+    let proxy = SourceProxy::start(stores.source.client_address(1), move |read| {
+        if let Read::Snapshot = read {
+            let _ = reached.try_send(());
+            let _ = may_proceed.recv();
+        }
+    });
+    let mirror = || {
+        let mut command = stores.command();
+        command.args(["--from-etcd", &proxy.address, "--etcd-user=root"]);
+        Process::spawn(command.env("ETCDCTL_PASSWORD", users::PASSWORD))
+    };
+    mirror().wait_for_log(EQUAL);
+
+    users::enable_auth(&stores.source);
+    let mut interrupted = mirror();
+    is_reached.recv_timeout(TIMEOUT).unwrap();
+    let denial = stores.standby.client().get(b"ann/key").unwrap_err();
+    assert!(denial.rpc_error().unwrap().needs_login());
+
+    // The next mirror can still log in, and knows that the users are incomplete.
+    interrupted.kill();
+    drop(proceed);
+    mirror().wait_for_log(EQUAL);
+    let mut ann = Client::with_config(stores.standby.endpoints(), users::config("ann")).unwrap();
+    assert!(ann.get(b"ann/key").unwrap().reply.is_some());
+}
+
+#[test]
+fn a_mirror_through_a_grpc_proxy_leaves_the_cluster_new() {
+    let stores = Stores::start();
+    let proxy = SourceProxy::start(stores.source.client_address(1), drop);
+    proxy.hide_members();
+
+    let (code, _, said) = run(stores.command().args(["--from-etcd", &proxy.address]));
+    assert!(code == Some(2) && said.contains("etcd's own client URLs"), "{said}");
+    stores.mirror();
+}
+
+#[test]
 fn no_value_overtakes_a_change_of_the_users_during_a_copy_or_a_download() {
     let stores = Stores::start();
     fill(&stores, "key", KEYS, 10);

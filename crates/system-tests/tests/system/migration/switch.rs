@@ -168,12 +168,73 @@ fn a_switch_in_two_commands_keeps_its_history_and_its_lingering_mirror() {
 
 #[test]
 fn a_switch_that_is_run_again_notices_a_change_of_users_during_the_freeze() {
-    let site = Site::new(1);
+    let mut site = Site::new(1);
     succeeds(site.migrate(&["switch", "--freeze-only"]));
+    // Otherwise the mirror could notice the change first.
+    site.mirror.kill();
     site.source.client().change_auth(AuthCommand::AddRole { name: "late".into() }).unwrap();
 
     fails(site.migrate(&["switch", "--freeze-only"]), "users have changed");
     assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+#[test]
+fn a_change_of_the_users_after_the_drain_stops_the_switch() {
+    let mut site = Site::new(1);
+    let mut switch = site.drain();
+    site.mirror.kill();
+    site.source.client().change_auth(AuthCommand::AddRole { name: "late".into() }).unwrap();
+
+    switch.wait_for_log("users have changed since the drain");
+    assert!(!switch.wait_for_exit().success());
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+}
+
+#[test]
+fn a_change_of_the_users_between_two_commands_keeps_the_second_from_opening_the_standby() {
+    let mut site = Site::new(1);
+    let (_, _, output) = run(&mut site.migrate(&["switch", "--freeze-only"]));
+    site.source.client().change_auth(AuthCommand::AddRole { name: "late".into() }).unwrap();
+    site.mirror.wait_for_log("the switch is cancelled");
+
+    site.source.kill_all();
+    fails(printed(&output, "has exited"), "gone for good");
+    assert_eq!(site.phase(), Phase::Mirroring);
+}
+
+/// The switch dials no peer port on another host than that of the client URL.
+fn site_with_hidden_peer_port() -> Site {
+    let mut source = Cluster::unstarted(1);
+    let name = source.client_address(1).replace("127.0.0.1", "localhost");
+    source.restart_with(1, &["--client-advertise", &name]);
+
+    let mut site = Site::of(source, Cluster::start(1));
+    site.mirror_from(&name);
+    site
+}
+
+#[test]
+fn a_graceful_stop_whose_end_cannot_be_seen_needs_a_statement() {
+    let mut site = site_with_hidden_peer_port();
+    let mut switch = site.drain();
+    site.source.stop(1);
+
+    switch.wait_for_log("it has begun a graceful shutdown");
+    assert_eq!(site.phase(), Phase::Drained);
+    switch.kill();
+    succeeds(printed(&switch.log(), "and run"));
+    assert_eq!(site.phase(), Phase::Open);
+}
+
+#[test]
+fn a_kill_needs_no_peer_port_and_a_graceful_stop_nothing_else() {
+    let site = site_with_hidden_peer_port();
+    succeeds(site.migrate(&["switch", "--stop-source", &site.kill_command([1])]));
+
+    let mut site = Site::new(1);
+    let mut switch = site.drain();
+    site.source.stop(1);
+    assert!(switch.wait_for_exit().success());
 }
 
 #[test]
@@ -466,8 +527,7 @@ fn a_cancellation_names_the_addresses_that_still_lead_to_the_standby() {
 #[test]
 fn no_statement_promotes_a_standby_whose_mirror_still_reads_the_source() {
     let mut site = Site::new(1);
-    let output = site.drain().log();
-    succeeds(printed(&output, "to cancel it"));
+    let name = state(&site.standby.kv()).source.members.remove(0).name;
 
     // The test plays a mirror on another host, which alone can reach the source.
     site.mirror.kill();
@@ -475,7 +535,7 @@ fn no_statement_promotes_a_standby_whose_mirror_still_reads_the_source() {
     let progress = Step::Progress { source_revision: Revision::FRESH, lag_millis: Some(0) };
     send(&site.standby, &progress);
 
-    let mut promotion = Process::spawn(&mut printed(&output, "has exited"));
+    let mut promotion = Process::spawn(&mut site.migrate(&["promote", "--assume-down", &name]));
     wait_until("the promotion to exit", || {
         send(&site.standby, &progress);
         promotion.exit_status().is_some()
@@ -517,12 +577,14 @@ fn a_failed_check_freezes_nothing() {
     succeeds(site.migrate(&["switch", "--dry-run"]));
     fails(site.migrate(&["switch", "--assume-down", "typo"]), "has no member");
 
-    let raise = AlarmCommand::Raise { kind: Alarm::Corrupt, member: 1, clears_itself: false };
+    // Both APIs show an ID of this size in the same way.
+    let corrupt = 0x8e9e_05c5_2164_694d;
+    let raise = AlarmCommand::Raise { kind: Alarm::Corrupt, member: corrupt, clears_itself: false };
     site.source.client().change_alarms(raise).unwrap();
     fails(site.migrate(&["switch"]), "repair the source");
     succeeds(site.migrate(&["switch", "--cancel"]));
-    assert_eq!(site.alarms(), [1]);
-    let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: 1 };
+    assert_eq!(site.alarms(), [corrupt]);
+    let disarm = AlarmCommand::Disarm { kind: Alarm::Corrupt, member: corrupt };
     site.source.client().change_alarms(disarm).unwrap();
 
     succeeds(site.migrate(&["freeze"]));
@@ -530,7 +592,7 @@ fn a_failed_check_freezes_nothing() {
     succeeds(site.migrate(&["freeze", "--cancel"]));
 
     site.standby.set(Setting::MaxTxnOps, 2);
-    source.txn().put("a", "").put("b", "").put("c", "").commit().unwrap();
+    _ = source.txn().put("a", "").put("b", "").put("c", "").commit().unwrap();
     site.wait_for_key("c");
     fails(site.migrate(&["switch"]), "config set max-txn-ops");
 

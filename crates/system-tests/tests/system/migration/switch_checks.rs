@@ -21,7 +21,7 @@ use kv_testkit::{Cluster, Process, TIMEOUT, grpc, programs, run, wait_for_ok};
 use rcgen::SanType;
 use serde_json::Value;
 
-use super::site::{Site, fails, migrate, state, succeeds};
+use super::site::{Site, fails, state, succeeds};
 use crate::pki::{Authority, Pki};
 
 /// Returns the warnings of one check, from a dry run that must succeed.
@@ -82,15 +82,14 @@ fn the_limits_of_the_source_are_measured_without_a_write() {
     assert_eq!(site.source.kv().put("next", "").unwrap().get(), revision.get() + 3);
 }
 
-#[test]
-fn members_with_different_hashes_stop_the_switch_before_the_freeze() {
-    // Clients reach the third member through a relay, which falsifies the hash once that is known.
+/// Clients reach the third member through a relay, which falsifies some bytes once those are set.
+fn source_with_a_liar() -> (Cluster, Relay, Arc<OnceLock<Vec<u8>>>) {
     let mut source = Cluster::unstarted(3);
-    let true_hash = Arc::<OnceLock<Vec<u8>>>::default();
-    let known = Arc::clone(&true_hash);
+    let truth = Arc::<OnceLock<Vec<u8>>>::default();
+    let known = Arc::clone(&truth);
     let relay = Relay::rewriting(source.client_address(3), move |bytes| {
-        let Some(hash) = known.get() else { return };
-        if let Some(start) = bytes.windows(hash.len()).position(|window| window == hash) {
+        let Some(truth) = known.get() else { return };
+        if let Some(start) = bytes.windows(truth.len()).position(|window| window == truth) {
             bytes[start + 1] ^= 1;
         }
     });
@@ -100,7 +99,12 @@ fn members_with_different_hashes_stop_the_switch_before_the_freeze() {
     flags.extend(["--client-advertise".into(), relay.address()]);
     source.set_member_flags(3, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     source.start_all();
+    (source, relay, truth)
+}
 
+#[test]
+fn members_with_different_hashes_stop_the_switch_before_the_freeze() {
+    let (source, _relay, true_hash) = source_with_a_liar();
     let site = Site::of(source, Cluster::start(1));
     assert_eq!(site.warnings("hashes"), "");
 
@@ -121,25 +125,36 @@ fn members_with_different_hashes_stop_the_switch_before_the_freeze() {
 }
 
 #[test]
-fn a_large_source_is_not_hashed_because_that_stalls_its_writes() {
-    let source = Cluster::start(2);
+fn the_members_of_a_large_source_are_compared_key_by_key_because_a_hash_stalls_their_writes() {
+    let (source, _relay, true_value) = source_with_a_liar();
     let mut client = source.client();
+    // The history makes the database large, and leaves little to copy.
     for number in 0..65 {
-        client.put(&key(number), &incompressible(number, 1 << 20)).unwrap();
+        client.put(&key(number % 2), &incompressible(number, 1 << 20)).unwrap();
     }
+    client.put(&key(0), b"").unwrap();
+    client.put(&key(1), b"").unwrap();
+    client.put(b"owner", b"the true value").unwrap();
 
-    let address = source.client_address(1);
-    let survey = succeeds(migrate(&address, &["check", "--from-etcd", &address]));
-    assert_has(&survey, "run 'etcdctl endpoint hashkv --cluster' when a pause is harmless");
-    for node in [1, 2] {
-        let metrics = get(&source.client_address(node), "/metrics").1;
+    let site = Site::of(source, Cluster::start(1));
+    assert_eq!(site.warnings("hashes"), "");
+    let survey = site.check_source(&site.source.client_address(1));
+    assert_has(&survey, "'kv-cli migrate switch --dry-run' compares them");
+
+    true_value.set(b"the true value".into()).unwrap();
+    let stop = site.kill_command([1, 2, 3]);
+    fails(site.migrate(&["switch", "--stop-source", &stop]), "in 1 keys, such as \"owner\"");
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+
+    for node in [1, 2, 3] {
+        let metrics = get(&site.source.client_address(node), "/metrics").1;
         let mut calls = metrics.lines().filter(|line| line.contains("\"HashKV\""));
         assert!(calls.all(|line| line.ends_with(" 0")), "{metrics}");
     }
 }
 
 #[test]
-fn keys_of_api_v2_are_a_warning() {
+fn keys_of_api_v2_stop_a_switch_and_an_import() {
     let mut site = Site::new(1);
     assert_eq!(site.warnings("api-v2"), "");
 
@@ -148,10 +163,20 @@ fn keys_of_api_v2_are_a_warning() {
     assert_has(&site.check_source(&relay.address()), "keys of its API v2");
 
     site.mirror_from(&relay.address());
-    assert_has(&site.warnings("api-v2"), "keys of its API v2");
+    let stop = site.kill_command([1]);
+    fails(site.migrate(&["switch", "--stop-source", &stop]), "add --skip-check api-v2");
+    assert_eq!((site.phase(), site.alarms()), (Phase::Mirroring, vec![]));
+    succeeds(site.migrate(&["switch", "--dry-run", "--skip-check=api-v2"]));
 
-    let waived = site.migrate(&["switch", "--skip-check=api-v2"]);
-    assert_eq!(warnings(waived, "api-v2"), "");
+    let new = Cluster::start(1);
+    let import = |flags: &[&str]| {
+        let mut command = programs::cli(&new.endpoints());
+        command.args(["import", "--now", "--from-etcd", &relay.address()]).args(flags);
+        command
+    };
+    fails(import(&[]), "add --skip-check api-v2");
+    assert_eq!(new.kv().count("").unwrap(), 0);
+    succeeds(import(&["--skip-check=api-v2,clients"]));
 }
 
 #[test]
@@ -305,7 +330,9 @@ fn a_standby_that_ignores_the_users_of_certificates_is_not_ready() {
 
     site.source.stop(1);
     site.source.restart(1);
-    assert_has(&warnings(site.migrate("switch"), "logins"), "remove --client-cert-auth");
+    let mut dry_run = site.migrate("switch");
+    dry_run.arg("--dry-run");
+    fails(dry_run, "remove --client-cert-auth");
 }
 
 #[test]

@@ -54,6 +54,26 @@ fn the_check_warns_of_data_that_a_takeover_would_miss() {
 }
 
 #[test]
+fn keys_of_api_v2_stop_a_takeover_only_if_etcd_has_served_them() {
+    let etcd = AsEtcd::new();
+    unpack(AGED, etcd.directory());
+    let with_api_v2 = |etcd: &AsEtcd, flags: &[&str]| {
+        run(etcd.command('a', "a").env("ETCD_ENABLE_V2", "true").args(flags))
+    };
+
+    for last in ["--check-config", "--force-new-cluster"] {
+        let (code, _, said) = with_api_v2(&etcd, &["--wal-dir=a.wal", last]);
+        assert!(code != Some(0) && said.contains("remove ETCD_ENABLE_V2"), "{said}");
+    }
+    assert_only_warning(&warnings(&etcd, &["--wal-dir=a.wal".into()]), "/network/config");
+
+    // An installer may set the variable for every cluster.
+    let unused = AsEtcd::new();
+    install(&unused, 'a', "a");
+    assert_eq!(with_api_v2(&unused, &["--check-config"]).0, Some(0));
+}
+
+#[test]
 fn the_check_warns_of_a_full_disk() {
     let etcd = AsEtcd::new();
     let disk = SmallDisk::mount(&etcd.data_dir('a'), 4);

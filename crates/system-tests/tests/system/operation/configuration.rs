@@ -77,6 +77,30 @@ fn the_configuration_is_printed_with_its_origins_and_can_be_read_again() {
 }
 
 #[test]
+fn the_duration_of_a_setting_needs_a_unit_wherever_it_is_given() {
+    let directory = TempDir::new().unwrap();
+    let check = |file: &str, flags: &[&str], variables: &[(&str, &str)]| {
+        let mut command = with_file(&directory, file);
+        let (code, _, said) =
+            run(command.args(flags).envs(variables.iter().copied()).arg("--check-config"));
+        (code, said.contains("the unit is missing"))
+    };
+
+    for (value, expected) in [("7200", (Some(2), true)), ("72h", (Some(0), false))] {
+        assert_eq!(check(&format!("keep-time = '{value}'"), &[], &[]), expected);
+        assert_eq!(check("", &["--keep-time", value], &[]), expected);
+        assert_eq!(check("", &[], &[("KV_KEEP_TIME", value)]), expected);
+        for name in ["keep-time", "auth-token-ttl", "backup-max-age"] {
+            assert_eq!(check("", &["--set", &format!("{name}={value}")], &[]), expected);
+        }
+    }
+    assert_eq!(check("", &["--quota", "8"], &[]), (Some(2), true));
+
+    let timing = ["--keep-time=0", "--heartbeat-interval=20"];
+    assert_eq!(check("", &timing, &[]), (Some(0), false));
+}
+
+#[test]
 fn a_check_ends_with_0_or_names_the_line() {
     let directory = TempDir::new().unwrap();
     let check = |text: &str| {

@@ -137,7 +137,7 @@ fn a_plan_judges_a_long_value_by_all_of_its_bytes() {
     client.put(b"/registry/a/b", object("A").as_bytes()).unwrap();
     let revision = client.put(b"/registry/a/b", object("B").as_bytes()).unwrap().header.revision;
 
-    let request = json!({ "revision": revision.to_string(), "skipsKubernetes": true });
+    let request = json!({ "revision": revision.to_string() });
     let (_, plan) = console_call(&cluster.client_address(1), None, "plan", &request);
     assert_eq!(plan["kubernetes"].as_array().map(Vec::len), Some(1), "{plan}");
 }

@@ -9,8 +9,9 @@ use kv_testkit::{Cluster, programs, run, wait_until};
 fn raise_alarm(cluster: &Cluster, id: usize) {
     let action = AlarmAction::Activate as i32;
     let alarm = AlarmType::Nospace as i32;
-    let request = AlarmRequest { action, alarm, member_id: id as u64 };
     let mut client = Client::connect(&cluster.client_address(id)).unwrap();
+    let member_id = kv_testkit::etcd::member_id(&mut client, id as u64);
+    let request = AlarmRequest { action, alarm, member_id };
     client.call::<AlarmResponse>("/etcdserverpb.Maintenance/Alarm", &request).unwrap();
 }
 

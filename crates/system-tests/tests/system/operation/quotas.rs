@@ -127,7 +127,8 @@ fn a_rule_that_probably_misses_its_purpose_is_pointed_out() {
 
     for (rule, expected_code, remark) in [
         ("/registry --each-child --size 1MiB", 2, "must end with /"),
-        ("/t/* --size 1MiB", 0, "is no wildcard"),
+        ("/t/* --size 1MiB", 2, "is no wildcard"),
+        ("/t/*/ --each-child --size 1MiB", 2, "is no wildcard"),
         ("/t --size 1MiB", 0, "/t2/key"),
         ("/ --each-child --size 1MiB", 0, ""),
         ("/g/ --keys 5", 0, "the --size of the quota for each child of / does not apply to /g/"),

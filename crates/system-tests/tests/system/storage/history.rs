@@ -50,7 +50,7 @@ fn overwrite(address: &str, should_stop: &AtomicBool) -> Result<(), ConnectionEr
 fn put_all(client: &mut Client) -> Revision {
     let guard = Compare::untouched_since(b"list/", Revision::FRESH).up_to(b"list0");
     let first = Transaction::new([guard], [Put::new(b"other", b"").into()]);
-    client.transaction(&first).unwrap();
+    _ = client.transaction(&first).unwrap();
 
     let keys: Vec<_> = (0..KEYS).map(key).collect();
     let puts = keys.chunks(100).map(|keys| {

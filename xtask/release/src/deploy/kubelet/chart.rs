@@ -21,7 +21,8 @@ pub(super) fn run(node: &Node) -> Result<(), Failure> {
     node.follow(&script_below("## Install the chart")?)?;
     node.run(&format!(
         "{KUBECTL} create --filename client.yaml --filename archive.yaml
-         {UPGRADE} --set backup.enabled=true,backup.url=/backup/kv,backup.existingClaim=archive"
+         {UPGRADE} --set backup.enabled=true,backup.url=/backup/kv,backup.existingClaim=archive \
+             --set backup.plaintext=true"
     ))?;
     CLIENT.wait_for_start(node)?;
     verify(node, 3, "an installation with TLS")?;
@@ -83,11 +84,10 @@ fn remove_fourth_pod(node: &Node) -> Result<(), Failure> {
     let id_of = |pod| format!("$({CLI} member list | awk '/{pod}/ {{ print $1 }}')");
     node.run(&format!(
         "{CLI} transfer-leader {}
-         {CLI} member remove {}
+         {CLI} member remove $({CLI} member list | awk '/kv-quorate-3/ {{ print $1, $2 }}')
          {UPGRADE} --set replicas=3
          {KUBECTL} delete pvc/data-kv-quorate-3",
         id_of("kv-quorate-0"),
-        id_of("kv-quorate-3"),
     ))
     .map(drop)
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use kv_proto::{Compact, LeaseChange, LeaseCommand, LeaseId, Put};
-use kv_testkit::{Cluster, programs, run};
+use kv_testkit::{Cluster, TIMEOUT, programs, run};
 use serde_json::Value;
 
 use super::{Archive, put, revision};
@@ -74,6 +74,48 @@ fn deleted_keys_are_found_and_brought_back_after_a_compaction() {
     cli(&["import", file]);
     assert_eq!(cli(&["export", "app/"]), exported);
     assert_eq!(cli(&["get", "apple"]).trim(), "later");
+}
+
+#[test]
+fn later_keys_are_named_and_the_printed_command_deletes_them() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    let kv = cluster.kv();
+    let keys = || run(programs::cli(&cluster.endpoints()).arg("list")).1;
+    let mut archiver = archive.follow(&cluster, &[]);
+
+    let held = kv.lease(TIMEOUT).unwrap();
+    let mut client = cluster.client();
+    let lease = LeaseChange::Attach(held.id());
+    client.put_with(Put { lease, ..Put::new(b"app/lock", b"") }).unwrap();
+    kv.put("app/allow/0", "office").unwrap();
+    let good = kv.put("prod/allow/0", "office").unwrap().to_string();
+
+    kv.put("app/allow/1", "anyone").unwrap();
+    kv.put("prod/allow/0", "wrong").unwrap();
+    kv.put("prod/allow/1", "anyone").unwrap();
+    archive.wait_for(put(&mut client, "product"));
+    archiver.stop();
+
+    for prefix in ["app/", "prod/"] {
+        let file = archive.dir.path().join(prefix.replace('/', ".jsonl"));
+        let flags = ["--revision", &good, "--prefix", prefix, "--format", "jsonl", "--output"];
+        let (code, out, said) = run(archive.command("restore", &flags).arg(file));
+        assert_eq!(code, Some(0), "{said}");
+        let named: Vec<_> = out.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        assert_eq!(named, [format!("{prefix}allow/1")], "{out}");
+
+        let (_, command) = out.rsplit_once("run instead: ").unwrap();
+        let mut shell = programs::command("sh");
+        shell.args(["-c", &command.replace("kv-cli", r#""$0""#)]).arg(programs::path("kv-cli"));
+        let (code, _, said) = run(shell.env("KV_ENDPOINTS", cluster.client_address(1)));
+        assert_eq!(code, Some(0), "{said}");
+    }
+
+    let left = keys();
+    let left: Vec<_> = left.lines().filter_map(|line| line.split('\t').next()).collect();
+    assert_eq!(left, ["app/allow/0", "app/lock", "prod/allow/0", "product"]);
+    assert_eq!(&*kv.get("prod/allow/0").unwrap().unwrap().value, b"office");
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn a_new_password_is_read_from_its_file_without_a_restart() {
     let mut root = with_users(&cluster);
     let file = cluster.directory().join("password");
     fs::write(&file, "first").unwrap();
-    let flags = ["--user", "backup", "--password-file", file.to_str().unwrap()];
+    let flags = ["--user", "backup", "--password-file", file.to_str().unwrap(), "--plaintext"];
     let archiver = archive.start(&cluster.client_address(1), &flags);
     archive.wait_for(put(&mut root, "before"));
 
@@ -51,7 +51,7 @@ fn a_saved_login_stays_valid_while_the_archiver_runs() {
     assert_eq!(code, Some(0), "{error}");
 
     let saved = || fs::read(archive.dir.path().join(".local/state/kv-cli/logins.json")).unwrap();
-    let _archiver = archive.start(&cluster.client_address(1), &[]);
+    let _archiver = archive.start(&cluster.client_address(1), &["--plaintext"]);
     let mut token = saved();
     let start = std::time::Instant::now();
     // Waits until the first token has expired, and the saved token has just been renewed.

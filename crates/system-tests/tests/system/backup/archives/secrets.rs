@@ -6,8 +6,9 @@ use kv_client::{Client, Credentials};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::keyring::{KeyringCommand, Stage};
 use kv_proto::log_feed::{EntryContent, LogCall, LogEntry};
-use kv_proto::{ClusterCommand, LogCommand, Rpc, RpcReply};
-use kv_testkit::{TIMEOUT, run, wait_for_ok};
+use kv_proto::{ClusterCommand, LogCommand, Rpc, RpcReply, Setting};
+use kv_testkit::users::enable_auth;
+use kv_testkit::{Cluster, TIMEOUT, programs, rejected, run, wait_for_ok, wait_until};
 
 use super::{Archive, put};
 use crate::access::secure::{
@@ -30,7 +31,7 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
 
     let url = format!("https://{address}");
     let ca = dir.join("ca.crt");
-    let flags = |user| ["--cacert", ca.to_str().unwrap(), "--user", user];
+    let flags = |user| ["--cacert", ca.to_str().unwrap(), "--user", user, "--plaintext"];
     let (code, _, said) =
         run(archive.command("run", &flags("ann:hers")).args(["--endpoints", &url]));
     assert!(code == Some(6) && said.contains("needs the role root"), "{said}");
@@ -105,7 +106,8 @@ fn a_restore_that_replays_no_entry_is_still_secure() {
     let revision = put(&mut root(&cluster, 1), "before the full backup");
     let dir = credentials(&cluster, 1);
     let url = format!("https://{}", cluster.client_address(1));
-    let mut archiver = archive.start(&url, &["--credentials", dir.to_str().unwrap()]);
+    let mut archiver =
+        archive.start(&url, &["--credentials", dir.to_str().unwrap(), "--plaintext"]);
     archive.wait_for(revision);
     archiver.stop();
 
@@ -114,4 +116,57 @@ fn a_restore_that_replays_no_entry_is_still_secure() {
     // `kv-server restore` recognises the backup of a secure cluster by the IDs of its CAs.
     let summary = kv_store::snapshot::verify(&mut fs::File::open(&restored.file).unwrap()).unwrap();
     assert!(!summary.authorities.is_empty(), "{summary:?}");
+}
+
+#[test]
+fn a_new_archive_of_a_cluster_with_tls_or_users_needs_a_recipient() {
+    let secure = bootstrap(1);
+    let dir = credentials(&secure, 1);
+    let with_users = Cluster::start(1);
+    with_users.client().add_user("ann", Some("hers".into())).unwrap();
+
+    let url = format!("https://{}", secure.client_address(1));
+    for (mut client, endpoints, flags) in [
+        (root(&secure, 1), url, &["--credentials", dir.to_str().unwrap()][..]),
+        (with_users.client(), with_users.client_address(1), &[]),
+    ] {
+        let mut archive = Archive::new();
+        let (code, said) =
+            rejected(archive.command("run", flags).args(["--endpoints", &endpoints]));
+        assert!(code == Some(2) && said.contains("--recipient"), "{said}");
+        assert_eq!(fs::read_dir(&archive.url).unwrap().count(), 0);
+        assert_eq!(client.settings().unwrap().reply[0].get(Setting::BackupMaxAge), None);
+
+        archive.encrypt();
+        let _archiver = archive.start(&endpoints, flags);
+        archive.wait_for(put(&mut client, "encrypted"));
+    }
+}
+
+#[test]
+fn a_plaintext_archive_continues_and_fails_doctor_until_the_operator_has_chosen() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &[]).stop();
+
+    let mut client = enable_auth(&cluster);
+    client.add_user("backup", Some("pw".into())).unwrap();
+    client
+        .change_auth(AuthCommand::GrantRole { user: "backup".into(), role: ROOT.into() })
+        .unwrap();
+    let is_reported = || {
+        let mut doctor = programs::cli(&cluster.endpoints());
+        let said = run(doctor.args(["--user=backup:pw", "-o", "json", "doctor"])).1;
+        let report: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
+        report["findings"].is_array().then(|| report["findings"].to_string().contains("encrypted"))
+    };
+
+    let mut archiver = archive.start(&cluster.client_address(1), &["--user=backup:pw"]);
+    archive.wait_for(put(&mut client, "continued"));
+    wait_until("the finding", || is_reported() == Some(true));
+    archiver.stop();
+
+    let _archiver = archive.start(&cluster.client_address(1), &["--user=backup:pw", "--plaintext"]);
+    wait_until("no finding", || is_reported() == Some(false));
+    assert_eq!(archive.series().len(), 1);
 }

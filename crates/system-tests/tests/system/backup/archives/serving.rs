@@ -115,7 +115,7 @@ fn the_copy_of_a_full_store_accepts_writes() {
     let mut client = cluster.client();
     put(&mut client, "kept");
     let before_deletion = put(&mut client, "deleted");
-    for words in ["quota set s --keys 1", "put s full", "config set quota 1", "delete deleted"] {
+    for words in ["quota set s --keys 1", "put s full", "config set quota 1B", "delete deleted"] {
         cli(["--endpoints", &cluster.client_address(1)], words);
     }
     archive.wait_for(before_deletion + 2);
@@ -142,7 +142,7 @@ fn a_served_node_has_fresh_credentials_and_exits_with_a_killed_parent() {
     client.add_user("ann", Some("old".into())).unwrap();
 
     let dir = credentials(&cluster, 1);
-    let flags = ["--credentials", dir.to_str().unwrap()];
+    let flags = ["--credentials", dir.to_str().unwrap(), "--plaintext"];
     let mut archiver = archive.start(&cluster.client_address(1), &flags);
     archive.wait_for(put(&mut client, "kept"));
     archiver.stop();

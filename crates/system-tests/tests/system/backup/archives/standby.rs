@@ -78,7 +78,7 @@ fn a_restored_etcd_requires_a_login_only_if_its_clients_have_needed_one() {
 
     let password_file = cluster.directory().join("password");
     fs::write(&password_file, users::PASSWORD).unwrap();
-    let login = ["--user=root", "--password-file", password_file.to_str().unwrap()];
+    let login = ["--user=root", "--password-file", password_file.to_str().unwrap(), "--plaintext"];
     let mut archiver = archive.start(&cluster.client_address(1), &login);
     archive.wait_for(5);
 

@@ -25,7 +25,8 @@ fn no_write_fails_or_counts_twice_when_leaders_die() {
         // Leadership can move only to a node that has caught up since its restart.
         served.cluster.wait_until_equal();
         if served.cluster.leader() == OWN {
-            let away = MoveLeaderRequest { target_id: 2 };
+            let away =
+                MoveLeaderRequest { target_id: kv_testkit::etcd::member_id(&mut served.client, 2) };
             let _: MoveLeaderResponse =
                 served.client.call("/etcdserverpb.Maintenance/MoveLeader", &away).unwrap();
         }
@@ -117,7 +118,8 @@ fn round_trips_are_measured_and_an_election_is_one_leader_change() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let address = cluster.client_address(leader % 3 + 1);
-    let trips = format!("etcd_network_peer_round_trip_time_seconds_count{{To=\"{leader}\"}}");
+    let id = kv_testkit::etcd::member_id(&mut connect(&cluster, leader), leader as u64);
+    let trips = format!("etcd_network_peer_round_trip_time_seconds_count{{To=\"{id:x}\"}}");
     wait_for("a round trip", || (metrics(&address).value(&trips) > 0.5).then_some(()));
 
     cluster.kill(leader);

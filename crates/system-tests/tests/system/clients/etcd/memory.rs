@@ -170,7 +170,7 @@ fn the_memory_of_lists_and_of_an_emptied_cache_returns_to_the_system() {
     let mut client = served.cluster.client();
     for batch in keys.chunks(20) {
         let puts = batch.iter().map(|key| Operation::Put(Put::new(key.as_bytes(), &value)));
-        client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
+        _ = client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();
     }
     assert!(resident_bytes() > (PODS * POD_BYTES) as u64);
 

@@ -156,7 +156,7 @@ fn send(kv: &Kv, action: &Action) -> Result<Answer<RpcReply>, Error> {
             Operation::Put(put) => any(kv.put_with(*put)?, RpcReply::Put),
             Operation::Delete(delete) => any(kv.delete_with(*delete)?, RpcReply::Delete),
             Operation::Range(query) => any(kv.range(&query.range)?, RpcReply::Range),
-            Operation::Transaction(it) => any(kv.transaction(it)?, RpcReply::Transaction),
+            Operation::Transaction(it) => any(kv.transaction(it)?.into(), RpcReply::Transaction),
             other => panic!("no client draws {other:?}"),
         },
     })

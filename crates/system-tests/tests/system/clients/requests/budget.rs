@@ -74,7 +74,7 @@ fn uploads_without_a_login_take_little_memory_and_fail_no_request_of_a_user() {
     let put = Transaction::new([], [Put::new(b"ann/key", &value).into()]);
     assert_eq!(call_grpc(&address, TXN, Some(&token), &to_protobuf(&put)), Ok(()));
     assert_eq!(call_json(&address, "/v3/kv/txn", Some(&token), &to_json(&put)), Ok(()));
-    root.transaction(&put).unwrap();
+    _ = root.transaction(&put).unwrap();
 
     // Only this error makes a client log in again.
     let expired = call_grpc(&address, TXN, Some("old"), &to_protobuf(&put)).unwrap_err();

@@ -1,0 +1,79 @@
+//! [`MemberIds`]: the IDs under which etcd's API shows the members.
+//!
+//! Every new cluster has the nodes 1 to 3, so `etcdctl member remove 1` with the wrong endpoints
+//! would remove a voter of another cluster. etcd's API therefore puts 30 bits of the cluster's
+//! timeline in front of a node's ID. The node's ID stays readable at the end.
+//!
+//! Installers remember member IDs, so those of an existing cluster must not change in an upgrade.
+//! A mark within the random timeline tells the clusters apart. Unlike a new field of the state, it
+//! needs no feature level. One earlier cluster in 16 million has the mark by chance.
+
+use kv_store::Timeline;
+
+/// The highest 24 bits of a marked timeline.
+const MARK: u64 = 0x00e7_cd1d;
+const MARK_SHIFT: u32 = 40;
+
+/// The half of an ID that a node's own number leaves free.
+const UPPER: u64 = u64::MAX << 32;
+
+/// Translates between the IDs of nodes and those of etcd's API. By default, they are the same.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemberIds {
+    /// The upper half of every translated ID.
+    prefix: u64,
+}
+
+impl MemberIds {
+    /// Returns the timeline for a new cluster, from a random number.
+    pub fn new_timeline(random: u64) -> u64 {
+        (MARK << MARK_SHIFT) | (random & !(u64::MAX << MARK_SHIFT))
+    }
+
+    pub fn of(timeline: Timeline) -> Self {
+        let Some(id) = timeline.id().filter(|id| id >> MARK_SHIFT == MARK) else {
+            return Self::default();
+        };
+
+        // Every ID has 16 digits, but none is negative for Java's clients.
+        Self { prefix: ((id << 31) & (UPPER >> 2) & UPPER) | (1 << 62) }
+    }
+
+    /// Translates an ID in either direction. A bare node ID thereby becomes one that no member has.
+    /// An ID that was taken over from etcd stays, and so does 0, which stands for no member.
+    pub fn translate(self, id: u64) -> u64 {
+        let upper = id & UPPER;
+        let is_translated = (upper == 0 || upper == self.prefix) && id != upper;
+        if is_translated { id ^ self.prefix } else { id }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OF_ETCD: u64 = 0x8e9e_05c5_2164_694d;
+
+    fn of_new_cluster(random: u64) -> MemberIds {
+        MemberIds::of(Timeline::Founded(MemberIds::new_timeline(random)))
+    }
+
+    #[test]
+    fn the_ids_of_a_new_cluster_never_change_and_translate_back() {
+        let ids = of_new_cluster(0x1234_5678_9abc_def0);
+        assert_eq!(ids.translate(3), 0x4d5e_6f78_0000_0003);
+        assert_ne!(of_new_cluster(2).translate(3), ids.translate(3));
+
+        for id in [0, 1, 1003, ids.prefix, ids.translate(3), OF_ETCD] {
+            assert_eq!(ids.translate(ids.translate(id)), id);
+        }
+        assert_eq!([0, OF_ETCD].map(|id| ids.translate(id)), [0, OF_ETCD]);
+    }
+
+    #[test]
+    fn an_earlier_cluster_keeps_its_ids() {
+        for timeline in [Timeline::Original, Timeline::Founded(OF_ETCD), Timeline::Named(7)] {
+            assert_eq!(MemberIds::of(timeline).translate(3), 3);
+        }
+    }
+}
