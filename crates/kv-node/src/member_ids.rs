@@ -1,7 +1,7 @@
 //! [`MemberIds`]: the IDs under which etcd's API shows the members.
 //!
 //! Every new cluster has the nodes 1 to 3, so `etcdctl member remove 1` with the wrong endpoints
-//! would remove a voter of another cluster. etcd's API therefore puts 30 bits of the cluster's
+//! would remove a voter of another cluster. etcd's API therefore puts 20 bits of the cluster's
 //! timeline in front of a node's ID. The node's ID stays readable at the end.
 //!
 //! Installers remember member IDs, so those of an existing cluster must not change in an upgrade.
@@ -16,6 +16,10 @@ const MARK_SHIFT: u32 = 40;
 
 /// The half of an ID that a node's own number leaves free.
 const UPPER: u64 = u64::MAX << 32;
+
+/// jq and JavaScript round larger numbers. If IDs differed only at their ends, a script would then
+/// take every member for the leader.
+const EXACT: u64 = 1 << 53;
 
 /// Translates between the IDs of nodes and those of etcd's API. By default, they are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,8 +39,14 @@ impl MemberIds {
             return Self::default();
         };
 
-        // Every ID has 16 digits, but none is negative for Java's clients.
-        Self { prefix: ((id << 31) & (UPPER >> 2) & UPPER) | (1 << 62) }
+        // The highest bit gives every ID the same length, and keeps the prefix from being 0.
+        Self { prefix: ((id << 32) % EXACT) | (EXACT >> 1) }
+    }
+
+    /// Returns the ID for a new node, given the highest one so far.
+    pub fn after(highest: u64) -> u64 {
+        // Next to an ID that was taken over from etcd, the two would be rounded to one number.
+        highest.saturating_add(if highest < EXACT { 1 } else { 1 << 16 })
     }
 
     /// Translates an ID in either direction. A bare node ID thereby becomes one that no member has.
@@ -61,7 +71,7 @@ mod tests {
     #[test]
     fn the_ids_of_a_new_cluster_never_change_and_translate_back() {
         let ids = of_new_cluster(0x1234_5678_9abc_def0);
-        assert_eq!(ids.translate(3), 0x4d5e_6f78_0000_0003);
+        assert_eq!(ids.translate(3), 0x001c_def0_0000_0003);
         assert_ne!(of_new_cluster(2).translate(3), ids.translate(3));
 
         for id in [0, 1, 1003, ids.prefix, ids.translate(3), OF_ETCD] {

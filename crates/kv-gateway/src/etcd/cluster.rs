@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use kv_node::member_ids::MemberIds;
 use kv_node::replica::NO_SUCCESSOR;
 use kv_proto::{
     ClusterCommand, MemberCommand, MemberProfile, MemberRecord, NewMember, Rpc, RpcError,
@@ -106,7 +107,7 @@ impl<N: Node> Etcd<N> {
         // The ids of removed members are not used again.
         let records = self.node.report().await?.members;
         let used = members.iter().map(|member| member.id).chain(records.0.keys().copied());
-        Ok(used.max().unwrap_or_default().saturating_add(1))
+        Ok(MemberIds::after(used.max().unwrap_or_default()))
     }
 
     pub(super) async fn member_remove(
