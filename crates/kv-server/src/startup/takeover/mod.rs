@@ -61,6 +61,9 @@ use crate::output::service_manager;
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// What `etcdutl snapshot restore` records without `--initial-advertise-peer-urls`.
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TakeoverOutcome {
     /// The node is new to the cluster, and may start.
@@ -106,6 +109,10 @@ fn take_over(
     let revision = database.revision()?;
 
     let mut members = database.members(wal)?;
+    if wal.is_restored {
+        replace_default_url(&mut members, settings);
+    }
+
     let Some(own) = members.iter().find(|member| member.id == wal.member_id).cloned() else {
         return Err("it belongs to a member that was removed, or has never received the data. \
                     Nothing was changed. When the other members serve, move the directory aside, \
@@ -156,6 +163,17 @@ fn take_over(
     // As for etcd, the recorded URLs count, and not the flags of a first start.
     settings.place(own.id, members.with_cluster_id(wal.cluster_id));
     Ok(outcome)
+}
+
+/// Gives a member that was restored without flags the node's own peer URLs. `member add` would
+/// otherwise send new members to `localhost`.
+fn replace_default_url(members: &mut [Member], settings: &Settings) {
+    if let [member] = members
+        && member.peer_urls == [DEFAULT_PEER_URL]
+        && let Some(profile) = &settings.announcement.profile
+    {
+        member.peer_urls.clone_from(&profile.peer_urls);
+    }
 }
 
 /// Records that this node gets its state from the running cluster that `roster` describes.

@@ -14,7 +14,7 @@ use crate::backup::restore::download;
 use crate::migration::fixtures::{AsEtcd, EXISTING};
 use crate::migration::native_restore::restore_with_flags;
 
-fn add(etcd: &AsEtcd, url: String) -> Result<(), String> {
+pub(super) fn add(etcd: &AsEtcd, url: String) -> Result<(), String> {
     let add = MemberAddRequest { peer_urls: vec![url], is_learner: false };
     let added = etcd.grpc('a').call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add);
     added.map(drop).map_err(|why| format!("{why:?}"))

@@ -12,6 +12,7 @@ use kv_testkit::http::get;
 use kv_testkit::{TIMEOUT, programs, run, wait_for};
 
 use crate::backup::restore::FIFTEEN_DIGITS;
+use crate::migration::etcd_members::add;
 use crate::migration::fixtures::{AsEtcd, EXISTING, unpack};
 use crate::migration::takeover::{AGED, has_placeholder, value};
 
@@ -405,6 +406,32 @@ fn members_that_etcdutl_has_restored_alone_wait_until_all_but_one_are_empty() {
     etcd.spawn("bc", "abc", &EXISTING);
     etcd.wait_until_serving("a");
     assert_eq!(state(&etcd, 'a'), "good");
+}
+
+#[test]
+fn a_restore_without_flags_lists_the_nodes_own_peer_url() {
+    let mut etcd = AsEtcd::new();
+    restore(&etcd, 'a', "plain");
+    etcd.start("a", "a", &[]);
+
+    assert_eq!(state(&etcd, 'a'), "good");
+    assert_eq!(etcd.members('a')[0].peer_urls, [etcd.peer_url('a')]);
+}
+
+#[test]
+fn member_ids_differ_for_scripts_that_round_them_to_53_bits() {
+    for sample in [None, Some("alone")] {
+        let mut etcd = AsEtcd::new();
+        if let Some(sample) = sample {
+            restore(&etcd, 'a', sample);
+        }
+        etcd.start("a", "a", &[]);
+        add(&etcd, etcd.peer_url('b')).unwrap();
+
+        let rounded = |id: u64| id.to_string().parse::<f64>().unwrap().to_bits();
+        let members = etcd.members('a');
+        assert_ne!(rounded(members[0].id), rounded(members[1].id), "{members:?}");
+    }
 }
 
 /// As under kubeadm, the flags of `a` list only itself, and it needs no confirmation.
