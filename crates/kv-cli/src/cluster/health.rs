@@ -97,7 +97,7 @@ fn ask_nodes(client: &mut Client) -> Result<Observation, Error> {
 
 /// Returns a node's metrics and clock offset. If the request fails, they are simply not checked:
 /// the node's status already says whether it is up.
-fn details_of(id: u64, address: &str, config: &Config) -> Details {
+pub(super) fn details_of(id: u64, address: &str, config: &Config) -> Details {
     let metrics = fetch_metrics(address, config, &Deadline::after(NODE_TIMEOUT)).ok();
     let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
     Details { id, metrics, clock, ..Details::default() }

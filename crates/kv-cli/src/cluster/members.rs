@@ -48,7 +48,7 @@ pub(crate) fn run(
             (id, MemberCommand::Promote { id }, "will become a voter once it has caught up")
         }
         MemberAction::Remove { id, ref address } => {
-            check_removal(&client.cluster_status()?.nodes, id, address.as_ref())?;
+            check_removal(client, id, address.as_ref())?;
             (id, MemberCommand::Remove { id }, "was removed")
         }
     };
@@ -58,7 +58,8 @@ pub(crate) fn run(
 }
 
 /// Rejects a removal that may be meant for another cluster, which has the same IDs.
-fn check_removal(nodes: &[NodeRow], id: u64, address: Option<&Address>) -> Result<(), Failure> {
+fn check_removal(client: &mut Client, id: u64, address: Option<&Address>) -> Result<(), Failure> {
+    let nodes = client.cluster_status()?.nodes;
     // The cluster itself reports an unknown ID, or a removal that is complete.
     let Some(NodeRow { member, status, .. }) = nodes.iter().find(|row| row.member.id == id) else {
         return Ok(());
@@ -73,13 +74,26 @@ fn check_removal(nodes: &[NodeRow], id: u64, address: Option<&Address>) -> Resul
         Some(given) => format!(
             "node {id} of this cluster is at {shown}, not at {given}: check the ID and the endpoints"
         ),
-        None if status.is_err() => return Ok(()),
+        None if status.is_err() && is_disconnected(client, id)? => return Ok(()),
         None => format!(
-            "node {id} is running at {shown}: if this is the right cluster, add that address to \
-             the command"
+            "node {id} seems to be running at {shown}: if this is the right cluster, add that \
+             address to the command"
         ),
     };
     Err(Failure::Usage(why))
+}
+
+/// Returns true if another node has no connection to this one. Behind a tunnel or a load balancer,
+/// running nodes are out of this client's reach too.
+fn is_disconnected(client: &mut Client, id: u64) -> Result<bool, Failure> {
+    // This request fails over until it has found a node that responds.
+    client.membership()?;
+    let address = client.endpoints().current();
+    let witness = client.status(address)?.reply.node.member.id;
+
+    let metrics = health::details_of(witness, address, &client.config()).metrics;
+    let gauge = format!("kv_peer_connected{{peer=\"{id}\"}}");
+    Ok(witness != id && metrics.is_some_and(|it| it.integer(&gauge) != Some(1)))
 }
 
 #[derive(Serialize)]

@@ -4,7 +4,8 @@ use kv_client::Error;
 use kv_gateway::etcd::messages::{MemberRemoveRequest, MemberRemoveResponse};
 use kv_proto::MemberCommand;
 use kv_testkit::grpc::{Client as EtcdClient, Failure};
-use kv_testkit::{Cluster, programs, run};
+use kv_testkit::http::get;
+use kv_testkit::{Cluster, free_ports, programs, run, wait_for};
 
 fn remove(cluster: &Cluster, through: usize, id: u64) -> Result<(), Error> {
     cluster.client_of(through).change_members(MemberCommand::Remove { id }).map(drop)
@@ -78,6 +79,26 @@ fn kv_cli_removes_a_running_member_only_at_its_address_and_a_stopped_one_by_its_
     cluster.kill(4);
     assert_eq!(remove(&["4"]).0, Some(0));
     assert_eq!(cluster.client_of(1).membership().unwrap().reply.voters, [1, 5]);
+}
+
+/// As behind `kubectl port-forward`.
+#[test]
+fn kv_cli_does_not_take_a_member_that_only_it_cannot_reach_for_stopped() {
+    let mut cluster = Cluster::start(3);
+    let unreachable = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.kill(3);
+    cluster.restart_with(3, &["--client-advertise", &unreachable]);
+
+    let endpoints = [cluster.client_address(1)];
+    let member = |words: &[&str]| run(programs::cli(&endpoints).arg("member").args(words));
+    wait_for("the new address, and a connection to the node", || {
+        let (_, metrics) = get(&endpoints[0], "/metrics");
+        let is_connected = metrics.contains("kv_peer_connected{peer=\"3\"} 1");
+        (is_connected && member(&["list"]).1.contains(&unreachable)).then_some(())
+    });
+
+    let (code, _, why) = member(&["remove", "3"]);
+    assert!(code == Some(2) && why.contains(&cluster.raft_address(3)), "{why}");
 }
 
 /// The removed node never learns of the configuration without it.
