@@ -83,7 +83,7 @@ pub(crate) struct RunArgs {
 
     /// Write unencrypted objects, although the cluster has TLS or users, or the archive is
     /// encrypted. Whoever can read the storage can then read all data
-    #[arg(long, env = "KV_BACKUP_PLAINTEXT", conflicts_with = "recipient")]
+    #[arg(long, env = "KV_BACKUP_PLAINTEXT")]
     pub(crate) plaintext: bool,
 
     /// Delete what is needed only for moments older than this, such as 7d or 1month. Less than half

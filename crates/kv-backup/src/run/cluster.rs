@@ -84,9 +84,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns true if the discovered cluster has TLS or users.
+    /// Returns true if the discovered cluster has TLS or users, or is expected to get users.
     pub(super) fn is_protected(&self) -> Result<bool, Failure> {
-        if self.login.uses_tls() {
+        // With a login, the session would outlast the enabling of authentication, unchecked.
+        if self.login.has_tls_or_user() {
             return Ok(true);
         }
 

@@ -43,8 +43,8 @@ impl Login {
         self.config.timeout
     }
 
-    pub(super) fn uses_tls(&self) -> bool {
-        self.config.tls.is_some()
+    pub(super) fn has_tls_or_user(&self) -> bool {
+        self.config.tls.is_some() || self.args.login.user.is_some()
     }
 
     pub(super) fn anonymous(&self) -> Config {

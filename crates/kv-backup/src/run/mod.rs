@@ -60,6 +60,11 @@ use crate::time::now_millis;
 const MAX_PATIENCE: u32 = 16;
 
 pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
+    // To clap, a variable that is false would conflict too.
+    if args.plaintext && !args.recipient.is_empty() {
+        return Err(Failure::usage("--plaintext contradicts --recipient: remove one of them"));
+    }
+
     args::complete(&mut connect).map_err(Failure::usage)?;
     let cluster = Cluster::new(connect).map_err(Failure::usage)?;
     let keys = Keys::for_writing(&args.recipient)?;

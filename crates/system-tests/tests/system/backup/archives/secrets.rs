@@ -144,6 +144,26 @@ fn a_new_archive_of_a_cluster_with_tls_or_users_needs_a_recipient() {
 }
 
 #[test]
+fn an_archiver_with_a_login_needs_a_recipient_before_the_cluster_has_users() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+
+    let flags = ["--user=backup:pw", "--endpoints", &cluster.client_address(1)];
+    let (code, said) = rejected(&mut archive.command("run", &flags));
+    assert!(code == Some(2) && said.contains("--recipient"), "{said}");
+}
+
+#[test]
+fn plaintext_contradicts_a_recipient_only_if_it_is_true() {
+    let archive = Archive::new();
+    for (value, reason) in [("true", "--plaintext"), ("false", "age1")] {
+        let mut command = archive.command("run", &["--recipient=mistyped"]);
+        let (code, said) = rejected(command.env("KV_BACKUP_PLAINTEXT", value));
+        assert!(code == Some(2) && said.contains(reason), "{said}");
+    }
+}
+
+#[test]
 fn a_plaintext_archive_continues_and_fails_doctor_until_the_operator_has_chosen() {
     let archive = Archive::new();
     let cluster = Cluster::start(1);
