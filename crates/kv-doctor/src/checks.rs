@@ -218,7 +218,8 @@ fn peers_without_host(details: &[Details]) -> Vec<Finding> {
             "warning: clients and nodes share a CA, and the certificate with which the node \
              connects is not valid for its host, so it could not rejoin after losing its data",
             "issue --peer-client-cert-file with the node's advertised host as a subjectAltName, or \
-             list its name in --peer-cert-allowed-cn on all members; then restart the node",
+             list the certificate names of all members in --peer-cert-allowed-cn on each; then \
+             restart the nodes that you have changed",
         )
     };
     peers.collect::<BTreeSet<u64>>().into_iter().map(finding).collect()

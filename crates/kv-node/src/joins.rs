@@ -82,7 +82,7 @@ impl fmt::Display for JoinRejection<'_> {
             Self::LimitedUser(user) => write!(
                 f,
                 "its peer certificate belongs to the user {:.64}, who lacks the role root: use the \
-                 certificate of a node, or list the name in --peer-cert-allowed-cn on all members",
+                 certificate of a node, or list the names of all members in --peer-cert-allowed-cn",
                 user.escape_debug().to_string()
             ),
         }

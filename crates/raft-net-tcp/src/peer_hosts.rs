@@ -77,8 +77,8 @@ pub(crate) fn hide_directories(response: &mut Response) {
 fn refusal(peer: NodeId, address: &str) -> Refusal {
     let sentence = format!(
         "clients and nodes share a CA, so the certificate of {peer} must be valid for its address \
-         {address:.200}: issue it with that host as a subjectAltName, or list its name in \
-         --peer-cert-allowed-cn on all members"
+         {address:.200}: issue it with that host as a subjectAltName, or list the certificate \
+         names of all members in --peer-cert-allowed-cn on each"
     );
     Refusal { code: RefusalCode::Certificate, sentence }
 }

@@ -496,8 +496,8 @@ impl TlsSettings {
         Err(format!(
             "clients and nodes share a CA, so the certificate with which this node connects to \
              others must be valid for its host {host}: add that subjectAltName to \
-             --peer-client-cert-file or else --peer-cert-file, or list the certificate's name in \
-             --peer-cert-allowed-cn on all members"
+             --peer-client-cert-file or else --peer-cert-file, or list the certificate names of \
+             all members in --peer-cert-allowed-cn on each"
         ))
     }
 
