@@ -384,14 +384,13 @@ fn a_node_of_another_cluster_is_not_talked_to() -> Result<(), Error> {
 }
 
 #[test]
-fn a_node_of_another_cluster_leaves_an_outage_of_the_own_one_temporary() -> Result<(), Error> {
+fn a_node_of_another_cluster_leaves_an_outage_of_the_own_one_temporary() {
     let ours = Fake::single(|_| Play::Fail(kv_proto::Error::NoLeader));
     let theirs = Fake::start_with(1, Greeting::Welcome { cluster_id: 8 }, |_| ok());
     let mut client = client_within(&[&ours.address, &theirs.address], Duration::from_secs(1));
 
     let failure = client.get(b"k").expect_err("our only node has no leader");
     assert!(failure.is_temporary(), "{failure}");
-    Ok(())
 }
 
 #[test]

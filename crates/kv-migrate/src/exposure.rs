@@ -106,11 +106,11 @@ pub(crate) fn inspect(
     let nodes = nodes::ask(standby, known)?;
     let required = if is_allowed { None } else { Some(Required::of(source, standby, &nodes)?) };
 
-    let notes = nodes::merged_notes(&nodes);
+    let merged = nodes::merged_notes(&nodes);
     let mut found = Vec::new();
     for node in &nodes {
         let exposures = required.map(|required| required.exposures(node));
-        let mut news = notes;
+        let mut news = merged;
         news.exposure = Some(match exposures.as_deref() {
             None => Exposure::Allowed,
             Some([]) => Exposure::Closed,
@@ -122,7 +122,7 @@ pub(crate) fn inspect(
         }
         found.extend(exposures.into_iter().flatten());
     }
-    expect_none(&found).map(|()| notes)
+    expect_none(&found).map(|()| merged)
 }
 
 /// What the standby's listeners must require.

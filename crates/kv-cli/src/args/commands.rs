@@ -516,6 +516,7 @@ pub(crate) struct DiffArgs {
 
 /// Arguments of `undo`.
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a part of the command line")]
 pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]

@@ -38,6 +38,7 @@ pub(crate) struct Overrides {
 
 /// What a valid line asks for.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "only one exists at a time")]
 pub(crate) enum Parsed {
     /// A command, and the flags that it overrides.
     Action(Action, Overrides),

@@ -30,6 +30,7 @@ pub(crate) const WRONG_ADDRESS: &str = "undetectable: a member list has a wrong 
 
 /// One cluster, since it was bootstrapped, restored or copied.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent events")]
 pub(crate) struct History {
     /// Its last commit.
     pub(crate) state: ClusterState,
