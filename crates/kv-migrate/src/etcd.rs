@@ -22,6 +22,7 @@ use prost::Message;
 use crate::error::{Error, Result};
 use crate::grpc::{Channel, Status, Stream};
 use crate::pages::{PAGE_BYTES, Page, Pager};
+use crate::probe::{Prober, Sighting};
 use crate::source::{Lease, Pair, Scan, Selection, Source, TakePair};
 use crate::spans::ChangedSpans;
 
@@ -103,6 +104,8 @@ pub struct Etcd {
     session: Option<(Channel, Option<String>)>,
     /// The users and roles that were read last.
     known_auth: Option<Auth>,
+    /// The source has told the version of its users to a client with this access.
+    was_admitted: bool,
 }
 
 impl fmt::Debug for Etcd {
@@ -132,6 +135,7 @@ impl Etcd {
             connections: 0,
             session: None,
             known_auth: None,
+            was_admitted: false,
         })
     }
 
@@ -261,7 +265,29 @@ impl Etcd {
     /// Returns the version of the users and roles. Needs etcd 3.5 or later.
     pub fn auth_version(&mut self) -> Result<SourceAuth> {
         let status: AuthStatusResponse = self.ask("Auth/AuthStatus", &())?;
+
+        // A proxy may change its backend without closing the connection.
+        self.verify(&status.header.unwrap_or_default()).map_err(|status| self.failed(&status))?;
+        self.was_admitted = true;
         Ok(SourceAuth::new(status.auth_revision, status.enabled))
+    }
+
+    /// Returns whether the users have left this version, even if that has locked this client out.
+    pub(crate) fn have_users_changed(&mut self, version: SourceAuth) -> Result<bool> {
+        match self.auth_version() {
+            // A denial does not name its cluster, and the address may lead to the standby by now.
+            Err(Error::Source(Problem::Denied, _)) if self.was_admitted && self.is_source() => {
+                Ok(true)
+            }
+            result => Ok(result? != version),
+        }
+    }
+
+    /// Returns whether the last endpoint leads to the expected cluster. Needs no login.
+    fn is_source(&self) -> bool {
+        let Some(source_id) = self.cluster_id else { return false };
+        let prober = Prober { access: self.access.clone(), source_id, standby_ids: Vec::new() };
+        matches!(prober.look_at(self.endpoints[self.current].clone()), Sighting::Source { .. })
     }
 
     /// Lists the leases, including all that were granted before this call.

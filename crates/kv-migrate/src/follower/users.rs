@@ -44,7 +44,7 @@ impl Follower {
 
     /// Needs no snapshot.
     pub fn has_current_users(&mut self) -> Result<bool> {
-        Ok(self.source.auth_version()? == self.users_version())
+        Ok(!self.source.have_users_changed(self.users_version())?)
     }
 
     /// Copies the users and roles if they have changed.

@@ -34,9 +34,9 @@ impl UserWatch {
             while Arc::strong_count(&flag) > 1
                 && let Some(client) = clients.first_mut()
             {
-                match client.auth_version() {
-                    Ok(version) if version == copied => thread::sleep(POLL_INTERVAL),
-                    Ok(_) => return flag.store(true, Ordering::Relaxed),
+                match client.have_users_changed(copied) {
+                    Ok(false) => thread::sleep(POLL_INTERVAL),
+                    Ok(true) => return flag.store(true, Ordering::Relaxed),
                     Err(_) => {
                         clients.rotate_left(1);
                         thread::sleep(RETRY_PAUSE);

@@ -1,8 +1,8 @@
 //! [`SourceProxy`]: stands between a mirror and its source, to act at an exact request, and to
 //! show traits of etcd that a Quorate source lacks.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::{net, thread};
 
 use h2::RecvStream;
@@ -35,11 +35,12 @@ pub(super) struct SourceProxy {
 }
 
 struct Shared {
-    target: String,
+    target: Mutex<String>,
     hook: Box<dyn Fn(Read) + Send + Sync>,
     max_page_bytes: AtomicUsize,
     largest_page_bytes: AtomicUsize,
     hides_members: AtomicBool,
+    auth_responses: AtomicUsize,
     disconnection: Notify,
 }
 
@@ -50,11 +51,12 @@ impl SourceProxy {
         let address = listener.local_addr().unwrap().to_string();
 
         let shared = Arc::new(Shared {
-            target,
+            target: target.into(),
             hook: Box::new(hook),
             max_page_bytes: usize::MAX.into(),
             largest_page_bytes: 0.into(),
             hides_members: false.into(),
+            auth_responses: 0.into(),
             disconnection: Notify::new(),
         });
         let served = Arc::clone(&shared);
@@ -77,6 +79,16 @@ impl SourceProxy {
         self.shared.hides_members.store(true, Ordering::SeqCst);
     }
 
+    /// Returns how often a target has told the version of its users.
+    pub(super) fn auth_responses(&self) -> usize {
+        self.shared.auth_responses.load(Ordering::SeqCst)
+    }
+
+    /// Sends later calls elsewhere, but keeps the clients' connections, like a balancer of HTTP/2.
+    pub(super) fn redirect(&self, target: String) {
+        *self.shared.target.lock().unwrap() = target;
+    }
+
     /// Closes all connections.
     pub(super) fn disconnect(&self) {
         self.shared.disconnection.notify_waiters();
@@ -97,20 +109,32 @@ async fn accept(listener: net::TcpListener, shared: Arc<Shared>) {
 }
 
 async fn serve(socket: TcpStream, shared: &Arc<Shared>) -> Result<(), Failure> {
-    let to_source = TcpStream::connect(&shared.target).await?;
+    let mut target = shared.target.lock().unwrap().clone();
+    let mut source = connect(&target).await?;
     socket.set_nodelay(true)?;
+
+    let mut calls = h2::server::handshake(socket).await?;
+    while let Some(call) = calls.accept().await {
+        let latest = shared.target.lock().unwrap().clone();
+        if latest != target {
+            source = connect(&latest).await?;
+            target = latest;
+        }
+
+        let (request, responder) = call?;
+        tokio::spawn(forward(request, responder, source.clone(), Arc::clone(shared)));
+    }
+    Ok(())
+}
+
+async fn connect(target: &str) -> Result<SendRequest<Bytes>, Failure> {
+    let to_source = TcpStream::connect(target).await?;
     to_source.set_nodelay(true)?;
     let mut client = h2::client::Builder::new();
     client.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
     let (source, connection) = client.handshake(to_source).await?;
     tokio::spawn(connection);
-
-    let mut calls = h2::server::handshake(socket).await?;
-    while let Some(call) = calls.accept().await {
-        let (request, responder) = call?;
-        tokio::spawn(forward(request, responder, source.clone(), Arc::clone(shared)));
-    }
-    Ok(())
+    Ok(source)
 }
 
 /// Forwards a call with one request, which is all that a mirror sends.
@@ -144,6 +168,8 @@ async fn forward(
     let (head, body) = response.await?.into_parts();
     let mut responses = Messages { body, buffer: BytesMut::new() };
     let mut next = responses.next().await?;
+
+    shared.auth_responses.fetch_add((method == "AuthStatus").into(), Ordering::SeqCst);
 
     let page_bytes = next.as_ref().filter(|_| method == "Range").map_or(0, Bytes::len);
     shared.largest_page_bytes.fetch_max(page_bytes, Ordering::SeqCst);

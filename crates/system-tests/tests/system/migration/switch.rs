@@ -13,7 +13,7 @@ use kv_gateway::etcd::messages::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
 };
 use kv_proto::admin::Alarm;
-use kv_proto::auth::AuthCommand;
+use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::standby::{Phase, Problem, StandbyCommand, Step};
 use kv_proto::{AlarmCommand, Revision, RpcError, Setting};
@@ -25,6 +25,7 @@ use kv_testkit::{
 use serde_json::{Value, json};
 
 use super::site::{LOCK_LEASE, Site, fails, migrate, printed, state, succeeds};
+use super::source_proxy::SourceProxy;
 
 /// A writer and a lock holder that nobody has told about the switch. They use the first member.
 struct ForgottenClients {
@@ -200,6 +201,56 @@ fn a_change_of_the_users_between_two_commands_keeps_the_second_from_opening_the_
     site.source.kill_all();
     fails(printed(&output, "has exited"), "gone for good");
     assert_eq!(site.phase(), Phase::Mirroring);
+}
+
+#[test]
+fn a_new_password_that_locks_out_the_switch_or_the_mirror_discards_the_drain() {
+    for is_mirror in [false, true] {
+        let mut site = Site::new(1);
+        let address = site.standby.client_address(1);
+        let as_root = |words: &[&str]| {
+            let mut command = migrate(&address, words);
+            command.arg("--etcd-user=root").env("ETCDCTL_PASSWORD", PASSWORD);
+            Process::spawn(&mut command)
+        };
+
+        site.mirror.kill();
+        let mut root = users::enable_auth(&site.source);
+        let mirror = as_root(&["mirror"]);
+        mirror.wait_for_log("following etcd");
+        let switch = as_root(&["switch"]);
+        switch.wait_for_log("stop every member");
+
+        let (mut witness, mut other) = if is_mirror { (mirror, switch) } else { (switch, mirror) };
+        other.kill();
+
+        // As in etcd, the next read needs a new login.
+        witness.signal(Signal::STOP);
+        root.set_password(ROOT, "new".into()).unwrap();
+        site.source.kill(1);
+        site.source.restart(1);
+        witness.signal(Signal::CONT);
+        witness.wait_for_log("changed since");
+    }
+}
+
+#[test]
+fn the_standbys_users_behind_a_balancer_do_not_pass_for_a_change() {
+    let mut site = Site::new(1);
+    let own_url = site.source.client_address(1);
+    let balancer = SourceProxy::start(own_url.clone(), drop);
+    site.mirror_from(&balancer.address);
+    site.standby.client().change_auth(AuthCommand::AddRole { name: "backup".into() }).unwrap();
+    succeeds(site.migrate(&["switch", "--freeze-only", "--from-etcd", &own_url]));
+    site.mirror.wait_for_log("a switch is in progress");
+
+    // The last response shows that the mirror has judged the one before.
+    for target in [own_url.clone(), site.standby.client_address(1), own_url] {
+        balancer.redirect(target);
+        let before = balancer.auth_responses();
+        wait_until("a response about the users", || balancer.auth_responses() > before);
+    }
+    assert_eq!(site.phase(), Phase::Drained);
 }
 
 /// The switch dials no peer port on another host than that of the client URL.
