@@ -257,7 +257,8 @@ fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_f
         fs::remove_dir_all(etcd.data_dir('a')).unwrap();
     };
     let assert_back = |etcd: &AsEtcd| {
-        let members: Vec<_> = etcd.members('a').into_iter().map(|it| (it.id & 0xffff_ffff, it.name)).collect();
+        let members: Vec<_> =
+            etcd.members('a').into_iter().map(|it| (it.id & 0xffff_ffff, it.name)).collect();
         assert_eq!(members, [(1, "b".into()), (2, "c".into()), (3, "a".into())]);
         assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
     };
