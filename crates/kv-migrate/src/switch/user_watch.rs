@@ -27,6 +27,11 @@ pub(super) struct UserWatch {
 impl UserWatch {
     /// Uses each of the `clients` until it fails, and then the next.
     pub(super) fn start(mut clients: Vec<Etcd>, copied: SourceAuth) -> io::Result<Self> {
+        // The login must not compete with the drain. The thread handles any result again.
+        if let Some(first) = clients.first_mut() {
+            let _ = first.auth_version();
+        }
+
         let has_changed = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&has_changed);
 
