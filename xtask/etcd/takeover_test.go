@@ -16,7 +16,7 @@ import (
 func everything(t *testing.T, root *clientv3.Client, oldest int64) (all []string) {
 	ctx := t.Context()
 	now := must(root.Get(ctx, "", clientv3.WithPrefix()))
-	all = append(all, fmt.Sprint(now.Header.ClusterId, now.Header.MemberId, now.Header.Revision))
+	all = append(all, fmt.Sprint(now.Header.Revision))
 	for revision := oldest - 1; revision <= now.Header.Revision; revision++ {
 		then, err := root.Get(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(revision))
 		if err != nil {
@@ -25,6 +25,14 @@ func everything(t *testing.T, root *clientv3.Client, oldest int64) (all []string
 			all = append(all, fmt.Sprint(then.Kvs))
 		}
 	}
+	return append(all, present(t, root)...)
+}
+
+// present describes all that a restore keeps: everything but the revision and the history.
+func present(t *testing.T, root *clientv3.Client) (all []string) {
+	ctx := t.Context()
+	now := must(root.Get(ctx, "", clientv3.WithPrefix()))
+	all = append(all, fmt.Sprint(now.Header.ClusterId, now.Header.MemberId, now.Kvs))
 	for _, lease := range must(root.Leases(ctx)).Leases {
 		alive := must(root.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys()))
 		all = append(all, fmt.Sprint(alive.ID, alive.GrantedTTL, alive.Keys))
@@ -85,7 +93,7 @@ func TestTakeoverOfAnEtcdWithTlsAndUsers(t *testing.T) {
 	// One member alone cannot switch, and then falls behind.
 	s.switchTooEarly(all[0])
 	must(app.Put(ctx, "app/last", "write"))
-	expected, snapshot := everything(t, root, oldest), s.save(all[1])
+	expected, saved, snapshot := everything(t, root, oldest), present(t, root), s.save(all[1])
 	s.stop(all[1:]...)
 
 	// The clients have never been closed.
@@ -105,7 +113,10 @@ func TestTakeoverOfAnEtcdWithTlsAndUsers(t *testing.T) {
 	}
 	s.takeOver(all...)
 	// A restore forgets the client URLs, and each member has announced them again.
-	require.Equal(t, expected, everything(t, s.connect("member", "root", all[1].clients), oldest))
+	restored := s.connect("member", "root", all[1].clients)
+	require.Equal(t, saved, present(t, restored))
+	_, err = restored.Get(ctx, "app/live", clientv3.WithRev(resumed.Header.Revision))
+	require.ErrorContains(t, err, "compacted")
 }
 
 // Each release keeps its members elsewhere: in the database, in a .snap file, or only in the log.

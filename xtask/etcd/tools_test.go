@@ -83,13 +83,13 @@ func testEtcdctl(t *testing.T, version string) {
 
 	address := freeAddress()
 	id := fmt.Sprintf("%x", memberID(t, asked, 4))
-	expect("member add new --learner --peer-urls http://"+freeAddress(), "Member "+id+" added")
-	expect("member update "+id+" --peer-urls http://"+address, "Member "+id+" updated")
+	expect("member add new --learner --peer-urls http://"+freeAddress(), "Member +"+id+" added")
+	expect("member update "+id+" --peer-urls http://"+address, "Member +"+id+" updated")
 	expect("member list", id+", unstarted, , http://"+address+", , true")
 	startNode(t, "--join", asked.address, "--bind", address).waitToServe(t)
 	waitFor(t, "a vote", func() bool { return start(t, command("member promote "+id)...).Wait() == nil })
 	expect("member list", id+", started, node4, .*, false")
-	expect("member remove "+id, "Member "+id+" removed")
+	expect("member remove "+id, "Member +"+id+" removed")
 	asked = leader(t, nodes)
 	expect(fmt.Sprintf("move-leader %x", memberID(t, asked, 2)), "Leadership transferred")
 
