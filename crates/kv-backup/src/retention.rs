@@ -187,10 +187,10 @@ mod tests {
         confirmations.record(1000, 4).unwrap();
         confirmations.record(60_000, 5).unwrap();
 
-        assert!(confirmations.allow(keep("1m"), 5 + DAY_MILLIS));
-        assert!(!confirmations.allow(keep("1m"), 6 + DAY_MILLIS));
+        assert!(confirmations.allow(keep("1min"), 5 + DAY_MILLIS));
+        assert!(!confirmations.allow(keep("1min"), 6 + DAY_MILLIS));
         assert!(!confirmations.allow(keep("1s"), 5));
-        assert!(!Confirmations::of(&archive, 2).allow(keep("1m"), 5));
+        assert!(!Confirmations::of(&archive, 2).allow(keep("1min"), 5));
         assert_eq!(archive.series().unwrap(), (vec![], vec![]));
     }
 }

@@ -339,6 +339,7 @@ impl Server {
             | Rpc::Status
             | Rpc::Backup(_)
             | Rpc::Digests
+            | Rpc::Lease(_)
             | Rpc::Auth(_)) => call,
             Rpc::WriteOnce(identity, command) => {
                 self.identities.lock().expect("no panic").push(identity);

@@ -81,15 +81,17 @@ fn logins_denials_and_backups_are_recorded_once_and_a_flood_is_only_counted() {
 #[test]
 fn a_change_of_alarms_is_recorded_once_through_either_protocol() {
     let cluster = Cluster::in_process(1);
-    let mut root = enable_auth(&cluster);
+    cluster.wait_for_features();
     let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
+    let member_id = kv_testkit::etcd::member_id(&mut etcd, 9);
+    let mut root = enable_auth(&cluster);
     let as_root = token(&mut etcd, ROOT);
 
     let raise = AlarmCommand::Raise { kind: Alarm::NoSpace, member: 9, clears_itself: false };
     root.change_alarms(raise).unwrap();
     let disarm = AlarmRequest {
         action: AlarmAction::Deactivate as i32,
-        member_id: 9,
+        member_id,
         alarm: AlarmType::Nospace as i32,
     };
     assert_eq!(

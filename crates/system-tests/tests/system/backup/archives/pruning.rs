@@ -172,14 +172,16 @@ fn a_much_shorter_keep_applies_only_after_a_prune_has_confirmed_it() {
 }
 
 #[test]
-fn a_keep_in_minutes_causes_a_warning_in_a_new_archive_too() {
+fn a_keep_that_may_mean_months_or_minutes_begins_no_archive() {
     let cluster = Cluster::start(1);
-    for (keep, has_warning) in [("3m", true), ("3months", false)] {
-        let archive = Archive::new();
-        let archiver = archive.start(&cluster.client_address(1), &["--keep", keep]);
-        archiver.wait_for_log("starting series");
-        assert_eq!(archiver.log().contains("--keep is only"), has_warning, "{}", archiver.log());
-    }
+    let archive = Archive::new();
+    let start = |keep| archive.start(&cluster.client_address(1), &["--keep", keep]);
+
+    let mut rejected = start("3m");
+    assert_eq!(rejected.wait_for_exit().code(), Some(2), "{}", rejected.log());
+    assert!(archive.series().is_empty());
+
+    start("3months").wait_for_log("starting series");
 }
 
 #[test]
