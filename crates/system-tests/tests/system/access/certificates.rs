@@ -54,9 +54,10 @@ impl Operator {
     fn bootstrap(&mut self) {
         self.start(1, &["--secure"]);
         for id in 2..=self.cluster.size() {
-            let token = self.as_root("join-token");
+            // A warning follows until the credentials list the member that has just joined.
+            let said = self.as_root("join-token");
             let contact = self.cluster.raft_address(1);
-            self.start(id, &["--join", &contact, "--join-token", token.trim()]);
+            self.start(id, &["--join", &contact, "--join-token", said.lines().next().unwrap()]);
             let votes = || self.as_root("member list").matches("voter").count();
             wait_until("the vote", || votes() == id);
         }
