@@ -10,9 +10,9 @@
 
 use kv_store::Timeline;
 
-/// The highest 24 bits of a marked timeline.
-const MARK: u64 = 0x00e7_cd1d;
-const MARK_SHIFT: u32 = 40;
+/// The mark is in the middle, because people and programs abbreviate a timeline to one of its ends.
+const MARK: u64 = 0x0000_00e7_cd1d_0000;
+const MARK_BITS: u64 = 0x0000_00ff_ffff_0000;
 
 /// The half of an ID that a node's own number leaves free.
 const UPPER: u64 = u64::MAX << 32;
@@ -31,16 +31,16 @@ pub struct MemberIds {
 impl MemberIds {
     /// Returns the timeline for a new cluster, from a random number.
     pub fn new_timeline(random: u64) -> u64 {
-        (MARK << MARK_SHIFT) | (random & !(u64::MAX << MARK_SHIFT))
+        MARK | (random & !MARK_BITS)
     }
 
     pub fn of(timeline: Timeline) -> Self {
-        let Some(id) = timeline.id().filter(|id| id >> MARK_SHIFT == MARK) else {
+        let Some(id) = timeline.id().filter(|id| id & MARK_BITS == MARK) else {
             return Self::default();
         };
 
         // The highest bit gives every ID the same length, and keeps the prefix from being 0.
-        Self { prefix: ((id << 32) % EXACT) | (EXACT >> 1) }
+        Self { prefix: ((id >> 12) & UPPER) | (EXACT >> 1) }
     }
 
     /// Returns the ID for a new node, given the highest one so far.
@@ -71,13 +71,18 @@ mod tests {
     #[test]
     fn the_ids_of_a_new_cluster_never_change_and_translate_back() {
         let ids = of_new_cluster(0x1234_5678_9abc_def0);
-        assert_eq!(ids.translate(3), 0x001c_def0_0000_0003);
-        assert_ne!(of_new_cluster(2).translate(3), ids.translate(3));
+        assert_eq!(ids.translate(3), 0x0011_2345_0000_0003);
+        assert_ne!(of_new_cluster(u64::MAX).translate(3), ids.translate(3));
 
         for id in [0, 1, 1003, ids.prefix, ids.translate(3), OF_ETCD] {
             assert_eq!(ids.translate(ids.translate(id)), id);
         }
         assert_eq!([0, OF_ETCD].map(|id| ids.translate(id)), [0, OF_ETCD]);
+    }
+
+    #[test]
+    fn both_ends_of_a_new_timeline_stay_random() {
+        assert_eq!(MemberIds::new_timeline(0x1234_5678_9abc_def0), 0x1234_56e7_cd1d_def0);
     }
 
     #[test]
