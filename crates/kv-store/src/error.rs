@@ -32,7 +32,7 @@ pub enum StoreError {
     InUse {
         dir: PathBuf,
     },
-    /// The disk is too small to [convert](crate::released::convert) the state of a release before
+    /// The disk is too small to [convert](crate::old_data::convert) the state of a release before
     /// 0.1.2.
     NoSpaceToConvert {
         /// The file of that state.
@@ -46,7 +46,7 @@ pub enum StoreError {
         file: PathBuf,
     },
     /// Releases before 0.1.2 do not know this feature level, so the state is not
-    /// [downgraded](crate::released::downgrade).
+    /// [downgraded](crate::old_data::downgrade).
     CannotDowngrade(u32),
     /// The state ends before the [log begins](crate::Options::log_start).
     TooOld {
@@ -154,7 +154,7 @@ impl fmt::Display for StoreError {
                  conversion, and 0.2.0 supports levels up to 6. If your release supports level \
                  {level}, start it on this directory. Otherwise restore a backup from before the \
                  upgrade",
-                crate::released::FEATURE_LEVEL
+                crate::old_data::FEATURE_LEVEL
             ),
             Self::TooOld { file, state_end, log_start } => write!(
                 f,

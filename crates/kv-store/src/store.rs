@@ -32,9 +32,9 @@ use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::retention::Retention;
 use crate::observer::Observer;
+use crate::old_data;
 use crate::quotas::{QuotaTable, Usage};
 use crate::read::counts::Counts;
-use crate::released;
 use crate::snapshot::{Snapshot, Snapshots};
 use crate::tables::cluster::ClusterState;
 #[cfg(doc)]
@@ -304,7 +304,7 @@ impl Store {
     /// the one after [`position`](Self::position).
     ///
     /// Reads all keys, which takes about half a second for a million of them, but few values. The
-    /// state of a release before 0.1.2 is [converted](released::convert) first.
+    /// state of a release before 0.1.2 is [converted](old_data::convert) first.
     pub fn open(dir: &Path, options: &Options) -> Result<Self, StoreError> {
         let disk = value_log::directory(dir)?;
         let lock = value_log::lock(dir)?;
@@ -344,7 +344,7 @@ impl Store {
         let mut store = Self::with_retention(options.limits, options.retention);
         store.local.retention_by_log = options.retention_by_log;
 
-        released::convert_files(files, |_| {})?;
+        old_data::convert_files(files, |_| {})?;
         if !files.has(MANIFEST_FILE)? {
             // An empty state would hide that entries are missing, and would remove the segments.
             if options.log_start > 0 || !files.segment_names()?.is_empty() {

@@ -10,7 +10,7 @@ use kv_data_dir::names::CREDENTIALS;
 use kv_native::ListenAddress;
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, NewMember};
-use kv_store::{MANIFEST_FILE, Retention, released};
+use kv_store::{MANIFEST_FILE, Retention, old_data};
 use raft_core::ClusterConfig;
 use raft_node::life_cycle::Markers;
 use raft_node::replica::LogRetention;
@@ -126,7 +126,7 @@ pub struct Settings {
 
 /// Returns the file that stands for the state in a data directory, whether it exists or not.
 pub(crate) fn state_file(dir: &Path) -> PathBuf {
-    dir.join(if released::is_in(dir) { released::FILE } else { MANIFEST_FILE })
+    dir.join(if old_data::is_in(dir) { old_data::FILE } else { MANIFEST_FILE })
 }
 
 impl Settings {

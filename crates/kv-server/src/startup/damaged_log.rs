@@ -7,7 +7,7 @@
 use std::iter::successors;
 
 use kv_node::snapshots::{position, read_members};
-use kv_store::{Store, damaged, released};
+use kv_store::{Store, damaged, old_data};
 use log::{error, warn};
 use raft_core::{ClusterConfig, Position};
 use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
@@ -109,7 +109,7 @@ fn start_of_kept_end(mut log: Log<FileDisk>, stored: Position, memory: Option<u6
 /// Returns the position of the state, if that is intact and has applied anything.
 fn intact_state_position(settings: &Settings, recovered: &Recovered) -> Option<Position> {
     // Opening the state must neither convert it nor create an empty one.
-    if released::is_in(&settings.data_dir) {
+    if old_data::is_in(&settings.data_dir) {
         return None;
     }
 

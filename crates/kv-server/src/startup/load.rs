@@ -15,7 +15,7 @@ use kv_node::replica::{ClusterCommands, KvApplication, MemberAddresses, Replica}
 use kv_node::snapshots::boot;
 use kv_store::damaged::{self, Rebuilt};
 use kv_store::snapshot::remove_partial;
-use kv_store::{Store, StoreError, released};
+use kv_store::{Store, StoreError, old_data};
 use log::{debug, info, warn};
 use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
@@ -113,7 +113,7 @@ fn open_log_and_store(
     // A crash may have left an incomplete snapshot.
     let disk = FileDisk::existing(&settings.data_dir)?;
     remove_partial(disk.clone())?;
-    if released::is_in(&settings.data_dir) {
+    if old_data::is_in(&settings.data_dir) {
         convert(settings)?;
     }
 
@@ -280,7 +280,7 @@ fn open_intact_store(
     let options = kv_store::Options { log_start: log_start.get(), ..settings.store_options() };
     let store = thread.run(move || Store::open(&dir, &options))?;
 
-    released::fence(&settings.data_dir)?;
+    old_data::fence(&settings.data_dir)?;
     Ok(store)
 }
 
@@ -338,7 +338,7 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
     info!("converting {} to this release's format", settings.state_file().display());
 
     let mut logged_at = begun;
-    released::convert(dir, |percent| {
+    old_data::convert(dir, |percent| {
         if logged_at.elapsed() >= PROGRESS_INTERVAL {
             logged_at = Instant::now();
             info!("converting the state: {percent} % done");

@@ -22,7 +22,7 @@ use kv_proto::standby::{SourceCluster, Step};
 use kv_proto::{ClusterCommand, LogCommand, MemberRecord};
 use kv_store::salvage::Salvage;
 use kv_store::{
-    Position as StorePosition, Retention, Store, StoreError, Timeline, damaged, released,
+    Position as StorePosition, Retention, Store, StoreError, Timeline, damaged, old_data,
 };
 use log::error;
 use raft_core::{Index, Payload, Position};
@@ -106,7 +106,7 @@ pub(crate) fn has_no_data(dir: &Path) -> bool {
 /// Returns true if the node's cluster has added a member that has never started. Errors are left
 /// to the start of the node.
 pub(crate) fn has_announced_member(dir: &Path) -> bool {
-    if released::is_in(dir) {
+    if old_data::is_in(dir) {
         return false;
     }
 
@@ -187,7 +187,7 @@ impl<'a> Survivor<'a> {
         approve: impl FnOnce(&Self, &str) -> Result<(), OfflineError>,
     ) -> Result<(Stage, Store), OfflineError> {
         // The state file of version 0.1.1 has no records that could be read one by one.
-        if on_damage == OnDamage::Skip && !released::is_in(self.dir.path()) {
+        if on_damage == OnDamage::Skip && !old_data::is_in(self.dir.path()) {
             let stage = self.begin_stage()?;
             let (store, losses) = self.salvage_state(stage.tree())?;
             self.source = source_of(&store);
@@ -210,9 +210,9 @@ impl<'a> Survivor<'a> {
         let state = state_file(dir);
         let is_there = state.try_exists().map_err(|e| OfflineError::io("find", &state, e))?;
 
-        self.stored = if state.ends_with(released::FILE) {
+        self.stored = if state.ends_with(old_data::FILE) {
             // Opening it would convert it, before the operator has confirmed anything.
-            released::position(dir)?
+            old_data::position(dir)?
         } else if is_there {
             let log_start = self.recovered.start.index.get();
             let options = kv_store::Options { log_start, ..store_options() };

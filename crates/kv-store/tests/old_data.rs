@@ -1,7 +1,7 @@
 //! Tests the conversion of the state of earlier releases, and the way back. The tests of the server
 //! do the same with files that those releases have written.
 
-use kv_store::released::{self, downgrade_on};
+use kv_store::old_data::{self, downgrade_on};
 use kv_store::{MANIFEST_FILE, Store, StoreError};
 
 use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, left_by, new_disk};
@@ -24,7 +24,7 @@ fn current() -> Image {
 fn database() -> Image {
     let compressed = std::fs::read(DATABASE).unwrap();
     let bytes = lz4_flex::block::decompress_size_prepended(&compressed).unwrap();
-    Image::from([(released::FILE.to_owned(), bytes)])
+    Image::from([(old_data::FILE.to_owned(), bytes)])
 }
 
 fn open(disk: &SimDisk) -> Result<Store, StoreError> {
@@ -49,7 +49,7 @@ fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
             disk.fail_power_at(step);
             let is_done = convert(&disk);
             for image in left_by(&disk, &mut dice) {
-                let is_kept = image.get(released::FILE) == whole.content().get(released::FILE);
+                let is_kept = image.get(old_data::FILE) == whole.content().get(old_data::FILE);
                 assert!(is_kept || !is_done, "step {step}: a finished conversion was undone");
                 assert_same(&open(&disk_with(image)).unwrap(), &expected);
             }
@@ -61,7 +61,7 @@ fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
 fn a_converted_store_continues_and_is_not_converted_again() {
     let disk = disk_with(database());
     Stepped::open(&disk, &forgetful()).unwrap().run_until(2 * LAST).unwrap();
-    assert!(disk.content().contains_key(released::FILE), "the fence");
+    assert!(disk.content().contains_key(old_data::FILE), "the fence");
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), 2 * LAST));
 }
 
@@ -90,10 +90,10 @@ fn a_damaged_database_is_refused_and_stays_as_it_is() {
     let before = database();
     let expected = reference(&forgetful(), LAST);
     let mut noticed = 0;
-    let pages = before[released::FILE].chunks(4096).enumerate();
+    let pages = before[old_data::FILE].chunks(4096).enumerate();
     for (page, _) in pages.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0)).take(30) {
         let disk = disk_with(before.clone());
-        flip(&disk, released::FILE, page * 4096 + page % 3 * 9);
+        flip(&disk, old_data::FILE, page * 4096 + page % 3 * 9);
         let damaged = disk.content();
         match open(&disk) {
             Ok(store) => assert_same(&store, &expected),
@@ -113,14 +113,14 @@ fn a_downgrade_leaves_only_a_database_with_the_same_state() {
     assert!(downgrade_on(disk.clone()).unwrap());
     assert!(!downgrade_on(disk.clone()).unwrap(), "there is nothing left to do");
 
-    assert!(disk.content().keys().eq([released::FILE]));
+    assert!(disk.content().keys().eq([old_data::FILE]));
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
 }
 
 #[test]
 fn there_is_no_way_back_from_a_higher_feature_level() {
     let disk = disk_with(current());
-    Stepped::open(&disk, &forgetful()).unwrap().apply(&raise(released::FEATURE_LEVEL + 1));
+    Stepped::open(&disk, &forgetful()).unwrap().apply(&raise(old_data::FEATURE_LEVEL + 1));
     assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::CannotDowngrade(4))));
     assert!(disk.content().contains_key(MANIFEST_FILE));
 }
@@ -140,6 +140,6 @@ fn an_old_copy_of_the_database_does_not_replace_a_newer_state() {
 fn a_damaged_fence_does_not_stop_the_store() {
     let disk = disk_with(database());
     open(&disk).unwrap();
-    flip(&disk, released::FILE, 2);
+    flip(&disk, old_data::FILE, 2);
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
 }
