@@ -72,7 +72,8 @@ fn check_removal(client: &mut Client, id: u64, address: Option<&Address>) -> Res
             return Ok(());
         }
         Some(given) => format!(
-            "node {id} of this cluster is at {shown}, not at {given}: check the ID and the endpoints"
+            "node {id} of this cluster is at {shown}, not at {given}: check the ID and the \
+             endpoints"
         ),
         None if status.is_err() && is_disconnected(client, id)? => return Ok(()),
         None => format!(
