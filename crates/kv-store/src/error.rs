@@ -32,22 +32,18 @@ pub enum StoreError {
     InUse {
         dir: PathBuf,
     },
-    /// The disk is too small to [convert](crate::old_data::convert) the state of a release before
-    /// 0.1.2.
+    /// The disk is too small to [convert](crate::old_data::convert) an old state.
     NoSpaceToConvert {
         /// The file of that state.
         file: PathBuf,
         /// The free space that is enough.
         needed_bytes: u64,
     },
-    /// The state of a release before 0.1.2 is older than the one beside it.
+    /// An [old state](crate::old_data) is behind the one beside it.
     Outdated {
         /// The file of that state.
         file: PathBuf,
     },
-    /// Releases before 0.1.2 do not know this feature level, so the state is not
-    /// [downgraded](crate::old_data::downgrade).
-    CannotDowngrade(u32),
     /// The state ends before the [log begins](crate::Options::log_start).
     TooOld {
         file: PathBuf,
@@ -146,15 +142,6 @@ impl fmt::Display for StoreError {
                 "{} is older than the other state files beside it: move it away; nothing was \
                  changed",
                 file.display()
-            ),
-            Self::CannotDowngrade(level) => write!(
-                f,
-                "the cluster has feature level {level}, so the state cannot be converted for \
-                 version 0.1.1, which supports levels up to {}. Later releases need no \
-                 conversion, and 0.2.0 supports levels up to 6. If your release supports level \
-                 {level}, start it on this directory. Otherwise restore a backup from before the \
-                 upgrade",
-                crate::old_data::FEATURE_LEVEL
             ),
             Self::TooOld { file, state_end, log_start } => write!(
                 f,

@@ -40,8 +40,8 @@
 //! * `read`: ranges, and the [`PendingRange`] whose values are still to be read from the disk.
 //!   A [`Scan`] finds the pairs of a long read in slices.
 //! * `mvcc`: the keys and their versions, in memory.
-//! * `value_log`: the values and everything that a restart needs, on disk. [`released`]: the
-//!   file that releases before 0.1.2 have instead.
+//! * `value_log`: the values and everything that a restart needs, on disk.
+//! * [`old_data`]: what only the data of earlier releases needs.
 //! * `tables`: replicated tables besides the keys: the members of the cluster, the clock, the
 //!   leases.
 //! * [`damaged`]: what is left of a state with damaged files, and how it makes way for another.

@@ -304,7 +304,7 @@ impl Store {
     /// the one after [`position`](Self::position).
     ///
     /// Reads all keys, which takes about half a second for a million of them, but few values. The
-    /// state of a release before 0.1.2 is [converted](old_data::convert) first.
+    /// state in an old format is [converted](old_data::convert) first.
     pub fn open(dir: &Path, options: &Options) -> Result<Self, StoreError> {
         let disk = value_log::directory(dir)?;
         let lock = value_log::lock(dir)?;

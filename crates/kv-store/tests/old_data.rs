@@ -1,17 +1,17 @@
-//! Tests the conversion of the state of earlier releases, and the way back. The tests of the server
-//! do the same with files that those releases have written.
+//! Tests the conversion of the state of earlier releases. The system tests do the same with whole
+//! directories that those releases have written.
 
-use kv_store::old_data::{self, downgrade_on};
-use kv_store::{MANIFEST_FILE, Store, StoreError};
+use kv_store::{Store, StoreError, old_data};
 
 use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, left_by, new_disk};
-use crate::support::workload::{Stepped, assert_same, forgetful, raise, reference};
+use crate::support::workload::{Stepped, assert_same, forgetful, reference};
 
 const LAST: u64 = 600;
 
-/// Written once by `downgrade_on` of version 0.5.0, from the first [`LAST`] entries of the
-/// workload. It is an LZ4 block behind its size. Never write it again with a later version.
-const DATABASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/state.redb.lz4");
+/// Version 0.5.0 has written these files: the first [`LAST`] entries of the workload as a database,
+/// and a fence. Each is an LZ4 block behind its size.
+const DATABASE: &[u8] = include_bytes!("data/state.redb.lz4");
+const FENCE: &[u8] = include_bytes!("data/fence.redb.lz4");
 
 fn current() -> Image {
     let disk = new_disk();
@@ -19,12 +19,17 @@ fn current() -> Image {
     disk.content()
 }
 
-/// Returns the state of [`current`] as a database of the releases before 0.1.2. It is stored, so
-/// that these tests do not depend on code that writes that format.
-fn database() -> Image {
-    let compressed = std::fs::read(DATABASE).unwrap();
-    let bytes = lz4_flex::block::decompress_size_prepended(&compressed).unwrap();
+fn unpack(compressed: &[u8]) -> Image {
+    let bytes = lz4_flex::block::decompress_size_prepended(compressed).unwrap();
     Image::from([(old_data::FILE.to_owned(), bytes)])
+}
+
+fn database() -> Image {
+    unpack(DATABASE)
+}
+
+fn current_with_fence() -> SimDisk {
+    disk_with(current().into_iter().chain(unpack(FENCE)).collect())
 }
 
 fn open(disk: &SimDisk) -> Result<Store, StoreError> {
@@ -32,27 +37,21 @@ fn open(disk: &SimDisk) -> Result<Store, StoreError> {
 }
 
 #[test]
-fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
+fn power_may_fail_at_every_step_of_a_conversion() {
     let expected = reference(&forgetful(), LAST);
     let mut dice = Dice(1);
-    let converted = disk_with(database());
-    open(&converted).unwrap();
-    let forwards: fn(&SimDisk) -> bool = |disk| open(disk).is_ok();
-    let directions =
-        [(database(), forwards), (converted.content(), |disk| downgrade_on(disk.clone()).is_ok())];
+    let whole = disk_with(database());
+    open(&whole).unwrap();
 
-    for (before, convert) in directions {
-        let whole = disk_with(before.clone());
-        assert!(convert(&whole));
-        for step in 0..=whole.changes() {
-            let disk = disk_with(before.clone());
-            disk.fail_power_at(step);
-            let is_done = convert(&disk);
-            for image in left_by(&disk, &mut dice) {
-                let is_kept = image.get(old_data::FILE) == whole.content().get(old_data::FILE);
-                assert!(is_kept || !is_done, "step {step}: a finished conversion was undone");
-                assert_same(&open(&disk_with(image)).unwrap(), &expected);
-            }
+    for step in 0..=whole.changes() {
+        let disk = disk_with(database());
+        disk.fail_power_at(step);
+        let is_done = open(&disk).is_ok();
+
+        for image in left_by(&disk, &mut dice) {
+            let is_undone = is_done && image.contains_key(old_data::FILE);
+            assert!(!is_undone, "step {step}: a finished conversion was undone");
+            assert_same(&open(&disk_with(image)).unwrap(), &expected);
         }
     }
 }
@@ -61,7 +60,7 @@ fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
 fn a_converted_store_continues_and_is_not_converted_again() {
     let disk = disk_with(database());
     Stepped::open(&disk, &forgetful()).unwrap().run_until(2 * LAST).unwrap();
-    assert!(disk.content().contains_key(old_data::FILE), "the fence");
+    assert!(!disk.content().contains_key(old_data::FILE));
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), 2 * LAST));
 }
 
@@ -108,38 +107,25 @@ fn a_damaged_database_is_refused_and_stays_as_it_is() {
 }
 
 #[test]
-fn a_downgrade_leaves_only_a_database_with_the_same_state() {
-    let disk = disk_with(current());
-    assert!(downgrade_on(disk.clone()).unwrap());
-    assert!(!downgrade_on(disk.clone()).unwrap(), "there is nothing left to do");
-
-    assert!(disk.content().keys().eq([old_data::FILE]));
-    assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
-}
-
-#[test]
-fn there_is_no_way_back_from_a_higher_feature_level() {
-    let disk = disk_with(current());
-    Stepped::open(&disk, &forgetful()).unwrap().apply(&raise(old_data::FEATURE_LEVEL + 1));
-    assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::CannotDowngrade(4))));
-    assert!(disk.content().contains_key(MANIFEST_FILE));
-}
-
-#[test]
 fn an_old_copy_of_the_database_does_not_replace_a_newer_state() {
     let disk = disk_with(database());
     Stepped::open(&disk, &forgetful()).unwrap().run_until(LAST + 1).unwrap();
     let mixed: Image = disk.content().into_iter().chain(database()).collect();
     let disk = disk_with(mixed.clone());
     assert!(matches!(open(&disk), Err(StoreError::Outdated { .. })));
-    assert!(matches!(downgrade_on(disk.clone()), Err(StoreError::Outdated { .. })));
     assert!(disk.content() == mixed);
 }
 
 #[test]
+fn a_fence_is_deleted() {
+    let disk = current_with_fence();
+    assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
+    assert!(!disk.content().contains_key(old_data::FILE));
+}
+
+#[test]
 fn a_damaged_fence_does_not_stop_the_store() {
-    let disk = disk_with(database());
-    open(&disk).unwrap();
+    let disk = current_with_fence();
     flip(&disk, old_data::FILE, 2);
     assert_same(&open(&disk).unwrap(), &reference(&forgetful(), LAST));
 }

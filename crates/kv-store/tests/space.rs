@@ -121,7 +121,7 @@ fn a_compaction_to_the_revision_of_a_deletion_frees_its_space_without_further_en
 #[test]
 fn versions_of_the_compacted_revision_stay_while_an_earlier_release_may_need_them() {
     let (disk, mut node) = filled();
-    node.apply(&raise(kv_store::old_data::FEATURE_LEVEL));
+    node.apply(&raise(3));
     node.apply(&encode(&Command::Delete(Delete { key: b"k", range_end: b"l", prev: false })));
     node.apply(&encode(&Command::Compact(Compact::Keep(0))));
     idle(&mut node, &disk);

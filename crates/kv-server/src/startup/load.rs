@@ -278,10 +278,7 @@ fn open_intact_store(
 ) -> Result<Store, StoreError> {
     let dir = settings.data_dir.clone();
     let options = kv_store::Options { log_start: log_start.get(), ..settings.store_options() };
-    let store = thread.run(move || Store::open(&dir, &options))?;
-
-    old_data::fence(&settings.data_dir)?;
-    Ok(store)
+    thread.run(move || Store::open(&dir, &options))
 }
 
 /// Opens the store, and rebuilds a damaged state if the log reaches back far enough.

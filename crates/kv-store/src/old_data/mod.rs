@@ -1,19 +1,15 @@
-//! The state of releases up to 0.1.1, which is one `redb` database: how it becomes today's files,
-//! and the way back.
+//! Converts the state of releases up to 0.1.1, which is one `redb` database, to today's files.
 //!
-//! If a directory has that database, it is the state, also beside a manifest. So a conversion in
-//! either direction takes effect with a single change of the directory, and a crash leaves one
-//! complete state.
+//! If a directory has that database, it is the state, also beside a manifest. So a conversion takes
+//! effect when it removes the database, and a crash leaves one complete state.
 //!
-//! Beside today's files stands a *fence* of the same name: a database whose only row has a newer
-//! format. Releases before 0.1.2 refuse to start on it. Without it, they would rebuild a state from
-//! a log whose entries they may not understand.
+//! Later releases up to 0.5.0 have left a *fence* of the same name: a database whose only row has a
+//! newer format. It has no data, and is deleted.
 //!
-//! `read` and `write` have its tables. `storage` connects the database to a file.
+//! `read` has the tables. `storage` connects the database to a file.
 
 mod read;
 mod storage;
-mod write;
 
 use std::path::Path;
 
@@ -22,28 +18,21 @@ use redb::TableDefinition;
 
 use self::read::Database;
 use crate::error::StoreError;
-use crate::store::{Options, Store};
 use crate::value_log::{
-    Draft, FRAMES_PER_LIST, Files, MANIFEST_FILE, Position, StateDisk, StateFile, directory,
-    frame_bytes, lock, stored_state,
+    Draft, FRAMES_PER_LIST, Files, MANIFEST_FILE, Position, directory, frame_bytes, lock,
+    stored_state,
 };
 
 pub const FILE: &str = "state.redb";
 
-/// The name of a new database until it is complete.
-const NEW_FILE: &str = "state.redb.new";
-
-/// The file in which releases up to 0.1.1 receive a snapshot.
-const SNAPSHOT_FILE: &str = "state.redb.snapshot";
-
-/// The highest feature level that releases up to 0.1.1 know.
-pub const FEATURE_LEVEL: u32 = 3;
+/// An incomplete database, and a snapshot that was being received.
+const TEMPORARY_FILES: [&str; 2] = ["state.redb.new", "state.redb.snapshot"];
 
 /// The format in the state row of the fence, and a size that a fence never exceeds.
 const FENCE_FORMAT: u16 = 4;
 const MAX_FENCE_BYTES: u64 = 4 << 20;
 
-/// The space for what the estimate of a conversion leaves out, such as the fence.
+/// The space for what the estimate of a conversion leaves out.
 const SPARE_BYTES: u64 = 2 << 20;
 
 type Table = TableDefinition<'static, u64, &'static [u8]>;
@@ -68,24 +57,33 @@ fn checksum(key: u64, content: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(&key.to_le_bytes()), content).to_le_bytes()
 }
 
-/// Returns whether the state in `dir` is a database. One that cannot be read counts too.
-pub fn is_in(dir: &Path) -> bool {
-    FileDisk::existing(dir).is_ok_and(|disk| has_database(&Files::new(disk)).unwrap_or(true))
+/// What the [`FILE`] of a directory is.
+enum Found {
+    Nothing,
+    Fence,
+    Database,
 }
 
-fn has_database(files: &Files) -> Result<bool, StoreError> {
+/// Returns whether the state in `dir` is a database. One that cannot be read counts too.
+pub fn is_in(dir: &Path) -> bool {
+    let is_database = |disk| matches!(examine(&Files::new(disk)), Ok(Found::Database) | Err(_));
+    FileDisk::existing(dir).is_ok_and(is_database)
+}
+
+fn examine(files: &Files) -> Result<Found, StoreError> {
     if !files.has(FILE)? {
-        return Ok(false);
+        return Ok(Found::Nothing);
     }
     if files.open(FILE, Access::Read)?.size_bytes()? > MAX_FENCE_BYTES {
-        return Ok(true);
+        return Ok(Found::Database);
     }
 
     match Database::open(files) {
-        Err(StoreError::TooNew { found: FENCE_FORMAT, .. }) => Ok(false),
-        // Most likely a fence. If not, the manifest is older, and the log must still reach it.
-        Err(StoreError::Damaged { .. }) if files.has(MANIFEST_FILE)? => Ok(false),
-        opened => opened.map(|_| true),
+        Err(StoreError::TooNew { found: FENCE_FORMAT, .. }) => Ok(Found::Fence),
+        // Most likely a fence, but that is too uncertain to delete it. If it is none, the manifest
+        // is older, and the log must still reach it.
+        Err(StoreError::Damaged { .. }) if files.has(MANIFEST_FILE)? => Ok(Found::Nothing),
+        opened => opened.map(|_| Found::Database),
     }
 }
 
@@ -98,32 +96,6 @@ fn open_unless_outdated(files: &Files) -> Result<Database, StoreError> {
         return Err(StoreError::Outdated { file: files.path(FILE) });
     }
     Ok(database)
-}
-
-/// Keeps releases before 0.1.2 from starting in `dir`, which must have a store that is open. On a
-/// full disk, that is left to a later call.
-pub fn fence(dir: &Path) -> Result<(), StoreError> {
-    let files = Files::new(directory(dir)?);
-    if files.has(FILE)? {
-        return Ok(());
-    }
-
-    match put_in_place(&files, write::fence) {
-        Err(error) if error.is_full() => Ok(()),
-        result => result,
-    }
-}
-
-/// Writes a database, and lets it replace the current one atomically.
-fn put_in_place(
-    files: &Files,
-    write: impl FnOnce(StateFile) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    if let Err(error) = write(files.create(NEW_FILE)?) {
-        files.remove(NEW_FILE)?;
-        return Err(error);
-    }
-    files.rename(NEW_FILE, FILE)
 }
 
 /// Returns the position of the database in `dir`, and changes nothing.
@@ -144,15 +116,25 @@ pub fn convert(dir: &Path, progress: impl FnMut(u64)) -> Result<(), StoreError> 
 }
 
 pub(crate) fn convert_files(files: &Files, progress: impl FnMut(u64)) -> Result<(), StoreError> {
-    if !has_database(files)? {
-        return Ok(());
+    match examine(files)? {
+        Found::Nothing => Ok(()),
+        Found::Fence => files.remove(FILE),
+        Found::Database => {
+            convert_database(files, progress)?;
+            files.remove(FILE)?;
+            files.sync()
+        }
     }
+}
+
+/// Writes today's files beside the database.
+fn convert_database(files: &Files, progress: impl FnMut(u64)) -> Result<(), StoreError> {
     let database = open_unless_outdated(files)?;
 
     // Whatever an interrupted attempt has left would take the space of this one.
     Draft::remove(files)?;
     remove_current(files)?;
-    [NEW_FILE, SNAPSHOT_FILE].iter().try_for_each(|name| files.remove(name))?;
+    TEMPORARY_FILES.iter().try_for_each(|name| files.remove(name))?;
 
     let free_bytes = files.free_bytes();
     let no_space =
@@ -186,8 +168,7 @@ fn copy(
     database.for_each_row(|number, row| draft.add_row(number, row))?;
     draft.finish(&database.state)?;
 
-    Draft::put_in_place(files)?;
-    put_in_place(files, write::fence)
+    Draft::put_in_place(files)
 }
 
 /// Returns an upper limit for the size of the converted state.
@@ -207,50 +188,6 @@ fn converted_bytes(database: &Database) -> Result<u64, StoreError> {
 fn remove_current(files: &Files) -> Result<(), StoreError> {
     files.remove(MANIFEST_FILE)?;
     files.remove_segments(|_, _| true)
-}
-
-/// Rewrites the state in `dir` as a database that releases up to 0.1.1 open. Returns `false` if it
-/// is one already.
-///
-/// # Errors
-///
-/// If there is no state, if its feature level is above [`FEATURE_LEVEL`], or if the disk fails or
-/// is too small. The state is unchanged then.
-pub fn downgrade(dir: &Path) -> Result<bool, StoreError> {
-    let disk = directory(dir)?;
-    let _lock = lock(dir)?;
-    downgrade_on(disk)
-}
-
-/// As [`downgrade`], for tests that simulate the disk.
-pub fn downgrade_on(disk: impl StateDisk) -> Result<bool, StoreError> {
-    let files = Files::new(disk.clone());
-    let is_needed = !has_database(&files)?;
-    if is_needed {
-        if !files.has(MANIFEST_FILE)? {
-            return Err(StoreError::damaged(&files.path(MANIFEST_FILE), "it is missing"));
-        }
-
-        let store = Store::open_on(disk, &Options::default())?;
-        let level = store.cluster().feature_level;
-        let snapshot = store.snapshot();
-        drop(store);
-
-        if level > FEATURE_LEVEL {
-            return Err(StoreError::CannotDowngrade(level));
-        }
-        if let Some(snapshot) = snapshot {
-            put_in_place(&files, |file| write::write(&snapshot, file))?;
-        }
-    } else if files.has(MANIFEST_FILE)? {
-        open_unless_outdated(&files)?;
-    }
-
-    // An earlier attempt may have been killed before its rename was durable.
-    files.sync()?;
-    Draft::remove(&files)?;
-    remove_current(&files)?;
-    Ok(is_needed)
 }
 
 fn fault(file: &Path, error: impl Into<redb::Error>) -> StoreError {

@@ -1,4 +1,4 @@
-//! Reads the `redb` tables of releases up to 0.1.1.
+//! Reads the `redb` tables.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ const CACHE_BYTES: usize = 8 << 20;
 /// One bit for each of [`BITMAP_RECORDS`] records, set for garbage.
 type Bitmap = [u8; 128];
 
-/// A released state that has passed the check of the database.
+/// A state that has passed the check of the database.
 pub(super) struct Database {
     tables: Tables,
     pub(super) state: StateRow,
@@ -48,7 +48,7 @@ impl Database {
 
         let database = redb::Builder::new()
             .set_cache_size(CACHE_BYTES)
-// Without the check, a damaged page may make `redb` panic.
+            // Without the check, a damaged page may make `redb` panic.
             .set_check_integrity_on_open(true)
             .create_with_backend(Unchanged::new(file, size_bytes))
             .map_err(|error| fault(&path, error))?;

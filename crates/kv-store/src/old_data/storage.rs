@@ -1,4 +1,4 @@
-//! Adapters from a [`StateFile`] to the [`StorageBackend`] of `redb`.
+//! An adapter from a [`StateFile`] to the [`StorageBackend`] of `redb`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,31 +9,6 @@ use redb::{BackendError, StorageBackend};
 use crate::value_log::{StateFile, in_memory};
 
 const PAGE_BYTES: u64 = 4096;
-
-#[derive(Debug)]
-pub(super) struct Writable(pub(super) StateFile);
-
-impl StorageBackend for Writable {
-    fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.0.file.size_bytes()?)
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.0.file.read_at(out, offset)?)
-    }
-
-    fn set_len(&self, size_bytes: u64) -> Result<(), BackendError> {
-        Ok(self.0.file.set_size(size_bytes)?)
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.0.file.sync()?)
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        Ok(self.0.file.write_at(data, offset)?)
-    }
-}
 
 /// A file that is only read. The database commits once when it checks a file, and those few writes
 /// stay in memory.
