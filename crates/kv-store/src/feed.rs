@@ -76,13 +76,6 @@ pub enum Lookup {
     MemoryAndFile,
 }
 
-/// The client tests of 0.1.2 and 0.2.0 pass a flag, and CI compiles those tests unchanged.
-impl From<bool> for Lookup {
-    fn from(may_read_file: bool) -> Self {
-        if may_read_file { Self::MemoryAndFile } else { Self::MemoryOnly }
-    }
-}
-
 /// Looks up the pairs that changes have replaced or deleted.
 #[derive(Debug)]
 pub struct PreviousPairs {
@@ -266,8 +259,8 @@ impl Feed {
     }
 
     /// Returns a reader for the pairs before changes.
-    pub fn previous_pairs(&self, lookup: impl Into<Lookup>) -> PreviousPairs {
-        PreviousPairs { feed: self.clone(), lookup: lookup.into(), file: None }
+    pub fn previous_pairs(&self, lookup: Lookup) -> PreviousPairs {
+        PreviousPairs { feed: self.clone(), lookup, file: None }
     }
 
     fn changes(&self, from: FeedPosition, records: Records) -> Changes {

@@ -127,7 +127,7 @@ impl Piece {
             Self::Header(state) => {
                 out.extend_from_slice(&MAGIC);
                 out.extend_from_slice(&FORMAT.to_le_bytes());
-                out.extend_from_slice(&state.encode_for_snapshot());
+                out.extend_from_slice(&state.encode());
             }
             Self::Chunk(rows) | Self::Journal(rows) => {
                 out.extend_from_slice(&lz4_flex::block::compress_prepend_size(rows));

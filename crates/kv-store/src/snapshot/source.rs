@@ -148,24 +148,17 @@ impl Snapshot {
     }
 
     /// Dates a backup. Call this before the first piece is made.
-    ///
-    /// Does nothing at feature level 0, whose releases cannot read tables. Later ones ignore this
-    /// table, so they can still restore the backup.
     pub fn set_time(&mut self, time: RevisionTime) {
-        if !self.state.tables.has_only_members() {
-            self.state.tables.set(REVISION_TIME, time.encode());
-        }
+        self.state.tables.set(REVISION_TIME, time.encode());
     }
 
     /// Lets the receiver decline the snapshot at its first piece, if it has no space for it. Call
-    /// this before that piece is made. Like [`set_time`](Self::set_time), it needs tables.
+    /// this before that piece is made.
     pub fn announce_size(&mut self) {
-        if !self.state.tables.has_only_members() {
-            let mut table = Vec::new();
-            put_number(self.position().index, &mut table);
-            put_number(self.view.live_bytes(), &mut table);
-            self.state.tables.set(SNAPSHOT_SIZE, table);
-        }
+        let mut table = Vec::new();
+        put_number(self.position().index, &mut table);
+        put_number(self.view.live_bytes(), &mut table);
+        self.state.tables.set(SNAPSHOT_SIZE, table);
     }
 
     /// Leaves out the keys that sign tokens and certificates, with which the reader of a backup

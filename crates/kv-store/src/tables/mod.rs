@@ -154,8 +154,7 @@ impl Tables {
     }
 
     /// Makes this the state of a new cluster: without members, and with a timeline that has yet to
-    /// be named. Raises the feature level to that of the entry which names it, so no node of
-    /// version 0.1.0 can become a member.
+    /// be named. Raises the feature level to that of the entry which names it.
     pub(crate) fn begin_cluster(&mut self) {
         self.set(MEMBERS, Vec::new());
         self.set(MEMBER_RECORDS, Vec::new());
@@ -174,12 +173,6 @@ impl Tables {
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);
         let cluster = ClusterState { feature_level, timeline: Timeline::Awaited, ..before };
         self.set(CLUSTER, cluster.encode());
-    }
-
-    /// Whether there is no table except that of the members. Then the formats without tables are
-    /// sufficient.
-    pub(crate) fn has_only_members(&self) -> bool {
-        self.0.keys().all(|id| *id == MEMBERS)
     }
 
     /// Appends all tables: their count, then the number and the bytes of each, in order.
@@ -243,8 +236,6 @@ mod tests {
     #[test]
     fn a_table_without_bytes_is_not_there() {
         assert_eq!(tables(&[(CLUSTER, b"x"), (CLUSTER, b"")]), Tables::default());
-        assert!(tables(&[(MEMBERS, b"three")]).has_only_members());
-        assert!(!tables(&[(CLUSTER, b"x")]).has_only_members());
     }
 
     #[test]

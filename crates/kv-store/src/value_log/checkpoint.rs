@@ -6,17 +6,10 @@ use kv_proto::Revision;
 
 use crate::codec::Cursor;
 use crate::error::StoreError;
-use crate::tables::{MEMBERS, Tables};
+use crate::tables::Tables;
 
-/// The newest format of the row that this release reads. Since format 3 it has all tables.
+/// The format of the row. Earlier ones have only the table of the members.
 const FORMAT: u16 = 3;
-
-/// The format of a state file whose only table is that of the members. Releases of feature level 0
-/// read it.
-const FILE_WITHOUT_TABLES: u16 = 2;
-
-/// The same for the header of a snapshot, which never had what format 2 added to the file.
-const SNAPSHOT_WITHOUT_TABLES: u16 = 1;
 
 /// A position in the log. The store only records it, and does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,34 +59,17 @@ impl BadState {
 }
 
 impl StateRow {
-    /// Encodes the row of a state file. `docs/internals/formats/state.md` describes it.
+    /// Encodes the row for a state file or a snapshot, as `docs/internals/formats/state.md` says.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.encode_as(FILE_WITHOUT_TABLES)
-    }
-
-    /// Encodes the same for the header of a snapshot.
-    pub(crate) fn encode_for_snapshot(&self) -> Vec<u8> {
-        self.encode_as(SNAPSHOT_WITHOUT_TABLES)
-    }
-
-    /// Uses the oldest format that can hold the tables, so that version 0.1.0 can read it while one
-    /// of its nodes is a member.
-    fn encode_as(&self, without_tables: u16) -> Vec<u8> {
-        let has_tables = !self.tables.has_only_members();
-        let format = if has_tables { FORMAT } else { without_tables };
         let Checkpoint { position, revision, compacted, digest, next_seq } = self.checkpoint;
 
         // The first four bytes are for the checksum.
         let mut out = vec![0; 4];
-        out.extend_from_slice(&format.to_le_bytes());
+        out.extend_from_slice(&FORMAT.to_le_bytes());
         let numbers =
             [position.term, position.index, revision.get(), compacted.get(), digest, next_seq];
         out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
-        if has_tables {
-            self.tables.encode(&mut out);
-        } else {
-            out.extend_from_slice(self.tables.get(MEMBERS));
-        }
+        self.tables.encode(&mut out);
 
         let checksum = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&checksum.to_le_bytes());
@@ -159,8 +135,7 @@ mod tests {
     fn it_comes_back_and_every_damage_is_noticed() {
         for state in [state(), state_with_tables()] {
             let row = state.encode();
-            assert_eq!(StateRow::decode(&row), Ok(state.clone()));
-            assert_eq!(StateRow::decode(&state.encode_for_snapshot()), Ok(state));
+            assert_eq!(StateRow::decode(&row), Ok(state));
 
             for cut in 0..row.len() {
                 assert_eq!(StateRow::decode(&row[..cut]), Err(BadState::Damaged), "cut at {cut}");
@@ -174,14 +149,16 @@ mod tests {
         }
     }
 
-    /// Releases of feature level 0 read versions up to 2 of a file, and up to 1 of a snapshot.
     #[test]
-    fn earlier_releases_read_what_has_no_tables_and_refuse_the_rest() {
-        let format = |row: Vec<u8>| u16::from_le_bytes([row[4], row[5]]);
-        assert_eq!(format(state().encode()), 2);
-        assert_eq!(format(state().encode_for_snapshot()), 1);
-        assert_eq!(format(state_with_tables().encode()), 3);
-        assert_eq!(format(state_with_tables().encode_for_snapshot()), 3);
+    fn the_formats_without_tables_end_with_the_members() {
+        for format in [1, 2] {
+            let mut row = [&state().encode()[..54], b"three of them"].concat();
+            row[4] = format;
+            let checksum = crc32c::crc32c(&row[4..]);
+            row[..4].copy_from_slice(&checksum.to_le_bytes());
+
+            assert_eq!(StateRow::decode(&row), Ok(state()));
+        }
     }
 
     #[test]
