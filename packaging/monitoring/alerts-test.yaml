@@ -84,65 +84,36 @@ tests:
           - { labels: '{alertname="QuorateExpiryNear", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateTlsFilesInvalid", instance="bad"}', value: 1 }
 
-  # Routes and silences rely on these names. Each fires once, with or without a table of limits.
+  # Routes and silences rely on these names. Each fires once.
   - interval: 1m
     input_series:
-      - { series: 'kv_limit_used{instance="new", resource="quota"}', values: 95x15 }
-      - { series: 'kv_limit_max{instance="new", resource="quota"}', values: 100x15 }
-      - { series: 'kv_limit_near{instance="new", resource="quota", remedy="act"}', values: 1x15 }
-      - { series: 'kv_limit_used{instance="new", resource="connections"}', values: 95x15 }
-      - { series: 'kv_limit_max{instance="new", resource="connections"}', values: 100x15 }
-      - { series: 'kv_limit_near{instance="new", resource="connections", remedy="act"}', values: 1x15 }
-      - { series: 'kv_limit_expiry_timestamp_seconds{instance="new", resource="certificate"}', values: 500000x15 }
-      - { series: 'kv_limit_near{instance="new", resource="certificate", remedy="act"}', values: 1x15 }
-      - { series: 'kv_limit_expiry_timestamp_seconds{instance="new", resource="user_certificate"}', values: 500000x15 }
-      - { series: 'kv_limit_near{instance="new", resource="user_certificate", remedy="act"}', values: 1x15 }
-      - { series: 'kv_limit_expiry_timestamp_seconds{instance="new", resource="cluster_ca"}', values: 500000x15 }
-      - { series: 'kv_limit_near{instance="new", resource="cluster_ca", remedy="act"}', values: 1x15 }
-      - { series: 'kv_tls_expiry_timestamp_seconds{instance="new"}', values: 500000x15 }
-      - { series: 'kv_build_info{instance="old"}', values: 1x15 }
-      - { series: 'kv_build_info{instance="good"}', values: 1x15 }
-      - { series: 'kv_store_memory_bytes{instance="old"}', values: 95x15 }
-      - { series: 'kv_store_memory_bytes{instance="good"}', values: 80x15 }
-      - { series: 'kv_store_memory_limit_bytes{instance="old"}', values: 100x15 }
-      - { series: 'kv_store_memory_limit_bytes{instance="good"}', values: 100x15 }
-      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{instance="old"}', values: 95x15 }
-      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{instance="good"}', values: 80x15 }
-      - { series: 'etcd_server_quota_backend_bytes{instance="old"}', values: 100x15 }
-      - { series: 'etcd_server_quota_backend_bytes{instance="good"}', values: 100x15 }
-      - { series: 'kv_client_connections{instance="old", protocol="http"}', values: 95x15 }
-      - { series: 'kv_client_connections{instance="good", protocol="http"}', values: 80x15 }
-      - { series: 'kv_client_connections_limit{instance="old"}', values: 100x15 }
-      - { series: 'kv_client_connections_limit{instance="good"}', values: 100x15 }
-      - { series: 'kv_tls_expiry_timestamp_seconds{instance="old"}', values: 500000x15 }
-      - { series: 'kv_tls_expiry_timestamp_seconds{instance="good"}', values: 700000x15 }
-      - { series: 'kv_user_certificate_expiry_timestamp_seconds{instance="old"}', values: 2500000x15 }
-      - { series: 'kv_user_certificate_expiry_timestamp_seconds{instance="good"}', values: 2700000x15 }
-      - { series: 'kv_authority_expiry_timestamp_seconds{instance="old"}', values: 31000000x15 }
-      - { series: 'kv_authority_expiry_timestamp_seconds{instance="good"}', values: 32000000x15 }
+      - { series: 'kv_limit_used{instance="bad", resource="quota"}', values: 95x15 }
+      - { series: 'kv_limit_max{instance="bad", resource="quota"}', values: 100x15 }
+      - { series: 'kv_limit_near{instance="bad", resource="quota", remedy="act"}', values: 1x15 }
+      - { series: 'kv_limit_used{instance="bad", resource="connections"}', values: 95x15 }
+      - { series: 'kv_limit_max{instance="bad", resource="connections"}', values: 100x15 }
+      - { series: 'kv_limit_near{instance="bad", resource="connections", remedy="act"}', values: 1x15 }
+      - { series: 'kv_limit_expiry_timestamp_seconds{instance="bad", resource="certificate"}', values: 500000x15 }
+      - { series: 'kv_limit_near{instance="bad", resource="certificate", remedy="act"}', values: 1x15 }
+      - { series: 'kv_limit_expiry_timestamp_seconds{instance="bad", resource="user_certificate"}', values: 500000x15 }
+      - { series: 'kv_limit_near{instance="bad", resource="user_certificate", remedy="act"}', values: 1x15 }
+      - { series: 'kv_limit_expiry_timestamp_seconds{instance="bad", resource="cluster_ca"}', values: 500000x15 }
+      - { series: 'kv_limit_near{instance="bad", resource="cluster_ca", remedy="act"}', values: 1x15 }
     promql_expr_test:
       - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[15m]))
         eval_time: 15m
         exp_samples:
-          - { labels: '{alertname="QuorateLimitNear", instance="old"}', value: 1 }
-          - { labels: '{alertname="QuorateQuotaNearlyReached", instance="old"}', value: 1 }
-          - { labels: '{alertname="QuorateQuotaNearlyReached", instance="new"}', value: 1 }
-          - { labels: '{alertname="QuorateConnectionsNearLimit", instance="old"}', value: 1 }
-          - { labels: '{alertname="QuorateConnectionsNearLimit", instance="new"}', value: 1 }
-          - { labels: '{alertname="QuorateCertificateExpiring", instance="old"}', value: 1 }
-          - { labels: '{alertname="QuorateCertificateExpiring", instance="new"}', value: 1 }
-          - { labels: '{alertname="QuorateUserCertificateExpiring", instance="old"}', value: 1 }
-          - { labels: '{alertname="QuorateUserCertificateExpiring", instance="new"}', value: 1 }
-          - { labels: '{alertname="QuorateAuthorityExpiring", instance="old"}', value: 1 }
-          - { labels: '{alertname="QuorateAuthorityExpiring", instance="new"}', value: 1 }
+          - { labels: '{alertname="QuorateQuotaNearlyReached", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateConnectionsNearLimit", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateCertificateExpiring", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateUserCertificateExpiring", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateAuthorityExpiring", instance="bad"}', value: 1 }
     alert_rule_test:
       - alertname: QuorateQuotaNearlyReached
         eval_time: 15m
         exp_alerts:
-          - exp_labels: { severity: warning, instance: new, resource: quota, remedy: act }
-            exp_annotations: { summary: new uses 95% of its quota., description: "Remedy: act." }
-          - exp_labels: { severity: warning, instance: old }
-            exp_annotations: { summary: old uses 95% of its quota., description: "Remedy: run kv-cli doctor." }
+          - exp_labels: { severity: warning, instance: bad, resource: quota, remedy: act }
+            exp_annotations: { summary: bad uses 95% of its quota., description: "Remedy: act." }
 
   # Usage that peaks before each compaction, and a single peak.
   - interval: 1m

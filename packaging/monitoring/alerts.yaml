@@ -97,8 +97,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within four hours."
           description: Enlarge the disk, or keep less history.
-      # The node decides what is near, and supplies the remedy. Each `or` covers the nodes of
-      # releases up to 0.3.0, which export no limits.
+      # The node decides what is near, and supplies the remedy.
       #
       # Usage drops at each compaction, which Kubernetes runs every five minutes. The peaks reach
       # the limit first, so a window bridges the time between them.
@@ -106,36 +105,29 @@ groups:
         expr: |
           max_over_time(kv_limit_near{resource!~"quota|connections"}[6m])
             * ignoring (remedy) group_left () (max_over_time(kv_limit_used[6m]) / kv_limit_max)
-          or label_replace(kv_store_memory_bytes / kv_store_memory_limit_bytes > 0.9, "resource", "memory", "", "")
-            unless on (job, instance) kv_limit_max
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit for {{ $labels.resource }}."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuorateQuotaNearlyReached
         expr: |
           max_over_time(kv_limit_near{resource="quota"}[6m])
             * ignoring (remedy) group_left () (max_over_time(kv_limit_used[6m]) / kv_limit_max)
-          or etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.9
-            and on (job, instance) kv_build_info
-            unless on (job, instance) kv_limit_max
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuorateConnectionsNearLimit
         expr: |
           kv_limit_near{resource="connections"}
             * ignoring (remedy) group_left () (kv_limit_used / kv_limit_max)
-          or sum without (protocol) (kv_client_connections) / kv_client_connections_limit > 0.9
-            unless on (job, instance) kv_limit_max
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its client connections."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuorateExpiryNear
         expr: |
           kv_limit_near{resource!~"certificate|user_certificate|cluster_ca"}
@@ -144,40 +136,34 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.resource }} '{{ $labels.subject }}' of {{ $labels.instance }} is valid only until {{ $value | humanizeTimestamp }}."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuorateCertificateExpiring
         expr: |
           kv_limit_near{resource="certificate"}
             * ignoring (remedy) group_left () kv_limit_expiry_timestamp_seconds
-          or kv_tls_expiry_timestamp_seconds < time() + 7 * 86400
-            unless on (job, instance) kv_limit_max
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.port }} certificate of {{ $labels.instance }} is valid only until {{ $value | humanizeTimestamp }}."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuorateUserCertificateExpiring
         expr: |
           kv_limit_near{resource="user_certificate"}
             * ignoring (remedy) group_left () kv_limit_expiry_timestamp_seconds
-          or kv_user_certificate_expiry_timestamp_seconds < time() + 30 * 86400
-            unless on (job, instance) kv_limit_max
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "A user's certificate in the cluster of {{ $labels.instance }} is valid only until {{ $value | humanizeTimestamp }}."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuorateAuthorityExpiring
         expr: |
           kv_limit_near{resource="cluster_ca"}
             * ignoring (remedy) group_left () kv_limit_expiry_timestamp_seconds
-          or kv_authority_expiry_timestamp_seconds < time() + 365 * 86400
-            unless on (job, instance) kv_limit_max
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The certificate authority in the cluster of {{ $labels.instance }} is valid only until {{ $value | humanizeTimestamp }}."
-          description: 'Remedy: {{ or $labels.remedy "run kv-cli doctor" }}.'
+          description: 'Remedy: {{ $labels.remedy }}.'
       - alert: QuoratePrefixFull
         expr: kv_quota_full_prefixes > 0
         for: 1m

@@ -155,8 +155,7 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
         let all = details.iter().filter_map(|it| it.settings.as_ref());
         let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
 
-        // These defaults follow each machine's memory, and versions before 0.1.2 lack the first
-        // two settings.
+        // These defaults follow each machine's memory.
         let may_differ = matches!(
             setting,
             Setting::KeepMemory
@@ -396,7 +395,6 @@ mod tests {
         let good_present = "kv_recent_log_sync_p99_seconds 0\nkv_recent_leader_losses 5";
         let bad_present = "kv_recent_log_sync_p99_seconds 0.5\nkv_recent_leader_losses 6";
 
-        assert_eq!(count_problems(bad_past), 2);
         assert_eq!(count_problems(&[bad_past, good_present].concat()), 0);
         assert_eq!(count_problems(bad_present), 2);
         assert_eq!(count_problems("kv_recent_log_sync_sustained_seconds 0.5"), 1);

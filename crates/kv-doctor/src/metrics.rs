@@ -57,21 +57,12 @@ impl Metrics {
 
     /// Returns the upper bound of the 99th percentile of recent log syncs, if there were enough.
     pub fn sync_p99_seconds(&self) -> Option<f64> {
-        match self.number("kv_recent_log_sync_p99_seconds") {
-            Some(seconds) => (seconds > 0.0).then_some(seconds),
-            // Releases up to 0.3.0 report only their whole uptime.
-            None => self.quantile("kv_log_sync_seconds", 0.99),
-        }
+        self.number("kv_recent_log_sync_p99_seconds").filter(|seconds| *seconds > 0.0)
     }
 
     /// Returns how often the node has lost its leader in the last day.
     pub(crate) fn daily_leader_losses(&self) -> Option<f64> {
-        self.number("kv_recent_leader_losses").or_else(|| {
-            // Releases up to 0.3.0 allow only an average over their whole uptime. They count both
-            // the loss and the next leader.
-            let losses = self.number("kv_raft_leader_changes_total")? / 2.0;
-            Some(losses / self.days_since_start()?.max(1.0))
-        })
+        self.number("kv_recent_leader_losses")
     }
 
     /// Returns the time on the node's clock.
@@ -83,20 +74,6 @@ impl Metrics {
     pub(crate) fn label(&self, name: &str, label: &str) -> Option<&str> {
         let prefix = format!("{name}{{{label}=\"");
         self.samples.iter().find_map(|(name, _)| name.strip_prefix(&prefix)?.strip_suffix("\"}"))
-    }
-
-    /// Returns the upper bound of a quantile of a histogram without other labels.
-    fn quantile(&self, name: &str, quantile: f64) -> Option<f64> {
-        let total = self.number(&format!("{name}_count")).filter(|count| *count > 0.0)?;
-
-        let bucket_prefix = format!("{name}_bucket{{le=\"");
-        let mut buckets = self.samples.iter().filter_map(|(name, count)| {
-            let bound = name.strip_prefix(&bucket_prefix)?.strip_suffix("\"}")?;
-            Some((bound.parse::<f64>().ok()?, *count))
-        });
-
-        // The buckets are cumulative, and in ascending order.
-        buckets.find(|(_, count)| *count >= total * quantile).map(|(bound, _)| bound)
     }
 
     /// Returns the difference between the clock of the node and this time.
@@ -112,13 +89,6 @@ impl Metrics {
     pub fn days_until(&self, seconds: f64) -> Option<f64> {
         let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some((seconds - now.as_secs_f64()) / 86_400.0)
-    }
-
-    /// Returns for how many days the node has been running, by its own clock.
-    fn days_since_start(&self) -> Option<f64> {
-        let began = self.number("process_start_time_seconds")?;
-        let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-        Some((now.as_secs_f64() - began) / 86_400.0)
     }
 }
 
@@ -136,14 +106,10 @@ mod tests {
         sync_sum 3.5\nsync_count 100\nprocess_start_time_seconds 10\n";
 
     #[test]
-    fn numbers_and_quantiles_are_found() {
+    fn numbers_are_found() {
         let metrics = Metrics::parse(RESPONSE);
         assert_eq!(metrics.number("sync_sum"), Some(3.5));
         assert_eq!(metrics.number("sync"), None);
-        assert_eq!(metrics.quantile("sync", 0.5), Some(0.001));
-        assert_eq!(metrics.quantile("sync", 0.99), Some(0.1));
-        assert_eq!(metrics.quantile("sync", 0.999), Some(f64::INFINITY));
-        assert_eq!(metrics.quantile("other", 0.5), None);
     }
 
     #[test]
@@ -172,9 +138,8 @@ mod tests {
             response.replace_range(at..=at, &text);
 
             let metrics = Metrics::parse(&response);
-            metrics.quantile("sync", 0.99);
             metrics.clock_offset(SystemTime::UNIX_EPOCH);
-            metrics.days_since_start();
+            metrics.days_until(0.0);
         }
     }
 }

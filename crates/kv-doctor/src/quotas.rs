@@ -17,7 +17,7 @@ pub fn overcommitted_quotas(seen: &Observation) -> Vec<Finding> {
     let metrics = || seen.details.iter().filter_map(|node| node.metrics.as_ref());
     let allotted = |name| metrics().filter_map(|it| it.integer(name)).max().unwrap_or(0);
     let limit = |resource| {
-        let rows = seen.details.iter().flat_map(|node| table_of(node, seen));
+        let rows = seen.details.iter().flat_map(table_of);
         let rows = rows.filter(|row| row.resource == resource);
         rows.filter_map(|row| row.used_and_max()).map(|(_, max)| max).min()
     };

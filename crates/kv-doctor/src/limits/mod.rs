@@ -32,7 +32,7 @@ pub struct LimitRow {
 pub fn limit_rows(seen: &Observation) -> Vec<LimitRow> {
     let mut rows = Vec::new();
     for node in &seen.details {
-        rows.extend(table_of(node, seen).iter().map(|limit| LimitRow::new(limit, node, seen)));
+        rows.extend(table_of(node).iter().map(|limit| LimitRow::new(limit, node, seen)));
     }
 
     // Every node reports the cluster's limits. The worst report counts.
@@ -91,7 +91,7 @@ fn remedy(limit: &Limit, node: &Details) -> &'static str {
     }
 }
 
-/// Returns the voter whose memory limit applies. A node of version 0.2.0 does not report it.
+/// Returns the voter whose memory limit applies.
 #[expect(clippy::cast_precision_loss, clippy::float_cmp, reason = "the metric is rounded alike")]
 fn smallest_voter(node: &Details, seen: &Observation) -> Option<u64> {
     let reported = seen.metric(node.id, "kv_store_memory_limit_node")?;
@@ -149,15 +149,18 @@ mod tests {
     use crate::survey::Survey;
 
     #[test]
-    fn released_and_current_nodes_are_judged_alike_and_the_cluster_only_once() {
-        let released = "kv_store_memory_bytes 95\nkv_store_memory_limit_bytes 100\n\
-                        kv_tls_expiry_timestamp_seconds{port=\"client\"} 172800";
-        let current = "kv_limit_used{resource=\"memory\"} 91\n\
+    fn each_node_is_judged_and_the_cluster_only_once() {
+        let fuller = "kv_limit_used{resource=\"memory\"} 95\n\
+            kv_limit_max{resource=\"memory\"} 100\n\
+            kv_limit_near{resource=\"memory\",remedy=\"act\"} 1\n\
+            kv_limit_near{resource=\"certificate\",port=\"client\",remedy=\"act\"} 1\n\
+            kv_limit_expiry_timestamp_seconds{resource=\"certificate\",port=\"client\"} 172800";
+        let emptier = "kv_limit_used{resource=\"memory\"} 91\n\
                        kv_limit_max{resource=\"memory\"} 100\n\
                        kv_limit_near{resource=\"memory\",remedy=\"act\"} 1\n\
                        kv_limit_near{resource=\"ca\",subject=\"a, b\",remedy=\"act\"} 1\n\
                        kv_limit_expiry_timestamp_seconds{resource=\"ca\",subject=\"a, b\"} 86400";
-        let nodes = [(1, current), (2, released)].map(|(id, page)| Details {
+        let nodes = [(1, emptier), (2, fuller)].map(|(id, page)| Details {
             id,
             metrics: Some(Metrics::new(page, Some(UNIX_EPOCH))),
             ..Details::default()

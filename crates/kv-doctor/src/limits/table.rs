@@ -1,17 +1,12 @@
 //! Reads a node's table of limits from its metrics.
 
-use kv_client::kv_proto::Setting;
 use kv_limits::{Limit, Resource};
 
 use crate::metrics::Metrics;
-use crate::observation::{Details, Observation};
+use crate::observation::Details;
 
-pub(crate) fn table_of(node: &Details, seen: &Observation) -> Vec<Limit> {
-    let exported = node.metrics.as_ref().map_or_default(exported);
-    if exported.is_empty() { reconstructed(node, seen) } else { exported }
-}
-
-fn exported(metrics: &Metrics) -> Vec<Limit> {
+pub(crate) fn table_of(node: &Details) -> Vec<Limit> {
+    let Some(metrics) = &node.metrics else { return Vec::new() };
     metrics.samples().iter().filter_map(|(series, _)| row(series, metrics)).collect()
 }
 
@@ -40,39 +35,4 @@ fn row(series: &str, metrics: &Metrics) -> Option<Limit> {
 fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = labels.split_once(&format!("{name}=\""))?;
     rest.split('"').next()
-}
-
-/// Releases up to 0.3.0 export no table, but most of its values.
-fn reconstructed(node: &Details, seen: &Observation) -> Vec<Limit> {
-    let metric = |name: &str| node.metrics.as_ref()?.integer(name);
-    let setting = |setting| Some(node.settings.as_ref()?.limit(setting));
-    let usage = |resource, used: Option<u64>, max: Option<u64>| Limit::usage(resource, used?, max?);
-    let expiry = |resource, name: &str| Some(Limit::expiry(resource, metric(name)?));
-    let certificate = |port| {
-        let name = format!("kv_tls_expiry_timestamp_seconds{{port=\"{port}\"}}");
-        Some(expiry(Resource::Certificate, &name)?.of_port(port))
-    };
-
-    let memory_bytes = metric("kv_store_memory_bytes");
-    let in_use_bytes = seen.survey.reference().map(|it| it.size_in_use);
-    let disk = metric("kv_store_size_bytes").zip(metric("kv_disk_free_bytes"));
-    let log_bytes = metric("kv_log_size_bytes").unwrap_or_default();
-    let open = |protocol| metric(&format!("kv_client_connections{{protocol=\"{protocol}\"}}"));
-    let connections = ["native", "http"].into_iter().filter_map(open).reduce(u64::saturating_add);
-
-    let rows = [
-        usage(Resource::Memory, memory_bytes, metric("kv_store_memory_limit_bytes")),
-        usage(Resource::Quota, in_use_bytes, setting(Setting::Quota)),
-        disk.and_then(|(state_bytes, free_bytes)| {
-            Limit::disk(state_bytes.saturating_add(log_bytes), free_bytes, state_bytes)
-        }),
-        usage(Resource::Connections, connections, metric("kv_client_connections_limit")),
-        usage(Resource::Watches, metric("kv_watches"), setting(Setting::MaxWatches)),
-        usage(Resource::Leases, metric("kv_leases"), setting(Setting::MaxLeases)),
-        certificate("client"),
-        certificate("raft"),
-        expiry(Resource::ClusterCa, "kv_authority_expiry_timestamp_seconds"),
-        expiry(Resource::UserCertificate, "kv_user_certificate_expiry_timestamp_seconds"),
-    ];
-    rows.into_iter().flatten().collect()
 }

@@ -175,12 +175,13 @@ fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, String)
 
     // The leader raises and clears the alarm, by its own values.
     if let Some(node) = leader.and_then(|it| seen.details_of(it.id)) {
-        if let Some(limit) = table_of(node, seen).into_iter().find(holds_alarm) {
-            let LimitRow { text, remedy, .. } = LimitRow::new(&limit, node, seen);
+        let table = table_of(node);
+        if let Some(limit) = table.iter().find(|it| holds_alarm(it)) {
+            let LimitRow { text, remedy, .. } = LimitRow::new(limit, node, seen);
             return (format!(": {text}"), format!("{remedy}; if the alarm stays, {DISARM}"));
         }
 
-        if node.settings.is_some() && seen.metric(node.id, "kv_store_memory_bytes").is_some() {
+        if !table.is_empty() {
             let cause = ", although the store is within its quota and its memory limit";
             return (cause.into(), DISARM.into());
         }
@@ -276,7 +277,7 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
         );
     }
 
-    let table = seen.details_of(id).map_or_default(|it| table_of(it, seen));
+    let table = seen.details_of(id).map_or_default(table_of);
     let connections = table.iter().find(|it| it.resource == Resource::Connections);
     if let Some((open, max)) = connections.and_then(Limit::used_and_max)
         && open >= max

@@ -142,8 +142,14 @@ fn trouble_on_a_minority_only_degrades() {
     degraded("cannot connect to node 2", |it| it.metrics(3, "kv_peer_connected{peer=\"2\"} 0"));
     degraded("the demo has cut it off", |it| it.cut_off = vec![3]);
     degraded("refuses new clients", |it| {
-        it.metrics(3, "kv_client_connections{protocol=\"http\"} 8\nkv_client_connections_limit 8");
+        it.metrics(3, &usage("connections", 8, 8));
     });
+}
+
+/// Returns the metrics for one row of a node's table of limits.
+fn usage(resource: &str, used: u64, max: u64) -> String {
+    let labels = format!("{{resource=\"{resource}\"}}");
+    format!("kv_limit_used{labels} {used}\nkv_limit_max{labels} {max}")
 }
 
 #[test]
@@ -283,7 +289,7 @@ fn leases_that_fill_the_memory_are_named() {
     for (leases, text) in [(20, "max-leases"), (2, "delete keys and compact")] {
         expect(Availability::RejectsWrites, text, |it| {
             it.health(1).alarms = vec![Alarm::NoSpace];
-            let memory = "kv_store_memory_bytes 2048\nkv_store_memory_limit_bytes 1024";
+            let memory = usage("memory", 2048, 1024);
             it.metrics(1, &format!("{memory}\nkv_leases {leases}"));
         });
     }
@@ -294,9 +300,8 @@ fn an_alarm_is_explained_by_its_cause() {
     let no_space = |text, quota_bytes: u64, memory_bytes: u64| {
         expect(Availability::RejectsWrites, text, |it| {
             it.health(1).alarms = vec![Alarm::NoSpace];
-            let limit = "kv_store_memory_limit_bytes 1024";
-            it.metrics(1, &format!("kv_store_memory_bytes {memory_bytes}\n{limit}"));
-            it.details[0].settings = Some([(Setting::Quota, quota_bytes)].into_iter().collect());
+            let quota = usage("quota", 100 << 10, quota_bytes);
+            it.metrics(1, &format!("{quota}\n{}", usage("memory", memory_bytes, 1024)));
         });
     };
 
