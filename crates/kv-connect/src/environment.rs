@@ -62,8 +62,8 @@ pub(crate) struct Record {
     pub(crate) config_file: Option<String>,
     /// The [`real_path`] of that file.
     pub(crate) real_config_file: Option<String>,
-    /// The parent's variables of `etcdctl`. Releases up to 0.4.0 do not record them.
-    pub(crate) etcdctl: Option<Fingerprints>,
+    /// The parent's variables of `etcdctl`.
+    pub(crate) etcdctl: Fingerprints,
 }
 
 impl Record {
@@ -140,7 +140,7 @@ impl Environment {
             beside_credentials: args.beside_credentials.iter().map(|it| it.name().into()).collect(),
             real_config_file: config_file.as_ref().and_then(|file| real_path(file.as_ref())),
             config_file,
-            etcdctl: Some(etcdctl::fingerprints()),
+            etcdctl: etcdctl::fingerprints(),
             ..Record::default()
         };
 

@@ -97,7 +97,6 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "moment" => changes::moment(node, request!()),
         "plan" => undo::preview(node, request!()),
         "undo" => undo::execute(node, request!()),
-        "put-back" => undo::put_back(node, request!()),
         "top" => top::rank(node, request!()),
         "cluster" => cluster::overview(node),
         "trends" => cluster::trends(node),

@@ -181,15 +181,6 @@ fn missed_by_preview(
     changed_since(past, seen, &plan(node, past, choice, now)?.plan.steps)
 }
 
-/// The call `put-back` of 0.2.0, which reports a conflict before the first write as a status.
-pub(crate) fn put_back(node: &impl Node, confirmed: &Confirmed) -> Result {
-    let response = execute(node, confirmed)?;
-    if response["done"] == 0 && response["changed"].is_array() {
-        return Err(Failure::Conflict);
-    }
-    Ok(response)
-}
-
 /// Describes the move that would lose its value if `revision` were reverted for only one key.
 pub(crate) fn lost_move(node: &impl Node, step: &Difference, revision: Revision) -> Result {
     let past = Past::open_current(node)?;

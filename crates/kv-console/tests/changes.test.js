@@ -137,7 +137,7 @@ test("a rollback finds a conflict before it writes, and rejects a compacted or a
   await putMany(node, "app/more", 5000, "v");
   assert.match((await call(node, "plan", request)).error, /more than 5000 keys.*kv-cli rollback/);
   await node.etcd("kv/compaction", { revision: seen });
-  assert.match((await call(node, "put-back", { ...request, seen })).error, /compacted/);
+  assert.match((await call(node, "undo", { ...request, seen })).error, /compacted/);
   assert.equal(String(await node.get("app/98")), "wrong");
 });
 
@@ -299,7 +299,8 @@ test("a rollback leaves alone what has changed its lease, and sees a key come an
   assert.deepEqual([plan.keys.length, plan.leased.map(atob)], [1, leased]);
   await node.put("app/job", "new");
   await remove(node, "app/job");
-  assert.equal((await call(node, "put-back", { ...request, seen: plan.seen })).status, 409);
+  const { done, changed } = await call(node, "undo", { ...request, seen: plan.seen });
+  assert.deepEqual([done, changed.map(atob)], [0, ["app/job"]]);
 });
 
 test("a rollback that stops half way has deleted no moved value", async () => {
@@ -321,7 +322,7 @@ test("a rollback that stops half way has deleted no moved value", async () => {
   await node.etcd("auth/enable", {});
   const { token } = await node.etcd("auth/authenticate", { name: "ann", password: "secret" });
 
-  const { done, error } = await call(node, "put-back", { ...request, seen }, token);
+  const { done, error } = await call(node, "undo", { ...request, seen }, token);
   assert(done === 128 && error, `${done}: ${error}`);
   assert.equal(await node.cli("--user", "ann:secret", "list", "app/", "--count-only"), "328\n");
 });

@@ -27,7 +27,7 @@ struct Arguments {
     #[command(flatten)]
     bounds: Bounds,
     /// Inject this bug into every driver
-    #[arg(long, alias = "mischief", value_parser = DriverMutation::ALL.map(DriverMutation::name))]
+    #[arg(long, value_parser = DriverMutation::ALL.map(DriverMutation::name))]
     mutation: Option<String>,
 }
 

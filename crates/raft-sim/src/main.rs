@@ -75,11 +75,11 @@ struct Arguments {
     roomy: bool,
     /// Inject these bugs (or all) one at a time, and report how many seeds it takes to find each
     /// [default: at most 10000 seeds]
-    #[arg(long, alias = "planted", value_name = "NAME", num_args = 0.., value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',')]
     #[arg(conflicts_with_all = ["seed", "mutation"])]
     mutations: Option<Vec<String>>,
     /// Inject this bug
-    #[arg(long, alias = "plant", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     mutation: Option<String>,
     /// Simulate complete servers, including their stores and full disks
     #[arg(long, conflicts_with_all = [

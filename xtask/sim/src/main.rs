@@ -32,8 +32,7 @@ fn main() -> ExitCode {
 
 fn simulate(arguments: &[&str]) -> Result<(), Failure> {
     let run = ["run", "--profile", "sim", "--package", "raft-sim", "--"];
-    let injects_bugs =
-        arguments.iter().any(|it| it.starts_with("--mutation") || it.starts_with("--plant"));
+    let injects_bugs = arguments.iter().any(|it| it.starts_with("--mutation"));
 
     let mut sim = if injects_bugs { campaigns::cargo(&run)? } else { workspace::cargo(&run) };
     succeed(sim.args(arguments))

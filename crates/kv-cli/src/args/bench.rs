@@ -51,7 +51,7 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     pub(crate) keep_keys: bool,
     /// Attach a write ID to every put, as clients do to make retries idempotent
-    #[arg(long = "write-ids", alias = "identities")]
+    #[arg(long = "write-ids")]
     pub(crate) identities: bool,
     /// How keys are chosen: uniformly, skewed towards hot keys, or in order
     #[arg(long, value_enum, default_value = "uniform")]

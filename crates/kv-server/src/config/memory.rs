@@ -17,7 +17,7 @@ const ASSUMED_BYTES: u64 = 2048 * MIB;
 /// Larger caches gain little by default, because the system's page cache has the state file too.
 const MAX_CACHE_BYTES: u64 = 128 * MIB;
 
-/// What version 0.1.1 allows for history. An upgrade must not shorten it.
+/// The minimum default for the history, however small the node is.
 const MIN_KEEP_BYTES: u64 = 64 * MIB;
 
 /// The minimum default for requests, and for responses: several of the largest ones.

@@ -223,7 +223,7 @@ pub struct EtcdOptions {
     pub(crate) etcd_layout: bool,
 
     /// Become the only member of a new cluster, with this node's data or with etcd's
-    #[arg(long, hide = true, requires = "etcd_layout", alias = "take-over-alone")]
+    #[arg(long, hide = true, requires = "etcd_layout")]
     pub(crate) force_new_cluster: bool,
 
     /// Reject a takeover if etcd has keys of its API v2

@@ -98,7 +98,7 @@ fn submit_and_wait(
     content: &Secret,
     timeout: Duration,
 ) -> Result<bool, OfflineError> {
-    // After a rollback, release 0.1.2 would execute a request that was left behind.
+    // A request has a password or keys, so an interruption must not leave it behind.
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGQUIT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;

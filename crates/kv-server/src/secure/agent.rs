@@ -307,8 +307,7 @@ impl Agent {
         let all: Vec<_> = self.unrecorded.try_iter().collect();
         let mut new = all.into_iter().filter(|it| !node.auth.get().has_record_of(it.id.serial));
 
-        // This fails while a member runs a release before 0.2.0. The client's next connection
-        // retries.
+        // After a failure, the client's next connection retries.
         if let Err(why) = new.try_for_each(|it| node.propose(KeyringCommand::Record(it))) {
             debug!("cannot record a certificate: {why}");
         }

@@ -103,7 +103,7 @@ impl Holder {
         Some(Self { id, series: auth.series_of(id) })
     }
 
-    /// The first series is left out, because version 0.1.2 knows no other.
+    /// The first series is left out, as in the certificates of version 0.1.2.
     fn to_text(self) -> String {
         let Self { id, series } = self;
         if series == 0 { id.to_string() } else { format!("{id}.{series}") }

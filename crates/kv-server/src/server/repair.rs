@@ -97,8 +97,8 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<RepairOutc
     let why = format!(
         "{damage}. This node is fetching the state from another member. Until then it votes and \
          accepts entries, but serves no client. This needs a running member with an intact state, \
-         of version 0.2.0 or later, and disk space for a second state. If no such member is left, \
-         restore a backup, or stop this node and run 'kv-server recover --skip-damaged {}'",
+         and disk space for a second state. If no such member is left, restore a backup, or stop \
+         this node and run 'kv-server recover --skip-damaged {}'",
         flags::shell_path(&settings.data_dir)
     );
     warn!("{why}");

@@ -119,7 +119,7 @@ fn a_plan_puts_back_more_than_it_may_hold_in_memory() {
     assert_eq!(plan["transactions"], KEYS, "{}", plan["error"]);
 
     request["seen"] = plan["seen"].clone();
-    let (_, result) = console_call(&address, None, "put-back", &request);
+    let (_, result) = console_call(&address, None, "undo", &request);
     assert_eq!(result["done"], KEYS, "{result}");
     assert_eq!(result["revisions"].as_array().map(Vec::len), Some(KEYS.into()));
     for number in 0..KEYS {

@@ -173,7 +173,7 @@ impl Native {
 
         // The next run reads the keys of this one.
         load.args(["bench", "--keep-keys"]);
-        load.args(self.has_write_ids.then_some("--identities"));
+        load.args(self.has_write_ids.then_some("--write-ids"));
         load.args(["--workload", shape.workload.name()]);
 
         let numbers = [
