@@ -101,13 +101,15 @@ fn run(task: Task) -> Result<(), Failure> {
     }
 }
 
-/// Upgrades plaintext clusters of the latest release, a secure one, and one of `raft-node`.
+/// Upgrades plaintext clusters of the latest release, a secure one, one beside its tools, and one
+/// of `raft-node`.
 fn upgrade() -> Result<(), Failure> {
     let current = build_programs(Profile::Test)?;
     let released = released::programs()?;
 
     torture::upgrade::run(&released, &current)?;
     torture::secure_upgrade::run(&released, &current)?;
+    torture::released_tools::run(&released, &current)?;
 
     succeed(Profile::Test.build_command(&[]).args(["--example", TYPED_NODE]))?;
     let current = Profile::Test.directory()?.join("examples").join(TYPED_NODE);

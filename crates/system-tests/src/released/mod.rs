@@ -22,7 +22,7 @@ pub(crate) fn programs() -> Result<Programs, Failure> {
     let directory = copy.join("target/debug");
     let programs = Programs::in_directory(&directory);
 
-    let binaries = ["kv-server", "kv-cli", TYPED_NODE];
+    let binaries = ["kv-server", "kv-cli", "kv-backup", TYPED_NODE];
     let added = copy.join("crates/raft-node/src/bin");
     let typed_node = added.join(TYPED_NODE).with_extension("rs");
 

@@ -21,6 +21,7 @@
 mod ledger;
 mod nodes;
 mod rejections;
+pub(crate) mod released_tools;
 pub(crate) mod secure;
 pub(crate) mod secure_upgrade;
 pub(crate) mod upgrade;
