@@ -36,7 +36,6 @@ use kv_proto::FEATURE_LEVEL;
 pub use checker::{Summary, Verifier, verify};
 pub use current::Current;
 pub use piece::{MAX_PIECE_BYTES, is_snapshot, read_piece};
-pub(crate) use piece::{Piece, rows};
 pub use restore::{Restore, Restored, remove_partial};
 pub use source::{Snapshot, Snapshots};
 

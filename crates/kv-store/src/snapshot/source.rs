@@ -93,10 +93,6 @@ impl Snapshot {
         Self { sources, state: view.state.clone(), view, starts: vec![Start::FIRST], next: 0 }
     }
 
-    pub(crate) fn state(&self) -> &StateRow {
-        &self.state
-    }
-
     /// The position of the log that it was taken at.
     pub fn position(&self) -> Position {
         self.state.checkpoint.position
@@ -108,17 +104,6 @@ impl Snapshot {
 
     pub(super) fn damaged(&self, what: &str) -> StoreError {
         self.view.manifest.file.damaged(what)
-    }
-
-    /// Makes all pieces after the header, without encoding them. Stops after an error.
-    pub(crate) fn plain_pieces(&self) -> impl Iterator<Item = Result<Piece, StoreError>> {
-        let mut next = Some(Start::FIRST);
-        std::iter::from_fn(move || {
-            Some(self.piece_at(next.take()?).map(|(piece, after)| {
-                next = after;
-                piece
-            }))
-        })
     }
 
     /// The members of the cluster at that position.
