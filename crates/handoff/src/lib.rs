@@ -23,8 +23,6 @@ mod queue;
 mod task;
 
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
-#[expect(deprecated, reason = "programs that use the earlier names go on working")]
-pub use parker::{Bell, Ringer};
 pub use parker::{Parker, Sender, Unparker};
 pub use queue::{Receiver, bounded, unbounded};
 pub use task::Task;

@@ -16,14 +16,6 @@ pub struct Parker {
     slot: Arc<Slot>,
 }
 
-/// The former name of [`Parker`].
-#[deprecated(note = "renamed to Parker")]
-pub type Bell = Parker;
-
-/// The former name of [`Unparker`].
-#[deprecated(note = "renamed to Unparker")]
-pub type Ringer = Unparker;
-
 impl Parker {
     /// Creates a parker without queues.
     pub fn new() -> Self {
@@ -33,12 +25,6 @@ impl Parker {
     /// Returns a handle that wakes the thread.
     pub fn unparker(&self) -> Unparker {
         Unparker(self.parker.unparker().clone())
-    }
-
-    /// The former name of [`Parker::unparker`].
-    #[deprecated(note = "renamed to unparker")]
-    pub fn ringer(&self) -> Unparker {
-        self.unparker()
     }
 
     /// Creates an unbounded queue. Read its receiver without blocking, and sleep with
@@ -90,12 +76,6 @@ impl Unparker {
     /// Wakes the thread if it sleeps. Otherwise its next wait returns immediately.
     pub fn unpark(&self) {
         self.0.unpark();
-    }
-
-    /// The former name of [`Unparker::unpark`].
-    #[deprecated(note = "renamed to unpark")]
-    pub fn ring(&self) {
-        self.unpark();
     }
 }
 

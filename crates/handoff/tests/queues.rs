@@ -120,12 +120,3 @@ fn each_queue_of_a_parker_wakes_its_thread() {
 
     assert_eq!(sleeper.join().expect("it ends"), ["first", "second"]);
 }
-
-#[test]
-#[expect(deprecated, reason = "the earlier names go on working")]
-fn the_earlier_names_still_work() {
-    let bell = handoff::Bell::new();
-    let ringer: handoff::Ringer = bell.ringer();
-    ringer.ring();
-    bell.wait();
-}

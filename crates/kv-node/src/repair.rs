@@ -37,7 +37,7 @@ pub fn replica(
     } else {
         // The members may have changed in the part of the log that is gone. Unless the rest names
         // them, the node votes, but never campaigns.
-        raft_node::boot(recovered, ClusterConfig::default(), recovered.start)
+        raft_node::low_level::boot(recovered, ClusterConfig::default(), recovered.start)
     };
     let raft = Raft::restore(config.clone(), boot, now).map_err(|error| error.to_string())?;
 

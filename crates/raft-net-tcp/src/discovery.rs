@@ -62,7 +62,7 @@ const GUEST_GRACE: Duration = Duration::from_secs(2);
 /// [`Network::start_discovering`]: crate::Network::start_discovering
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-#[expect(clippy::struct_excessive_bools, reason = "released fields")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Discovery {
     /// The address at which peers reach this node (`host:port`). If the host is unspecified, as in
     /// `0.0.0.0:8080`, they use the IP address from which it connects. If empty, the listener's
@@ -89,9 +89,6 @@ pub struct Discovery {
     /// Whether the cluster was restored from a backup. It is then meant to replace any earlier
     /// cluster, so it never [yields](Finding::EarlierFounding) to one.
     pub is_restored: bool,
-    /// Has no effect.
-    #[deprecated(note = "a caller that cannot be asked is no evidence of an earlier cluster")]
-    pub was_always_alone: bool,
     /// Whether the data directory was created by a rejoin, so that all members at that time know
     /// it.
     pub has_rejoined: bool,

@@ -148,7 +148,7 @@ pub use known_peers::FILE as PEERS_FILE;
 pub use network::{Network, StatsReader};
 pub use panics::ThreadPanic;
 pub use raft_lifecycle::{Roster, RosterPeer, Routes, is_ahead};
-pub use reception::{Reception, await_caller};
+pub use reception::Reception;
 pub use requests::{Requests, connect_to_join};
 pub use security::Security;
 pub use snapshot::{SnapshotReceiver, SnapshotSender, SnapshotSink, SnapshotSource};

@@ -8,9 +8,8 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use raft_core::NodeId;
 use raft_lifecycle::{Caller, Response};
 use wire::frame::FrameReader;
 use wire::transport::Transport;
@@ -192,34 +191,4 @@ fn serve_http(
     let page = lock(&state.page).clone();
     stream.write_all(page.as_bytes())?;
     stream.end_sending()
-}
-
-/// Listens for up to `timeout` for a node that connects to this one as its peer `own`, or as any
-/// peer if that is `None`. Returns that node's address, which is empty if its release does not send
-/// one. No connection is accepted.
-///
-/// # Errors
-///
-/// If the listener fails.
-pub fn await_caller(
-    listener: &TcpListener,
-    own: impl Into<Option<NodeId>>,
-    security: &Security,
-    timeout: Duration,
-) -> io::Result<Option<String>> {
-    let own = own.into();
-    let begun = Instant::now();
-    let reception = Reception::start(listener, security.clone(), Response::Starting)?;
-
-    // A node with an empty log is new itself, and waits to be added.
-    let is_member = |caller: &Caller| {
-        caller.has_entries && caller.to.is_some_and(|to| own.is_none_or(|own| own == to))
-    };
-    while begun.elapsed() < timeout {
-        thread::sleep(ACCEPT_PAUSE);
-        if let Some(caller) = reception.take_callers().into_iter().find(is_member) {
-            return Ok(Some(caller.address));
-        }
-    }
-    Ok(None)
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, Config, Index, Limits, NodeId, Position, Raft, Snapshot, Time};
+use raft_node::low_level::Application;
 use raft_node::replica::{ApplyWork, LogRetention, Replica};
 use raft_node::simulation::Records;
-use raft_node::{Application, Member, RequestError};
+use raft_node::{Member, RequestError};
 use raft_storage::{Log, LogQueue, LogWork, Options};
 
 use crate::connections::Link;
@@ -179,7 +180,7 @@ impl Node {
                 Records::default(),
             )
         };
-        let boot = raft_node::boot(&recovered, (*applied.cluster).clone(), applied.at);
+        let boot = raft_node::low_level::boot(&recovered, (*applied.cluster).clone(), applied.at);
 
         // All nodes of a cluster have the same limits, small enough that each one is reached.
         let mut sizes = Rng::new(seed, "sizes");

@@ -74,18 +74,12 @@ pub use state::pending_digest::PendingDigest;
 pub use state::store::{Batch, StateStore};
 pub use typed::{Typed, TypedState};
 
-// Programs may import these from the root too. The documentation lists them only in their module.
-#[doc(hidden)]
-pub use low_level::*;
-
 /// The engine below [`Node`], for a state machine that manages its own threads, files and
 /// responses. Most programs need nothing from here.
 ///
 /// Such a state machine, like that of `kv-server`, implements [`Backend`], and [`Application`] for
 /// its part in the event loop. [`Engine`] runs both. [`replica::Replica`] holds all decision logic
 /// and does no I/O, so it can be simulated.
-///
-/// Every item of this module can also be imported from the root of the crate.
 pub mod low_level {
     pub use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
     pub use crate::engine::clock::Clock;
@@ -99,8 +93,6 @@ pub mod low_level {
     pub use crate::engine::snapshots::SnapshotBackoff;
     pub use crate::engine::sync_times::SyncTimes;
     pub use crate::engine::{Engine, Meters, Parts};
-    #[expect(deprecated, reason = "released programs use it")]
-    pub use crate::lifecycle::arrival::Arrival;
     pub use crate::lifecycle::inquirer::network_timing;
     pub use crate::lifecycle::rejoin::Rejoin;
     pub use crate::lifecycle::startup::{OpenedLog, boot, open_log, seed};

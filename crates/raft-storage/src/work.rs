@@ -65,12 +65,6 @@ impl<S: LogStore> LogWork<S> {
         self.reported_room
     }
 
-    /// The former name of [`LogWork::reported_room`].
-    #[deprecated(note = "renamed to reported_room")]
-    pub fn told(&self) -> Room {
-        self.reported_room
-    }
-
     /// Returns true if the batch is full.
     pub fn is_batch_full(&self) -> bool {
         self.batch.is_full()
@@ -147,12 +141,6 @@ impl<S: LogStore> LogWork<S> {
             self.reported_room = room;
             on_event(LogEvent::Room(room));
         }
-    }
-
-    /// The former name of [`LogWork::report_room`].
-    #[deprecated(note = "renamed to report_room")]
-    pub fn tell_room(&mut self, on_event: &mut impl FnMut(LogEvent)) {
-        self.report_room(on_event);
     }
 
     /// Returns the log, for calls that need no order with the waiting writes.

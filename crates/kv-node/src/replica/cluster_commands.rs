@@ -31,7 +31,7 @@ use kv_proto::levels::DEFAULT_LEVEL;
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, SettingsChange, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 use raft_core::{ClusterConfig, NodeId, Time};
-use raft_node::ClusterVersion;
+use raft_node::low_level::ClusterVersion;
 
 use crate::request_limits::level_for;
 

@@ -47,8 +47,9 @@ use raft_core::{
     ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleChange, RoleKind,
     Time,
 };
+use raft_node::RequestError;
+use raft_node::low_level::{Application, ClusterVersion, CommandClass};
 use raft_node::replica::{LogRetention, NodeStatus, Stage};
-use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 
 pub use cluster_commands::ClusterCommands;
 use corrupt_alarm::CorruptAlarm;

@@ -94,7 +94,7 @@ pub fn boot(
     store: &Store,
 ) -> Result<Boot, String> {
     let cluster = read_members(store.members(), bootstrap_members)?;
-    Ok(raft_node::boot(recovered, cluster, position(store.position())))
+    Ok(raft_node::low_level::boot(recovered, cluster, position(store.position())))
 }
 
 /// Converts a position of the store into one of the core.

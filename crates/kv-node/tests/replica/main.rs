@@ -23,7 +23,7 @@ use kv_proto::{
     Consistency, LimitKind, Outcome, Put, Revision, RpcError, RpcReply, Transaction, Write, WriteId,
 };
 use raft_core::NodeId;
-use raft_node::ClusterVersion;
+use raft_node::low_level::ClusterVersion;
 
 #[test]
 fn a_write_is_answered_when_it_is_applied() {

@@ -27,7 +27,7 @@ use kv_node::replica::Event;
 use kv_node::reply::Reply;
 use kv_node::watches::Watches;
 use kv_proto::RpcError;
-use raft_node::Engine;
+use raft_node::low_level::Engine;
 
 use self::repair::RepairOutcome;
 pub use self::signals::SignalThread;

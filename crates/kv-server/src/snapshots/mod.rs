@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use kv_node::snapshots::Received;
 use kv_store::snapshot::{self, Restore, remove_partial};
 use raft_core::{ClusterConfig, Snapshot};
-use raft_node::{SnapshotError, SnapshotFiles};
+use raft_node::low_level::{SnapshotError, SnapshotFiles};
 use raft_storage::{FileDisk, OpenError};
 
 use crate::config::Settings;

@@ -27,8 +27,8 @@ use log::info;
 use raft_core::NodeId;
 use raft_lifecycle::{Claim, Former, Intent, Marks, Presence, WantedId, choose_id};
 use raft_net_tcp::Security;
-use raft_node::Rejoin;
 use raft_node::life_cycle::Markers;
+use raft_node::low_level::Rejoin;
 
 use super::StartError;
 use super::contact::ClusterView;

@@ -20,7 +20,7 @@ use log::{debug, info, warn};
 use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
-use raft_node::{Clock, ReservedThread, seed};
+use raft_node::low_level::{Clock, ReservedThread, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Tree};
 
 use super::damaged_log;

@@ -47,7 +47,7 @@ pub(crate) fn network_config(
     config.client_address = settings.client_address.to_string();
     config.directory = directory;
     config.limits = network_limits();
-    config.timing = raft_node::network_timing(settings.timing.heartbeat_interval);
+    config.timing = raft_node::low_level::network_timing(settings.timing.heartbeat_interval);
     config.network_delay = settings.timing.network_delay;
     config
 }

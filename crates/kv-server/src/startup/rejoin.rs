@@ -1,4 +1,4 @@
-//! A member that lost its data directory returns. [`raft_node::Rejoin`] says why that is safe.
+//! A member that lost its data directory returns. [`Rejoin`] says why that is safe.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +11,9 @@ use kv_proto::admin::Membership;
 use log::debug;
 use raft_core::NodeId;
 use raft_lifecycle::Place;
+use raft_node::RejoinError;
 use raft_node::life_cycle::Markers;
-use raft_node::{Rejoin, RejoinError};
+use raft_node::low_level::Rejoin;
 use raft_storage::Tree;
 
 use super::StartError;

@@ -112,7 +112,7 @@ impl<'a> FirstStart<'a> {
 
     fn wait(&self, reception: &Reception, waiting: &mut Waiting<'_>) -> Result<(), StartError> {
         let settings = self.settings;
-        let timing = raft_node::network_timing(settings.timing.heartbeat_interval);
+        let timing = raft_node::low_level::network_timing(settings.timing.heartbeat_interval);
         let timeout = timing.connect_timeout.max(MIN_TIMEOUT);
         // Running members redial a missing one with pauses, so listen for several such pauses.
         let listened_at = Instant::now() + 3 * timing.backoff_max;

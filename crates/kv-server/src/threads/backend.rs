@@ -27,7 +27,8 @@ use kv_store::{Auth, MANIFEST_FILE, Store, StoreError};
 use log::{info, warn};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_net_tcp::SnapshotSender;
-use raft_node::{Backend, ClusterVersion, LogReader, Problem, ReservedThread, SyncTimes};
+use raft_node::Problem;
+use raft_node::low_level::{Backend, ClusterVersion, LogReader, ReservedThread, SyncTimes};
 
 use super::audit::AuditThread;
 use super::backups::Backups;

@@ -9,7 +9,7 @@ use kv_node::clock::SharedClock;
 use kv_node::reply::{Replies, Reply};
 use kv_proto::{RpcError, RpcReply};
 use log::warn;
-use raft_node::LogReader;
+use raft_node::low_level::LogReader;
 use raft_storage::ReadError;
 
 /// The size of the entries in one reply. Writes wait for the few milliseconds that they take.

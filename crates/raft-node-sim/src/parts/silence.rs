@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use raft_core::{
     Action, Body, Input, Limits, Message, NodeId, Raft, ReadLog, ReadPurpose, SendSnapshot, Term,
 };
-use raft_node::Application;
+use raft_node::low_level::Application;
 use raft_node::replica::{ApplyWork, Effect, Event};
 
 use super::violation::{Checked, check};

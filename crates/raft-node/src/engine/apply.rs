@@ -114,7 +114,8 @@ impl<B: Backend> Applier<B> {
         queue: ApplyQueue<B::Application>,
         surroundings: Surroundings<B>,
     ) -> io::Result<Self> {
-        let thread = backend.take_thread().map_or_else(crate::ReservedThread::start, Ok)?;
+        let thread =
+            backend.take_thread().map_or_else(crate::low_level::ReservedThread::start, Ok)?;
         let ApplyQueue { sender: queue, receiver: work } = queue;
         let reports = Reports::new(backend.version());
         surroundings.stored.store(backend.stored().get(), Ordering::Release);

@@ -47,12 +47,12 @@ pub trait Backend: Send + 'static {
 
     /// Returns the thread that should call the other methods, if it exists already. Called once,
     /// when the node starts.
-    fn take_thread(&mut self) -> Option<crate::ReservedThread> {
+    fn take_thread(&mut self) -> Option<crate::low_level::ReservedThread> {
         None
     }
 
     /// Passes a reader of the node's log. Called once, when the node starts.
-    fn attach_log(&mut self, _log: crate::LogReader) {}
+    fn attach_log(&mut self, _log: crate::low_level::LogReader) {}
 
     /// Returns true if buffered responses should be sent before more work is done.
     fn must_flush(&self) -> bool {

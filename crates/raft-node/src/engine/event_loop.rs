@@ -140,11 +140,11 @@ impl<A: Application> Inbox<A> {
         self.observer = Some(Box::new(observer));
     }
 
-    /// Lets the thread that delivers an event run the iteration of an [`Engine`](crate::Engine)'s
+    /// Lets the thread that delivers an event run the iteration of an [`Engine`](super::Engine)'s
     /// idle loop, instead of waking the loop's thread. That saves about ten wake-ups for each write
     /// in a cluster of three. [`EventLoop::run`] ignores this option.
     ///
-    /// The [`Application`], the [`Observer`], [`Parts::fail`](crate::Parts::fail) and the problem
+    /// The [`Application`], the [`Observer`], [`Parts::fail`](super::Parts::fail) and the problem
     /// handler are then also called on the log thread, the network's threads, and any thread that
     /// calls [`Sender::send_and_run`]. They must not depend on thread-local state, such as an
     /// entered async runtime. Iterations still never overlap.
@@ -246,7 +246,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
     /// requests may still arrive ([`Inbox::refuse_all`]), and the runtime, whose pending work the
     /// caller must finish.
     ///
-    /// A panic unwinds into the caller. Only an [`Engine`](crate::Engine), which owns the loop's
+    /// A panic unwinds into the caller. Only an [`Engine`](super::Engine), which owns the loop's
     /// thread, reports it as [`Problem::Panicked`].
     pub fn run(self) -> (Inbox<A>, R) {
         self.repeat(Self::iterate)

@@ -6,11 +6,11 @@ use raft_core::{Message, Raft, Time};
 
 use crate::replica::{Application, Effect};
 
-/// Sees each iteration of the event loop: see [`Inbox::observe`](crate::Inbox::observe). It must
+/// Sees each iteration of the event loop: see [`Inbox::observe`](super::Inbox::observe). It must
 /// not block.
 ///
 /// Both methods are called on the loop's thread, so they may use thread-local state, unless the
-/// program has chosen [`Inbox::run_on_senders`](crate::Inbox::run_on_senders). The observer is
+/// program has chosen [`Inbox::run_on_senders`](super::Inbox::run_on_senders). The observer is
 /// dropped with its inbox, which may be on another thread.
 pub trait Observer<A: Application>: Debug + Send + Sync {
     /// Sees a message before the node handles it. Returns false to drop it, as a network may.

@@ -7,7 +7,7 @@ use crossbeam_channel::{Sender, bounded, unbounded};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A thread that loads a state, and then [becomes](crate::Backend::take_thread) its apply thread.
+/// A thread that loads a state, and then [becomes](super::Backend::take_thread) its apply thread.
 ///
 /// Allocators such as glibc's keep memory for each thread. If another thread had loaded a large
 /// state, the memory of what is deleted from it would not be reused for what is added.

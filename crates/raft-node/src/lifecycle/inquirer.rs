@@ -89,11 +89,6 @@ impl Inquirer {
         })
     }
 
-    /// Adds a caller that was noticed in another way.
-    pub fn note_caller(&mut self, caller: Caller) {
-        self.survey.note_caller(caller);
-    }
-
     /// Decides what the node does, after a round of inquiries if that needs one. If the node is to
     /// wait, call this again: it paces itself.
     pub fn decide(&mut self, intent: &Intent, contents: Contents, marks: &Marks) -> Decision {

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `identity` | the node's [`Marks`] |
 //! | `joined` | the node was no founder, and which id it has asked for |
-//! | `rejoining` | a [`Rejoin`](crate::Rejoin) is unfinished |
+//! | `rejoining` | a [`Rejoin`](crate::low_level::Rejoin) is unfinished |
 //! | `superseded` | the directory is [`Superseded`](crate::Superseded) |
 
 use std::fs;

@@ -4,11 +4,10 @@
 //! module does the I/O around that decision:
 //!
 //! 1. `markers`, `records` and `superseded` read and write the evidence in the directory.
-//! 2. `inquirer` asks the other nodes. `arrival` is a deprecated interface to it.
+//! 2. `inquirer` asks the other nodes.
 //! 3. `rejoin` creates a log for a member that has lost its own.
 //! 4. `startup` opens the log, and derives the core's initial state.
 
-pub(crate) mod arrival;
 pub(crate) mod inquirer;
 pub(crate) mod markers;
 mod records;

@@ -61,24 +61,6 @@ impl Superseded {
         Ok(Some(Self { marker: markers.dir.join(SUPERSEDED), contact, dir: markers.dir.clone() }))
     }
 
-    /// Removes the log and `state_file`, unless the log holds or may have held a command for which
-    /// `is_of_client` is true. Returns whether the directory is now ready for a
-    /// [`Rejoin`](crate::Rejoin).
-    ///
-    /// # Errors
-    ///
-    /// If the log cannot be read, or the files cannot be removed.
-    pub fn discard_unless_written(
-        &self,
-        state_file: &Path,
-        is_of_client: impl Fn(&[u8]) -> bool,
-    ) -> io::Result<bool> {
-        if self.is_written(is_of_client)? {
-            return Ok(false);
-        }
-        self.discard(&[state_file.to_owned()]).map(|()| true)
-    }
-
     fn is_written(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
         // Without the meta file, an earlier attempt has checked the log, and was interrupted.
         if !exists(&self.dir.join(META_FILE))? {

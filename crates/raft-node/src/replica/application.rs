@@ -14,7 +14,7 @@ use super::{Call, LogRetention, NodeStatus, Stage};
 ///
 /// Once the loop runs, it calls every method on its own thread, and drops the application there.
 /// The methods may therefore use thread-local state, unless the program has chosen
-/// [`Inbox::run_on_senders`](crate::Inbox::run_on_senders).
+/// [`Inbox::run_on_senders`](crate::low_level::Inbox::run_on_senders).
 pub trait Application: Debug + Send + 'static {
     /// Identifies the client waiting for a response, such as an id or a channel.
     type Waiter: Debug + Send + 'static;

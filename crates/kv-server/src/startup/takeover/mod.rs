@@ -148,7 +148,7 @@ fn take_over(
     } else {
         info!("converting etcd's database, which is the most recent one");
         service_manager::report("converting etcd's database");
-        let timeline = choice::timeline(&offer, raft_node::seed(NodeId::new(own.id)));
+        let timeline = choice::timeline(&offer, raft_node::low_level::seed(NodeId::new(own.id)));
         let conversion = Conversion {
             wal,
             high_water: negotiation.high_water,
@@ -292,7 +292,8 @@ impl Negotiation {
         }
 
         // Running members redial a missing one with pauses, so listen for several such pauses.
-        let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
+        let redial =
+            raft_node::low_level::network_timing(settings.timing.heartbeat_interval).backoff_max;
         let listened_at = Instant::now() + 3 * redial;
 
         loop {
