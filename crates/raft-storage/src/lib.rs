@@ -76,6 +76,7 @@ mod log_tail;
 mod memory;
 mod meta;
 mod names;
+mod old_data;
 mod open;
 mod options;
 mod preallocated_segments;

@@ -16,7 +16,8 @@ use crate::hard_state_copy::{self, HardStateCopy, HardStateCopyWriter};
 use crate::lock::LockGuard;
 use crate::log::{Expendable, Log};
 use crate::meta::{self, Identity, Meta};
-use crate::names::{SegmentExtension, SegmentNames, is_segment_file, rename_segments};
+use crate::names::{SegmentExtension, SegmentNames, is_segment_file};
+use crate::old_data::rename_segments;
 use crate::options::Options;
 use crate::preallocated_segments::{ExistingFiles, PreallocatedSegments};
 use crate::preallocation::{
