@@ -61,15 +61,9 @@ pub trait Node: Send + Sync + 'static {
     /// Responds when this node could serve a linearizable read.
     fn confirm_read(&self, caller: Caller, responder: Responder<()>);
 
-    /// Opens a connection to another member, and to no one else. `client_address` is where that
-    /// member serves clients.
-    fn connect(
-        &self,
-        id: u64,
-        client_address: Option<String>,
-        responder: Responder<MemberConnection>,
-    ) {
-        drop((id, client_address, responder));
+    /// Opens a connection to another member, and to no one else.
+    fn connect(&self, id: u64, responder: Responder<MemberConnection>) {
+        drop((id, responder));
     }
 
     /// Responds with the state of this node, once it could serve a read of this consistency.

@@ -6,7 +6,7 @@
 //! the leader.
 //!
 //! The protocol has no message for that. The follower rejects an append at index 0, where all logs
-//! agree. A leader of any release notes that the follower is alive, and ignores the rest. The
+//! agree. The leader notes that the follower is alive, and ignores the rest. The
 //! message names no heartbeat round, so it proves no read and extends no lease.
 //!
 //! Appends can also congest a link so that responses stall. Before a leader steps down for lack of

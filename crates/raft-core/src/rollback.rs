@@ -47,7 +47,7 @@ use crate::types::{Index, NodeId, Position, Term, Time};
 pub(crate) const NO_ROUND: u64 = 0;
 
 /// Takes the place of a request id in a [`Body::RecoverReply`]: the message names a position that
-/// the receiver has acknowledged. Request ids are never 0, so releases before 0.1.3 ignore it.
+/// the receiver has acknowledged. Request ids are never 0.
 pub(crate) const UNASKED: u64 = 0;
 
 /// Added to [`HardState::boots`] when a rollback is found, and again when the node has recovered.

@@ -11,7 +11,7 @@
 //! 3. The target obeys only a leader whose log ends where its own does. So it has the entry that
 //!    made it a voter, and a request that arrives after further entries has no effect.
 //! 4. The target's driver may decline, by denying the leader its vote in the leader's own term. The
-//!    leader then resumes immediately. Releases before 0.1.2 ignore that message.
+//!    leader then resumes immediately.
 //!
 //! A leader that steps down by itself chooses a successor, asks it to take over in the same way,
 //! and does not wait for the outcome.

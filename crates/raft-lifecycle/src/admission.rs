@@ -5,7 +5,7 @@ use raft_core::{NodeId, Position};
 use crate::intent::differ;
 use crate::roster::{DirectoryId, Roster};
 
-/// One side of a handshake. A node leaves out the fields that its release does not know.
+/// One side of a handshake. A node without discovery leaves some fields out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Party {
     /// Its timeline.

@@ -283,7 +283,6 @@ impl<'a> Cluster<'a> {
     pub(crate) fn witnesses(
         &self,
         intent: &Intent,
-        survey: &Survey,
         member: &RosterPeer,
     ) -> Result<BTreeMap<NodeId, String>, Reason> {
         let is_in_use = |it: &&&Roster| {
@@ -295,15 +294,13 @@ impl<'a> Cluster<'a> {
         self.check_state()?;
 
         let mut members = self.members(intent, member.id);
-        let is_present = |id: NodeId, address: &String| {
-            self.has_responded(id) || survey.current.get(address) == Some(&Response::EarlierRelease)
-        };
 
         // A node that nobody has met cannot have asked for a vote or sent an entry, unless it and
         // the lost directory were a majority by themselves.
         let never_ran = |peer: &RosterPeer| {
             peer.is_voter.is_some()
-                && members.get(&peer.id).is_some_and(|address| !is_present(peer.id, address))
+                && members.contains_key(&peer.id)
+                && !self.has_responded(peer.id)
                 && !self.has_met(peer.id)
         };
         if !self
@@ -315,7 +312,7 @@ impl<'a> Cluster<'a> {
         }
 
         let mut silent = members.clone();
-        silent.retain(|id, address| !is_present(*id, address));
+        silent.retain(|id, _| !self.has_responded(*id));
         if !silent.is_empty() {
             return Err(Reason::MembersSilent(silent));
         }

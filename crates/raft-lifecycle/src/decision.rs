@@ -223,8 +223,7 @@ impl<'a> EmptyNode<'a> {
 
         // A leftover node of an earlier installation must not outrank the cluster that runs now.
         let is_alive = |(cluster, member): &&Membership<'_>| {
-            cluster.reaches_majority()
-                || cluster.witnesses(self.intent, self.survey, member).is_ok()
+            cluster.reaches_majority() || cluster.witnesses(self.intent, member).is_ok()
         };
         match lost.iter().filter(is_alive).collect::<Vec<_>>()[..] {
             [] => {}
@@ -311,7 +310,7 @@ impl<'a> EmptyNode<'a> {
 
     /// Decides for a member that has lost its data directory.
     fn rejoin(&self, (cluster, member): Membership<'_>) -> Decision {
-        let plan = match cluster.witnesses(self.intent, self.survey, member) {
+        let plan = match cluster.witnesses(self.intent, member) {
             // A confirmation would let a duplicate take the seat at the original's next restart.
             Err(reason @ Reason::InUse { .. }) => Plan::Wait(reason),
             _ if !self.may_rejoin() => Plan::Wait(Reason::RejoinUnconfirmed),
@@ -402,7 +401,7 @@ impl<'a> EmptyNode<'a> {
     fn without_cluster(&self) -> Plan {
         let intent = self.intent;
         if intent.rejoins || self.former().is_some() {
-            return self.rejoin_by_flags();
+            return self.await_roster();
         }
         if intent.is_added {
             return Plan::Enter(self.place_in_flags());
@@ -482,23 +481,12 @@ impl<'a> EmptyNode<'a> {
     }
 
     /// Decides for a node that was a member, although no roster says so.
-    fn rejoin_by_flags(&self) -> Plan {
-        let intent = self.intent;
-
-        // Versions before 0.1.2 send no roster. If all listed nodes run one, the flags must do.
-        let mut silent = intent.listed.clone();
-        silent.retain(|_, at| self.survey.current.get(at) != Some(&Response::EarlierRelease));
-        if silent.is_empty() && !intent.listed.is_empty() {
-            if !self.may_rejoin() {
-                return Plan::Wait(Reason::RejoinUnconfirmed);
-            }
-            return Plan::Rejoin(self.place_in_flags(), intent.listed.clone());
-        }
-
+    fn await_roster(&self) -> Plan {
+        let listed = &self.intent.listed;
         match (self.former(), self.listed_stranger()) {
             (Some(former), _) => Plan::Wait(Reason::WasMember { source: former.source.clone() }),
             (None, Some(reason)) => Plan::Reject(reason),
-            _ if !silent.is_empty() => Plan::Wait(Reason::MembersSilent(silent)),
+            _ if !listed.is_empty() => Plan::Wait(Reason::MembersSilent(listed.clone())),
             _ if self.survey.has_listened => Plan::Reject(Reason::Alone),
             _ => Plan::Wait(Reason::Asking),
         }
@@ -576,17 +564,11 @@ impl<'a> EmptyNode<'a> {
     fn is_unexplained(&self, caller: &Caller) -> bool {
         let intent = self.intent;
         let is_for_this = caller.to.is_some_and(|to| to == intent.id || intent.is_id_derived);
-        // Releases before 0.1.2 announce no address. Such a caller can be another initial member,
-        // or a new node that waits to be added. If it knows this node with another directory, it
-        // says so in the handshake.
-        let is_harmless = caller.address.is_empty()
-            && (!intent.listed.is_empty() || !intent.is_cluster_id_derived);
-
         let is_ignored = self.marks.resolution == Some(Resolution::Separate);
         let has_responded =
             matches!(self.survey.current.get(&caller.address), Some(Response::Running(_)));
 
-        caller.has_entries && is_for_this && !is_harmless && !is_ignored && !has_responded
+        caller.has_entries && is_for_this && !is_ignored && !has_responded
     }
 
     /// Returns true if this founder has responded that it takes part in the same founding.

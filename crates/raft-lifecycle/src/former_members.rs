@@ -11,8 +11,7 @@
 //! data.
 //!
 //! A node keeps waiting if it has no list, if a member has no address of its own, or if any member
-//! has `--rejoin` or `--auto-rejoin=false`. An emptied member of Quorate 0.2.0 responds like a
-//! suspended one, so it does not count as empty.
+//! has `--rejoin` or `--auto-rejoin=false`.
 
 use std::collections::BTreeSet;
 use std::fmt;

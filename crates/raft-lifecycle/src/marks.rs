@@ -15,8 +15,7 @@ use crate::roster::Lineage;
 pub struct Marks {
     /// Set while the node has no log, but knows that it had one.
     pub former: Option<Former>,
-    /// The members of that cluster. They have their own file, because version 0.1.3 rejects a line
-    /// that it does not know.
+    /// The members of that cluster. They have their own file.
     pub former_members: Option<FormerMembers>,
     /// The operator's decision about a cluster that claims the node.
     pub resolution: Option<Resolution>,

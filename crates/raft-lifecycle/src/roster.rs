@@ -73,16 +73,15 @@ pub struct Roster {
     pub timeline: Option<u64>,
     /// Its last applied entry. Of two rosters, the one with the later entry is more recent.
     pub applied: Position,
-    /// The last entry of its log. Version 0.1.2 does not report it.
+    /// The last entry of its log, if it says so.
     pub last: Option<Position>,
     /// The other members, and the nodes that are about to join.
     pub peers: Vec<RosterPeer>,
-    /// Its data directory. Version 0.1.2 does not report it.
+    /// Its data directory, if it says so.
     pub directory: Option<DirectoryId>,
     /// Whether it votes, if it says so.
     pub is_voter: Option<bool>,
-    /// Whether it has lost entries, and does not vote until it has them again. Version 0.1.2 does
-    /// not report it.
+    /// Whether it has lost entries, and does not vote until it has them again.
     pub is_recovering: bool,
     /// Where its cluster comes from.
     pub lineage: Lineage,
@@ -104,7 +103,7 @@ pub struct RosterPeer {
     pub was_met: bool,
     /// Whether the node is connected to it.
     pub is_connected: bool,
-    /// The directory on record. Version 0.1.2 does not report it.
+    /// The directory on record, if the node says so.
     pub directory: Option<DirectoryId>,
     /// Whether it votes, if the node says so.
     pub is_voter: Option<bool>,

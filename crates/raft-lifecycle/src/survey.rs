@@ -33,8 +33,6 @@ pub enum Response {
     Former,
     /// A node that is opening its data directory.
     Starting,
-    /// A node of version 0.1.0, which takes no inquiries.
-    EarlierRelease,
     /// A node that cannot be asked, because its TLS settings do not match those of this one.
     Secured,
     /// The connection was refused, failed, or timed out.
@@ -74,7 +72,7 @@ pub(crate) fn may_forget(intent: &Intent, marks: &Marks) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Caller {
-    /// The address that it has announced. Empty if its release announces none.
+    /// The address that it has announced. Empty if its network has no discovery.
     pub address: String,
     /// The member that it expects here. `None` if a restored cluster is looking for its members.
     pub to: Option<NodeId>,
@@ -139,7 +137,7 @@ impl Survey {
                 Response::Silence | Response::Starting => continue,
                 Response::Running(roster) => roster.has_history(),
                 Response::Former | Response::Emptied | Response::Secured => true,
-                Response::New { .. } | Response::EarlierRelease => false,
+                Response::New { .. } => false,
             };
             if is_evidence {
                 self.evidence.insert(address.clone(), response.clone());

@@ -66,20 +66,16 @@ fn intent_of_third() -> Intent {
 fn by_default_an_emptied_member_waits_for_the_operator() {
     let intent = founder(3, 3);
     let mut marks = Marks::default();
-    let of_earlier_release = [1, 2].map(|id| (address(id), Response::EarlierRelease));
+    let mut survey = Survey::default();
+    survey.record([1, 2].map(response_of));
 
-    for responses in [[1, 2].map(response_of), of_earlier_release] {
-        let mut survey = Survey::default();
-        survey.record(responses);
-        marks.resolution = None;
-        let decision = decide(&intent, Contents::Empty, &marks, &survey);
-        assert_eq!(decision.plan, Plan::Wait(Reason::RejoinUnconfirmed));
+    let decision = decide(&intent, Contents::Empty, &marks, &survey);
+    assert_eq!(decision.plan, Plan::Wait(Reason::RejoinUnconfirmed));
 
-        marks.former = marks.former.or(decision.former);
-        marks.resolution = Some(Resolution::Rejoin);
-        let plan = decide(&intent, Contents::Empty, &marks, &survey).plan;
-        assert!(matches!(plan, Plan::Rejoin(..)), "{plan:?}");
-    }
+    marks.former = decision.former;
+    marks.resolution = Some(Resolution::Rejoin);
+    let plan = decide(&intent, Contents::Empty, &marks, &survey).plan;
+    assert!(matches!(plan, Plan::Rejoin(..)), "{plan:?}");
 }
 
 fn at(term: u64, index: u64) -> Position {

@@ -5,10 +5,10 @@
 //! at most [`MAX_BODY_BYTES`]. Both begin with a [`Preamble`]. A refusal has the same form in every
 //! version, so that nodes without a common version can at least report that.
 //!
-//! From version 2 on, both add a [`Claim`] about their data directory, and from version 3 on, a
-//! [`Profile`], which can be extended without a new version, as [`Details`] are. The reply has the
-//! version of the hello. If the called node knows only an earlier version, the caller tries again
-//! with that one.
+//! Both add a [`Claim`] about their data directory, and a [`Profile`], which can be extended
+//! without a new version, as [`Details`] are. The reply has the version of the hello. A refusal of
+//! that version names the newest one that the called node knows, with which a caller of a later
+//! release can try again.
 
 use std::fmt;
 use std::io;
@@ -32,13 +32,7 @@ use crate::introduction::{Introduction, Profile};
 pub(crate) const VERSION: u32 = 3;
 
 /// The versions that this release supports.
-const SUPPORTED: RangeInclusive<u32> = 1..=VERSION;
-
-/// The first version with a [`Claim`].
-const FIRST_WITH_DIRECTORY: u32 = 2;
-
-/// The first version with a [`Profile`].
-const FIRST_WITH_PROFILE: u32 = 3;
+const SUPPORTED: RangeInclusive<u32> = 3..=VERSION;
 
 /// Stands between the profile and the [`Details`].
 const DETAILS_TAG: [u8; 4] = *b"disc";
@@ -58,8 +52,7 @@ const MAX_REASON_BYTES: usize = 512;
 pub(crate) enum Purpose {
     /// Raft messages, until a node stops or the connection breaks.
     Messages,
-    /// One snapshot. A release without snapshots does not know this magic number, and closes the
-    /// connection; the connection for messages is not affected.
+    /// One snapshot.
     Snapshot,
     /// One [`Roster`](crate::Roster), for any caller.
     Inquiry,
@@ -98,7 +91,7 @@ pub(crate) struct Protocol {
 }
 
 impl Protocol {
-    /// Returns the protocol for the first attempt with a peer.
+    /// Returns the protocol in which this node calls a peer.
     pub(crate) fn newest(purpose: Purpose) -> Self {
         Self { purpose, version: VERSION }
     }
@@ -112,12 +105,12 @@ pub(crate) struct Hello {
     pub(crate) to: u64,
     /// Where clients reach the caller; empty if there is no such address.
     pub(crate) client_address: String,
-    /// Encoded after the other fields, and only from version 2 on.
+    /// Encoded after the other fields.
     #[serde(skip)]
     pub(crate) claim: Claim,
-    /// Encoded after the claim, and only from version 3 on.
+    /// Encoded after the claim.
     #[serde(skip)]
-    pub(crate) profile: Option<Profile>,
+    pub(crate) profile: Profile,
     /// Encoded after the profile, and only by a network with discovery.
     #[serde(skip)]
     pub(crate) details: Option<Details>,
@@ -135,15 +128,11 @@ pub(crate) struct Details {
     pub(crate) met_directory: Option<DirectoryId>,
     /// The sender and the peers that it is connected to are a majority.
     pub(crate) reaches_majority: bool,
-    /// The hash of the cluster's token. It and the next field follow the others, and version 0.1.2
-    /// sends neither.
-    #[serde(skip)]
+    /// The hash of the cluster's token.
     pub(crate) token: Option<u64>,
     /// The checksum of the name that the sender has on record for the receiver.
-    #[serde(skip)]
     pub(crate) name_on_record: Option<u32>,
-    /// How long a connection to the sender may be silent. Version 0.1.3 does not send this field.
-    #[serde(skip)]
+    /// How long a connection to the sender may be silent.
     pub(crate) silence_timeout_millis: Option<u32>,
 }
 
@@ -151,7 +140,7 @@ pub(crate) struct Details {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Credentials<'a> {
     pub(crate) claim: Claim,
-    pub(crate) profile: Option<Profile>,
+    pub(crate) profile: Profile,
     pub(crate) details: Option<&'a Details>,
 }
 
@@ -159,7 +148,7 @@ impl Credentials<'_> {
     /// Returns the other side in the form that the admission rules of `raft-lifecycle` take.
     pub(crate) fn party(&self) -> Party {
         Party {
-            timeline: self.profile.and_then(|profile| profile.timeline),
+            timeline: self.profile.timeline,
             is_latecomer: false,
             is_empty: self.details.is_some_and(|it| Position::from(it.last) == Position::ORIGIN),
             token: self.details.and_then(|details| details.token),
@@ -228,7 +217,7 @@ impl From<WirePosition> for Position {
 enum WireReply {
     /// Has the same form in every version.
     Refused { code: u32, sentence: String },
-    /// Allows messages. A [`Claim`] follows from version 2 on, and a [`Profile`] from version 3 on.
+    /// Allows messages. A [`Claim`] and a [`Profile`] follow.
     Accepted { client_address: String },
 }
 
@@ -239,8 +228,6 @@ pub(crate) enum Reply {
     Acceptance(Acceptance),
     /// The called node refuses the connection.
     Refused(Refusal),
-    /// The called node knows only this earlier version: try again with it.
-    RetryWithVersion(u32),
 }
 
 /// The properties of a node that accepts a connection.
@@ -249,8 +236,7 @@ pub(crate) struct Acceptance {
     /// Where clients reach the node, if it has such an address.
     pub(crate) client_address: Option<String>,
     pub(crate) claim: Claim,
-    /// `None` before version 3.
-    pub(crate) profile: Option<Profile>,
+    pub(crate) profile: Profile,
     pub(crate) details: Option<Details>,
 }
 
@@ -316,7 +302,7 @@ impl Identity {
             client_address: self.client_address.clone(),
             ..Hello::default()
         };
-        self.encode_versioned(protocol, message, profile, details)
+        self.encode_introduced(protocol, message, profile, details)
     }
 
     /// Returns the frame with which this node accepts a caller.
@@ -327,26 +313,21 @@ impl Identity {
         details: Option<Details>,
     ) -> Vec<u8> {
         let message = WireReply::Accepted { client_address: self.client_address.clone() };
-        self.encode_versioned(protocol, message, profile, details)
+        self.encode_introduced(protocol, message, profile, details)
     }
 
-    /// Encodes `message`, with the additions that the version of `protocol` has.
-    fn encode_versioned(
+    /// Encodes `message`, followed by what this node says about itself.
+    fn encode_introduced(
         &self,
         protocol: Protocol,
         message: impl Serialize,
         profile: Profile,
         details: Option<Details>,
     ) -> Vec<u8> {
-        match (protocol.version, details) {
-            (FIRST_WITH_PROFILE.., Some(details)) => {
-                let appended =
-                    (details.token, details.name_on_record, details.silence_timeout_millis);
-                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, appended))
-            }
-            (FIRST_WITH_PROFILE.., None) => encode(protocol, &(message, self.claim, profile)),
-            (FIRST_WITH_DIRECTORY, _) => encode(protocol, &(message, self.claim)),
-            _ => encode(protocol, &message),
+        let introduced = (message, self.claim, profile);
+        match details {
+            Some(details) => encode(protocol, &(introduced, DETAILS_TAG, details)),
+            None => encode(protocol, &introduced),
         }
     }
 
@@ -449,27 +430,16 @@ pub(crate) fn read_hello(
         return Ok((Protocol::newest(purpose), Err(refusal)));
     }
 
-    let hello = decode_hello(version, rest).map_err(|error| Refusal {
+    let hello = decode_hello(rest).map_err(|error| Refusal {
         code: RefusalCode::Malformed,
         sentence: format!("the handshake is malformed: {error}; run the same release on both"),
     });
     Ok((Protocol { purpose, version }, hello))
 }
 
-/// Decodes a hello, with the additions that its version has.
-fn decode_hello(version: u32, bytes: &[u8]) -> Result<Hello, CodecError> {
-    match version {
-        FIRST_WITH_PROFILE.. => {
-            // Later releases may append fields.
-            let ((hello, claim, profile), rest) = codec::decode(bytes)?;
-            Ok(Hello { claim, profile: Some(profile), details: read_details(rest), ..hello })
-        }
-        FIRST_WITH_DIRECTORY => {
-            let (hello, claim) = codec::decode_all(bytes)?;
-            Ok(Hello { claim, ..hello })
-        }
-        _ => codec::decode_all(bytes),
-    }
+fn decode_hello(bytes: &[u8]) -> Result<Hello, CodecError> {
+    let ((hello, claim, profile), rest) = codec::decode(bytes)?;
+    Ok(Hello { claim, profile, details: read_details(rest), ..hello })
 }
 
 /// Decodes the reply to a hello that was sent in `protocol`.
@@ -482,24 +452,19 @@ pub(crate) fn read_reply(protocol: Protocol, body: &[u8]) -> Result<Reply, Hands
     let (reply, rest) = codec::decode(rest).map_err(|error| malformed(&error))?;
     match reply {
         WireReply::Refused { code, sentence } => {
-            let refusal = read_refusal(code, sentence, rest)?;
-            let is_older = version < protocol.version && SUPPORTED.contains(&version);
-            if refusal.code == RefusalCode::Version && is_older {
-                return Ok(Reply::RetryWithVersion(version));
-            }
-            Ok(Reply::Refused(refusal))
+            read_refusal(code, sentence, rest).map(Reply::Refused)
         }
         WireReply::Accepted { .. } if version != protocol.version => {
             Err(malformed(&"a reply in a different protocol version"))
         }
         WireReply::Accepted { client_address } if is_address(&client_address) => {
-            let (claim, profile, details) =
-                read_additions(version, rest).map_err(|error| malformed(&error))?;
+            let ((claim, profile), rest) =
+                codec::decode(rest).map_err(|error| malformed(&error))?;
             Ok(Reply::Acceptance(Acceptance {
                 client_address: non_empty(client_address),
                 claim,
                 profile,
-                details,
+                details: read_details(rest),
             }))
         }
         WireReply::Accepted { .. } => Err(malformed(&"an invalid client address")),
@@ -513,27 +478,10 @@ fn read_refusal(code: u32, sentence: String, rest: &[u8]) -> Result<Refusal, Han
     Ok(Refusal { code: RefusalCode::from(code), sentence })
 }
 
-/// Decodes the additions that an acceptance of this version has.
-fn read_additions(
-    version: u32,
-    rest: &[u8],
-) -> Result<(Claim, Option<Profile>, Option<Details>), CodecError> {
-    match version {
-        // Later releases may append fields.
-        FIRST_WITH_PROFILE.. => codec::decode(rest)
-            .map(|((claim, profile), rest)| (claim, Some(profile), read_details(rest))),
-        FIRST_WITH_DIRECTORY => codec::decode_all(rest).map(|claim| (claim, None, None)),
-        _ => codec::decode_all(rest).map(|()| (Claim::default(), None, None)),
-    }
-}
-
-/// Decodes the bytes after a profile. Unknown or invalid bytes are ignored.
+/// Decodes the bytes after a profile. Unknown or invalid bytes are ignored, because later releases
+/// may append fields.
 fn read_details(rest: &[u8]) -> Option<Details> {
-    let (details, rest): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
-    let ((token, name_on_record), rest) = codec::decode(rest).unwrap_or_default();
-    let (silence_timeout_millis, _) = codec::decode(rest).unwrap_or_default();
-
-    let details = Details { token, name_on_record, silence_timeout_millis, ..details };
+    let (details, _): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
     is_address(&details.address).then_some(details)
 }
 

@@ -17,7 +17,6 @@ use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
 use crate::handshake::{self, HandshakeError, Hello, Identity, Protocol, Purpose, reachable};
 use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
-use crate::introduction::Profile;
 use crate::link::{Link, PeerProcess};
 use crate::network_state::NetworkState;
 use crate::panics::PanicGuard;
@@ -314,12 +313,10 @@ fn accept_caller(
     shared.introduce(peer);
     let link = claimed?;
     lock(&link.names).note(Direction::Incoming, name);
-    if let Some(Profile { run, .. }) = hello.profile {
-        report_duplicate(shared, peer, run, remote, &hello.client_address);
-        link.reconnect_if_restarted(run);
-    }
+    report_duplicate(shared, peer, hello.profile.run, remote, &hello.client_address);
+    link.reconnect_if_restarted(hello.profile.run);
     link.set_client_address(handshake::non_empty(reachable(&hello.client_address, remote.ip())));
-    link.note_release(hello.details.as_ref());
+    link.note_discovery(hello.details.as_ref());
     if let (Some(details), Some(_)) = (&hello.details, &shared.discoverer) {
         link.suggest(&reachable(&details.address, remote.ip()));
     }
@@ -337,9 +334,8 @@ fn accept_caller(
 
 /// Keeps a copy of a peer from taking its place, for as long as the peer itself is connected.
 fn check_not_duplicate(link: &Link, hello: &Hello) -> Result<(), Refusal> {
-    let Some((Profile { run, .. }, details)) = hello.profile.zip(hello.details.as_ref()) else {
-        return Ok(());
-    };
+    let Some(details) = &hello.details else { return Ok(()) };
+    let run = hello.profile.run;
 
     match &*lock(&link.process) {
         // A restart changes the run, but not the address.

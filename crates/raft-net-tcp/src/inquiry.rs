@@ -1,8 +1,7 @@
 //! Inquiries: a node asks another for its [`Roster`], the members and addresses that it knows. Any
 //! node may ask, even one without a data directory. An inquiry changes nothing.
 //!
-//! A response has up to three parts, and each release reads those that it knows: a [`WireRoster`],
-//! a [`WireState`] and a [`WireSupplement`].
+//! A response has a [`WireRoster`], a [`WireState`] and perhaps a [`WireSupplement`].
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -30,7 +29,7 @@ use crate::sync::SocketShutdown;
 /// The largest encoded roster: enough for hundreds of peers.
 const MAX_ROSTER_BYTES: usize = 256 << 10;
 
-/// What version 0.1.2 reads of a response. The order of the fields is the format.
+/// The first part of a response. The order of the fields is the format.
 #[derive(Serialize, Deserialize)]
 struct WireRoster {
     node_id: u64,
@@ -81,7 +80,7 @@ enum WireState {
     Starting,
 }
 
-/// May follow the state. Version 0.1.3 ignores it. The order of the variants is the format.
+/// May follow the state. The order of the variants is the format.
 #[derive(Serialize, Deserialize)]
 enum WireSupplement {
     /// After `Running`: the timeline, the directory and the last entry of each recovery.
@@ -108,10 +107,6 @@ impl WireSupplement {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestsError {
-    /// The other node runs a release before 0.1.2, which has only connections for Raft messages and
-    /// snapshots.
-    #[error("it runs an earlier release")]
-    Unsupported,
     /// One side has rejected the other's certificate, or its lack of TLS, for this reason.
     #[error("{0}")]
     Tls(String),
@@ -124,7 +119,7 @@ pub enum RequestsError {
 ///
 /// # Errors
 ///
-/// If no node responds there, or it runs a release before 0.1.2.
+/// If no node responds there.
 pub fn inquire(
     address: &str,
     security: &Security,
@@ -133,7 +128,7 @@ pub fn inquire(
     match ask(address, security, &anonymous_inquiry(), timeout, &SocketShutdown::default()) {
         Ok(Response::Running(roster)) => Ok(roster),
         Ok(_) => Err(RequestsError::Failed("it is not running as a member yet".to_owned())),
-        Err(why) => Err(explain(address, security, timeout, &why)),
+        Err(why) => Err(explain(&why)),
     }
 }
 
@@ -147,7 +142,7 @@ pub fn inquire_all(
 ) -> Vec<(String, Result<Response, RequestsError>)> {
     let ask = |address: &str| {
         ask(address, security, &anonymous_inquiry(), timeout, &SocketShutdown::default())
-            .map_err(|why| explain(address, security, timeout, &why))
+            .map_err(|why| explain(&why))
     };
 
     thread::scope(|scope| {
@@ -176,23 +171,8 @@ pub(crate) fn anonymous_inquiry() -> Vec<u8> {
 }
 
 /// Explains why an inquiry or a connection to join has failed.
-pub(crate) fn explain(
-    address: &str,
-    security: &Security,
-    timeout: Duration,
-    why: &HandshakeError,
-) -> RequestsError {
-    // A release before 0.1.2 closes a connection of an unknown kind, but so does a proxy without a
-    // node behind it. Only a node replies to a hello of an unknown version.
-    let is_node = || {
-        let probe = Protocol { purpose: Purpose::Messages, version: u32::MAX };
-        let hello = handshake::anonymous_hello(probe, 0);
-        let reply = exchange(address, security, &hello, timeout, &SocketShutdown::default());
-        reply.is_ok_and(|(_, body)| handshake::read_reply(probe, &body).is_ok())
-    };
-
+pub(crate) fn explain(why: &HandshakeError) -> RequestsError {
     match why {
-        HandshakeError::Closed if is_node() => RequestsError::Unsupported,
         HandshakeError::Tls(why) => RequestsError::Tls(why.clone()),
         _ => RequestsError::Failed(why.to_string()),
     }
@@ -214,10 +194,6 @@ pub(crate) fn ask(
 pub(crate) fn read_response(address: &str, body: &[u8]) -> Result<Response, HandshakeError> {
     let (wire, rest): (WireRoster, _) = handshake::read_message(Purpose::Inquiry, body)?;
     let mut roster = wire.into_roster(address);
-    // The response of version 0.1.2 ends here.
-    if rest.is_empty() {
-        return Ok(Response::Running(roster));
-    }
 
     // An unknown state, of a later release, must not permit this node to bootstrap a cluster.
     let Ok((state, rest)) = codec::decode(rest) else { return Ok(Response::Starting) };
@@ -302,7 +278,7 @@ pub(crate) fn respond(
     let Some(discoverer) = &shared.discoverer else { return Ok(()) };
     let mut response = discoverer.response(shared);
 
-    // The recoveries matter only to a node that expects a member here. Version 0.1.3 names none.
+    // The recoveries matter only to a node that expects a member here.
     if let Response::Running(roster) = &mut response
         && hello.to == 0
     {
@@ -315,7 +291,7 @@ pub(crate) fn respond(
 }
 
 pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> io::Result<()> {
-    // Version 0.1.2 takes a roster without ids for that of an unrelated node, and ignores it.
+    // Only a running node has a roster, but the format always begins with one.
     let mut wire = WireRoster {
         node_id: 0,
         cluster_id: 0,

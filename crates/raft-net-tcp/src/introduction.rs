@@ -1,4 +1,4 @@
-//! The properties of a node that peers learn in the handshake, from its version 3 on.
+//! The properties of a node that peers learn in the handshake.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -10,8 +10,7 @@ use crate::compression;
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Introduction {
-    /// The features that the node supports, as a number whose meaning the application defines. Zero
-    /// for a release that does not send one.
+    /// The features that the node supports, as a number whose meaning the application defines.
     pub feature_level: u32,
     /// The history that the node follows, if known. Clusters restored from the same backup have the
     /// same members and cluster id; only their timelines differ.
@@ -33,9 +32,9 @@ impl Introduction {
 
 /// An introduction on the wire. Later releases may append fields, so a reader ignores the bytes
 /// after the fields that it knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Profile {
-    feature_level: u32,
+    pub(crate) feature_level: u32,
     pub(crate) timeline: Option<u64>,
     /// A random number for this run of the process.
     pub(crate) run: u64,

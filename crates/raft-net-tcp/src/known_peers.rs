@@ -20,8 +20,8 @@
 //! 7. A removed peer is not admitted. The record of its directory stays until the application has
 //!    it removed, because a removal may be taken back.
 //!
-//! A peer that sends no directory id is admitted and not recorded: it speaks an earlier version of
-//! the protocol, or its program does not use directory ids.
+//! A peer that sends no directory id is admitted and not recorded: its program does not use
+//! directory ids.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -61,8 +61,8 @@ struct AdmissionState {
     new_founder: Option<Party>,
     /// The minimum feature level of an admitted peer.
     required_level: u32,
-    /// The profile from each peer's latest connection; `None` for an earlier protocol version.
-    profiles: BTreeMap<NodeId, Option<Profile>>,
+    /// The profile from each peer's latest connection.
+    profiles: BTreeMap<NodeId, Profile>,
     /// `None` if this node does not use directory ids.
     directories: Option<PeerDirectories>,
 }
@@ -115,8 +115,7 @@ impl KnownPeers {
 
     /// Returns the introduction from the latest connection with `peer`.
     pub(crate) fn introduction(&self, peer: NodeId) -> Option<Introduction> {
-        let profile = *lock(&self.0).profiles.get(&peer)?;
-        Some(profile.map_or_else(Introduction::default, |profile| profile.introduction()))
+        lock(&self.0).profiles.get(&peer).map(Profile::introduction)
     }
 
     /// Returns the data directory with which `peer` was met.
@@ -143,7 +142,7 @@ impl KnownPeers {
 
         // Checked under the lock: see `leave`.
         let is_peer = link.is_some_and(|link| !link.is_removed());
-        let level = feature_level(profile);
+        let level = profile.feature_level;
         if is_peer && level < state.required_level {
             return Err(level_too_low(peer, level, state.required_level));
         }
@@ -194,7 +193,7 @@ impl KnownPeers {
     pub(crate) fn require_level(&self, level: u32) -> Vec<NodeId> {
         let mut state = lock(&self.0);
         state.required_level = level;
-        let too_low = state.profiles.extract_if(.., |_, profile| feature_level(*profile) < level);
+        let too_low = state.profiles.extract_if(.., |_, profile| profile.feature_level < level);
         too_low.map(|(peer, _)| peer).collect()
     }
 
@@ -215,10 +214,8 @@ impl KnownPeers {
         state.own.timeline = Some(id);
         for peer in peers {
             match state.profiles.get(&peer) {
-                // A node that speaks version 1 or 2 of the protocol never has a timeline.
-                Some(None) => {}
-                Some(Some(Profile { timeline: Some(theirs), .. })) if *theirs == id => {}
-                Some(Some(Profile { timeline: Some(theirs), .. })) => {
+                Some(Profile { timeline: Some(theirs), .. }) if *theirs == id => {}
+                Some(Profile { timeline: Some(theirs), .. }) => {
                     log::warn!("{}", another_timeline(peer, *theirs, id));
                     state.profiles.remove(&peer);
                     if let Some(directories) = &mut state.directories
@@ -229,7 +226,7 @@ impl KnownPeers {
                     reconnect(peer, KnownTimeline::Different);
                 }
                 // `None`: a handshake may be in progress, with a profile without the timeline.
-                Some(Some(Profile { timeline: None, .. })) | None => {
+                Some(Profile { timeline: None, .. }) | None => {
                     reconnect(peer, KnownTimeline::Unknown);
                 }
             }
@@ -255,10 +252,6 @@ impl AdmissionState {
 pub(crate) enum KnownTimeline {
     Unknown,
     Different,
-}
-
-fn feature_level(profile: Option<Profile>) -> u32 {
-    profile.map_or(0, |profile| profile.introduction().feature_level)
 }
 
 fn refusal(me: NodeId, peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Refusal {

@@ -31,8 +31,8 @@ pub(crate) struct Link {
     pub(crate) lacks_host: AtomicBool,
     /// `None` if the application has made the node a peer.
     pub(crate) guest: Mutex<Option<Guest>>,
-    /// The latest handshake of the peer had no details.
-    runs_earlier_release: AtomicBool,
+    /// The latest handshake of the peer had no details, so it does not respond to inquiries.
+    lacks_discovery: AtomicBool,
     /// The latest attempt to connect ended with a refusal, by either side.
     pub(crate) refuses: AtomicBool,
     /// The peer has refused the latest attempt that ended, because this node is not its peer.
@@ -84,7 +84,7 @@ impl Link {
             names: Mutex::default(),
             lacks_host: AtomicBool::new(false),
             guest: Mutex::new(guest),
-            runs_earlier_release: AtomicBool::new(false),
+            lacks_discovery: AtomicBool::new(false),
             refuses: AtomicBool::new(false),
             denies_membership: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
@@ -156,18 +156,14 @@ impl Link {
     }
 
     /// Notes whether the peer sent details in a handshake.
-    pub(crate) fn note_release(&self, details: Option<&Details>) {
-        self.runs_earlier_release.store(details.is_none(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn runs_earlier_release(&self) -> bool {
-        self.runs_earlier_release.load(Ordering::Relaxed)
+    pub(crate) fn note_discovery(&self, details: Option<&Details>) {
+        self.lacks_discovery.store(details.is_none(), Ordering::Relaxed);
     }
 
     /// Whether an inquiry at the current address is likely to get a response.
     pub(crate) fn takes_inquiries(&self) -> bool {
         (self.is_connected() || self.refuses.load(Ordering::Relaxed))
-            && !self.runs_earlier_release()
+            && !self.lacks_discovery.load(Ordering::Relaxed)
     }
 
     /// Whether the peer was removed. Its threads may need a moment to end.

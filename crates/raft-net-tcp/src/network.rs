@@ -412,8 +412,7 @@ impl Network {
     }
 
     /// Returns the introduction from the latest connection with this peer, which either node may
-    /// have opened. Returns the default for a peer of a release that sends none, and `None` if
-    /// there was no connection since this network started.
+    /// have opened. Returns `None` if there was no connection since this network started.
     pub fn introduction(&self, peer: NodeId) -> Option<Introduction> {
         self.shared.known_peers.introduction(peer)
     }

@@ -226,8 +226,8 @@ pub(crate) fn open_connection(
     Err(refused.unwrap_or(ConnectError::NotReached(not_reached)))
 }
 
-/// Connects to one address of the peer, performs the handshake in the newest version that both
-/// know, and checks that the peer is still the node that it was.
+/// Connects to one address of the peer, performs the handshake, and checks that the peer is still
+/// the node that it was.
 fn open_at(
     shared: &NetworkState,
     link: &Link,
@@ -237,63 +237,49 @@ fn open_at(
     address: SocketAddr,
     connect_timeout: Duration,
 ) -> Result<OpenConnection, ConnectError> {
-    let mut protocol = Protocol::newest(purpose);
     let tls_timeout = (TLS_TIMEOUT_FACTOR * shared.timing.handshake_timeout).min(MAX_TLS_TIMEOUT);
+    let socket =
+        dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
+    let Secured { stream, name, .. } = shared.security.connect(socket, host_port, tls_timeout)?;
 
-    loop {
-        let socket =
-            dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
-        let Secured { stream, name, .. } =
-            shared.security.connect(socket, host_port, tls_timeout)?;
-        let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
-
-        match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
-            Reply::Acceptance(Acceptance { client_address, claim, profile, details }) => {
-                let name = name.as_deref();
-                shared
-                    .check_rejoin(link, claim, Direction::Outgoing, name)
-                    .map_err(ConnectError::NotAdmitted)?;
-
-                let credentials = Credentials { claim, profile, details: details.as_ref() };
-                let admitted =
-                    shared.known_peers.admit(shared.me.node_id, link.peer, Some(link), credentials);
-                drop(admitted.map_err(ConnectError::NotAdmitted)?);
-                lock(&link.names).note(Direction::Outgoing, name);
-                link.resolver.confirm(host_port, address);
-                link.note_release(details.as_ref());
-
-                let silence_millis = details.as_ref().and_then(|it| it.silence_timeout_millis);
-                let silence_timeout = silence_millis.map(|it| Duration::from_millis(it.into()));
-                if purpose == Purpose::Messages {
-                    let announced = details.map(|details| details.address);
-                    *lock(&link.process) =
-                        profile.map(|profile| PeerProcess { run: profile.run, address: announced });
-                }
-
-                shared.introduce(link.peer);
-                let client_address = client_address.map(|it| reachable(&it, address.ip()));
-                let reads_compressed = profile.is_some_and(|profile| profile.reads_compressed());
-                return Ok(OpenConnection {
-                    stream,
-                    frames,
-                    client_address,
-                    reads_compressed,
-                    silence_timeout,
-                });
+    let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
+    let reply = shake_hands(shared, link, Protocol::newest(purpose), &*stream, &mut frames)?;
+    let Acceptance { client_address, claim, profile, details } = match reply {
+        Reply::Acceptance(acceptance) => acceptance,
+        Reply::Refused(refusal) => {
+            // A peer that is starting rejects connections for requests with the same code.
+            let is_other_node =
+                matches!(refusal.code, RefusalCode::Cluster | RefusalCode::Receiver);
+            if is_other_node && purpose == Purpose::Messages {
+                link.resolver.forget(address);
             }
-            Reply::Refused(refusal) => {
-                // A peer that is starting rejects connections for requests with the same code.
-                let is_other_node =
-                    matches!(refusal.code, RefusalCode::Cluster | RefusalCode::Receiver);
-                if is_other_node && purpose == Purpose::Messages {
-                    link.resolver.forget(address);
-                }
-                return Err(ConnectError::Refused(refusal));
-            }
-            // This loop ends: each version is older than the one before.
-            Reply::RetryWithVersion(version) => protocol.version = version,
+            return Err(ConnectError::Refused(refusal));
         }
+    };
+
+    let name = name.as_deref();
+    shared
+        .check_rejoin(link, claim, Direction::Outgoing, name)
+        .map_err(ConnectError::NotAdmitted)?;
+
+    let credentials = Credentials { claim, profile, details: details.as_ref() };
+    let admitted = shared.known_peers.admit(shared.me.node_id, link.peer, Some(link), credentials);
+    drop(admitted.map_err(ConnectError::NotAdmitted)?);
+    lock(&link.names).note(Direction::Outgoing, name);
+    link.resolver.confirm(host_port, address);
+    link.note_discovery(details.as_ref());
+
+    let silence_millis = details.as_ref().and_then(|it| it.silence_timeout_millis);
+    let silence_timeout = silence_millis.map(|it| Duration::from_millis(it.into()));
+    if purpose == Purpose::Messages {
+        let announced = details.map(|details| details.address);
+        *lock(&link.process) = Some(PeerProcess { run: profile.run, address: announced });
     }
+
+    shared.introduce(link.peer);
+    let client_address = client_address.map(|it| reachable(&it, address.ip()));
+    let reads_compressed = profile.reads_compressed();
+    Ok(OpenConnection { stream, frames, client_address, reads_compressed, silence_timeout })
 }
 
 /// Sends the hello of this node, and returns the reply of the peer.

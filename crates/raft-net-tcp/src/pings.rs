@@ -102,9 +102,8 @@ pub(crate) enum Due {
 }
 
 impl Pings {
-    /// Derives the ping period from the shorter silence timeout. A peer whose silence timeout is
-    /// unknown gets a ping in every interval: version 0.1.3 closes a connection after four silent
-    /// intervals.
+    /// Derives the ping period from the shorter silence timeout. A peer without discovery
+    /// announces none, and gets a ping in every interval.
     pub(crate) fn new(timing: &Timing, peer_silence_timeout: Option<Duration>) -> Self {
         let silence_timeout = peer_silence_timeout.unwrap_or_default().min(timing.silence_timeout);
         Self { period: silence_timeout / PINGS_PER_SILENCE, ..Self::default() }

@@ -38,13 +38,10 @@ impl Requests {
     ///
     /// # Errors
     ///
-    /// If the peer is unknown, cannot be reached, or runs a release before 0.1.2.
+    /// If the peer is unknown, cannot be reached, or rejects this node.
     pub fn connect(&self, peer: NodeId) -> Result<Arc<dyn Transport>, RequestsError> {
         let failed = |why: &dyn fmt::Display| RequestsError::Failed(format!("{peer}: {why}"));
         let link = self.0.links.get(peer).ok_or_else(|| failed(&"not a peer of this node"))?;
-        if link.runs_earlier_release() {
-            return Err(RequestsError::Unsupported);
-        }
 
         let socket_shutdown = SocketShutdown::default();
         match open_connection(&self.0, &link, &link.address(), Purpose::Requests, &socket_shutdown)
@@ -105,8 +102,7 @@ impl fmt::Debug for Requests {
 ///
 /// # Errors
 ///
-/// If no node responds at `address`, or it belongs to another cluster or runs a release before
-/// 0.1.2.
+/// If no node responds at `address`, or it belongs to another cluster.
 pub fn connect_to_join(
     address: &str,
     cluster_id: u64,
@@ -118,12 +114,11 @@ pub fn connect_to_join(
     let hello = handshake::anonymous_hello(protocol, cluster_id);
     let (stream, body) =
         inquiry::exchange(address, security, &hello, timeout, &SocketShutdown::default())
-            .map_err(|why| inquiry::explain(address, security, timeout, &why))?;
+            .map_err(|why| inquiry::explain(&why))?;
 
     match handshake::read_reply(protocol, &body).map_err(|why| failed(&why))? {
         Reply::Acceptance(_) => detach(stream).map_err(|error| failed(&error)),
         Reply::Refused(refusal) => Err(failed(&refusal)),
-        Reply::RetryWithVersion(_) => Err(RequestsError::Unsupported),
     }
 }
 

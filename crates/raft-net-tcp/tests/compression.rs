@@ -8,8 +8,7 @@ use raft_net_tcp::format::{self, Packet};
 use wire::frame::{HEADER_BYTES, write_frame};
 
 use crate::common::{
-    CLUSTER, FakePeer, Node, Profile, VERSION, append, config, frame, heartbeat, id, listener,
-    pair, refusal,
+    FakePeer, Node, Profile, VERSION, append, config, frame, heartbeat, id, listener, pair,
 };
 
 const LARGE_BYTES: usize = 200 << 10;
@@ -105,37 +104,6 @@ fn a_peer_gets_a_compressed_frame_only_if_it_reads_them() {
         assert_eq!(body[..4], [if is_compressed { 3 } else { 0 }, 0, 0, 0]);
         assert_eq!(decompress(&body, LIMIT_BYTES).expect("it is good"), plain);
     }
-}
-
-/// Release 772ba77 speaks version 2 of the protocol, whose greeting has no profile.
-#[test]
-fn a_node_of_the_first_release_gets_the_bytes_that_it_always_got() {
-    let (played, address) = listener();
-    let one = Node::start(config(1, &[(2, address)]));
-
-    let (mut refusing, _) = FakePeer::receive_hello(&played);
-    refusing.write(&refusal(2, 1, "the connecting node speaks version 3"));
-    let (mut released, hello) = FakePeer::receive_hello(&played);
-    let directory = (None::<u64>, false);
-    let greeting = (*b"raft-tcp", 2_u32, CLUSTER, 1_u64, 2_u64, "client-1:1", directory);
-    assert_eq!(hello, frame(greeting)[HEADER_BYTES..]);
-    released.write(&frame((*b"raft-tcp", 2_u32, 1_u32, "", directory)));
-    one.wait_connected(id(2));
-
-    let command = vec![7; LARGE_BYTES];
-    one.network.send(append(1, 2, 6, command.clone()));
-    let entry = (1_u64, 1_u32, u32::try_from(LARGE_BYTES).expect("a small number"));
-    let message = ((1_u64, 2_u64, 1_u64), 4_u32, (1_u64, 5_u64), 0_u64, vec![entry]);
-    let mut expected = frame((0_u32, vec![message])).split_off(HEADER_BYTES);
-    expected.extend(command);
-    assert!(body_with_messages(&mut released) == expected, "other bytes");
-
-    let mut caller = FakePeer::call(one.address());
-    caller.write(&frame((*b"raft-tcp", 2_u32, CLUSTER, 2_u64, 1_u64, "", directory)));
-    assert_eq!(caller.read_frame().expect("an answer")[12..16], [1, 0, 0, 0], "accepted");
-    let large = append(2, 1, 1, vec![7; LARGE_BYTES]);
-    caller.send(std::slice::from_ref(&large));
-    assert_eq!(one.wait_message(), large);
 }
 
 #[test]

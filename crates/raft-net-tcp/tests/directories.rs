@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::common::{
     self, FakePeer, Node, VERSION, acceptance, acceptance_with, config, heartbeat, hello_with, id,
-    listener, old_acceptance, old_hello, refusal, refusal_in,
+    listener, refusal, refusal_in,
 };
 
 const MESSAGES: [u8; 8] = *b"raft-tcp";
@@ -248,23 +248,13 @@ fn every_rejection_because_of_the_directory_is_reported() {
     }
 }
 
-/// Earlier releases send no directory, and neither do programs that do not distinguish them.
+/// A program that does not distinguish directories sends none.
 #[test]
 fn a_peer_without_a_directory_is_accepted_and_the_known_one_is_kept() {
     let (one, dir, played) = node_one();
     let _first = assert_admitted(&one, MESSAGES, FIRST, false);
 
-    let mut old = FakePeer::call(one.address());
-    old.write(&old_hello(2, 1));
-    assert_eq!(old.read_frame().expect("an answer")[12..16], [1, 0, 0, 0]);
-
-    let (mut called, _) = FakePeer::receive_hello(&played);
-    called.write(&refusal(1, 1, "version 3 is none of mine"));
-    let (mut called, _) = FakePeer::receive_hello(&played);
-    called.write(&old_acceptance());
-    one.wait_connected(id(2));
-    drop(called);
-
+    let _caller = FakePeer::call_as(2, &one);
     let (mut silent, _) = FakePeer::receive_hello(&played);
     silent.write(&acceptance("played:1"));
     one.wait_connected(id(2));

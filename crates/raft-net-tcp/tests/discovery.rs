@@ -268,7 +268,7 @@ fn only_a_node_that_dials_a_recovered_voter_is_told_of_the_recovery() {
     let finding = old.findings.recv_timeout(TIMEOUT).unwrap();
     assert!(matches!(finding, Finding::Recovered { point, .. } if point == expected));
 
-    // This inquiry names no member, like those of version 0.2.0.
+    // This inquiry names no member.
     let roster = inquire(&address.to_string(), &Security::default(), TIMEOUT).unwrap();
     assert_eq!(roster.recovered_from.points(), []);
 }

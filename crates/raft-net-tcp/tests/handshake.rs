@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft_net_tcp::{Introduction, NetEvent, Refusal, RefusalCode};
+use raft_net_tcp::{NetEvent, Refusal, RefusalCode};
 
 use crate::common::{
-    CLUSTER, FakePeer, Node, PROFILE, VERSION, config, frame, heartbeat, hello, id, listener,
-    old_acceptance, old_hello, pair, refusal, refusal_in,
+    CLUSTER, FakePeer, Node, PROFILE, VERSION, config, frame, heartbeat, hello, id, listener, pair,
+    refusal, refusal_in,
 };
 
 /// Sends this greeting to node 1, whose only peer is 2. Returns the refusal.
@@ -108,68 +108,13 @@ fn the_greeting_of_a_node_is_as_documented() {
 }
 
 #[test]
-fn the_previous_version_is_answered_without_a_profile() {
-    let (_nobody, address) = listener();
-    let one = Node::start(config(1, &[(2, address)]));
-
-    let mut caller = FakePeer::call(one.address());
+fn an_earlier_version_is_rejected() {
     let no_directory = (None::<u64>, false);
-    caller.write(&frame((*b"raft-tcp", 2_u32, CLUSTER, 2_u64, 1_u64, "", no_directory)));
+    let hello = frame((*b"raft-tcp", 2_u32, CLUSTER, 2_u64, 1_u64, "", no_directory));
 
-    let reply = caller.read_frame().expect("an answer");
-    let said = wire::codec::decode_all(&reply).expect("an acceptance of version 2");
-    assert_eq!((*b"raft-tcp", 2_u32, 1_u32, "client-1:1".to_owned(), no_directory), said);
-    assert_eq!(one.network.introduction(id(2)), Some(Introduction::default()));
-}
-
-#[test]
-fn an_earlier_version_is_answered_in_its_own_format() {
-    let (_nobody, address) = listener();
-    let one = Node::start(config(1, &[(2, address)]));
-
-    let mut caller = FakePeer::call(one.address());
-    caller.write(&old_hello(2, 1));
-    let reply = caller.read_frame().expect("an answer");
-    let said = wire::codec::decode_all(&reply).expect("an acceptance of version 1");
-    assert_eq!((*b"raft-tcp", 1_u32, 1_u32, "client-1:1".to_owned()), said);
-
-    caller.send(&[heartbeat(2, 1, 5)]);
-    assert_eq!(one.wait_message(), heartbeat(2, 1, 5));
-}
-
-#[test]
-fn a_node_of_an_earlier_version_is_dialled_again_in_that_version() {
-    let (played, address) = listener();
-    let one = Node::start(config(1, &[(2, address)]));
-
-    let (mut old, hello) = FakePeer::receive_hello(&played);
-    assert_eq!(hello[8..12], [3, 0, 0, 0], "the newest first");
-    old.write(&refusal(1, 1, "the connecting node speaks version 3"));
-
-    let (mut old, hello) = FakePeer::receive_hello(&played);
-    let said = wire::codec::decode_all(&hello).expect("a greeting of version 1");
-    assert_eq!((*b"raft-tcp", 1_u32, CLUSTER, 1_u64, 2_u64, "client-1:1".to_owned()), said);
-    old.write(&old_acceptance());
-    assert_eq!(one.wait_connected(id(2)), Some("old:1".to_owned()));
-}
-
-/// It is dialled once in each version, and not forever.
-#[test]
-fn a_node_that_rejects_every_version_is_reported() {
-    let (played, address) = listener();
-    let one = Node::start(config(1, &[(2, address)]));
-
-    for (version, answered) in [(3_u8, 2), (2, 1), (1, 1)] {
-        let (mut other, hello) = FakePeer::receive_hello(&played);
-        assert_eq!(hello[8..12], [version, 0, 0, 0]);
-        other.write(&refusal(answered, 1, "that is none of mine"));
-    }
-
-    let told = one.wait("a refusal", |event| match event {
-        NetEvent::PeerRefused { refusal, .. } => Some(refusal.code),
-        _ => None,
-    });
-    assert_eq!(told, RefusalCode::Version);
+    let (code, sentence) = refused(&hello);
+    assert_eq!(code, 1);
+    assert!(sentence.contains("speaks version 2 of the Raft protocol"), "{sentence}");
 }
 
 /// Returns what node 1 reports when the node that it dials sends this answer.
@@ -189,8 +134,11 @@ fn reported_refusal(reply: &[u8]) -> Refusal {
 
 #[test]
 fn a_rejection_by_another_version_is_understood() {
-    let told = reported_refusal(&refusal(9, 1, "run version 9"));
-    assert_eq!((told.code, told.sentence), (RefusalCode::Version, "run version 9".into()));
+    for version in [2, 9] {
+        let told = reported_refusal(&refusal(version, 1, "run my version"));
+        assert_eq!((told.code, told.sentence), (RefusalCode::Version, "run my version".into()));
+    }
+
     let told = reported_refusal(&refusal(1, 77, "the stars are wrong"));
     assert_eq!(told.code, RefusalCode::Other(77));
 }

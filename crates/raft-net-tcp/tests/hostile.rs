@@ -223,7 +223,7 @@ fn a_dialled_stranger_is_disconnected_after_any_invalid_response() {
         &announcing_4_gib(),
         &hello(CLUSTER, 2, 1),
         &common::acceptance("two words"),
-        &common::old_acceptance(),
+        &common::frame((*b"raft-tcp", VERSION + 1, 1_u32, "", (None::<u64>, false), PROFILE)),
         // An incomplete directory, one of an unknown kind, and an incomplete profile.
         &common::frame((*b"raft-tcp", VERSION, 1_u32, "", (1_u8, 7_u32))),
         &common::frame((*b"raft-tcp", VERSION, 1_u32, "", (2_u8, 7_u64, false), PROFILE)),

@@ -11,7 +11,7 @@ use raft_net_tcp::{
 use tempfile::TempDir;
 
 use crate::common::{
-    self, CLUSTER, FakePeer, Node, PROFILE, Profile, TIMEOUT, VERSION, acceptance, config, frame,
+    CLUSTER, FakePeer, Node, PROFILE, Profile, TIMEOUT, VERSION, acceptance, config, frame,
     heartbeat, id, listener, refusal_in,
 };
 
@@ -98,10 +98,6 @@ fn every_introduction_is_reported_also_those_before_the_callback_was_set() {
     let _caller = assert_admitted(&one, 0xB1, (5, Some(OURS), 0x71, 3));
     let expected = Introduction::new(5).with_timeline(OURS);
     assert_eq!(told.recv_timeout(TIMEOUT), Ok((id(2), expected)));
-
-    let mut old = FakePeer::call(one.address());
-    old.write(&common::old_hello(2, 1));
-    assert_eq!(told.recv_timeout(TIMEOUT), Ok((id(2), Introduction::new(0))));
 }
 
 #[test]
@@ -118,9 +114,6 @@ fn a_peer_below_the_required_feature_level_is_rejected_with_the_reason() {
     assert_eq!(RefusalCode::from(code), RefusalCode::Version);
     assert!(sentence.contains("upgrade it to the release of the other nodes"), "{sentence}");
 
-    let mut released = FakePeer::call(one.address());
-    released.write(&common::old_hello(2, 1));
-    assert_eq!(released.read_frame().expect("an answer")[12..16], [0, 0, 0, 0], "refused");
     let _same = assert_admitted(&one, 0xB1, (2, None, 0x70, 3));
 }
 

@@ -15,19 +15,6 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// `kv-server --join` looks for the client port of a node before 0.1.2 this far above its Raft
-/// port.
-const USUAL_PORT_OFFSET: u16 = 1000;
-
-/// Where a member accepts a joining node.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum JoinPort {
-    /// The normal case. With TLS, no other port admits a node.
-    Raft,
-    /// For members that run a release before 0.1.2.
-    Client,
-}
-
 pub(crate) fn run(
     action: &MemberAction,
     client: &mut Client,
@@ -159,10 +146,7 @@ fn print_join_command(
 
     // The new node must contact a member that is up, and preferably not the one that it replaces.
     let best = nodes.iter().min_by_key(|row| (row.status.is_err(), Some(row.member.id) == old));
-    let contact = match best {
-        Some(row) => contact(&row.member, join_port(&row.member, client)),
-        None => "HOST:PORT",
-    };
+    let contact = best.map_or("HOST:PORT", |row| &row.member.raft_address);
     let contact = escape::for_shell(contact.as_bytes());
 
     let is_secure = client.config().tls.is_some()
@@ -234,45 +218,4 @@ fn announce(
     let add = MemberCommand::Add { id, raft_address, client_address: String::new(), role };
     client.change_members(add).map_err(Failure::Write)?;
     Ok(())
-}
-
-fn join_port(member: &Member, client: &Client) -> JoinPort {
-    let Some(address) = &member.client_address else { return JoinPort::Raft };
-    match client.health(address) {
-        // Releases before 0.1.2 report no health.
-        Ok(response) if response.reply.is_none() => JoinPort::Client,
-        _ => JoinPort::Raft,
-    }
-}
-
-/// Returns the address with which `--join` finds a member.
-fn contact(member: &Member, port: JoinPort) -> &str {
-    if port == JoinPort::Raft {
-        return &member.raft_address;
-    }
-
-    // `--join` derives the usual client address from the Raft address by itself.
-    let raft = member.raft_address.parse::<Address>().ok();
-    let usual =
-        raft.and_then(|raft| raft.with_offset(USUAL_PORT_OFFSET)).map(|usual| usual.to_string());
-    let unusual = member.client_address.as_ref().filter(|address| Some(*address) != usual.as_ref());
-    unusual.unwrap_or(&member.raft_address)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_earlier_release_is_joined_through_an_unusual_client_port() {
-        let member = |port| Member {
-            id: 1,
-            raft_address: "a:8080".into(),
-            client_address: Some(format!("a:{port}")),
-        };
-
-        assert_eq!(contact(&member(2379), JoinPort::Raft), "a:8080");
-        assert_eq!(contact(&member(2379), JoinPort::Client), "a:2379");
-        assert_eq!(contact(&member(9080), JoinPort::Client), "a:8080");
-    }
 }

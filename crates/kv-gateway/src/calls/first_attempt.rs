@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Calls, MAX_DIRECT_WRITE_BYTES, raise};
 use crate::lane::Lane;
-use crate::leader::{Callback, Target, Waiter, timed_out};
+use crate::leader::{Callback, Waiter, timed_out};
 use crate::node::Node;
 
 /// Space for the rest of a usual write, so that encoding it moves no value twice.
@@ -23,7 +23,7 @@ pub(crate) struct FirstAttempt {
     pub(crate) timeout: Duration,
     pub(crate) write_id: Option<WriteId>,
     /// The node to which the attempt was forwarded, if any.
-    pub(crate) leader: Option<Target>,
+    pub(crate) leader: Option<u64>,
     pub(crate) result: RpcResult,
 }
 
@@ -40,7 +40,7 @@ struct Forwarded<F> {
     began: Instant,
     timeout: Duration,
     write_id: WriteId,
-    leader: Target,
+    leader: u64,
     continuation: F,
 }
 
@@ -131,7 +131,7 @@ impl<N: Node> Calls<N> {
 
     fn begin_forward<F: Continuation>(
         &self,
-        leader: Target,
+        leader: u64,
         write_id: WriteId,
         bytes: &[u8],
         began: Instant,
@@ -141,7 +141,7 @@ impl<N: Node> Calls<N> {
         let call = Rpc::WriteOnce(write_id, bytes);
         self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone())).ok()?;
 
-        let backlog = self.backlog_for(&leader, Lane::Ordinary);
+        let backlog = self.backlog_for(leader, Lane::Ordinary);
         let waiter = || {
             let continuation = callback();
             Waiter::Callback(Box::new(Forwarded { began, timeout, write_id, leader, continuation }))
@@ -153,12 +153,7 @@ impl<N: Node> Calls<N> {
 
     /// Ends an operation whose first attempt has succeeded with this header, at `leader` or else on
     /// this node.
-    pub(crate) fn conclude(
-        &self,
-        write_id: Option<WriteId>,
-        leader: Option<&Target>,
-        header: &Header,
-    ) {
+    pub(crate) fn conclude(&self, write_id: Option<WriteId>, leader: Option<u64>, header: &Header) {
         let revisions = &self.shared.revisions;
         let maximum = if leader.is_some() { &revisions.written } else { &revisions.applied };
         raise(maximum, header.revision.get());

@@ -45,7 +45,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(crate) use self::first_attempt::{Continuation, FirstAttempt};
 use crate::dispatch::Dispatcher;
 use crate::lane::{Lane, Lanes};
-use crate::leader::{Backlog, Leader, Target, timed_out};
+use crate::leader::{Backlog, Leader, timed_out};
 use crate::message_limit::MessageLimit;
 use crate::node::{Audited, Node, Responder};
 use crate::wait_limit::WaitLimit;
@@ -116,20 +116,20 @@ struct ClientState {
     /// The store gives each client number to one user.
     of_users: HashMap<u32, WriteIds>,
     /// The leader to which this node last redirected a request.
-    named_leader: Recent<Target>,
+    named_leader: Recent<u64>,
     /// Whether a write has gone to this node to renew `named_leader`.
     is_renewing_leader: bool,
     had_leader: Recent<()>,
 }
 
 impl ClientState {
-    fn name_leader(&mut self, leader: Target) {
+    fn name_leader(&mut self, leader: u64) {
         self.named_leader = Recent::new(leader);
         self.is_renewing_leader = false;
     }
 
     /// Returns the leader for a write's first attempt, or `None` if the attempt goes to this node.
-    fn route_write(&mut self, now: Instant) -> Option<Target> {
+    fn route_write(&mut self, now: Instant) -> Option<u64> {
         let (leader, named_at) = self.named_leader.0.as_ref()?;
         let age = now - *named_at;
 
@@ -139,7 +139,7 @@ impl ClientState {
             self.is_renewing_leader = true;
             return None;
         }
-        (age < LEADER_CACHE_TTL).then(|| leader.clone())
+        (age < LEADER_CACHE_TTL).then_some(*leader)
     }
 
     fn write_ids(&mut self, caller: Caller) -> &mut WriteIds {
@@ -492,7 +492,7 @@ impl<N: Node> Calls<N> {
             if is_direct && first.is_none() { self.state().named_leader.fresh() } else { None };
 
         let mut forwarded = None;
-        let leader = if let Some(leader) = first.as_ref().and_then(|first| first.leader.clone()) {
+        let leader = if let Some(leader) = first.as_ref().and_then(|first| first.leader) {
             forwarded = first;
             leader
         } else if let Some(leader) = known {
@@ -503,15 +503,14 @@ impl<N: Node> Calls<N> {
                 Some(first) => first.result,
                 None => self.dispatcher().send(self.caller, call.clone(), timeout).await,
             };
-            let Err(RpcError::NotLeader { leader: id, client_address }) = result else {
+            let Err(RpcError::NotLeader { leader, .. }) = result else {
                 if let Ok((header, _)) = &result {
                     raise(&self.shared.revisions.applied, header.revision.get());
                 }
                 return result;
             };
 
-            let leader = Target { id, client_address: client_address.map(Arc::from) };
-            self.state().name_leader(leader.clone());
+            self.state().name_leader(leader);
             leader
         };
 
@@ -522,7 +521,7 @@ impl<N: Node> Calls<N> {
     /// Sends a request to the leader, unless its `first` attempt has done so.
     async fn forward(
         &self,
-        leader: Target,
+        leader: u64,
         call: &Rpc<'_>,
         retry: Retry,
         deadline: Instant,
@@ -532,14 +531,14 @@ impl<N: Node> Calls<N> {
         // A frozen or partitioned leader closes no connection, so only this node's own view shows
         // that waiting is useless.
         let superseded = || async {
-            self.wait_for_leader_change(leader.id, abandon).await;
+            self.wait_for_leader_change(leader, abandon).await;
             if !may_start_over(call, retry) {
                 sleep(HANDOVER_GRACE).await;
             }
         };
 
         let ask = |call| {
-            let backlog = self.backlog_for(&leader, Lane::of(&call));
+            let backlog = self.backlog_for(leader, Lane::of(&call));
             let request = (self.caller, call);
             let timeout = deadline.saturating_duration_since(Instant::now());
             let superseded = &superseded;
@@ -559,8 +558,8 @@ impl<N: Node> Calls<N> {
         Ok((header, reply))
     }
 
-    fn backlog_for(&self, leader: &Target, lane: Lane) -> Arc<Backlog> {
-        let supervise = |backlog| self.as_node().supervise(leader.id, backlog);
+    fn backlog_for(&self, leader: u64, lane: Lane) -> Arc<Backlog> {
+        let supervise = |backlog| self.as_node().supervise(leader, backlog);
         self.shared.leader.get(lane).connect(self.node(), leader, supervise)
     }
 
@@ -593,7 +592,7 @@ impl<N: Node> Calls<N> {
             None => abandon == Abandon::OnLeaderLoss,
         };
         if has_changed {
-            self.state().named_leader.0.take_if(|(named, _)| named.id == id);
+            self.state().named_leader.0.take_if(|(named, _)| *named == id);
         }
         has_changed
     }

@@ -125,7 +125,7 @@ impl Node for Follower {
         Ok(RpcResponse::new(request.id, Ok((HEADER, reply))))
     }
 
-    fn connect(&self, id: u64, _: Option<String>, responder: Responder<MemberConnection>) {
+    fn connect(&self, id: u64, responder: Responder<MemberConnection>) {
         let (node_id, address) = self.1.lock().unwrap().clone();
         assert_eq!(id, node_id);
         if address.is_empty() {
@@ -394,7 +394,7 @@ impl Continuation for oneshot::Sender<FirstAttempt> {
     }
 }
 
-const LEADER: Target = Target { id: 2, client_address: None };
+const LEADER: u64 = 2;
 
 fn put() -> Write<'static> {
     Write::Command(Command::Put(Put::new(b"k", b"v")))
@@ -413,7 +413,7 @@ fn renewed() -> RpcReply {
 }
 
 fn led_by(address: String) -> Led {
-    Arc::new(Mutex::new((LEADER.id, address)))
+    Arc::new(Mutex::new((LEADER, address)))
 }
 
 /// Begins a put that goes to [`LEADER`] without a task.
@@ -441,7 +441,7 @@ async fn forwarded_writes_share_one_task_and_make_stale_reads_wait() {
             let FirstAttempt { write_id, leader, result, .. } = first.await.unwrap();
             assert_eq!(result, Ok((HEADER, stored())));
             let ahead = Header { revision: Revision::new(9), ..HEADER };
-            calls.conclude(write_id, leader.as_ref(), &ahead);
+            calls.conclude(write_id, leader, &ahead);
         }
         assert!(!calls.is_caught_up());
         assert!(!calls.state().write_ids.has_pending());
@@ -488,10 +488,10 @@ async fn a_write_without_a_task_follows_no_redirect_of_another_node() {
 
     let test = async |calls: &Calls<Follower>| {
         let first = begin_put(calls, None).unwrap().await.unwrap();
-        let backlog = calls.backlog_for(&LEADER, Lane::Ordinary);
+        let backlog = calls.backlog_for(LEADER, Lane::Ordinary);
 
         assert_eq!(calls.after(first).write(&put()).await, Ok((HEADER, stored())));
-        assert!(Arc::ptr_eq(&backlog, &calls.backlog_for(&LEADER, Lane::Ordinary)));
+        assert!(Arc::ptr_eq(&backlog, &calls.backlog_for(LEADER, Lane::Ordinary)));
     };
     at_node(|it| Follower(it, led), test).await;
 }

@@ -123,7 +123,7 @@ impl<N: Node> Continuation for Pending<N> {
             }
         };
 
-        etcd.calls.conclude(first.write_id, first.leader.as_ref(), &header);
+        etcd.calls.conclude(first.write_id, first.leader, &header);
         etcd.meters().received_bytes.inc_by(self.request_bytes as u64);
         let response = Ok(Unary::new(message, &etcd.shared.memory));
         self.stream.respond(etcd.respond(self.path, response, self.metered));

@@ -38,14 +38,6 @@ const CHECKS_PER_TIMEOUT: u32 = 8;
 /// Keeps a long timeout from delaying the replacement of a dead connection.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Another node that leads.
-#[derive(Clone, Debug)]
-pub(crate) struct Target {
-    pub(crate) id: u64,
-    /// Needed only if the member runs a release before 0.1.2.
-    pub(crate) client_address: Option<Arc<str>>,
-}
-
 /// The connection to the leader. It is opened when it is needed.
 pub(crate) struct Leader {
     link: Mutex<Option<Link>>,
@@ -89,11 +81,11 @@ impl Leader {
     pub(crate) fn connect<F: Future<Output = ()> + Send + 'static>(
         &self,
         node: &Arc<impl Node>,
-        leader: &Target,
+        leader: u64,
         supervise: impl FnOnce(Arc<Backlog>) -> F,
     ) -> Arc<Backlog> {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(old) = link.take_if(|it| it.leader != leader.id || !it.backlog.is_open()) {
+        if let Some(old) = link.take_if(|it| it.leader != leader || !it.backlog.is_open()) {
             old.backlog.mark_replaced();
         }
 
@@ -102,8 +94,8 @@ impl Leader {
             let closer = Closer(Arc::clone(&backlog));
             let supervisor = supervise(Arc::clone(&backlog));
             let patience = Arc::clone(&self.patience);
-            tokio::spawn(serve(Arc::clone(node), leader.clone(), patience, closer, supervisor));
-            Link { leader: leader.id, backlog }
+            tokio::spawn(serve(Arc::clone(node), leader, patience, closer, supervisor));
+            Link { leader, backlog }
         });
         Arc::clone(&link.backlog)
     }
@@ -111,7 +103,7 @@ impl Leader {
 
 async fn serve(
     node: Arc<impl Node>,
-    leader: Target,
+    leader: u64,
     patience: Arc<Patience>,
     closer: Closer,
     supervisor: impl Future<Output = ()>,
@@ -129,10 +121,8 @@ async fn serve(
 }
 
 /// Opens the connection, and moves requests and responses until it closes.
-async fn exchange(node: Arc<impl Node>, leader: Target, patience: &Patience, backlog: &Backlog) {
-    let Target { id, client_address } = leader;
-    let client_address = client_address.as_deref().map(str::to_owned);
-    let connection = Responder::ask(|responder| node.connect(id, client_address, responder)).await;
+async fn exchange(node: Arc<impl Node>, leader: u64, patience: &Patience, backlog: &Backlog) {
+    let connection = Responder::ask(|responder| node.connect(leader, responder)).await;
     let Some(MemberConnection { stream, welcome }) = connection else { return };
     let Ok(stream) = Socket::new(stream) else { return };
     backlog.is_connected.store(true, Ordering::Relaxed);
@@ -145,7 +135,7 @@ async fn exchange(node: Arc<impl Node>, leader: Target, patience: &Patience, bac
         ended = write(writer, &welcome, backlog) => ended,
         () = patience.run_out(backlog, &has_received) => Err(io::ErrorKind::TimedOut.into()),
     };
-    debug!("the connection to the leader, node {id}, was closed: {ended:?}");
+    debug!("the connection to the leader, node {leader}, was closed: {ended:?}");
 }
 
 impl Patience {

@@ -6,8 +6,8 @@
 //! in the data directory has the values of the last start, one per line: `snapshot-rate 1024`.
 //!
 //! A new default is no wish of the operator. That of `keep-time` has changed, so its value is
-//! recorded with a unit: a line without one is from version 0.1.1, which in turn ignores
-//! a line with one. Neither an upgrade nor a rollback then overwrites the cluster's setting.
+//! recorded with a unit: a line without one is from version 0.1.1, which had the earlier
+//! default. So an upgrade does not overwrite the cluster's setting.
 //!
 //! For the same reason, a missing `--log-keep-entries` or `--snapshot-rate` is recorded as the
 //! fixed number that was its default in earlier releases. Likewise, a missing `--keep-time`
@@ -32,7 +32,7 @@ const UNSET: &str = "-";
 /// Follows the value of `keep-time`.
 const MILLIS: &str = "ms";
 
-/// Begins the line that says whether `--snapshot-rate` was given. Earlier releases skip it.
+/// Begins the line that says whether `--snapshot-rate` was given.
 const IS_RATE_GIVEN: &str = "snapshot-rate-given";
 
 /// The default of `--keep-time` in the releases that recorded it without a unit, and with one.

@@ -2,7 +2,7 @@
 //!
 //! Other members are reached on the Raft port, whose handshake checks cluster, timeline and node
 //! id. Their client addresses are for clients: from here, such an address may lead nowhere, or to
-//! another cluster. It is used only for a member before version 0.1.2, which has no other way.
+//! another cluster.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,9 @@ use kv_gateway::Relay;
 use kv_node::admission::inspect;
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Event, Inspection};
-use kv_proto::{
-    Caller, Consistency, Error, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION, Welcome,
-};
+use kv_proto::{Caller, Consistency, Member, Rpc, RpcReply};
 use raft_core::NodeId;
-use raft_net_tcp::{Requests, RequestsError};
+use raft_net_tcp::Requests;
 
 use crate::cluster::round_trips::RoundTrips;
 
@@ -25,7 +23,6 @@ use crate::cluster::round_trips::RoundTrips;
 #[derive(Clone, Debug)]
 pub(crate) struct NodeCalls {
     pub(crate) node_id: u64,
-    pub(crate) cluster_id: u64,
     pub(crate) timeline: KnownTimeline,
     pub(crate) network: Requests,
     /// Leads to the event loop of this node, and from there to the leader.
@@ -61,27 +58,8 @@ impl NodeCalls {
             return self.call(&call, timeout);
         }
 
-        let mut connection = self.connect(member.id, member.client_address.as_deref(), timeout)?;
+        let mut connection = self.connect(member.id, timeout)?;
         connection.call(call, &Deadline::after(timeout))
-    }
-
-    /// Sends a call to the leader, also if this node does not know which member that is.
-    pub(crate) fn call_leader(
-        &self,
-        members: &[Member],
-        call: &Rpc<'_>,
-        timeout: Duration,
-    ) -> Result<Answer<RpcReply>, ConnectionError> {
-        let mut result = self.call(call, timeout);
-        if matches!(result, Err(ConnectionError::Refused(Error::NoLeader))) {
-            for member in members.iter().filter(|member| member.id != self.node_id) {
-                result = self.call_member(member, call.clone(), timeout);
-                if result.is_ok() {
-                    break;
-                }
-            }
-        }
-        result
     }
 
     /// Opens a connection to another member. Nothing but handshakes is sent before it is certain
@@ -89,41 +67,20 @@ impl NodeCalls {
     pub(crate) fn connect(
         &self,
         id: u64,
-        client_address: Option<&str>,
         timeout: Duration,
     ) -> Result<Connection, ConnectionError> {
-        let unreachable = |why: String| Err(ConnectionError::Unreachable(why));
-        let address = match self.network.connect(NodeId::new(id)) {
-            Ok(stream) => {
-                let greeted_at = Instant::now();
-                let connection = Connection::over(stream, &Deadline::after(timeout));
-                if matches!(connection, Ok(_) | Err(ConnectionError::TimedOut)) {
-                    self.round_trips.of(id).add(greeted_at.elapsed());
-                }
-                return connection;
-            }
-            // A cluster with a timeline has no member of a release before 0.1.2.
-            Err(RequestsError::Unsupported) if self.timeline.id().is_none() => client_address,
-            Err(why) => return unreachable(why.to_string()),
-        };
+        let stream = self
+            .network
+            .connect(NodeId::new(id))
+            .map_err(|why| ConnectionError::Unreachable(why.to_string()))?;
 
-        let Some(address) = address else {
-            return unreachable(format!("the client address of node {id} is not known"));
-        };
-        let connection = Connection::open(address, &Deadline::after(timeout))?;
-        if !is_earlier_member(connection.welcome(), self.cluster_id, id) {
-            return unreachable(format!("{address} is not node {id} of this cluster"));
+        let greeted_at = Instant::now();
+        let connection = Connection::over(stream, &Deadline::after(timeout));
+        if matches!(connection, Ok(_) | Err(ConnectionError::TimedOut)) {
+            self.round_trips.of(id).add(greeted_at.elapsed());
         }
-        Ok(connection)
+        connection
     }
-}
-
-/// Returns true if a welcome is that of the expected member of a release before 0.1.2. A current
-/// node with the same ids may belong to a separately bootstrapped cluster.
-fn is_earlier_member(welcome: &Welcome, cluster_id: u64, node_id: u64) -> bool {
-    welcome.cluster_id == cluster_id
-        && welcome.node_id == node_id
-        && welcome.version < TIMELINE_SINCE_VERSION
 }
 
 /// Inspects the node for one of its own threads, and waits for the result. Returns `None` if the
@@ -140,22 +97,4 @@ pub(crate) fn inspect_now<T: Send + 'static>(
     let send = move |node: Inspection<'_>| _ = sender.try_send(inspector(&node));
     inspect(Caller::Local, events, consistency, TIMEOUT, send);
     result.recv().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_client_address_must_lead_to_the_expected_node_of_an_earlier_release() {
-        let is_accepted = |version, cluster_id, node_id| {
-            let limits = kv_proto::Limits::default();
-            let server = String::new();
-            is_earlier_member(&Welcome { version, cluster_id, node_id, limits, server }, 7, 2)
-        };
-        assert!(is_accepted(5, 7, 2));
-        assert!(!is_accepted(5, 8, 2), "another cluster");
-        assert!(!is_accepted(5, 7, 3), "another member");
-        assert!(!is_accepted(6, 7, 2), "not the node that rejected the Raft port");
-    }
 }

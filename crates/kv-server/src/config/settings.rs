@@ -50,8 +50,6 @@ pub struct Settings {
     pub(crate) member_record: Option<MemberRecord>,
     /// The other addresses in etcd's `--initial-cluster`, after the first start.
     pub(crate) initial_peers: Vec<Address>,
-    /// The distance of the client port from the Raft port, at members before version 0.1.2.
-    pub(crate) client_port_offset: u16,
 
     // The process.
     /// The node has an address beyond loopback, or `--production`.
@@ -356,7 +354,6 @@ impl Settings {
             cluster_token: options.cluster_token,
             member_record,
             initial_peers: options.initial_peers,
-            client_port_offset: options.client_port_offset,
             is_production,
             is_insecure: options.insecure,
             root_password_variable: options.root_password_variable,

@@ -53,8 +53,7 @@ impl Members {
             return Ok(result);
         }
 
-        let connection =
-            self.calls.connect(member.id, member.client_address.as_deref(), self.timeout);
+        let connection = self.calls.connect(member.id, self.timeout);
         ask_over(connection.map_err(|why| why.to_string())?)
     }
 

@@ -185,15 +185,10 @@ impl Node for GatewayEntrance {
         });
     }
 
-    fn connect(
-        &self,
-        id: u64,
-        client_address: Option<String>,
-        responder: Responder<MemberConnection>,
-    ) {
+    fn connect(&self, id: u64, responder: Responder<MemberConnection>) {
         let calls = self.calls.clone();
         let connect = move || -> Result<MemberConnection, kv_client::ConnectionError> {
-            let connection = calls.connect(id, client_address.as_deref(), calls.timeout)?;
+            let connection = calls.connect(id, calls.timeout)?;
             Ok(MemberConnection {
                 stream: connection.stream(),
                 welcome: connection.welcome().clone(),

@@ -16,7 +16,6 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long a node that serves already waits for its announcement before it says that it is ready.
-/// While a member runs a release before 0.1.2, the cluster accepts no member profile.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Announcer {
@@ -93,8 +92,7 @@ impl Announcer {
         let mut is_ready = !self.has_flags();
 
         loop {
-            // A leader may reject one command, and accept the other. Version 0.1.1, for example,
-            // has settings but no member profiles.
+            // A leader may reject one command, and accept the other.
             commands.retain(|command| {
                 propose(command, &self.calls)
                     .inspect_err(|why| debug!("cannot announce a name or settings yet: {why}"))
@@ -126,5 +124,5 @@ impl Announcer {
 fn propose(command: &ClusterCommand, calls: &NodeCalls) -> Result<(), ConnectionError> {
     let mut bytes = Vec::new();
     command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
-    calls.call_leader(&[], &Rpc::Write(&bytes), calls.timeout).map(drop)
+    calls.call(&Rpc::Write(&bytes), calls.timeout).map(drop)
 }

@@ -41,11 +41,7 @@ impl Connections {
 
         let mut connection = self.take(member)?;
         let response = connection.call(call, &Deadline::after(self.timeout))?;
-
-        // A member without a timeline would not respond to the probe.
-        if connection.timeline().is_some() {
-            self.open.insert(member.id, connection);
-        }
+        self.open.insert(member.id, connection);
         Ok(response)
     }
 
@@ -61,7 +57,7 @@ impl Connections {
             }
         }
 
-        self.calls.connect(member.id, member.client_address.as_deref(), self.timeout)
+        self.calls.connect(member.id, self.timeout)
     }
 
     /// Measures the round trip, with a request that waits for neither a disk nor the event loop.

@@ -212,8 +212,7 @@ impl Maintenance {
     }
 
     fn interval(&self) -> Duration {
-        // Until a move is recorded, member lists are wrong, and releases before 0.1.2 cannot
-        // connect.
+        // Until a move is recorded, member lists are wrong.
         if self.news.own_address.is_some() { MOVED_INTERVAL } else { INTERVAL }
     }
 
@@ -241,7 +240,7 @@ impl Maintenance {
     /// Proposes the values of changed flags to the cluster, until it has them.
     fn propose_flags(&mut self) {
         let Some(changed) = &self.news.changed_flags else { return };
-        match self.propose(&ClusterCommand::Settings(changed.change.clone()), &[], self.timeout()) {
+        match self.propose(&ClusterCommand::Settings(changed.change.clone())) {
             Ok(()) => {
                 info!("applied this node's changed flags to the cluster: {}", changed.names);
                 changed.record();
@@ -265,7 +264,7 @@ impl Maintenance {
             inspect_now(&self.events, Consistency::Stale, |node| node.unannounced_memory_bytes);
         let Some(bytes) = due.flatten() else { return };
         let command = ClusterCommand::LimitMemory { member: self.node_id, bytes };
-        if let Err(why) = self.propose(&command, &[], self.timeout()) {
+        if let Err(why) = self.propose(&command) {
             debug!("cannot announce this node's memory limit yet: {why}");
         }
     }
@@ -276,7 +275,7 @@ impl Maintenance {
         let Some(hash) = request.read() else { return };
 
         let command = ClusterCommand::Auth(AuthCommand::ResetRoot { hash: hash.clone() });
-        if let Err(why) = self.propose(&command, &[], self.timeout()) {
+        if let Err(why) = self.propose(&command) {
             warn!("cannot reset the password of root: {why}");
             return;
         }
@@ -303,10 +302,10 @@ impl Maintenance {
             return Ok(());
         };
 
-        // The state of this node may be far behind. Without a leader it is all there is: members
-        // before version 0.1.2 do not reach this node before its address is recorded.
-        let leader = members.iter().find(|member| Some(member.id) == node.leader);
-        let mut source = leader.unwrap_or(&node.member);
+        // The state of this node may be far behind, so only the leader's counts.
+        let Some(mut source) = members.iter().find(|member| Some(member.id) == node.leader) else {
+            return Ok(());
+        };
         // Unchanged flags must not replace a record that this node has missed, so it catches up
         // with a linearizable read first.
         if own.follows_record {
@@ -316,11 +315,9 @@ impl Maintenance {
 
         let Some(known) = self.membership(source, self.timeout()) else { return Ok(()) };
         match own.correction(members, &known.records) {
-            Some(moved) => {
-                self.propose(&ClusterCommand::Members(moved), members, self.timeout())?;
-            }
+            Some(moved) => self.propose(&ClusterCommand::Members(moved))?,
             // A leader that has just started may not have applied its log yet.
-            None if leader.is_none() || known.index < node.commit_index => return Ok(()),
+            None if known.index < node.commit_index => return Ok(()),
             None => {}
         }
 
@@ -341,16 +338,11 @@ impl Maintenance {
         }
     }
 
-    /// Sends a command to the leader. If this node knows none, it tries `members`.
-    fn propose(
-        &self,
-        command: &ClusterCommand,
-        members: &[Member],
-        timeout: Duration,
-    ) -> Result<(), ConnectionError> {
+    /// Sends a command to the leader.
+    fn propose(&self, command: &ClusterCommand) -> Result<(), ConnectionError> {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
-        self.calls.call_leader(members, &Rpc::Write(&bytes), timeout).map(drop)
+        self.calls.call(&Rpc::Write(&bytes), self.timeout()).map(drop)
     }
 
     fn compare(&self, connections: &mut Connections, members: &[Member]) -> Comparison {

@@ -296,7 +296,6 @@ impl<'a> Wiring<'a> {
 
         NodeCalls {
             node_id: self.identity.node_id,
-            cluster_id: self.identity.cluster_id,
             timeline: self.shared.timeline.clone(),
             network,
             relay: self.http.relay().clone(),

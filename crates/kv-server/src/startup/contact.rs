@@ -1,10 +1,9 @@
 //! [`ClusterView`]: what a node that joins or rejoins learns from its *contact*, a running member.
 //!
-//! Such a node talks to the Raft ports of the members. It uses a client port only if the member
-//! runs version 0.1.1 or earlier, or if the operator has given a client address.
+//! Such a node talks to the Raft ports of the members. It uses a client port only if the operator
+//! has given a client address.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use addresses::Address;
@@ -14,7 +13,6 @@ use kv_proto::{
     RpcReply, StatusReply, Wanted,
 };
 use raft_net_tcp::{RequestsError, Roster, Security};
-use wire::transport::Transport;
 
 use crate::config::is_anywhere;
 
@@ -23,9 +21,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a member may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The first protocol version in which a node names the records of its members.
-const MEMBERSHIP_SINCE_VERSION: u16 = 5;
 
 /// The members of a cluster, as one of them knows them, and the connection to that one.
 pub(super) struct ClusterView {
@@ -45,13 +40,8 @@ pub(super) struct ClusterView {
 
 impl ClusterView {
     /// Returns the view of the leader of `contact`, or that of `contact` if it reaches no leader.
-    /// `offset` is the distance of a client port from its Raft port.
-    pub(super) fn of(
-        contact: &Address,
-        offset: u16,
-        security: &Security,
-    ) -> Result<Self, ConnectionError> {
-        let (view, roster) = Self::of_contact(contact, offset, security)?;
+    pub(super) fn of(contact: &Address, security: &Security) -> Result<Self, ConnectionError> {
+        let (view, roster) = Self::of_contact(contact, security)?;
         let view = Self { roster: roster.clone(), ..view };
 
         let leader = view.members.iter().find(|it| Some(it.id) == view.leader);
@@ -63,17 +53,7 @@ impl ClusterView {
         let mut peers = roster.iter().flat_map(|roster| &roster.peers);
         let reached = peers.find(|it| it.id.get() == leader.id).and_then(|it| it.addresses.first());
         let address = reached.unwrap_or(&leader.raft_address);
-        let of_leader = match raft_net_tcp::connect_to_join(
-            address,
-            view.cluster_id,
-            security,
-            CONNECT_TIMEOUT,
-        ) {
-            Err(RequestsError::Unsupported) if !security.dials_tls() => {
-                Self::at_client_port(leader.client_address.as_deref().unwrap_or_default())
-            }
-            connected => Self::at_raft_port(connected, address),
-        };
+        let of_leader = Self::at_raft_port(address, view.cluster_id, security);
 
         let is_leader = |it: &Self| it.cluster_id == view.cluster_id && it.node.id == leader.id;
         let why = match of_leader {
@@ -92,40 +72,29 @@ impl ClusterView {
     /// Asks `contact` at its Raft port, or else at its client port.
     fn of_contact(
         contact: &Address,
-        offset: u16,
         security: &Security,
     ) -> Result<(Self, Option<Roster>), ConnectionError> {
         let address = contact.to_string();
-        let view = match raft_net_tcp::inquire(&address, security, CONNECT_TIMEOUT) {
+        match raft_net_tcp::inquire(&address, security, CONNECT_TIMEOUT) {
             Ok(roster) => {
-                let connected = raft_net_tcp::connect_to_join(
-                    &address,
-                    roster.cluster_id,
-                    security,
-                    CONNECT_TIMEOUT,
-                );
-                return Ok((Self::at_raft_port(connected, &address)?, Some(roster)));
+                Ok((Self::at_raft_port(&address, roster.cluster_id, security)?, Some(roster)))
             }
             // A client port would be asked in plaintext, so anyone could respond.
             Err(why) if security.dials_tls() || matches!(why, RequestsError::Tls(_)) => {
-                return Err(ConnectionError::Unreachable(why.to_string()));
-            }
-            // Before version 0.1.2, a node takes requests only at its client port.
-            Err(RequestsError::Unsupported) => {
-                let client_address = contact.with_offset(offset).map(|it| it.to_string());
-                Self::at_client_port(&client_address.unwrap_or_default())?
+                Err(ConnectionError::Unreachable(why.to_string()))
             }
             // The operator may have given a client address.
-            Err(_) => Self::at_client_port(&address)?,
-        };
-        Ok((view, None))
+            Err(_) => Ok((Self::at_client_port(&address)?, None)),
+        }
     }
 
     fn at_raft_port(
-        connected: Result<Arc<dyn Transport>, RequestsError>,
         address: &str,
+        cluster_id: u64,
+        security: &Security,
     ) -> Result<Self, ConnectionError> {
-        let stream = connected.map_err(|why| ConnectionError::Unreachable(why.to_string()))?;
+        let stream = raft_net_tcp::connect_to_join(address, cluster_id, security, CONNECT_TIMEOUT)
+            .map_err(|why| ConnectionError::Unreachable(why.to_string()))?;
         Self::ask(Connection::over(stream, &Deadline::after(TIMEOUT))?, address)
     }
 
@@ -147,13 +116,10 @@ impl ClusterView {
         let unexpected = || ConnectionError::Foreign("unexpected response type".to_owned());
 
         // The records come first: the status then has every member that they have.
-        let mut records = BTreeMap::new();
-        if connection.welcome().version >= MEMBERSHIP_SINCE_VERSION {
-            let reply = connection.call(Rpc::Admin(AdminCall::Membership), &deadline)?.reply;
-            let RpcReply::Admin(reply) = reply else { return Err(unexpected()) };
-            let AdminReply::Membership(membership) = *reply else { return Err(unexpected()) };
-            records = membership.records.0;
-        }
+        let reply = connection.call(Rpc::Admin(AdminCall::Membership), &deadline)?.reply;
+        let RpcReply::Admin(reply) = reply else { return Err(unexpected()) };
+        let AdminReply::Membership(membership) = *reply else { return Err(unexpected()) };
+        let records = membership.records.0;
 
         let reply = connection.call(Rpc::Status, &deadline)?.reply;
         let RpcReply::Status(StatusReply { node, mut members }) = reply else {

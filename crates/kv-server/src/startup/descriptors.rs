@@ -42,7 +42,7 @@ const HEADROOM: usize = 64;
 /// one that waits holds up to 128 KiB outside every budget: at worst, a quarter of the memory.
 const MEMORY_PER_CLIENT_BYTES: u64 = 512 << 10;
 
-/// The fixed limit of version 0.4.0. An upgrade must not lower it, however small the node is.
+/// The default is never lower, however small the node is.
 const MIN_DEFAULT_CLIENTS: usize = 16 << 10;
 
 #[derive(Debug)]

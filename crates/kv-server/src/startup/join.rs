@@ -25,7 +25,7 @@ use kv_node::members::Members;
 use kv_proto::{Member, MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;
-use raft_lifecycle::{Claim, Former, Intent, Marks, Presence, WantedId, choose_id};
+use raft_lifecycle::{Claim, Intent, Marks, Presence, WantedId, choose_id};
 use raft_net_tcp::Security;
 use raft_node::life_cycle::Markers;
 use raft_node::low_level::Rejoin;
@@ -106,7 +106,7 @@ fn attempt(
     claims: &[Claim],
 ) -> Result<JoinOutcome, StartError> {
     let security = settings.tls.security();
-    let view = match ClusterView::of(contact, settings.client_port_offset, &security) {
+    let view = match ClusterView::of(contact, &security) {
         Ok(view) => view,
         Err(why) => return Ok(JoinOutcome::NotYet(explain_failure(&why, &security))),
     };
@@ -163,12 +163,6 @@ fn attempt(
     intent.address = Some(own_address);
     // Only an operator who says --join has chosen the cluster, whatever it calls this member.
     intent.name = flags.name.filter(|_| !flags.joins);
-
-    // The rejoin does not ask a member before version 0.1.2 whether the members have changed.
-    if view.roster.is_none() && view.have_members_changed() && intent.rejoins {
-        markers.remember(Former::new(intent.id, intent.cluster_id, ""))?;
-        markers.set_joined(Some(id))?;
-    }
 
     Ok(JoinOutcome::Member(intent))
 }
@@ -365,7 +359,7 @@ fn add(
 
     // That attempt, or a node that joins at the same moment, may have just taken the id.
     let is_outdated = || {
-        ClusterView::of(contact, settings.client_port_offset, &settings.tls.security())
+        ClusterView::of(contact, &settings.tls.security())
             .map_or(true, |now| now.records != view.records)
     };
     if error.is_temporary() || is_outdated() {

@@ -20,8 +20,7 @@ pub(crate) fn directory(settings: &Settings, log: &Log<FileDisk>) -> Directory {
     Directory { id: DirectoryId::new(log.id()), path: settings.data_dir.clone(), rejoins: false }
 }
 
-/// Returns limits that fit the largest request. Admission keeps such a request out of the log
-/// while a member has the lower limits of version 0.2.0 or earlier.
+/// Returns limits that fit the largest request.
 pub(super) fn core_limits() -> raft_core::Limits {
     raft_core::Limits { max_proposal_bytes: 12 << 20, ..raft_core::Limits::default() }
 }

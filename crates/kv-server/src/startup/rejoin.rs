@@ -4,11 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use addresses::Address;
-use kv_client::{Client, Options};
-use kv_node::peers;
 use kv_proto::FEATURE_LEVEL;
-use kv_proto::admin::Membership;
-use log::debug;
 use raft_core::NodeId;
 use raft_lifecycle::Place;
 use raft_node::RejoinError;
@@ -49,13 +45,12 @@ pub(super) fn run(
     // If the members have changed since the bootstrap, the node must learn them from the log.
     if let Some(source) = &place.source {
         let contact = source.parse::<Address>().map_err(|error| error.to_string())?;
-        let view = ClusterView::of(&contact, settings.client_port_offset, &security)
+        let view = ClusterView::of(&contact, &security)
             .map_err(|why| StartError::NoMemberList { contact, why: why.to_string() })?;
         if view.have_members_changed() {
             markers.set_joined(Some(settings.node_id))?;
         }
     }
-    let are_witnesses_current = place.source.is_some() || security.dials_tls();
     markers.store_keeping_former(place.marks)?;
 
     if markers.has_usable_log() || markers.is_superseded() {
@@ -69,21 +64,8 @@ pub(super) fn run(
     network.peers = witnesses.into_iter().collect();
     let timeout = response_timeout(&settings);
 
-    // The flags name the members of long ago. One that has joined since may have the highest term,
-    // and one that was removed never responds. Before 0.1.2, only a client port names them.
-    let mut known_index = 0;
-    let later_peers = |address: &str| {
-        if are_witnesses_current {
-            return None;
-        }
-        let membership = ask_members(address, options.cluster_id, timeout);
-        let membership = membership.filter(|it| it.index > known_index)?;
-        known_index = membership.index;
-        Some(peers::addresses(settings.node_id, &settings.members, &membership))
-    };
-
-    let rejoin = rejoin.reached_at(settings.own_address().to_string()).secured(security.clone());
-    rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers)?;
+    let rejoin = rejoin.reached_at(settings.own_address().to_string()).secured(security);
+    rejoin.finish(&options, network, FEATURE_LEVEL, timeout)?;
 
     last_rejoin::record(&settings.data_dir);
     Ok(settings)
@@ -99,13 +81,4 @@ impl From<RejoinError> for StartError {
             other => Self::Rejoin(other),
         }
     }
-}
-
-/// Asks the node before version 0.1.2 at this client address for the members of the cluster.
-fn ask_members(address: &str, cluster_id: u64, timeout: Duration) -> Option<Membership> {
-    let response = Client::new([address], Options { timeout }).and_then(|mut it| it.membership());
-    let response =
-        response.inspect_err(|why| debug!("cannot get the members from {address}: {why}")).ok()?;
-    // The address may belong to another cluster by now.
-    (response.header.cluster_id == cluster_id).then_some(response.reply)
 }

@@ -17,7 +17,7 @@ use super::outbound::Transfer;
 use super::rate_limiter::RateLimiter;
 use super::{MAX_UNCONFIRMED, SnapshotSource};
 use crate::event::NetEvent;
-use crate::handshake::{self, HandshakeError, Purpose};
+use crate::handshake::{self, Purpose};
 use crate::link::Link;
 use crate::network_state::NetworkState;
 use crate::outgoing::{ConnectError, OpenConnection, open_connection};
@@ -282,10 +282,6 @@ fn connect_failure(why: ConnectError) -> Failure {
         ConnectError::Refused(refusal) | ConnectError::NotAdmitted(refusal) => {
             Failure::Permanent(refusal.sentence)
         }
-        ConnectError::NotReached(HandshakeError::Closed) => broken(
-            "it closed the connection during the handshake: its release may not support \
-                 snapshots",
-        ),
         ConnectError::NotReached(error) => broken(error),
     }
 }

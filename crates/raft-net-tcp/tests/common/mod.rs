@@ -287,7 +287,7 @@ impl FakePeer {
     }
 }
 
-/// The version of the greeting that this release uses first.
+/// The version of the greeting that this release uses.
 pub(crate) const VERSION: u32 = 3;
 
 /// Introduction of a node that the test plays: feature level, timeline, run, and number of packet
@@ -301,11 +301,6 @@ pub(crate) const PROFILE: Profile = (0, None, 0x70, 3);
 /// `docs/internals/formats/peer-protocol.md`.
 pub(crate) fn hello(cluster: u64, from: u64, to: u64) -> Vec<u8> {
     frame((*b"raft-tcp", VERSION, cluster, from, to, "caller:1", NO_DIRECTORY, PROFILE))
-}
-
-/// Returns the same in version 1, as earlier releases send it.
-pub(crate) fn old_hello(from: u64, to: u64) -> Vec<u8> {
-    frame((*b"raft-tcp", 1_u32, CLUSTER, from, to, "caller:1"))
 }
 
 /// Returns a greeting with a directory, which can replace another one.
@@ -325,11 +320,6 @@ const NO_DIRECTORY: (Option<u64>, bool) = (None, false);
 /// Returns the answer that accepts a caller.
 pub(crate) fn acceptance(client_address: &str) -> Vec<u8> {
     frame((*b"raft-tcp", VERSION, 1_u32, client_address, NO_DIRECTORY, PROFILE))
-}
-
-/// Returns the same in version 1.
-pub(crate) fn old_acceptance() -> Vec<u8> {
-    frame((*b"raft-tcp", 1_u32, 1_u32, "old:1"))
 }
 
 /// Returns the answer of a node with a directory.

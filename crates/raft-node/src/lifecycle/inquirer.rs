@@ -145,7 +145,6 @@ impl Inquirer {
     /// Returns what a failed inquiry shows about the node at `address`.
     fn interpret_failure(&mut self, address: &str, error: RequestsError) -> Response {
         match error {
-            RequestsError::Unsupported => Response::EarlierRelease,
             RequestsError::Tls(_) if !self.security.dials_tls() => Response::Secured,
             RequestsError::Tls(why) => {
                 // Without this warning, the operator would only learn that the node is silent.

@@ -1,6 +1,6 @@
 //! The records of a data directory about recoveries, and about the members of a lost cluster.
 //!
-//! Each has its own file, which version 0.1.3 ignores.
+//! Each has its own file.
 
 use std::io;
 

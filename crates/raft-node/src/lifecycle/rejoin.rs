@@ -167,10 +167,6 @@ impl Rejoin {
     /// to which the data directory is added, and `feature_level` is the highest level that this
     /// program supports.
     ///
-    /// The membership may have changed since `network` was configured. `later_peers` is called with
-    /// the client address of each member reached. If it finds a newer membership there, it returns
-    /// all other members with their addresses, and those must respond.
-    ///
     /// # Errors
     ///
     /// If a member rejects this node or does not respond in time, or the disk fails.
@@ -180,7 +176,6 @@ impl Rejoin {
         network: Config,
         feature_level: u32,
         answer_timeout: Duration,
-        later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<(), RejoinError> {
         let mut discovery = Discovery::default();
         discovery.address.clone_from(&self.address);
@@ -195,7 +190,7 @@ impl Rejoin {
             let patience = Patience { timeout: answer_timeout, for_disks: begun.elapsed() * peers };
 
             let network = Config { directory: Some(directory), ..network };
-            ask_all(network, discovery, feature_level, patience, later_peers)
+            ask_all(network, discovery, feature_level, patience)
         })
     }
 
@@ -298,7 +293,6 @@ fn ask_all(
     discovery: Discovery,
     feature_level: u32,
     patience: Patience,
-    later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
 ) -> Result<Term, RejoinError> {
     let (sender, events) = channel();
     // An error means that the receiver has all responses.
@@ -316,7 +310,7 @@ fn ask_all(
     let network =
         Network::start_discovering(listener, config, introduction, discovery, on_event, drop)?;
 
-    let highest = PeerTerms { own, terms }.gather(&network, &events, patience, later_peers);
+    let highest = PeerTerms { own, terms }.gather(&network, &events, patience);
     network.shutdown();
     highest
 }
@@ -335,10 +329,9 @@ impl PeerTerms {
         network: &Network,
         events: &Receiver<NetEvent>,
         Patience { timeout, for_disks }: Patience,
-        mut later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<Term, RejoinError> {
         let pause = timeout / MAX_ATTEMPTS;
-        let mut give_up = Instant::now() + timeout + for_disks;
+        let give_up = Instant::now() + timeout + for_disks;
         let mut ask_at = Instant::now();
 
         loop {
@@ -356,36 +349,11 @@ impl PeerTerms {
             }
 
             match events.recv_timeout(ask_at.saturating_duration_since(now)) {
-                // This event precedes the member's response, so no later member is missed.
-                Ok(NetEvent::Connected { client_address: Some(address), .. }) => {
-                    let asked_at = Instant::now();
-                    if let Some(peers) = later_peers(&address) {
-                        self.follow(peers, network)?;
-                    }
-                    // No response could be read during the callback, so its time does not count.
-                    give_up += asked_at.elapsed();
-                }
                 Ok(event) => self.on_event(event)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Err(self.silence(timeout)),
             }
         }
-    }
-
-    /// Waits for the responses of `peers` from now on.
-    fn follow(
-        &mut self,
-        peers: BTreeMap<NodeId, String>,
-        network: &Network,
-    ) -> Result<(), StartError> {
-        for (gone, _) in self.terms.extract_if(.., |id, _| !peers.contains_key(id)) {
-            network.remove_peer(gone);
-        }
-        for (id, address) in peers {
-            self.terms.entry(id).or_default();
-            network.set_peer(id, address)?;
-        }
-        Ok(())
     }
 
     /// Sends a heartbeat of term 0. A member answers an outdated heartbeat with its current term.

@@ -246,7 +246,6 @@ impl Search {
                 network,
                 feature_level,
                 timeout,
-                |_| None,
             )?;
         }
 

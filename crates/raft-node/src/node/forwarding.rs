@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use log::{debug, warn};
 use raft_core::{Command, Limits, NodeId, Term};
-use raft_net_tcp::{Requests, RequestsError};
+use raft_net_tcp::Requests;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
@@ -153,7 +153,7 @@ impl Forwarding {
         let run = move || {
             let mut unsent = None;
             while let Some(first) = unsent.take().or_else(|| queue.recv().ok()) {
-                let verdict = match network.connect(leader) {
+                match network.connect(leader) {
                     Ok(stream) => {
                         let Some(slot) = weak.upgrade() else { return };
                         *lock(&slot) = Some(Closing(Arc::clone(&stream)));
@@ -162,17 +162,13 @@ impl Forwarding {
                         unsent = forward(&stream, first, &queue, max_silence, &report);
                         continue;
                     }
-                    Err(RequestsError::Unsupported) => Verdict::OldMember,
-                    Err(error) => {
-                        debug!("cannot forward commands: {error}");
-                        thread::sleep(CONNECT_PAUSE);
-                        Verdict::NotLeader
-                    }
-                };
+                    Err(error) => debug!("cannot forward commands: {error}"),
+                }
+                thread::sleep(CONNECT_PAUSE);
 
                 // Without a connection, the queued commands were never sent, and can be rejected.
                 let rejected = std::iter::once(first).chain(queue.try_iter().take(MAX_QUEUED));
-                let rejected = rejected.map(|(number, _)| (number, verdict.clone()));
+                let rejected = rejected.map(|(number, _)| (number, Verdict::NotLeader));
                 on_verdicts(leader, rejected.collect());
             }
         };

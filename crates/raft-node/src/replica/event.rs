@@ -31,7 +31,7 @@ pub enum Event<A: Application> {
     Introduced {
         /// The other node.
         peer: NodeId,
-        /// The level; 0 for releases without feature levels.
+        /// The level; 0 for a program without feature levels.
         feature_level: u32,
     },
     /// An applied entry changed the cluster's feature level or timeline.

@@ -1,7 +1,7 @@
 //! [`FullPeers`]: followers tell their leader that their disks are full.
 //!
 //! The protocol has no message for that. The report is a read index reply with the id 0, and the
-//! [`Space`] as its index. No read has that id, so a node of a release before 0.1.2 ignores it.
+//! [`Space`] as its index. No read has that id.
 //!
 //! A report can be lost, so the follower repeats it while its disk is full, and the leader lets it
 //! expire.

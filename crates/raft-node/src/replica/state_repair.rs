@@ -12,8 +12,7 @@
 //!    failed transfer, a member promises nothing for a while, so that the next one is asked.
 //!
 //! The protocol has no messages for this. Requests and promises are read index replies, and the
-//! copy is a snapshot, all of term 0. No leader has that term, so releases before 0.1.3 ignore
-//! them.
+//! copy is a snapshot, all of term 0. No leader has that term.
 
 use std::collections::{BTreeMap, BTreeSet};
 

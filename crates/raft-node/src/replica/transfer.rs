@@ -201,7 +201,7 @@ impl<A: Application> Replica<A> {
     }
 
     /// Declines the leader's request to take over. The protocol has no message for that, so this
-    /// denies a vote, which a leader of a release before 0.1.2 ignores.
+    /// denies a vote.
     #[cold]
     pub(super) fn decline_transfer(&self, request: &Message, effects: &mut Vec<Effect<A>>) {
         if request.term == self.raft.term() && self.raft.role() == RoleKind::Follower {

@@ -58,15 +58,11 @@ impl Offer {
         let words = text.strip_prefix(RESPONSE)?.strip_suffix('\n')?.split_whitespace();
         let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
 
+        // Later releases may append numbers.
         let (&[cluster_id, member_id, applied_index, revision, last_unapplied, closed], rest) =
             numbers.split_first_chunk()?;
-        // Version 0.1.2 sends only the first six numbers.
-        let [restored, fingerprint, claims] = rest.first_chunk().copied().unwrap_or_default();
-        // Versions up to 0.3.0 send no more than that.
-        let high_water = match *rest {
-            [_, _, _, term, index, ..] => HighWater { term, index },
-            _ => HighWater::default(),
-        };
+        let &[restored, fingerprint, claims, term, index] = rest.first_chunk()?;
+        let high_water = HighWater { term, index };
 
         let [is_closed, is_restored, claims] = [closed, restored, claims].map(|it| it == 1);
         let wal = WalSummary {
