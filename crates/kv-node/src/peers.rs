@@ -1,13 +1,11 @@
 //! [`Peers`]: tells the event loop to which nodes it must connect.
 //!
 //! A node learns of new members from its log, and its network finds those that have joined or moved
-//! while it was down. Members before version 0.1.2 do not announce themselves, so a node without a
-//! leader also asks the others for the members, and the latest knowledge counts.
+//! while it was down.
 //!
 //! This only decides about connections. Votes and majorities follow the log alone.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use handoff::Sender;
 use kv_proto::admin::Membership;
@@ -16,31 +14,29 @@ use raft_core::{ClusterConfig, NodeId};
 use crate::members::Members;
 use crate::replica::{self, Event};
 
-/// The peers of a node. Clones share them.
-#[derive(Clone, Debug)]
+/// The peers of a node.
+#[derive(Debug)]
 pub struct Peers {
     own: u64,
     started_with: Members,
     /// The index of the latest membership that the loop follows.
-    index: Arc<Mutex<u64>>,
+    index: u64,
     events: Sender<Event>,
 }
 
 impl Peers {
     pub fn new(own: u64, started_with: Members, events: Sender<Event>) -> Self {
-        Self { own, started_with, index: Arc::default(), events }
+        Self { own, started_with, index: 0, events }
     }
 
     /// Connects to these members, unless later ones are known.
-    pub fn follow(&self, membership: &Membership) {
-        // Held until the event is sent, so that the events of two threads keep their order.
-        let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn follow(&mut self, membership: &Membership) {
         // A cluster whose members never changed connects as its nodes were started.
-        if membership.index <= *index || membership.records.0.is_empty() {
+        if membership.index <= self.index || membership.records.0.is_empty() {
             return;
         }
 
-        *index = membership.index;
+        self.index = membership.index;
         let peers = addresses(self.own, &self.started_with, membership);
         // An error means that the loop has stopped; then the event is not needed.
         let _ = self.events.send(Event::PeersChanged(peers));

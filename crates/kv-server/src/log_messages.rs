@@ -39,7 +39,7 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
 }
 
 /// Explains why a node stops that `peer` does not count among the members.
-pub(crate) fn removed(own: NodeId, peer: NodeId) -> String {
+fn removed(own: NodeId, peer: NodeId) -> String {
     format!(
         "{own} is no longer a member of its cluster, according to {peer}, and is shutting down. To \
          reuse this machine, start it with --join and an empty data directory, or with etcd's \

@@ -13,7 +13,6 @@
 //! * A node announces its memory limit. The responses with the digests tell it which members are
 //!   running, and so whose limits count.
 //! * A node passes on a new password for root from its data directory.
-//! * A node without a leader asks the others whether the members have changed.
 
 mod announce;
 mod connections;
@@ -27,7 +26,6 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
 use kv_node::maintenance::{Comparison, compare};
-use kv_node::peers::Peers;
 use kv_node::replica::Event;
 use kv_node::shared::SharedState;
 use kv_proto::admin::Membership;
@@ -38,7 +36,6 @@ use kv_proto::{
 };
 use log::{debug, error, info, warn};
 use pacing::LogThrottle;
-use raft_core::NodeId;
 
 use self::announce::Announcer;
 use self::connections::Connections;
@@ -49,8 +46,6 @@ use crate::cluster::own_address::OwnAddress;
 use crate::config::{
     Announcement, MemberRecord, MemorySources, RootPasswordVariable, SettingFlags, node_memory,
 };
-use crate::log_messages;
-use crate::output::halt::Halt;
 use crate::secure::reset;
 use crate::startup::LocalOnly;
 
@@ -84,12 +79,11 @@ pub(crate) struct Maintenance {
     pub(crate) announcement: Announcement,
     /// Whether the node's options name a cluster to join.
     pub(crate) is_joiner: bool,
-    /// What the cluster must learn of this node, and the node of the cluster.
+    /// What the cluster must learn of this node.
     pub(crate) news: NodeNews,
     /// etcd's flags, once the cluster has learned them.
     pub(crate) given: Option<GivenUrls>,
     pub(crate) memory_sources: MemorySources,
-    pub(crate) halt: Halt,
 }
 
 /// What the cluster must learn of this node after its start.
@@ -99,8 +93,6 @@ pub(crate) struct NodeNews {
     pub(crate) own_address: Option<OwnAddress>,
     /// The flags whose new values the cluster must take over.
     pub(crate) changed_flags: Option<ChangedFlags>,
-    /// The nodes to which this one connects.
-    pub(crate) peers: Peers,
 }
 
 /// Takes the values of the flags when the configuration was read again.
@@ -179,9 +171,6 @@ impl Maintenance {
                 continue;
             };
 
-            if status.node.leader.is_none() {
-                self.look_for_members(&status.members, timeout);
-            }
             self.follow_update(&status.node.member);
             if let Err(why) = self.record_address(&status) {
                 debug!("cannot record this node's address yet: {why}");
@@ -218,23 +207,6 @@ impl Maintenance {
 
     fn timeout(&self) -> Duration {
         self.calls.timeout + 2 * self.client_delay
-    }
-
-    /// Connects to the members that other nodes know: one of them may lead. Halts if
-    /// this node was removed.
-    fn look_for_members(&self, known: &[Member], timeout: Duration) {
-        let own = self.node_id;
-        for member in known.iter().filter(|member| member.id != own) {
-            let Some(membership) = self.membership(member, timeout) else { continue };
-            // The other node has applied the removal, so it is final. But the cluster may need this
-            // node for as long as it is a voter.
-            if membership.records.is_removed(own) && !membership.voters.contains(&own) {
-                let why = log_messages::removed(NodeId::new(own), NodeId::new(member.id));
-                return self.halt.because(&why);
-            }
-
-            self.news.peers.follow(&membership);
-        }
     }
 
     /// Proposes the values of changed flags to the cluster, until it has them.

@@ -234,7 +234,7 @@ impl<'a> Wiring<'a> {
 
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.setting_flags());
         let peers = Peers::new(settings.node_id, settings.members.clone(), self.events.clone());
-        let news = NodeNews { own_address: Some(own_address), changed_flags, peers: peers.clone() };
+        let news = NodeNews { own_address: Some(own_address), changed_flags };
 
         // The replica and the store are about to move to their threads.
         let logged = replica.raft().status().last.index;
@@ -412,7 +412,6 @@ impl<'a> Wiring<'a> {
             member_record: settings.member_record.clone(),
             root_password_variable: settings.root_password_variable,
             news,
-            halt: settings.halt.clone(),
         };
 
         let on_difference = difference_handler(settings.node_id, watches.clone(), events.clone());

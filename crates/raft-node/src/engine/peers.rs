@@ -168,6 +168,9 @@ impl AdmissionMonitor {
 
     /// Halts the node if this node is still no member for most others after [`GRACE`]: a new
     /// member is not known everywhere immediately.
+    ///
+    /// [`Finding::Removed`] is faster, but does not come while this node has any connection, as to
+    /// another removed node, or while its log is ahead of what the members have applied.
     fn stop_later(&self, peer: NodeId, members: usize) {
         let responses = Arc::clone(&self.responses);
         let problems = self.problems.clone();

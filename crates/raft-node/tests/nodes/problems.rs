@@ -32,6 +32,36 @@ fn a_removed_node_halts_and_its_process_continues() {
     cluster.write(".");
 }
 
+/// Neither is alone, so only the rejected handshakes show their removal.
+#[test]
+fn two_removed_nodes_that_are_connected_to_each_other_halt() {
+    let (handler, _problems) = without_exit();
+    let mut cluster = Cluster::start(5);
+    cluster.write_everywhere();
+    for id in [4, 5] {
+        cluster.stop(id);
+        cluster.change(|leader| leader.remove(NodeId::new(id)));
+    }
+    cluster.write_everywhere();
+
+    // The two find each other before any member rejects them.
+    (1..=3).for_each(|id| cluster.stop(id));
+    for id in [4, 5] {
+        cluster.start_node(id, |settings| settings.problems = handler.clone());
+    }
+    for (id, other) in [(4, 5), (5, 4)] {
+        let peers = || cluster.nodes[&id].metrics().unwrap().network.peers;
+        wait_until("it connects", || peers()[&NodeId::new(other)].connected);
+    }
+    (1..=3).for_each(|id| cluster.start_node(id, |_| {}));
+
+    for id in [4, 5] {
+        wait_until("it halts", || {
+            matches!(cluster.nodes[&id].problem(), Some(Problem::Removed { .. }))
+        });
+    }
+}
+
 #[test]
 fn a_panic_in_apply_halts_the_node_without_saving_its_state() {
     let (handler, problems) = without_exit();
