@@ -54,8 +54,8 @@ impl<'a> Program<'a> {
     }
 }
 
-/// Starts the clock of a typed state, as a real leader does. Without the clock, a snapshot has the
-/// format of release 0.1.2, and a restored node recognises only retries with identical bytes.
+/// Starts the clock of a typed state, as a real leader does. Without the clock, a snapshot has no
+/// fingerprints, and a restored node recognises only retries with identical bytes.
 fn with_first_tick<S: StateMachine>(mut state: S) -> S {
     if let Some(tick) = S::TYPED.and_then(|hooks| hooks.first_tick()) {
         state.apply(&tick);

@@ -145,7 +145,6 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let port = std::env::var("DISK_MAP_PORT").map_or(Ok(7400), |port| port.parse::<u64>())?;
     let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", port + id)));
     let mut settings = Settings::new("disk map", id.parse()?, members, dir);
-    settings.may_have_old_members = false;
     settings.rejoins = rest.iter().any(|word| word == "rejoin");
     let node = Node::start(settings, DiskMap::open(Path::new(dir))?)?;
 

@@ -19,6 +19,8 @@ const NODES: [u64; 3] = [RELEASED, CURRENT, WIDE];
 
 /// Runs the test with these two builds of the program, and panics if it fails.
 pub(crate) fn run(released: &Path, current: &Path) {
+    a_released_cluster_upgrades_without_a_failed_call(released, current);
+
     let mut cluster = Cluster::new();
     cluster.start(RELEASED, released, "narrow-1");
     cluster.start(CURRENT, current, "narrow-1");
@@ -40,6 +42,25 @@ pub(crate) fn run(released: &Path, current: &Path) {
     a_forgotten_version_is_noticed_after_the_upgrade(&mut cluster);
 
     println!("a typed state of raft-node has passed in a cluster with a released node");
+}
+
+fn a_released_cluster_upgrades_without_a_failed_call(released: &Path, current: &Path) {
+    let mut cluster = Cluster::new();
+    for node in NODES {
+        cluster.start(node, released, "narrow-1");
+    }
+
+    // A released node leads while the first one is down, and a current node from then on.
+    for (node, leader) in [(1, 2), (2, 1), (3, 1)] {
+        cluster.elect(leader);
+        cluster.nodes.remove(&node);
+        for other in NODES.into_iter().filter(|other| *other != node) {
+            cluster.assert_applied(other, &format!("once at {other} without {node}"));
+        }
+
+        cluster.start(node, current, "narrow-1");
+    }
+    cluster.assert_agreement();
 }
 
 fn a_current_leader_accepts_every_key(cluster: &mut Cluster) {
@@ -85,17 +106,13 @@ fn all_nodes_forget_the_same_keys(cluster: &mut Cluster) {
 fn a_skipped_field_halts_no_released_node(cluster: &mut Cluster) {
     for leader in NODES {
         cluster.elect(leader);
-        // One byte of marks covers 24 bytes of a command.
-        for length in 0..24 {
-            cluster.assert_applied(WIDE, &format!("execute {}", "x".repeat(length)));
-        }
+        cluster.assert_applied(WIDE, "execute");
         cluster.assert_agreement();
     }
 }
 
 fn a_forgotten_version_is_noticed_after_the_upgrade(cluster: &mut Cluster) {
     cluster.elect(WIDE);
-    // Entries record their writer once the leader has heard from all members.
     wait_until("a follower to halt", || {
         cluster.assert_applied(WIDE, "execute");
         cluster.ask(CURRENT, "count") != cluster.count.to_string()

@@ -205,8 +205,8 @@ impl<S: StateStore> StateBackend<S> {
     /// Returns true if a node with an empty log must get a snapshot, because it may not know the
     /// first state. There are two cases:
     ///
-    /// * A member was added or moved. It may run a release before 0.1.3, which does not read the
-    ///   first state from the log.
+    /// * A member was added or moved. An added one starts without the data with which a database
+    ///   began, and the log has only a summary of that.
     /// * The log lacks the first state. That is certain only once the state has changed, because
     ///   the record of the first state precedes every command.
     fn needs_snapshots(&self) -> bool {

@@ -12,7 +12,6 @@ use log::warn;
 use raft_core::{ClusterConfig, Index, Position, Term};
 use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered, skip_damage};
 
-use super::levels::SUBMISSIONS;
 use super::member::{Member, Records, TIMELINE};
 use super::replicated::Replicated;
 use super::save::{ReadBack, Save, Saved};
@@ -104,10 +103,7 @@ pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, B
 
     let mut checkpoint = Checkpoint::at_the_beginning(cluster_id, settings.bootstrap_members());
     checkpoint.at.at = old.at.at;
-    if old.feature_level > SUBMISSIONS {
-        // The state holds data that releases before 0.1.3 cannot read.
-        checkpoint.feature_level = old.feature_level;
-    }
+    checkpoint.feature_level = old.feature_level;
     checkpoint.records = with_timeline(&old, &checkpoint);
 
     FileDisk::create(dir).map_err(io::Error::other).map_err(in_file(dir))?;

@@ -102,8 +102,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Returns the report with which a requester says that it no longer waits. Earlier releases
-    /// would halt at a new kind of message, whereas they drop a report that nobody expects.
+    /// Returns the report with which a requester says that it no longer waits. A new kind of
+    /// message would need a feature level, whereas a node drops a report that nobody expects.
     fn cancellation(id: u64) -> Self {
         Self { id, member: 0, index: 0, digest: StateDigest { version: 0, value: 0 } }
     }
@@ -152,7 +152,7 @@ impl<S: StateStore> Node<S> {
     ///
     /// # Errors
     ///
-    /// If there is no leader, or a member may run a release of this crate without this call.
+    /// If there is no leader.
     pub fn compare_states(&self) -> Result<Comparison, RequestError> {
         self.compare_states_within(self.dispatcher.timeout())
     }

@@ -17,11 +17,10 @@ use raft_net_tcp::Requests;
 
 use super::changes::Published;
 use super::comparison::Report;
-use super::envelope::{Envelope, for_log, shortfall};
+use super::envelope::{Envelope, for_log};
 use super::forwarding::{Forwarding, Responder, Verdict};
 use super::in_loop::{InLoop, Query, Response};
 use super::job::{Job, Outcome, Route};
-use super::levels::{Levels, covers};
 use super::lock;
 use super::member::{NodeCommand, Tag};
 use super::pending::Expiring;
@@ -47,7 +46,6 @@ pub(super) struct Dispatcher<S: StateStore> {
     own: NodeId,
     timeout: Duration,
     published: Arc<Published>,
-    levels: Arc<Mutex<Levels>>,
     /// The comparisons that wait for reports, by their ids.
     comparisons: Mutex<HashMap<u64, mpsc::Sender<Report>>>,
     /// What the node waits for, while it has no loop yet.
@@ -96,7 +94,6 @@ impl<S: StateStore> Dispatcher<S> {
         own: NodeId,
         timeout: Duration,
         published: Arc<Published>,
-        levels: Arc<Mutex<Levels>>,
         to_loop: Sender<Event<InLoop<S>>>,
     ) -> Arc<Self> {
         let timer = Timer { jobs: VecDeque::new(), retries: Vec::new(), failures: Vec::new() };
@@ -105,7 +102,6 @@ impl<S: StateStore> Dispatcher<S> {
             // The clock cannot represent every duration.
             timeout: timeout.min(Duration::from_hours(24 * 365)),
             published,
-            levels,
             comparisons: Mutex::default(),
             waiting: Mutex::default(),
             to_loop: Mutex::new(Some(to_loop)),
@@ -268,7 +264,7 @@ impl<S: StateStore> Dispatcher<S> {
 
     /// Sends a command with a tag to the current leader.
     fn submit(self: &Arc<Self>, job: &Arc<Job<S>>, command: &[u8]) {
-        let (mut envelope, command) = Envelope::open(command);
+        let (envelope, command) = Envelope::open(command);
         let command = NodeCommand::decode(command).map_or(&[][..], |it| it.payload());
         let size_bytes = command.len();
         let limit_bytes = Limits::default().max_proposal_bytes;
@@ -283,21 +279,6 @@ impl<S: StateStore> Dispatcher<S> {
         let Some((leader, term)) = self.published.leader() else {
             return self.retry(job, NO_LEADER);
         };
-
-        // A leader of a release before 0.1.3 would not even reject an envelope.
-        if envelope.is_some() && leader != self.own {
-            let Some(leader_level) = lock(&self.levels).of_peer(leader) else {
-                return self.retry(job, NO_LEADER);
-            };
-            while let Some(unreadable) = envelope.take_if(|it| !covers(leader_level, it.level)) {
-                if !unreadable.can_be_downgraded() {
-                    let reason = shortfall(leader_level, unreadable.level);
-                    let why = RequestError::UpgradePending { member: leader, reason };
-                    return self.fail_later(job, why);
-                }
-                envelope = unreadable.downgraded(command);
-            }
-        }
 
         let Some(tag) = lock(&self.submissions).begin(term, Arc::clone(job)) else {
             return self.retry(job, NO_LEADER);
@@ -338,14 +319,9 @@ impl<S: StateStore> Dispatcher<S> {
 
     fn on_rejected(self: &Arc<Self>, job: &Arc<Job<S>>, leader: NodeId, verdict: Verdict) {
         match verdict {
-            Verdict::OldMember | Verdict::UnmetMember if leader == self.own => {
-                // Without its tag, every release reads the command.
-                if let Some(call) = job.begin_attempt() {
-                    self.send_job(job, call);
-                }
+            Verdict::OldMember | Verdict::UnmetMember => {
+                self.retry(job, RequestError::Elsewhere(leader));
             }
-            Verdict::OldMember => self.fail_later(job, RequestError::Elsewhere(leader)),
-            Verdict::UnmetMember => self.retry(job, RequestError::Elsewhere(leader)),
             Verdict::Unreadable { member, reason } => {
                 let member = NodeId::new(member);
                 self.fail_later(job, RequestError::UpgradePending { member, reason });
@@ -601,10 +577,8 @@ mod tests {
     fn a_late_timer_reports_the_last_rejection_instead_of_retrying() {
         let timeout = 4 * LAST_ATTEMPT;
         let published = Published::new(Term::new(1));
-        let levels = Arc::new(Mutex::new(Levels::new(0)));
         let (to_loop, attempts) = handoff::unbounded();
-        let dispatcher =
-            Dispatcher::<Empty>::new(NodeId::new(1), timeout, published, levels, to_loop);
+        let dispatcher = Dispatcher::<Empty>::new(NodeId::new(1), timeout, published, to_loop);
 
         // The timer runs shortly before the deadline, and then long after it.
         for delay in [3 * LAST_ATTEMPT, 2 * timeout] {

@@ -4,14 +4,14 @@
 //! 3, feature level, purpose; then a `NodeCommand`
 //! ```
 //!
-//! A command that every release reads has no envelope. A typed command begins with an envelope
-//! that records its writer, and is [downgraded](Envelope::downgraded) for older members.
+//! An untyped command that every version of the program reads has no envelope. That of a typed
+//! command records its writer.
 
 use raft_core::Command;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use super::levels::{ENVELOPES, covers, level_of, version_of, without_writers};
+use super::levels::{covers, level_of, level_of_untyped, version_of};
 use super::member::{NodeCommand, Tag};
 use crate::replica::RequestError;
 use crate::state::store::StateStore;
@@ -20,11 +20,8 @@ use crate::state::typed_hooks::Writer;
 /// The first byte, which begins no `NodeCommand`.
 const KIND: u8 = 3;
 
-/// Enough for an envelope without marks, and for the tag of a submitted command.
+/// Enough for an envelope, and for the tag of a submitted command.
 const HEADER_BYTES: usize = 64;
-
-/// Version 0.1.3 has one mark for a whole command, and one for each step of this size in it.
-const BYTES_PER_MARK: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
@@ -37,8 +34,8 @@ pub(crate) struct Envelope {
 pub(crate) enum Purpose {
     /// Nothing but the level is checked.
     Plain,
-    /// A typed command for version 0.1.3, which halts if it would ignore a field whose bit is not
-    /// set in these marks. This release does not read them.
+    /// A typed command without its writer, which releases up to 0.5.0 have logged. The bytes are
+    /// not read.
     Marked(Vec<u8>),
     /// A message of `comparison`, which the state does not see.
     Comparison,
@@ -50,16 +47,18 @@ impl Envelope {
     /// Returns the envelope of a program's command, if it needs one.
     pub(crate) fn of<S: StateStore>(command: &[u8]) -> Result<Option<Self>, RequestError> {
         // A node must not write what it cannot read itself.
-        let level_for = |required_version: u16| level_of(required_version.min(S::VERSION));
+        let readable = |required_version: u16| required_version.min(S::VERSION);
 
         let Some(typed) = S::TYPED else {
-            let level = without_writers(level_for(S::required_version(command)));
-            return Ok((level > ENVELOPES).then_some(Self { level, purpose: Purpose::Plain }));
+            let version = readable(S::required_version(command));
+            let level = level_of_untyped(version);
+            return Ok((version > 0).then_some(Self { level, purpose: Purpose::Plain }));
         };
 
         let (required_version, writer) =
             (typed.describe)(command).map_err(RequestError::InvalidCommand)?;
-        Ok(Some(Self { level: level_for(required_version), purpose: Purpose::Typed(writer) }))
+        let level = level_of(readable(required_version));
+        Ok(Some(Self { level, purpose: Purpose::Typed(writer) }))
     }
 
     pub(super) fn is_typed(&self) -> bool {
@@ -71,25 +70,6 @@ impl Envelope {
             Purpose::Typed(writer) => Some(writer),
             _ => None,
         }
-    }
-
-    /// Returns true if a release before 0.1.3 applies the command correctly in another form.
-    pub(super) fn can_be_downgraded(&self) -> bool {
-        match self.purpose {
-            Purpose::Typed(_) => true,
-            Purpose::Marked(_) => self.level == ENVELOPES,
-            Purpose::Plain | Purpose::Comparison => false,
-        }
-    }
-
-    /// Returns the envelope for the next older release: for version 0.1.3 one in which every mark
-    /// is set, and then none for version 0.1.2.
-    pub(super) fn downgraded(&self, command: &[u8]) -> Option<Self> {
-        let Purpose::Typed(_) = self.purpose else { return None };
-
-        let mark_count = 1 + command.len().div_ceil(BYTES_PER_MARK);
-        let marks = vec![u8::MAX; mark_count.div_ceil(8)];
-        Some(Self { level: without_writers(self.level), purpose: Purpose::Marked(marks) })
     }
 
     /// Checks that this program has the level that the command needs.

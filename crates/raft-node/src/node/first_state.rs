@@ -1,8 +1,7 @@
 //! [`FirstState`]: makes all members begin with the state of the cluster's first leader.
 //!
 //! The *first state* is the application's initial state, before any command. The leader appends it
-//! to the record that names the timeline, which precedes every command. Releases before 0.1.3
-//! ignore the appended part.
+//! to the record that names the timeline, which precedes every command.
 //!
 //! ```text
 //! timeline, digest, size (8 bytes each); for a small state in memory then 1, and its snapshot
@@ -24,8 +23,7 @@ use super::saved_state::StateSummary;
 use crate::problem::Problem;
 use crate::state::store::StateStore;
 
-/// The record must fit into an entry, and into the checkpoint in which releases before 0.1.3 keep
-/// it.
+/// The record must fit into an entry.
 const MAX_SNAPSHOT_BYTES: usize = 512 << 10;
 
 /// A header may make an empty snapshot this much larger than that of another version.

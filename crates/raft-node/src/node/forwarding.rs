@@ -57,12 +57,10 @@ pub(super) enum Verdict {
         size_bytes: u64,
         limit_bytes: u64,
     },
-    /// A member runs a release that cannot read submitted commands.
+    /// Only a leader of 0.5.0 sends this and the next one, until it has met every member.
     OldMember,
-    /// The leader does not know which release a member runs.
     UnmetMember,
-    /// This member cannot read a command in an envelope. Releases before 0.1.3 send no such
-    /// commands.
+    /// This member cannot read a command in an envelope.
     Unreadable {
         member: u64,
         reason: String,

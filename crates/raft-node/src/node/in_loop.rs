@@ -2,19 +2,18 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{
-    ClusterConfig, Command, Message, NodeId, Raft, Rejection, RoleChange, RoleKind, Time,
+    ClusterConfig, Command, Message, NodeId, Raft, Rejection, RoleChange, RoleKind, Status, Time,
 };
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
 use super::envelope::{Envelope, Purpose, shortfall};
 use super::forwarding::Verdict;
-use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
-use super::lock;
+use super::levels::{ENVELOPES, Levels, Obstacle, level_of};
 use super::member::NodeCommand;
 use super::rejoin_filter::RejoinFilter;
 use super::ticker::Ticker;
@@ -36,7 +35,7 @@ pub(super) enum Query {
 #[derive(Debug)]
 pub(super) enum Response {
     Failed(RequestError),
-    /// A submitted command may not enter the log, because of a member's feature level.
+    /// A command may not enter the log, because of a member's feature level.
     Unsupported(Verdict),
     /// The status does not wait for the apply thread, which may be saving or hang.
     Status(Box<NodeStatus>),
@@ -61,7 +60,7 @@ pub(super) struct InLoop<S> {
     is_founding: bool,
     needs_snapshots: bool,
     rejoins: RejoinFilter,
-    levels: Arc<Mutex<Levels>>,
+    levels: Levels,
     ticker: Ticker,
     published: Arc<Published>,
     state: PhantomData<fn(S)>,
@@ -71,7 +70,7 @@ impl<S: StateStore> InLoop<S> {
     pub(super) fn new(
         timeline: u64,
         first_state: Vec<u8>,
-        levels: Arc<Mutex<Levels>>,
+        levels: Levels,
         published: Arc<Published>,
     ) -> Self {
         Self {
@@ -87,48 +86,35 @@ impl<S: StateStore> InLoop<S> {
         }
     }
 
-    /// Checks that every member can read a command, and downgrades its envelope if that helps.
+    /// Checks that every member can read a command.
     fn check_members(
         &mut self,
-        command: &mut Command,
+        command: &[u8],
         status: &dyn Fn() -> NodeStatus,
     ) -> Result<(), Response> {
-        let (envelope, inner) = Envelope::open(command);
-        let is_submitted = NodeCommand::is_submitted(inner);
-        let level = match &envelope {
-            Some(envelope) => envelope.level,
-            None if is_submitted => SUBMISSIONS,
-            None => return Ok(()),
-        };
+        let (Some(envelope), _) = Envelope::open(command) else { return Ok(()) };
+        if !self.levels.has_reached(envelope.level) {
+            self.check_raise(envelope.level, &status().raft)?;
+        }
 
-        let levels = lock(&self.levels);
-        let raft = (!levels.has_reached(level)).then(|| status().raft);
+        self.ticker.has_command |= envelope.is_typed();
+        Ok(())
+    }
+
+    /// Checks that a command may raise the level of the cluster.
+    fn check_raise(&self, level: u32, raft: &Status) -> Result<(), Response> {
         // A follower rejects the command here, as it could be elected before the core sees it.
-        if let Some(raft) = raft.as_ref().filter(|it| it.role != RoleKind::Leader) {
+        if raft.role != RoleKind::Leader {
             let why = Rejection::NotLeader { leader: raft.leader };
             return Err(Response::Failed(RequestError::Rejected(why)));
         }
-        let obstacle = raft.and_then(|raft| levels.obstacle(level, &raft));
-        drop(levels);
 
-        let verdict = match (obstacle, envelope) {
-            (None, envelope) => {
-                self.ticker.has_command |= envelope.is_some_and(|it| it.is_typed());
-                return Ok(());
-            }
-            (Some(Obstacle::Outdated(..)), None) => Verdict::OldMember,
-            (Some(Obstacle::Silent(_)), None) => Verdict::UnmetMember,
-            (Some(_), Some(envelope)) if envelope.can_be_downgraded() => {
-                *command = match envelope.downgraded(inner) {
-                    Some(envelope) => envelope.seal(inner).map_err(Response::Failed)?,
-                    None => inner.into(),
-                };
-                return self.check_members(command, status);
-            }
-            (Some(Obstacle::Outdated(member, has)), Some(_)) => {
+        let verdict = match self.levels.obstacle(level, raft) {
+            None => return Ok(()),
+            Some(Obstacle::Outdated(member, has)) => {
                 Verdict::Unreadable { member: member.get(), reason: shortfall(has, level) }
             }
-            (Some(Obstacle::Silent(member)), Some(_)) => Verdict::Silent { member: member.get() },
+            Some(Obstacle::Silent(member)) => Verdict::Silent { member: member.get() },
         };
         Err(Response::Unsupported(verdict))
     }
@@ -139,12 +125,9 @@ impl<S: StateStore> InLoop<S> {
         let command = NodeCommand::timeline(self.timeline, &first_state).encode().ok()?;
 
         // A new cluster begins at the level of its founders, so that one of them may fail before
-        // the first command. A program that needs no envelopes can still return to 0.1.2.
-        let level = lock(&self.levels).of_founders(level_of(S::VERSION));
-        if level > ENVELOPES || level == ENVELOPES && S::TYPED.is_some() {
-            return Envelope { level, purpose: Purpose::Plain }.seal(&command).ok();
-        }
-        Some(command)
+        // the first command.
+        let level = self.levels.of_founders(level_of(S::VERSION));
+        Envelope { level, purpose: Purpose::Plain }.seal(&command).ok()
     }
 }
 
@@ -201,12 +184,11 @@ impl<S: StateStore> Application for InLoop<S> {
     }
 
     fn introduced(&mut self, peer: NodeId, feature_level: u32) {
-        lock(&self.levels).on_introduced(peer, feature_level);
-        self.rejoins.on_introduced(peer, feature_level);
+        self.levels.on_introduced(peer, feature_level);
     }
 
     fn cluster_changed(&mut self, cluster: ClusterVersion) {
-        lock(&self.levels).on_raised(cluster.feature_level);
+        self.levels.on_raised(cluster.feature_level);
     }
 
     fn role_changed(&mut self, RoleChange { role, term, leader }: RoleChange) {

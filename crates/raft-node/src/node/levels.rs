@@ -7,6 +7,8 @@
 //!
 //! A program and this crate are upgraded independently, so the two parts of a level are compared
 //! separately: a node of level 1002 cannot read a command of level 3.
+//!
+//! Every member has at least [`WRITERS`], whatever level its cluster has recorded.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +16,13 @@ use raft_core::{Index, NodeId, Status};
 
 use crate::replica::is_running;
 
-/// The level of version 0.1.2, which reads submitted commands.
+/// The level that a submitted command needs.
 pub(crate) const SUBMISSIONS: u32 = 1;
 
-/// The level of version 0.1.3, which reads envelopes.
+/// The level that a command in an envelope needs.
 pub(crate) const ENVELOPES: u32 = 2;
 
-/// The level of this release, which reads the writer of a typed command.
+/// The level that a typed command with its writer needs, and the level of this crate.
 pub(crate) const WRITERS: u32 = 3;
 
 const PER_VERSION: u32 = 1000;
@@ -30,9 +32,9 @@ pub(crate) fn level_of(version: u16) -> u32 {
     PER_VERSION * u32::from(version) + WRITERS
 }
 
-/// Returns a level without what this crate has added since version 0.1.3.
-pub(super) fn without_writers(level: u32) -> u32 {
-    PER_VERSION * version_of(level) + ENVELOPES.min(level % PER_VERSION)
+/// Returns the level of an untyped command that needs this version of its program.
+pub(super) fn level_of_untyped(version: u16) -> u32 {
+    PER_VERSION * u32::from(version) + ENVELOPES
 }
 
 /// Returns the lowest level that covers both levels.
@@ -87,14 +89,14 @@ impl Levels {
         covers(self.cluster, level)
     }
 
-    pub(super) fn of_peer(&self, peer: NodeId) -> Option<u32> {
+    fn of_peer(&self, peer: NodeId) -> Option<u32> {
         self.peers.get(&peer).copied()
     }
 
-    /// Returns the level with which a new cluster begins. It does not wait for unmet founders,
-    /// which may run version 0.1.3 of this crate.
+    /// Returns the level with which a new cluster begins. It does not wait for unmet founders.
     pub(super) fn of_founders(&self, own: u32) -> u32 {
-        without_writers(self.peers.values().copied().fold(own, u32::min))
+        let lowest = self.peers.values().copied().fold(own, u32::min);
+        PER_VERSION * version_of(lowest) + WRITERS
     }
 
     /// Returns why the leader with this status must not propose a command of this level.

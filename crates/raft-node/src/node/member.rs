@@ -65,8 +65,7 @@ pub struct Tag {
 }
 
 /// The timeline is stored as the context of a node with this id, which has no address and never
-/// joins. Releases before 0.1.2 keep such a record without acting on it, so it needs no feature
-/// level.
+/// joins.
 pub(crate) const TIMELINE: NodeId = NodeId::new(u64::MAX);
 
 /// Checks that `member` may be added as the learner `id` to `cluster`, which has these `members`.
@@ -127,10 +126,6 @@ impl NodeCommand<'_> {
             bytes.push(FOR_STATE);
         }
         bytes.extend_from_slice(command);
-    }
-
-    pub(crate) fn is_submitted(command: &[u8]) -> bool {
-        command.first() == Some(&SUBMITTED)
     }
 
     /// Returns the command that names the timeline, and describes the [first

@@ -116,9 +116,7 @@ impl<S: StateStore> Node<S> {
     ///
     /// Commands that are in flight concurrently may be applied in any order. If the error
     /// [may be applied](RequestError::may_be_applied), submitting the command again could apply it
-    /// twice: see [`execute_once`](Self::execute_once). While a member
-    /// [may run an old release](crate::Settings::may_have_old_members), this works like
-    /// [`propose`](Self::propose).
+    /// twice: see [`execute_once`](Self::execute_once).
     pub fn submit(&self, command: impl Into<Command>) -> Pending<S::Output> {
         self.submit_and(&command.into(), Ok)
     }

@@ -404,6 +404,42 @@ mod tests {
     }
 
     #[test]
+    fn a_lower_recorded_level_holds_back_no_typed_command() {
+        let mut checkpoint = Checkpoint::at_the_beginning(1, ClusterConfig::default());
+        for (recorded, in_force) in [(0, 3), (2, 3), (1002, 1003), (1003, 1003)] {
+            checkpoint.feature_level = recorded;
+            assert_eq!(checkpoint.version().feature_level, in_force);
+        }
+    }
+
+    /// A leader of 0.5.0 at level 1002 would reject a higher one while a member restarts.
+    #[test]
+    fn an_untyped_command_needs_no_more_than_an_envelope() {
+        struct Versioned;
+
+        impl StateStore for Versioned {
+            type Output = ();
+            const VERSION: u16 = 1;
+
+            fn apply_committed(&mut self, _: &Batch<'_>) -> io::Result<Vec<()>> {
+                Ok(Vec::new())
+            }
+
+            fn view(&self) -> io::Result<View<'_>> {
+                Ok(View::blocking(|_| Ok(())))
+            }
+
+            fn load(&mut self, _: &mut dyn io::Read, _: &[u8]) -> io::Result<()> {
+                Ok(())
+            }
+        }
+
+        let expected = Envelope { level: 1002, purpose: Purpose::Plain };
+        assert_eq!(Envelope::of::<Versioned>(b"x"), Ok(Some(expected)));
+        assert_eq!(Envelope::of::<Indexes>(b"x"), Ok(None));
+    }
+
+    #[test]
     fn a_field_that_the_writer_skips_too_halts_no_node() {
         #[derive(Serialize, Deserialize)]
         #[serde(tag = "type")]

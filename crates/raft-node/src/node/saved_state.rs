@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
+use super::levels::{WRITERS, raised};
 use super::member::{self, Records};
 use crate::engine::backend::{SnapshotError, SnapshotFiles};
 use crate::replica::ClusterVersion;
@@ -193,7 +194,7 @@ pub(crate) struct Checkpoint {
     /// Whether a node may replay the whole log, because that describes the application's initial
     /// state.
     pub(crate) is_first_state_logged: bool,
-    /// The database with which the cluster began. Releases up to 0.1.3 do not keep this.
+    /// The database with which the cluster began, if that is recorded.
     pub(crate) first_database: Option<StateSummary>,
 }
 
@@ -222,8 +223,10 @@ impl Checkpoint {
         self.at.at.index
     }
 
+    /// Returns the version in force. The recorded level may be lower than that of every member.
     pub(crate) fn version(&self) -> ClusterVersion {
-        ClusterVersion { feature_level: self.feature_level, timeline: self.records.timeline() }
+        let feature_level = raised(self.feature_level, WRITERS);
+        ClusterVersion { feature_level, timeline: self.records.timeline() }
     }
 
     pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
@@ -240,8 +243,6 @@ impl Checkpoint {
         );
 
         let mut bytes = Vec::new();
-        // A release ignores the fields after those that it knows: 0.1.2 reads up to the feature
-        // level, and 0.1.3 one field more.
         let all = (header, self.cluster_id, self.feature_level, self.is_first_state_logged);
         codec::encode(&mut bytes, &all).map_err(io::Error::other)?;
         if let Some(summary) = &self.first_database {

@@ -60,12 +60,6 @@ pub struct Settings {
     /// declines transfers, and is elected only if the others elect nobody, usually because they
     /// lack entries that it has. It then leads until one of them has caught up.
     pub never_leads: bool,
-    /// Whether a member may run version 0.1.0, which cannot read the commands of
-    /// [`submit`](crate::Node::submit). If so, followers forward commands only once the leader has
-    /// seen every member run a later version; from then on, the cluster rejects that version. Clear
-    /// it in a new cluster, so that forwarding does not wait for a member that never started.
-    /// Default: true.
-    pub may_have_old_members: bool,
     /// The timeout of a whole request, including retries and the state machine. A leader whose
     /// state machine hangs or is behind for half of it transfers leadership. Default: 5 seconds.
     pub timeout: Duration,
@@ -131,7 +125,6 @@ impl Settings {
             rejoins_automatically: false,
             is_production: false,
             never_leads: false,
-            may_have_old_members: true,
             timeout: Duration::from_secs(5),
             heartbeat_interval,
             election_timeout,

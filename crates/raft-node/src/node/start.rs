@@ -17,18 +17,18 @@ use raft_lifecycle::Marks;
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
 use raft_storage::{FileDisk, Options, discard_damage};
 
+use super::Node;
 use super::backend::{Outlets, StateBackend};
 use super::changes::Published;
 use super::dispatcher::{Dispatcher, Waiter};
 use super::find_cluster::{Search, Start, Step};
 use super::first_state::FirstState;
 use super::in_loop::{InLoop, Response};
-use super::levels::{Levels, SUBMISSIONS, level_of};
+use super::levels::{Levels, level_of};
 use super::replicated::Replicated;
 use super::saved_state::{Checkpoint, StateFile};
 use super::settings::Settings;
 use super::start_error::StartError;
-use super::{Node, lock};
 use crate::engine::clock::Clock;
 use crate::engine::event_loop::{EventSenders, Inbox, unbounded_queues};
 use crate::engine::peers::PeerSettings;
@@ -110,12 +110,10 @@ impl<S: StateStore> Node<S> {
         // handler.
         let (senders, inbox) = unbounded_queues();
         let published = Published::new(Term::ZERO);
-        let levels = Arc::new(Mutex::new(Levels::new(0)));
         let dispatcher = Dispatcher::new(
             settings.id,
             settings.timeout,
             Arc::clone(&published),
-            Arc::clone(&levels),
             senders.clients.clone(),
         );
 
@@ -138,7 +136,7 @@ impl<S: StateStore> Node<S> {
         let outlets = Outlets { events: node.events.clone(), dispatcher, published, progress };
         let meters = Arc::clone(&node.meters);
         let problems = node.problems.clone();
-        (node, Launch { settings, empty, senders, inbox, outlets, levels, meters, problems })
+        (node, Launch { settings, empty, senders, inbox, outlets, meters, problems })
     }
 
     /// Asks the event loop to stop. One that has not started yet finds the request in its queue.
@@ -155,7 +153,6 @@ struct Launch<S: StateStore> {
     senders: EventSenders<InLoop<S>>,
     inbox: Inbox<InLoop<S>>,
     outlets: Outlets<S>,
-    levels: Arc<Mutex<Levels>>,
     meters: Arc<OnceLock<Meters>>,
     problems: ProblemHandler,
 }
@@ -163,7 +160,7 @@ struct Launch<S: StateStore> {
 impl<S: StateStore> Launch<S> {
     /// Loads the node's data, and starts its engine.
     fn run(self, start: Start) -> Result<Engine<StateBackend<S>>, StartError> {
-        let Self { mut settings, empty, senders, inbox, outlets, levels, meters, problems } = self;
+        let Self { mut settings, empty, senders, inbox, outlets, meters, problems } = self;
         let Start { listener, inquirer, marks, enters } = start;
         settings.joins |= enters;
 
@@ -190,10 +187,8 @@ impl<S: StateStore> Launch<S> {
         Markers::new(&settings.dir).set_may_bootstrap(false)?;
 
         // Restore the replica from both.
-        let floor = if settings.may_have_old_members { 0 } else { SUBMISSIONS };
-        *lock(&levels) = Levels::new(replicated.checkpoint.feature_level.max(floor));
         let published = &outlets.published;
-        let replica = restore_replica(&settings, &opened, &mut replicated, levels, published)?;
+        let replica = restore_replica(&settings, &opened, &mut replicated, published)?;
 
         // Connect the parts, and start their threads.
         let mut network = settings.network(listener.local_addr()?, peers);
@@ -376,7 +371,6 @@ fn restore_replica<S: StateStore>(
     settings: &Settings,
     opened: &OpenedLog,
     Replicated { state, checkpoint, first, .. }: &mut Replicated<S>,
-    levels: Arc<Mutex<Levels>>,
     published: &Arc<Published>,
 ) -> Result<Replica<InLoop<S>>, StartError> {
     let boot = boot(&opened.recovered, (*checkpoint.at.cluster).clone(), checkpoint.at.at);
@@ -387,6 +381,7 @@ fn restore_replica<S: StateStore>(
     let may_found = !settings.joins && raft.status().last.index == Index::ZERO;
     *first = may_found.then(|| FirstState::of(state)).transpose()?;
     let first_state = first.as_ref().map_or_default(FirstState::encode);
+    let levels = Levels::new(checkpoint.version().feature_level);
     let application = InLoop::new(seed(settings.id), first_state, levels, Arc::clone(published));
 
     let (_, longest) = settings.election_timeout;

@@ -16,7 +16,7 @@ pub(super) struct Ticker {
     /// A typed command is about to be proposed. An idle cluster writes no ticks.
     pub(super) has_command: bool,
     /// When this leader's last tick was proposed. The time before its first tick does not count:
-    /// keys that were added beside a member of version 0.1.2 would suddenly age by all of it.
+    /// keys from before the first tick of the log would suddenly age by all of it.
     last_at: Option<Time>,
     /// Whether the last tick has said that the table is full.
     was_full: Option<bool>,
@@ -86,7 +86,7 @@ mod tests {
         let tick = Typed::<Count>::TYPED.unwrap().tick;
         let mut count = Typed::new(Count(0));
 
-        // For an hour, a member of version 0.1.2 keeps this leader from proposing ticks.
+        // The log has a key without a tick before it, and this leader is idle for an hour.
         let mut ticker = Ticker::default();
         assert_eq!(ticker.due(Time::ZERO), None);
         assert_eq!(count.apply(&command("first")), Ok(1));

@@ -246,8 +246,8 @@ pub enum RequestError {
     KeyReused,
     /// The recent idempotency keys and their results fill their
     /// [space](crate::TypedState::REMEMBERED_BYTES), and the program has
-    /// [chosen rejection](crate::TypedState::REJECTS_KEYS_WHEN_FULL) or the leader runs version
-    /// 0.1.3. Retry when some keys have expired.
+    /// [chosen rejection](crate::TypedState::REJECTS_KEYS_WHEN_FULL). Retry when
+    /// some keys have expired.
     TooManyKeys,
     /// The command with this idempotency key was applied earlier, but its result cannot be read,
     /// for this reason. A retry fails in the same way.

@@ -106,7 +106,7 @@ pub trait StateMachine: Sized + Send + 'static {
     }
 
     /// Returns the digest that a save must preserve. It never leaves the node, so it can be
-    /// stricter than the digest that members compare, which must agree with that of 0.1.3.
+    /// stricter than the digest that members compare, which must agree between releases.
     #[doc(hidden)]
     fn digest_to_preserve(&self) -> io::Result<PendingDigest> {
         self.pending_digest()

@@ -55,8 +55,7 @@ pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     /// time in which the cluster has a leader counts.
     const REMEMBERED_FOR: Duration = Duration::from_mins(1);
 
-    /// Older keys are remembered too, up to this number of keys. While version 0.1.2 of this crate
-    /// is a member, it must be the same on every node.
+    /// Older keys are remembered too, up to this number of keys.
     const REMEMBERED_KEYS: usize = 100_000;
 
     /// The space for results, in memory and in snapshots. Each result takes its encoded size, the
@@ -353,9 +352,7 @@ impl<T: TypedState> Node<Typed<T>> {
     /// # Errors
     ///
     /// See [`start`](Self::start).
-    pub fn start_typed(mut settings: Settings, empty: T) -> Result<Self, StartError> {
-        // Version 0.1.0 has no typed states, so no member can run it.
-        settings.may_have_old_members = false;
+    pub fn start_typed(settings: Settings, empty: T) -> Result<Self, StartError> {
         Self::start(settings, Typed::new(empty))
     }
 

@@ -7,14 +7,13 @@
 //!
 //! To stay within its size, each node drops the oldest results by itself. Their keys remain, so a
 //! retry gets an error, and is not applied again. A program can choose to keep recent results
-//! instead. Only then does its leader decide to reject new keys, which in version 0.1.3 was
-//! not a choice.
+//! instead. Only then does its leader decide to reject new keys.
 //!
 //! Commands that are in flight when such a table becomes full exceed its size. At twice the size,
 //! only their keys are kept. Followers obey a tick regardless of their own constants.
 //!
-//! Until its first tick, a table behaves and is saved as in version 0.1.2, whose nodes may be
-//! members: it keeps a fixed number of keys.
+//! Until its first tick, a table keeps a fixed number of keys, and is saved without an extension.
+//! The logs and snapshots of version 0.1.2 have no ticks, and must give the same table again.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -51,7 +50,7 @@ pub(super) struct Tick {
     /// The leader's limits, by which every node forgets keys.
     min_millis: u64,
     keys: usize,
-    /// Only nodes of version 0.1.3 use this limit.
+    /// Unused, but part of the format.
     bytes: usize,
     /// Whether new keys are rejected.
     is_full: bool,
@@ -321,7 +320,7 @@ impl<O: Serialize> Serialize for Row<O> {
         let key = &*self.key;
         let checksum = self.identity.checksum;
         match &self.output {
-            // Version 0.1.2 decodes each result, so it gets what it would have saved itself.
+            // Before the first tick, no extension marks a volatile value as lost.
             Output::Value(value) | Output::Volatile(value) if self.output_bytes > 0 => {
                 (key, checksum, value).serialize(serializer)
             }

@@ -18,7 +18,6 @@ fn founders(first: impl Fn(u8) -> Vec<u8> + Send + Sync + 'static) -> (Cluster, 
         settings.log_retention = raft_node::replica::LogRetention::default();
         settings.save_after_bytes = u64::MAX;
         settings.timeout = TIMEOUT;
-        settings.may_have_old_members = false;
         settings.problems = handler.clone();
     };
 

@@ -169,10 +169,5 @@ pub(crate) fn probes_of<const IS_DURABLE: bool>(
         let count = written.filter(|_| IS_DURABLE).map_or(0, |(count, _)| count);
         Probe { count, controls: Arc::clone(&shared[at]) }
     };
-    let change = |settings: &mut raft_node::Settings| {
-        // Otherwise the first commands may be plain proposals, which fail at a leader change.
-        settings.may_have_old_members = false;
-        change(settings);
-    };
     (Cluster::of(size, empty, change), controls)
 }

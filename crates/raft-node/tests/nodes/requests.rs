@@ -88,36 +88,15 @@ fn a_command_that_the_leader_never_responds_to_is_applied_once() {
 }
 
 #[test]
-fn followers_forward_only_once_no_member_can_run_an_old_release() {
-    for may_have_old_members in [true, false] {
-        let mut cluster = Cluster::unstarted(3, |_| crate::Text::default());
-        let change = |settings: &mut raft_node::Settings| {
-            settings.may_have_old_members = may_have_old_members;
-            settings.never_leads = settings.id.get() == 2;
-            settings.timeout = std::time::Duration::from_millis(500);
-        };
-        cluster.start_all_but(3, change);
-        cluster.listeners.remove(&3);
-        wait_until("the leader accepts commands", || cluster.nodes[&1].submit(b"x").wait().is_ok());
+fn followers_forward_although_a_member_has_never_run() {
+    let mut cluster = Cluster::unstarted(3, |_| crate::Text::default());
+    cluster.start_all_but(3, |settings| {
+        settings.never_leads = settings.id.get() == 2;
+        settings.timeout = std::time::Duration::from_millis(500);
+    });
+    cluster.listeners.remove(&3);
 
-        let forwarded = |cluster: &Cluster| cluster.nodes[&2].submit(b"x").wait();
-        if may_have_old_members {
-            wait_until("the follower names the leader", || {
-                forwarded(&cluster).unwrap_err() == RequestError::Elsewhere(NodeId::new(1))
-            });
-            cluster.start_node(3, change);
-        }
-        wait_until("the follower forwards", || forwarded(&cluster).is_ok());
-
-        // The state remembers that, although the leader never meets node 3 again.
-        cluster.nodes.clear();
-        for id in [1, 2] {
-            cluster.start_node(id, |_| {});
-        }
-        wait_until("both forward", || {
-            cluster.nodes.values().all(|it| it.submit(b"x").wait().is_ok())
-        });
-    }
+    wait_until("the follower forwards", || cluster.nodes[&2].submit(b"x").wait().is_ok());
 }
 
 #[test]
@@ -226,7 +205,6 @@ fn a_follower_replaces_a_connection_that_a_firewall_has_forgotten() {
 
     for id in 1..=2 {
         cluster.start_node(id, |settings| {
-            settings.may_have_old_members = false;
             settings.never_leads = id == 2;
             settings.timeout = Duration::from_secs(2);
             // A new term would replace the connection too.

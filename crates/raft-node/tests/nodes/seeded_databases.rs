@@ -16,7 +16,6 @@ fn keep_the_log(settings: &mut Settings) {
     settings.log_retention = LogRetention::default();
     settings.save_after_bytes = u64::MAX;
     settings.timeout = TIMEOUT;
-    settings.may_have_old_members = false;
 }
 
 /// Starts two or all of three founders, and applies one command on all of them.

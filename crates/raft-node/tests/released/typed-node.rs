@@ -27,7 +27,6 @@ impl Command for Narrow {
     }
 }
 
-/// Its further field is as close to the end as possible, and so needs the last mark.
 #[derive(Serialize, Deserialize)]
 struct Wide {
     text: String,

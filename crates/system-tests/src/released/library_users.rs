@@ -1,7 +1,9 @@
 //! Compiles the programs that the latest release has shown to users, with the current libraries.
 //!
 //! These are the programs of its READMEs and guides, its libraries' examples, and
-//! `programs/embedded.rs`. If one fails to compile, fix the library: the programs never change.
+//! `programs/embedded.rs`. If one fails to compile, fix the library: the programs change only by
+//! the upgrade steps of the changelog.
+//!
 //! The release's own binaries and tests are left out, because they also use internal items.
 
 use std::fmt::Write as _;
@@ -40,6 +42,9 @@ const EXAMPLES: [&str; 11] = [
     "raft-node/examples/map.rs",
     "raft-node/examples/tokio.rs",
 ];
+
+/// The statements that the changelog tells users to remove.
+const REMOVED: [&str; 1] = ["settings.may_have_old_members = false;"];
 
 /// The start of the programs' manifest. The rest comes from this workspace.
 const PACKAGE: &str = r#"
@@ -91,6 +96,10 @@ pub(crate) fn check() -> Result<(), Failure> {
         }
     }
 
+    for source in sources.iter().filter(|source| source.starts_with(&copy)) {
+        follow_changelog(source)?;
+    }
+
     let mut manifest = PACKAGE.to_owned() + &shared_sections()?;
     for (number, source) in sources.iter().enumerate() {
         let _ = writeln!(manifest, "[[bin]]\nname = \"p{number}\"\npath = '{}'", source.display());
@@ -107,6 +116,12 @@ pub(crate) fn check() -> Result<(), Failure> {
 
     println!("{} programs of release {LATEST} compile with the current libraries", sources.len());
     Ok(())
+}
+
+fn follow_changelog(source: &Path) -> Result<(), Failure> {
+    let text =
+        fs::read_to_string(source).context(|| format!("cannot read {}", source.display()))?;
+    write(source, &REMOVED.iter().fold(text, |text, statement| text.replace(statement, "")))
 }
 
 /// Returns this workspace's dependencies and profiles, with absolute paths.
