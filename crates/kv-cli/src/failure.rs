@@ -72,8 +72,12 @@ impl Failure {
         use kv_client::Error::{NoAnswer, Unavailable};
 
         let (Self::Client(error) | Self::Write(error)) = &self else { return self };
-        let (Unavailable { reason, .. } | NoAnswer { reason, .. }) = error else { return self };
-        if *reason != RpcError::NoLeader.to_string() || timeout >= SLOW_ELECTION {
+        let reason: &str = match error {
+            Unavailable { reason, .. } => reason,
+            NoAnswer { reason, .. } => reason,
+            _ => return self,
+        };
+        if reason != RpcError::NoLeader.to_string() || timeout >= SLOW_ELECTION {
             return self;
         }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use kv_proto::{Consistency, PutReply, RangeReply, Role, Rpc, RpcReply};
+use kv_proto::{Consistency, PutReply, RangeReply, Role, Rpc, RpcError, RpcReply};
 use kv_testkit::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -190,7 +190,7 @@ fn a_bench_finds_out_that_acknowledged_writes_are_missing() {
 #[test]
 fn a_bench_counts_what_was_refused_as_errors() {
     let busy = Fake::single(|call| match call {
-        Rpc::Write(_) => Play::Fail(kv_proto::Error::Busy),
+        Rpc::Write(_) => Play::Fail(RpcError::Busy),
         _ => Play::Hang,
     });
     // Deleting the keys would fail as well, and would retry until the timeout.
@@ -291,10 +291,10 @@ impl FakeCluster {
             }
             (1, _) => {
                 let client_address = Some(second);
-                Play::Fail(kv_proto::Error::NotLeader { leader: 2, client_address })
+                Play::Fail(RpcError::NotLeader { leader: 2, client_address })
             }
             _ if is_second_up => self.store.call(call),
-            _ => Play::Fail(kv_proto::Error::NoLeader),
+            _ => Play::Fail(RpcError::NoLeader),
         }
     }
 

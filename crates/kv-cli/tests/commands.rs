@@ -1,6 +1,8 @@
 //! Tests the output and the exit code of every command, against a server with the real protocol.
 
-use kv_proto::{Difference, KeyValue, RangeReply, Revision, Role, Rpc, RpcReply, Sending};
+use kv_proto::{
+    Difference, KeyValue, RangeReply, Revision, Role, Rpc, RpcError, RpcReply, Sending,
+};
 use kv_testkit::{Process, Signal, programs, wait_until};
 use serde_json::{Value, json};
 use std::os::unix::process::CommandExt;
@@ -282,7 +284,7 @@ fn a_write_without_an_answer_ends_with_its_own_code() {
 #[test]
 fn only_a_write_says_that_nothing_was_changed() {
     // The server rejects the handshake, so no write is sent and its outcome is known.
-    let greeting = Greeting::Refuse(kv_proto::Error::ShuttingDown);
+    let greeting = Greeting::Refuse(RpcError::ShuttingDown);
     let server = Fake::start_with(1, greeting, |_| Play::Hang);
     let flags = ["--endpoints", &server.address, "--timeout", "100ms"];
 
@@ -350,7 +352,7 @@ fn status_fails_if_nothing_can_be_read_or_written() {
         let server = Fake::start(move |call| match call {
             Rpc::Status => Play::Reply(status(1, role, &members)),
             // Unlike "no leader", this error is not retried.
-            _ => Play::Fail(kv_proto::Error::malformed("")),
+            _ => Play::Fail(RpcError::malformed("")),
         });
 
         for format in ["text", "json"] {

@@ -20,7 +20,7 @@ fn a_node_of_another_cluster_is_reported_and_gets_no_login() {
         {
             logins.send(()).unwrap();
         }
-        Play::Fail(RpcError::Auth(AuthError::NoCredentials).into())
+        Play::Fail(RpcError::Auth(AuthError::NoCredentials))
     });
 
     let desk = Desk::new();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Output;
 
-use kv_proto::{BackupPiece, Command as Write, Put, Rpc, RpcReply};
+use kv_proto::{BackupPiece, Command as Write, Put, Rpc, RpcError, RpcReply};
 use kv_store::{Options, Position, Store, snapshot};
 use kv_testkit::programs;
 use tempfile::TempDir;
@@ -40,7 +40,7 @@ fn sends(pieces: Vec<Vec<u8>>) -> Fake {
         let Rpc::Backup(asked) = call else { return Play::Drop };
         let number = usize::try_from(asked.piece).expect("it is small");
         let Some(bytes) = pieces.get(number) else {
-            return Play::Fail(kv_proto::Error::malformed("there is no such piece"));
+            return Play::Fail(RpcError::malformed("there is no such piece"));
         };
 
         let done = asked.piece;

@@ -118,7 +118,7 @@ fn a_dry_run_of_many_reads_keeps_the_feature_level() {
         stored.limit(Setting::MaxTxnOps) == 3000
     });
     let address = desk.server.client_address(1);
-    let level = || desk.server.client().health(&address).unwrap().reply.unwrap().feature_level;
+    let level = || desk.server.client().health(&address).unwrap().reply.feature_level;
 
     desk.expect("seq -f 'then get %04000g' 500 >reads.txn; kv txn --dry-run reads.txn", "");
     assert_eq!(level(), 6);

@@ -212,18 +212,8 @@ impl AsyncKv {
 
     /// Returns the current revision of the store, or a later one.
     pub async fn revision(&self) -> Result<Revision, Error> {
-        // The key is arbitrary: only the header of the response matters.
-        let mut range = Range::key(*b"\0");
-        range.options.count_only = true;
-
-        match self.range(&range).await {
-            // Every user may run an empty transaction, but release 0.1.0 has no transactions.
-            Err(error) if error.rpc_error() == Some(RpcError::NotPermitted) => self
-                .transaction(&Transaction::default())
-                .await
-                .map(|response| response.header.revision),
-            result => result.map(|response| response.header.revision),
-        }
+        // Unlike a range, an empty transaction needs no permission for any key.
+        self.transaction(&Transaction::default()).await.map(|response| response.header.revision)
     }
 
     /// Returns the oldest revision that can still be read.
@@ -235,7 +225,7 @@ impl AsyncKv {
 
         match self.range(&range).await {
             Ok(_) => Ok(Revision::FRESH),
-            Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
+            Err(Error::Server(RpcError::Compacted { compacted, .. })) => Ok(compacted),
             Err(error) => Err(error),
         }
     }

@@ -3,7 +3,7 @@
 use kv_proto::RpcError;
 use kv_proto::retry::Attempt;
 
-use crate::error::{ConnectionError, waiting_reason, with_hint};
+use crate::error::{ConnectionError, Reason};
 use crate::pin::{Mismatch, OpenError};
 
 /// A node may be silent for this fraction of the remaining time, so that one that hangs leaves time
@@ -30,7 +30,7 @@ pub(crate) enum Failure {
     /// The deadline passed before the request was sent.
     TimedOut,
     /// The server certainly did not receive the request.
-    NotSent(String),
+    NotSent(ConnectionError),
     /// The request was not sent, because the node may not be one of this client's cluster.
     Mismatch(Mismatch),
     /// The server has named a leader that this client could not reach.
@@ -45,9 +45,9 @@ pub(crate) enum Failure {
 impl From<ConnectionError> for Failure {
     fn from(error: ConnectionError) -> Self {
         match error {
-            ConnectionError::Refused(error) => Self::Rejected(error.into()),
+            ConnectionError::Refused(error) => Self::Rejected(error),
             ConnectionError::TimedOut => Self::TimedOut,
-            other => Self::NotSent(other.to_string()),
+            other => Self::NotSent(other),
         }
     }
 }
@@ -78,7 +78,7 @@ impl Failure {
         match self {
             // The end of the call cuts the last attempt short, which says nothing about the server.
             Self::TimedOut => 0,
-            Self::NotSent(reason) if waiting_reason(reason).is_none() => 1,
+            Self::NotSent(error) if !matches!(error, ConnectionError::Waiting(_)) => 1,
             // Any node that may be of this client's cluster outranks those of another one.
             Self::Mismatch(mismatch) if mismatch.is_foreign() => 2,
             Self::NotSent(_) | Self::Mismatch(_) => 3,
@@ -94,7 +94,7 @@ impl Failure {
     pub(crate) fn why_not_reached(&self) -> Option<String> {
         match self {
             Self::TimedOut => Some(ConnectionError::TimedOut.to_string()),
-            Self::NotSent(reason) => Some(reason.clone()),
+            Self::NotSent(error) => Some(error.to_string()),
             Self::Mismatch(mismatch) => Some(mismatch.to_string()),
             Self::DeadEnd(_) | Self::Rejected(_) | Self::NoResponse(_) => None,
         }
@@ -108,14 +108,14 @@ impl Failure {
         }
     }
 
-    /// Returns the message for the user.
-    pub(crate) fn reason(&self) -> String {
+    /// Returns the reason for the user.
+    pub(crate) fn reason(&self) -> Reason {
         match self {
-            Self::TimedOut => with_hint(&ConnectionError::TimedOut.to_string()),
-            Self::NotSent(reason) => with_hint(reason),
-            Self::Mismatch(mismatch) => mismatch.to_string(),
-            Self::DeadEnd(reason) | Self::NoResponse(reason) => reason.clone(),
-            Self::Rejected(error) => error.to_string(),
+            Self::TimedOut => Reason::from(ConnectionError::TimedOut).with_hint(),
+            Self::NotSent(error) => Reason::from(error.clone()).with_hint(),
+            Self::Mismatch(mismatch) => ConnectionError::from(*mismatch).into(),
+            Self::DeadEnd(message) | Self::NoResponse(message) => message.clone().into(),
+            Self::Rejected(error) => ConnectionError::Refused(error.clone()).into(),
         }
     }
 }

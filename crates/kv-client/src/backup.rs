@@ -5,24 +5,18 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kv_proto::{
-    BackupPiece, BackupRequest, Consistency, Header, OLDEST_PROTOCOL_VERSION, Rpc, RpcReply,
-    RpcResponse,
-};
+use kv_proto::{BackupPiece, BackupRequest, Consistency, Header, Rpc, RpcReply, RpcResponse};
 
 use crate::answer::WRONG_REPLY;
 use crate::client::Client;
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
-use crate::error::{Error, with_hint};
+use crate::error::{Error, Reason};
 use crate::pin::OpenError;
 
 /// Number of pieces requested in advance: enough to keep the connection busy, few enough to need
 /// little memory.
 const MAX_IN_FLIGHT: usize = 4;
-
-/// First protocol version with backups.
-const SINCE_VERSION: u16 = 2;
 
 /// Backup options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +52,7 @@ impl Client {
     pub fn backup(&self, options: BackupOptions) -> Result<Backup, Error> {
         let timeout = self.options().timeout;
         let deadline = Deadline::after(timeout);
-        let mut last_failure = (String::new(), "timed out before the first attempt".to_owned());
+        let mut last_failure = (String::new(), Reason::from(ConnectionError::TimedOut));
 
         let mut foreign = None;
         let mut has_found_own = false;
@@ -83,9 +77,9 @@ impl Client {
                     return Err(Error::Server(error));
                 }
                 Err(error @ ConnectionError::Unreachable(_)) => {
-                    last_failure = (address.clone(), with_hint(&error.to_string()));
+                    last_failure = (address.clone(), Reason::from(error).with_hint());
                 }
-                Err(error) => last_failure = (address.clone(), error.to_string()),
+                Err(error) => last_failure = (address.clone(), error.into()),
             }
         }
 
@@ -106,14 +100,6 @@ impl Backup {
         options: BackupOptions,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let version = connection.welcome().version;
-        if version < SINCE_VERSION {
-            return Err(ConnectionError::Refused(kv_proto::Error::UnsupportedVersion {
-                server_min: OLDEST_PROTOCOL_VERSION,
-                server_max: version,
-            }));
-        }
-
         let consistency = options.consistency;
         let id = connection.queue(request(0, consistency), deadline)?;
         connection.flush(deadline)?;

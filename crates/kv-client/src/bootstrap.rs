@@ -11,7 +11,7 @@ use kv_proto::{ClientHello, ExitCode};
 use crate::client::Client;
 use crate::connection::{Connection, ConnectionError};
 use crate::deadline::Deadline;
-use crate::error::{Error, waiting_reason, with_hint};
+use crate::error::{Error, Reason};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -50,7 +50,7 @@ impl Client {
             for address in self.endpoints().all() {
                 let Err(why) = greet(address, ClientHello::default()) else { return Ok(outcome) };
 
-                let is_waiting = waiting_reason(&why.to_string()).is_some();
+                let is_waiting = matches!(why, ConnectionError::Waiting(_));
                 if is_waiting {
                     waiting.push(address);
                 }
@@ -81,8 +81,8 @@ impl Client {
 fn failure(address: &str, why: ConnectionError, deadline: &Deadline) -> Result<Error, Error> {
     let reason = match why {
         ConnectionError::Refused(why) if !why.is_temporary() => return Err(Error::Server(why)),
-        ConnectionError::Unreachable(reason) => with_hint(&reason),
-        other => other.to_string(),
+        ConnectionError::Unreachable(_) => Reason::from(why).with_hint(),
+        other => other.into(),
     };
 
     let waited = deadline.allowed();

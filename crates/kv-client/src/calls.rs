@@ -96,7 +96,7 @@ impl Client {
     }
 
     /// Requests a membership change. The cluster records it, and the leader executes it in steps.
-    /// A removal succeeds only when it is final, unless the leader runs version 0.1.2 or earlier.
+    /// A removal succeeds only when it is final.
     ///
     /// # Errors
     ///

@@ -12,7 +12,7 @@ use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::standby::{Notes, StandbyNode};
 use kv_proto::{
     AdminCall, AdminReply, Difference, DigestsReply, ExitCode, Header, Member, NodeStatus, Rpc,
-    RpcReply, StatusReply, Welcome,
+    RpcError, RpcReply, StatusReply,
 };
 use log::warn;
 
@@ -21,15 +21,11 @@ use crate::auth::auth;
 use crate::client::Client;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
-use crate::error::{Error, waiting_reason, with_hint};
+use crate::error::{Error, Reason};
 use crate::pin::{ClusterPin, Mismatch};
-use crate::version::{HEALTH_SINCE_VERSION, NOTES_SINCE_VERSION, USERS_SINCE_VERSION};
 
 /// A node that is silent for this long counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
-
-/// First protocol version with requests for digests.
-const DIGESTS_SINCE_VERSION: u16 = 2;
 
 /// Status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +42,7 @@ pub struct NodeRow {
     /// The node's ID and addresses.
     pub member: Member,
     /// The status that the node reported, or the reason why it is missing.
-    pub status: Result<NodeStatus, String>,
+    pub status: Result<NodeStatus, Reason>,
     /// How the node's state diverges from that of other nodes, if it has detected a divergence.
     pub difference: Option<Difference>,
 }
@@ -54,15 +50,13 @@ pub struct NodeRow {
 impl NodeRow {
     /// Returns true if a node of another cluster or timeline responds at this member's address.
     pub fn is_of_other_cluster(&self) -> bool {
-        let mismatches = [Mismatch::OtherCluster, Mismatch::OtherTimeline];
-        self.status
-            .as_ref()
-            .is_err_and(|why| mismatches.iter().any(|kind| kind.to_string() == *why))
+        let cause = self.status.as_ref().err().and_then(Reason::cause);
+        matches!(cause, Some(ConnectionError::OtherCluster(_)))
     }
 
     /// Returns what the node waits for, if it is running but has not started to serve.
     pub fn waiting_reason(&self) -> Option<&str> {
-        waiting_reason(self.status.as_ref().err()?)
+        self.status.as_ref().err()?.waits_for()
     }
 }
 
@@ -101,22 +95,15 @@ impl Client {
         self.at_node(address, Duration::MAX, digests)
     }
 
-    /// Returns the health of the node at `address`, even if it belongs to another cluster. For a
-    /// node before 0.1.2, the reply is `None` and the header holds only the cluster and node IDs.
+    /// Returns the health of the node at `address`, even if it belongs to another cluster.
     ///
     /// # Errors
     ///
     /// Same as [`status`](Self::status).
-    pub fn health(&self, address: &str) -> Result<Answer<Option<Health>>, Error> {
+    pub fn health(&self, address: &str) -> Result<Answer<Health>, Error> {
         self.at_node(address, Duration::MAX, |node, deadline| {
-            let Welcome { version, cluster_id, node_id, .. } = *node.welcome();
-            if version < HEALTH_SINCE_VERSION {
-                let header = Header { cluster_id, node_id, ..Header::default() };
-                return Ok(Answer { header, reply: None });
-            }
-
             match admin(node, AdminCall::Health, deadline)? {
-                (header, AdminReply::Health(health)) => Ok(Answer { header, reply: Some(health) }),
+                (header, AdminReply::Health(health)) => Ok(Answer { header, reply: health }),
                 _ => Err(wrong_reply()),
             }
         })
@@ -136,10 +123,6 @@ impl Client {
     ) -> Result<Option<kv_proto::Revision>, Error> {
         let millis = ago.as_millis().try_into().unwrap_or(u64::MAX);
         self.at_node(address, Duration::MAX, |node, deadline| {
-            if node.welcome().version < HEALTH_SINCE_VERSION {
-                return Ok(None);
-            }
-
             match admin(node, AdminCall::RevisionAgo { millis }, deadline)? {
                 (_, AdminReply::RevisionAgo(revision)) => Ok(revision),
                 _ => Err(wrong_reply()),
@@ -159,10 +142,6 @@ impl Client {
         revisions: &[kv_proto::Revision],
     ) -> Result<Vec<Option<Duration>>, Error> {
         self.at_node(address, Duration::MAX, |node, deadline| {
-            if node.welcome().version < kv_proto::TIMELINE_SINCE_VERSION {
-                return Ok(vec![None; revisions.len()]);
-            }
-
             let mut ages = Vec::new();
             for &revision in revisions {
                 let call = AdminCall::RevisionAge { revision };
@@ -189,10 +168,6 @@ impl Client {
     ) -> Result<AuditPage, Error> {
         self.at_node(address, Duration::MAX, |node, _| {
             let mut all = AuditPage::default();
-            if node.welcome().version < USERS_SINCE_VERSION {
-                return Ok(all);
-            }
-
             let mut query = AuditQuery::new(filter.clone(), limit);
             loop {
                 let call = Rpc::Auth(Box::new(AuthCall::Audit(query.clone())));
@@ -233,25 +208,15 @@ impl Client {
     }
 
     /// Adds `notes` to those of the node at `address`, and returns them with its listeners. The
-    /// default notes change nothing. Returns `None` for a node of version 0.4.0 or earlier.
+    /// default notes change nothing.
     ///
     /// # Errors
     ///
     /// Same as [`status`](Self::status).
-    pub fn standby_node(
-        &self,
-        address: &str,
-        notes: Notes,
-    ) -> Result<Option<Answer<StandbyNode>>, Error> {
+    pub fn standby_node(&self, address: &str, notes: Notes) -> Result<Answer<StandbyNode>, Error> {
         self.at_node(address, Duration::MAX, |node, deadline| {
-            if node.welcome().version < NOTES_SINCE_VERSION {
-                return Ok(None);
-            }
-
             match admin(node, AdminCall::StandbyNode(notes), deadline)? {
-                (header, AdminReply::StandbyNode(report)) => {
-                    Ok(Some(Answer { header, reply: *report }))
-                }
+                (header, AdminReply::StandbyNode(report)) => Ok(Answer { header, reply: *report }),
                 _ => Err(wrong_reply()),
             }
         })
@@ -311,9 +276,9 @@ struct Survey {
     /// The status of each node that has responded, by node ID.
     alive: BTreeMap<u64, (NodeStatus, Option<Difference>)>,
     /// Why an address has yielded no status.
-    silent: BTreeMap<String, String>,
+    silent: BTreeMap<String, Reason>,
     /// Why a node has rejected this client's credentials.
-    denial: Option<kv_proto::Error>,
+    denial: Option<RpcError>,
 }
 
 impl Survey {
@@ -328,7 +293,7 @@ impl Survey {
         let mut connections = Vec::new();
         for (address, connection) in addresses.iter().zip(greeted) {
             if let Some(mismatch) = connection.as_ref().ok().and_then(|node| self.mismatch(node)) {
-                self.silent.insert(address.clone(), mismatch.to_string());
+                self.silent.insert(address.clone(), ConnectionError::from(mismatch).into());
             } else {
                 asked.push(address);
                 connections.push(connection);
@@ -383,7 +348,7 @@ impl Survey {
         let NodeReport { reply, difference } = match report {
             Ok(report) => report,
             Err(error) => {
-                self.silent.insert(address.into(), error.to_string());
+                self.silent.insert(address.into(), error.clone().into());
                 if let ConnectionError::Refused(error) = error
                     && ExitCode::of(&error) == ExitCode::NotPermitted
                 {
@@ -415,9 +380,9 @@ impl Survey {
                 return Err(Error::Server(denial));
             }
             // A waiting node explains more than a silent one, and may be waiting for that one.
-            let best = self.silent.into_iter().min_by_key(|(_, why)| waiting_reason(why).is_none());
+            let best = self.silent.into_iter().min_by_key(|(_, why)| why.waits_for().is_none());
             let (address, reason) = best.unwrap_or_default();
-            let reason = with_hint(&reason);
+            let reason = reason.with_hint();
             let waited = deadline.allowed().min(NODE_TIMEOUT);
             return Err(Error::Unavailable { waited, address, reason });
         };
@@ -436,7 +401,7 @@ impl Survey {
             let address = member.client_address.as_ref();
             let reason = match address.and_then(|address| self.silent.get(address)) {
                 Some(reason) => reason.clone(),
-                None => "its client address is unknown".into(),
+                None => "its client address is unknown".to_owned().into(),
             };
             nodes.push(NodeRow { member, status: Err(reason), difference: None });
         }
@@ -478,20 +443,13 @@ struct NodeReport {
 fn ask(connection: &mut Connection, deadline: &Deadline) -> Result<NodeReport, ConnectionError> {
     let reply = status(connection, deadline)?.reply;
 
-    // A node with an older protocol version does not compare states.
-    let difference = if connection.welcome().version < DIGESTS_SINCE_VERSION {
-        None
-    } else {
-        match digests(connection, deadline) {
-            Ok(response) => response.reply.difference,
-            // Only root may read the digests, but other users still get the status.
-            Err(ConnectionError::Refused(error))
-                if ExitCode::of(&error) == ExitCode::NotPermitted =>
-            {
-                None
-            }
-            Err(error) => return Err(error),
+    let difference = match digests(connection, deadline) {
+        Ok(response) => response.reply.difference,
+        // Only root may read the digests, but other users still get the status.
+        Err(ConnectionError::Refused(error)) if ExitCode::of(&error) == ExitCode::NotPermitted => {
+            None
         }
+        Err(error) => return Err(error),
     };
 
     Ok(NodeReport { reply, difference })

@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::AuthError;
+use kv_proto::limits::{Limits, MAX_RESPONSE_FRAME_BYTES};
 use kv_proto::{
     AdminCall, ClientHello, ExitCode, FrameReader, HEADER_BYTES, MAX_HELLO_BYTES, Part, Rpc,
-    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
+    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
 };
 use log::debug;
 use rustix::io::Errno;
@@ -32,9 +33,8 @@ use crate::answer::Answer;
 use crate::config::Config;
 use crate::deadline::Deadline;
 pub use crate::error::ConnectionError;
-use crate::error::{plain, waiting, waiting_reason};
+use crate::error::plain;
 use crate::pin::{AwaitedTimeline, ClusterPin, Mismatch, OpenError, TIMELINE_REQUEST};
-use crate::version::expect_version;
 
 /// Opens every connection of one client, with its configuration. Clones share the pin.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ impl Connector {
         call(&mut connection, deadline).map_err(|error| match error {
             // Advice to log in would mislead.
             ConnectionError::Refused(why) if ExitCode::of(&why) == ExitCode::NotPermitted => {
-                OpenError::Mismatch(mismatch).flatten()
+                mismatch.into()
             }
             error => error,
         })
@@ -107,10 +107,8 @@ impl Connector {
 
         if connection.timeline.is_none() {
             connection.awaited = Some(AwaitedTimeline::new(&self.pin));
-            if connection.welcome.version >= TIMELINE_SINCE_VERSION {
-                connection.queue_as(TIMELINE_REQUEST, Rpc::Admin(AdminCall::Timeline), deadline)?;
-                connection.flush(deadline)?;
-            }
+            connection.queue_as(TIMELINE_REQUEST, Rpc::Admin(AdminCall::Timeline), deadline)?;
+            connection.flush(deadline)?;
         }
 
         Ok(connection)
@@ -161,24 +159,16 @@ impl Connection {
             Ok(()) => connection.log_in(config, deadline)?,
             // This may be a member that is catching up. It has no users yet.
             Err(Mismatch::NoTimeline) => {}
-            Err(mismatch) => return Err(OpenError::Mismatch(mismatch).flatten()),
+            Err(mismatch) => return Err(mismatch.into()),
         }
         Ok(connection)
     }
 
     fn log_in(&mut self, config: &Config, deadline: &Deadline) -> Result<(), ConnectionError> {
         let Some(login) = config.login_at(self.timeline) else { return Ok(()) };
-        if expect_version(&login, self.welcome.version).is_err() {
-            // The server's protocol version predates users.
-            return Ok(());
-        }
 
         match self.call(login, deadline) {
-            Err(ConnectionError::Refused(error))
-                if error == RpcError::from(AuthError::NotEnabled).into() =>
-            {
-                Ok(())
-            }
+            Err(ConnectionError::Refused(RpcError::Auth(AuthError::NotEnabled))) => Ok(()),
             result => result.map(|response| config.note_renewal(&response.reply)),
         }
     }
@@ -218,8 +208,11 @@ impl Connection {
             match opened {
                 Ok(connection) => return Ok(connection),
                 // A server's response explains more than the silence of another address.
-                Err(_) if matches!(failure, ConnectionError::Refused(_)) => {}
-                Err(_) if waiting_reason(&failure.to_string()).is_some() => {}
+                Err(_)
+                    if matches!(
+                        failure,
+                        ConnectionError::Refused(_) | ConnectionError::Waiting(_)
+                    ) => {}
                 Err(error) => failure = error,
             }
         }
@@ -263,17 +256,18 @@ impl Connection {
             read_frame(&*stream, &mut frames, deadline, ServerHello::decode_with_timeline)?;
         let welcome = match hello {
             ServerHello::Welcome(welcome) => welcome,
-            ServerHello::Refused(error @ kv_proto::Error::NoLeader) => {
+            ServerHello::Refused(error @ RpcError::NoLeader) => {
                 // A node that has not started may send a second frame with what it waits for.
                 let reason =
                     read_frame(&*stream, &mut frames, deadline, ServerHello::decode_waiting);
-                return Err(reason.map_or(ConnectionError::Refused(error), |why| waiting(&why)));
+                let Ok(reason) = reason else { return Err(ConnectionError::Refused(error)) };
+                return Err(ConnectionError::Waiting(reason.replace(char::is_control, " ")));
             }
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
 
         debug!("connected to node {} at {address}", welcome.node_id);
-        frames.set_max_body_bytes(welcome.max_response_frame_bytes());
+        frames.set_max_body_bytes(MAX_RESPONSE_FRAME_BYTES);
         let stream = AssertUnwindSafe(stream);
         Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })
     }
@@ -319,8 +313,7 @@ impl Connection {
     }
 
     /// Queues a request and returns its ID. Requests are batched until [`flush`](Self::flush). The
-    /// caller must stay within [`Limits::max_in_flight`](kv_proto::Limits). An older server closes
-    /// the connection on an unknown operation: check [`welcome`](Self::welcome).
+    /// caller must stay within [`Limits::max_in_flight`].
     ///
     /// # Errors
     ///
@@ -344,7 +337,7 @@ impl Connection {
         }
 
         let request = RpcRequest::new(id, deadline.remaining_millis(), call);
-        queue_request(&request, &self.welcome, &mut self.out)
+        queue_request(&request, &mut self.out)
     }
 
     /// Writes every queued request.
@@ -497,17 +490,17 @@ impl Receiver {
     }
 }
 
-/// Appends a request to `out`, unless it is larger than the server's limit.
+/// Appends a request to `out`, unless it is larger than any server accepts. The server checks its
+/// current limit itself, because that can change while the connection is open.
 pub(crate) fn queue_request(
     request: &RpcRequest<'_>,
-    welcome: &Welcome,
     out: &mut Vec<u8>,
 ) -> Result<(), ConnectionError> {
     let start = out.len();
     request.write(out).map_err(|error| ConnectionError::Refused(error.into()))?;
 
     let size_bytes = (out.len() - start - HEADER_BYTES) as u64;
-    let limit_bytes = welcome.max_request_frame_bytes() as u64;
+    let limit_bytes = u64::from(Limits::highest().max_request_bytes);
     if size_bytes > limit_bytes {
         // Earlier requests stay in the queue.
         out.truncate(start);
@@ -700,12 +693,12 @@ mod tests {
         // The kernel accepts the connection, and no response ever comes.
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let silent_at = silent.local_addr().expect("a bound socket");
-        let full = server(ServerHello::Refused(kv_proto::Error::Busy));
+        let full = server(ServerHello::Refused(RpcError::Busy));
         let free = server(ServerHello::Welcome(Welcome {
             version: kv_proto::PROTOCOL_VERSION,
             cluster_id: 7,
             node_id: 3,
-            limits: kv_proto::Limits::default(),
+            limits: Limits::default(),
             server: "0.0.0".into(),
         }));
 
@@ -760,7 +753,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_reported_before_the_silence_of_another_address() {
-        let full = server(ServerHello::Refused(kv_proto::Error::Busy));
+        let full = server(ServerHello::Refused(RpcError::Busy));
         let closed = TcpListener::bind("127.0.0.1:0").and_then(|gone| gone.local_addr());
         let addresses = [full, closed.expect("a free port")];
 
@@ -772,6 +765,6 @@ mod tests {
             &Deadline::after(TIMEOUT),
         );
 
-        assert_eq!(opened.err(), Some(ConnectionError::Refused(kv_proto::Error::Busy)));
+        assert_eq!(opened.err(), Some(ConnectionError::Refused(RpcError::Busy)));
     }
 }

@@ -1,17 +1,21 @@
 //! Client errors, and whether a failed write may have been applied.
 
-use std::io;
+use std::ops::Deref;
 use std::time::Duration;
+use std::{fmt, io};
 
 use kv_proto::{ExitCode, Outcome, RpcError};
 
 /// The reason why a call failed.
+///
+/// Each variant calls for another reaction, so the enum is exhaustive. [`RpcError`] and [`Reason`]
+/// have the details.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A server returned an error, and a retry would fail again or could apply the write twice.
     // The server's error is not the `source`: a report of the whole chain would show it twice.
     #[error("{0}")]
-    Server(kv_proto::Error),
+    Server(RpcError),
     /// No server could serve the call within the timeout. Nothing was changed.
     #[error("no node could serve the request within {waited:?} (tried {address}): {reason}")]
     Unavailable {
@@ -20,7 +24,7 @@ pub enum Error {
         /// Address of the most informative attempt.
         address: String,
         /// Why that attempt failed.
-        reason: String,
+        reason: Reason,
     },
     /// A write was sent, but it is unknown whether it was applied.
     #[error(
@@ -60,7 +64,7 @@ impl Error {
 
     /// Returns the typed error, if a server or the client's own validation rejected the request.
     pub fn rpc_error(&self) -> Option<RpcError> {
-        if let Self::Server(error) = self { Some(error.clone().into()) } else { None }
+        if let Self::Server(error) = self { Some(error.clone()) } else { None }
     }
 
     /// Returns whether the cluster was unreachable or unable to serve, so that the same request may
@@ -75,7 +79,7 @@ impl Error {
 
     /// Returns what the node waits for, if the call has failed because it has not started yet.
     pub fn waiting_reason(&self) -> Option<&str> {
-        if let Self::Unavailable { reason, .. } = self { waiting_reason(reason) } else { None }
+        if let Self::Unavailable { reason, .. } = self { reason.waits_for() } else { None }
     }
 
     /// Returns the exit code for a process that fails with this error.
@@ -83,7 +87,9 @@ impl Error {
         match self {
             Self::Server(error) => ExitCode::of(error),
             Self::NoAnswer { .. } => ExitCode::Unknown,
-            Self::Unavailable { reason, .. } if is_rejected_certificate(reason) => {
+            Self::Unavailable { reason, .. }
+                if let Some(ConnectionError::CertificateRejected(_)) = reason.cause() =>
+            {
                 ExitCode::NotPermitted
             }
             Self::Unavailable { .. } => ExitCode::Unavailable,
@@ -94,52 +100,89 @@ impl Error {
 
 impl From<RpcError> for Error {
     fn from(error: RpcError) -> Self {
-        Self::Server(error.into())
+        Self::Server(error)
     }
 }
 
-/// The beginning of the message for every failure of TLS.
-const TLS: &str = "TLS: ";
-
-/// Returns true if the server has rejected this client's certificate, or its lack of one.
-fn is_rejected_certificate(reason: &str) -> bool {
-    // The released error types cannot get a variant for this, so match the messages of `wire-tls`.
-    let starts = ["the other side rejected the certificate", "the server requires a client cert"];
-    reason.strip_prefix(TLS).is_some_and(|why| starts.iter().any(|start| why.starts_with(start)))
+/// Why a node has not served a call. It displays as its message, and dereferences to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reason {
+    message: String,
+    /// Boxed, to keep the results of all calls small.
+    cause: Option<Box<ConnectionError>>,
 }
 
-/// The beginning of the message for a node that has not started. The error types are exhaustive, so
-/// it cannot have a variant.
-const WAITING: &str = "the node is waiting: ";
-
-/// Returns the error for a node that has not started, for this reason.
-pub(crate) fn waiting(reason: &str) -> ConnectionError {
-    ConnectionError::Unreachable(format!("{WAITING}{}", reason.replace(char::is_control, " ")))
-}
-
-/// The reverse of [`waiting`], for the message of any error.
-pub(crate) fn waiting_reason(message: &str) -> Option<&str> {
-    message.strip_prefix(WAITING)
-}
-
-/// Adds what to check to the reason why an address is unreachable.
-pub(crate) fn with_hint(reason: &str) -> String {
-    // A TLS failure and a waiting node show that a server is running, and have their own remedy.
-    if reason.starts_with(TLS) || reason.starts_with(WAITING) {
-        return reason.into();
+impl Reason {
+    /// Returns the error of the connection to the node, if that is the reason.
+    pub fn cause(&self) -> Option<&ConnectionError> {
+        self.cause.as_deref()
     }
-    format!("{reason}; is a server running, and is this its client address?")
+
+    /// Returns what the node waits for, if it has not started yet.
+    pub(crate) fn waits_for(&self) -> Option<&str> {
+        if let ConnectionError::Waiting(reason) = self.cause()? { Some(reason) } else { None }
+    }
+
+    /// Adds what to check if an address is unreachable.
+    pub(crate) fn with_hint(mut self) -> Self {
+        use ConnectionError::{CertificateRejected, Tls, Waiting};
+
+        // These errors show that a server is running, and have their own remedy.
+        if !matches!(self.cause(), Some(Waiting(_) | CertificateRejected(_) | Tls(_))) {
+            self.message.push_str("; is a server running, and is this its client address?");
+        }
+        self
+    }
+}
+
+impl From<ConnectionError> for Reason {
+    fn from(error: ConnectionError) -> Self {
+        Self { message: error.to_string(), cause: Some(Box::new(error)) }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(message: String) -> Self {
+        Self { message, cause: None }
+    }
+}
+
+impl Deref for Reason {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.message
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.message.fmt(f)
+    }
 }
 
 /// The reason why a connection could not be opened, or was closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConnectionError {
-    /// Nothing is listening on the address, there is no route to it, or the node has not started.
+    /// Nothing is listening on the address, or there is no route to it.
     #[error("{0}")]
     Unreachable(String),
+    /// The node has not started yet. Contains what it waits for.
+    #[error("the node is waiting: {0}")]
+    Waiting(String),
+    /// The server has rejected this client's certificate, or its lack of one.
+    #[error("TLS: {0}")]
+    CertificateRejected(String),
+    /// TLS has failed for another reason.
+    #[error("TLS: {0}")]
+    Tls(String),
+    /// The node belongs to another cluster or timeline than the client.
+    #[error("{0}")]
+    OtherCluster(String),
     /// The server rejected the connection or the request, or the request is too large to send.
     #[error("{0}")]
-    Refused(kv_proto::Error),
+    Refused(RpcError),
     /// An established connection was lost.
     #[error("{0}")]
     Lost(String),
@@ -156,14 +199,14 @@ impl ConnectionError {
     pub(crate) fn at(self, address: &str, waited: Duration) -> Error {
         match self {
             Self::Refused(error) => Error::Server(error),
-            _ => Error::Unavailable { waited, address: address.into(), reason: self.to_string() },
+            _ => Error::Unavailable { waited, address: address.into(), reason: self.into() },
         }
     }
 }
 
 impl From<RpcError> for ConnectionError {
     fn from(error: RpcError) -> Self {
-        Self::Refused(error.into())
+        Self::Refused(error)
     }
 }
 
@@ -171,8 +214,14 @@ impl From<io::Error> for ConnectionError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Self::TimedOut,
+            #[cfg(feature = "tls")]
+            _ if let Some(tls) = error.get_ref().and_then(|it| it.downcast_ref())
+                && wire_tls::Error::is_certificate_rejected(tls) =>
+            {
+                Self::CertificateRejected(error.to_string())
+            }
             // A message of the TLS layer contains names, which must keep their case.
-            io::ErrorKind::InvalidData => Self::Lost(format!("{TLS}{error}")),
+            io::ErrorKind::InvalidData => Self::Tls(error.to_string()),
             _ => Self::Lost(plain(&error)),
         }
     }

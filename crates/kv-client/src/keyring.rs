@@ -7,7 +7,7 @@ use kv_proto::certificates::CertificateList;
 use kv_proto::keyring::{
     KeyringCall, KeyringCommand, KeyringReply, KeyringStatus, UserCertificate,
 };
-use kv_proto::{AdminReply, Rpc, RpcError, RpcReply};
+use kv_proto::{AdminReply, Rpc, RpcReply};
 
 use crate::answer::Answer;
 use crate::client::Client;
@@ -36,23 +36,13 @@ impl Client {
         Ok(token)
     }
 
-    /// Issues a certificate for a user, which is valid for a year. The cluster records it, unless a
-    /// member runs a release before 0.2.0.
+    /// Issues a certificate for a user, which is valid for a year. The cluster records it.
     pub fn issue_certificate(&mut self, user: &str) -> Result<UserCertificate, Error> {
-        let unpack = |reply| match keyring(reply)? {
-            KeyringReply::Issued(certificate) => Some((certificate, None)),
+        let call = KeyringCall::IssueToRecord(user.into());
+        let (certificate, record) = self.ask_keyring(call, |reply| match keyring(reply)? {
             KeyringReply::IssuedToRecord(certificate, record) => Some((certificate, record)),
             _ => None,
-        };
-
-        let issued = self.ask_keyring(KeyringCall::IssueToRecord(user.into()), unpack);
-        let (certificate, record) = match issued {
-            // Before protocol version 7, a server issues certificates without recording them.
-            Err(error) if matches!(error.rpc_error(), Some(RpcError::LevelMissing(_))) => {
-                self.ask_keyring(KeyringCall::Issue(user.into()), unpack)?
-            }
-            issued => issued?,
-        };
+        })?;
 
         if let Some(record) = record {
             self.change_keyring(KeyringCommand::Record(record))?;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kv_proto::{LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put, Revision};
+use kv_proto::{LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put, Revision, RpcError};
 use log::debug;
 
 use crate::async_kv::{AsyncKv, IS_IN_RUN};
@@ -100,9 +100,7 @@ impl AsyncKv {
         let sent = since_boot();
         let response = self.change_leases(&LeaseCommand::Grant { id: None, ttl_millis }).await?;
         let LeaseReply::Granted { id, ttl_millis } = response.reply else {
-            return Err(Error::Server(kv_proto::Error::malformed(
-                "unexpected response to a grant",
-            )));
+            return Err(Error::Server(RpcError::malformed("unexpected response to a grant")));
         };
 
         let ttl = Duration::from_millis(ttl_millis);
@@ -228,7 +226,7 @@ async fn revoke(mut session: Session, state: &LeaseState) -> Result<(), Error> {
     }
 
     match session.change_leases(&LeaseCommand::Revoke { id: state.id }).await {
-        Ok(_) | Err(Error::Server(kv_proto::Error::LeaseNotFound { .. })) => {
+        Ok(_) | Err(Error::Server(RpcError::LeaseNotFound { .. })) => {
             state.liveness().is_gone = true;
             Ok(())
         }

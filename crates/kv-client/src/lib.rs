@@ -35,8 +35,6 @@
 //!    [write ID](kv_proto::write_id), so the cluster applies it at most once.
 //! 3. A write that still has no response at the timeout fails with [`Error::NoAnswer`], and its
 //!    outcome is unknown. [`Kv::track`] and [`Kv::resolve`] find it out later.
-//! 4. While a node of release 0.1.0 is a member, there are no write IDs, so a write without a
-//!    response fails with that error immediately.
 //!
 //! To react to a particular error, match on [`Error::rpc_error`].
 //!
@@ -76,7 +74,6 @@ mod calls;
 pub mod client;
 mod clock;
 pub mod cluster;
-mod compat;
 mod config;
 pub mod connection;
 mod counter_locks;
@@ -100,7 +97,6 @@ mod subscription;
 mod transport;
 pub mod txn;
 mod updates;
-mod version;
 pub mod watch;
 mod watches;
 
@@ -111,12 +107,11 @@ pub use backup::{Backup, BackupOptions};
 pub use bootstrap::Bootstrap;
 pub use client::{Answer, Client, Options};
 pub use cluster::{ClusterStatus, NodeRow};
-pub use compat::*;
 pub use config::Config;
 pub use connection::{Connection, ConnectionError};
 pub use deadline::Deadline;
 pub use endpoints::Endpoints;
-pub use error::Error;
+pub use error::{Error, Reason};
 pub use kv::{Kv, Pairs};
 pub use kv_proto;
 pub use kv_proto::auth::Credentials;

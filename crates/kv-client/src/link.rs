@@ -239,9 +239,10 @@ impl Link {
     pub(crate) fn is_usable(&self) -> bool {
         let state = locked(&self.0.state);
         match &state.closed {
-            Some(Closed { at, reason: ConnectionError::Unreachable(_) }) => {
-                at.elapsed() < UNREACHABLE_FOR
-            }
+            Some(Closed {
+                at,
+                reason: ConnectionError::Unreachable(_) | ConnectionError::Waiting(_),
+            }) => at.elapsed() < UNREACHABLE_FOR,
             Some(_) => false,
             None => {
                 !state.is_retired
@@ -346,7 +347,7 @@ impl Link {
     ) -> Result<Response<'_>, Failure> {
         let mut state = locked(&self.0.state);
         if let Some(closed) = &state.closed {
-            return Err(Failure::NotSent(closed.reason.to_string()));
+            return Err(Failure::NotSent(closed.reason.clone()));
         }
 
         if state.members_asked.elapsed() >= MEMBERS_INTERVAL {
@@ -366,13 +367,13 @@ impl Link {
     /// Sends a request that has any number of responses, and that the server does not count as in
     /// flight. Fails only if the request is too large: a lost connection shows in `closed`.
     pub(crate) fn send(&self, id: u64, call: Rpc<'_>) -> Result<(), ConnectionError> {
-        let socket = self.0.socket()?;
+        self.0.socket()?;
         let mut state = locked(&self.0.state);
 
         if state.closed.is_none() {
             let request =
                 RpcRequest::new(id, Deadline::after(OWN_TIMEOUT).remaining_millis(), call);
-            queue_request(&request, &socket.welcome, &mut state.out)?;
+            queue_request(&request, &mut state.out)?;
             self.0.wake_writer(&mut state);
         }
         Ok(())
@@ -479,7 +480,7 @@ impl Inner {
         let id = state.last_id + 1;
         let mut frame = Vec::new();
         let request = RpcRequest::new(id, deadline.remaining_millis(), call);
-        queue_request(&request, &socket.welcome, &mut frame)?;
+        queue_request(&request, &mut frame)?;
 
         state.last_id = id;
         state.queue.insert((priority, id), frame);
@@ -756,7 +757,7 @@ impl Future for Response<'_> {
         };
 
         let failure = if state.queue.contains_key(&(self.priority, self.id)) {
-            Failure::NotSent(reason.to_string())
+            Failure::NotSent(reason.clone())
         } else if *reason == RpcError::ShuttingDown.into() {
             // A server responds to all requests that it has accepted before it shuts down.
             Failure::Rejected(RpcError::ShuttingDown)

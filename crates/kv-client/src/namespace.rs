@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kv_proto::span::TO_THE_END;
 use kv_proto::{
-    Bytes, Command, Delete, Error, Event, KeyValue, LeaseReply, Limits, Operation, OperationReply,
+    Bytes, Command, Delete, Event, KeyValue, LeaseReply, Limits, Operation, OperationReply,
     RangeReply, RpcError, RpcReply, Transaction, TransactionReply, Write, prefix_end,
 };
 
@@ -40,7 +40,7 @@ impl Namespace {
     }
 
     /// Validates and encodes a write, with the keys that it has in the store.
-    pub(crate) fn encode(&self, write: &Write<'_>, limits: &Limits) -> Result<Vec<u8>, Error> {
+    pub(crate) fn encode(&self, write: &Write<'_>, limits: &Limits) -> Result<Vec<u8>, RpcError> {
         let mut bytes = Vec::new();
         write.validate(limits)?;
         if self.0.is_none() {
@@ -128,7 +128,7 @@ fn replace_keys<'a>(
     write: &mut Write<'a>,
     replace: &mut dyn FnMut(Keys<'a>) -> Keys<'a>,
     owned: Option<&Namespace>,
-) -> Result<(), Error> {
+) -> Result<(), RpcError> {
     match write {
         Write::Command(Command::Put(put)) => put.key = replace((put.key, &[])).0,
         Write::Command(Command::Delete(Delete { key, range_end, .. })) => {
@@ -145,7 +145,7 @@ fn replace_in_transaction<'a>(
     transaction: &mut Transaction<'a>,
     replace: &mut dyn FnMut(Keys<'a>) -> Keys<'a>,
     owned: Option<&Namespace>,
-) -> Result<(), Error> {
+) -> Result<(), RpcError> {
     for compare in &mut transaction.compare {
         (compare.key, compare.range_end) = replace((compare.key, compare.range_end));
     }
@@ -169,6 +169,6 @@ fn replace_in_transaction<'a>(
     Ok(())
 }
 
-fn unsupported() -> Error {
-    RpcError::invalid("this write affects the whole store: use a client without a namespace").into()
+fn unsupported() -> RpcError {
+    RpcError::invalid("this write affects the whole store: use a client without a namespace")
 }

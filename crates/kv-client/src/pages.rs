@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use kv_proto::{Direction, KeyValue, Range, RangeOptions, RangeReply, SortBy};
+use kv_proto::{Direction, KeyValue, Range, RangeOptions, RangeReply, RpcError, SortBy};
 
 use crate::answer::Answer;
 use crate::background::block_on;
@@ -75,7 +75,7 @@ impl Pager {
     fn request(self) -> Result<Option<Range>, Error> {
         match self {
             Self::At(range) | Self::Unsorted(range, _) => Ok(Some(range)),
-            Self::Stuck => Err(Error::Server(kv_proto::Error::malformed(
+            Self::Stuck => Err(Error::Server(RpcError::malformed(
                 "the range has more pairs, but its response does not say where they begin",
             ))),
             Self::Done => Ok(None),

@@ -56,6 +56,13 @@ impl Mismatch {
     }
 }
 
+impl From<Mismatch> for ConnectionError {
+    fn from(mismatch: Mismatch) -> Self {
+        let message = mismatch.to_string();
+        if mismatch.is_foreign() { Self::OtherCluster(message) } else { Self::Lost(message) }
+    }
+}
+
 impl ClusterPin {
     pub(crate) fn cluster_id(&self) -> Option<u64> {
         self.0.cluster_id.get().copied()
@@ -105,7 +112,7 @@ impl AwaitedTimeline {
     /// from another connection.
     pub(crate) fn check(&self) -> Result<(), ConnectionError> {
         let admitted = self.pin.admit_timeline(self.of_node.get().copied());
-        admitted.map_err(|mismatch| ConnectionError::Lost(mismatch.to_string()))
+        admitted.map_err(ConnectionError::from)
     }
 
     /// Returns true for the response with the timeline, which no caller waits for. Fails if that is
@@ -130,11 +137,11 @@ pub(crate) enum OpenError {
 }
 
 impl OpenError {
-    /// Returns the error for a caller that treats another cluster like a lost connection.
+    /// Returns the error for a caller that does not treat another cluster specially.
     pub(crate) fn flatten(self) -> ConnectionError {
         match self {
             Self::Connection(error) => error,
-            Self::Mismatch(why) => ConnectionError::Lost(why.to_string()),
+            Self::Mismatch(why) => why.into(),
         }
     }
 }

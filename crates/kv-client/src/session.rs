@@ -31,7 +31,6 @@ use crate::namespace::Namespace;
 use crate::resolve::{Resolution, Unanswered};
 use crate::shared::SharedCluster;
 use crate::transport::{Request, Transport};
-use crate::version::expect_version;
 
 /// Number of redirects that are followed without a pause. After a leader dies, the other nodes
 /// still name it for a moment. Without this limit the client would follow them in circles.
@@ -218,17 +217,12 @@ impl Session {
         // A write that no cluster accepts needs no request.
         self.encode(write, Limits::highest())?;
 
-        let deadline = Deadline::after(self.options.timeout);
-        let limits = match self.execute(&Rpc::Admin(AdminCall::Settings), &deadline).await? {
-            Ending::Done(Answer { reply: RpcReply::Admin(reply), .. }) => match *reply {
-                AdminReply::Settings { in_force, .. } => Limits::of(&in_force),
-                _ => Limits::default(),
-            },
-            Ending::Rejected(error) if error.is_denial() => return Err(error.into()),
-            // Release 0.1.0 has no settings.
-            _ => Limits::default(),
+        let unpack = |reply| {
+            let RpcReply::Admin(reply) = reply else { return None };
+            let AdminReply::Settings { in_force, .. } = *reply else { return None };
+            Some(Limits::of(&in_force))
         };
-
+        let limits = self.call(&Rpc::Admin(AdminCall::Settings), unpack).await?.reply;
         self.encode(write, limits)
     }
 
@@ -288,14 +282,8 @@ impl Session {
     /// Learns the cluster's time, for new write IDs.
     async fn request_time(&mut self, deadline: &Deadline) -> Result<(), Error> {
         let requested_at = since_boot();
-        let time = match self.execute(&Rpc::Time, deadline).await? {
-            Ending::Done(Answer { reply: RpcReply::Time(millis), .. }) => millis,
-            // A node of release 0.1.0 has no write IDs, so the write is sent without one.
-            Ending::Rejected(RpcError::LevelMissing(_) | RpcError::UnsupportedVersion { .. })
-            | Ending::Done(_)
-            | Ending::IdExpired => None,
-            Ending::Rejected(error) => return Err(error.into()),
-        };
+        let ending = self.execute(&Rpc::Time, deadline).await?;
+        let time = self.unpack(&Rpc::Time, ending, reply!(Time))?.reply;
 
         locked(&self.shared.write_ids).learn_time(time, requested_at);
         Ok(())
@@ -337,7 +325,7 @@ impl Session {
             Rpc::Write(_) | Rpc::WriteOnce(..) | Rpc::Trace(_) => {
                 Error::NoAnswer { address, reason }
             }
-            _ => Error::Unavailable { waited: Duration::ZERO, address, reason },
+            _ => Error::Unavailable { waited: Duration::ZERO, address, reason: reason.into() },
         })
     }
 
@@ -381,7 +369,9 @@ impl Session {
                 return match (decision, failure, call) {
                     (Decision::Return, Failure::Rejected(error), _) => Ok(Ending::Rejected(error)),
                     (_, Failure::Rejected(error), Rpc::Outcome(_)) => Err(error.into()),
-                    (_, failure, _) => Err(Error::NoAnswer { address, reason: failure.reason() }),
+                    (_, failure, _) => {
+                        Err(Error::NoAnswer { address, reason: failure.reason().to_string() })
+                    }
                 };
             }
 
@@ -408,7 +398,7 @@ impl Session {
                 let has_tried_all = attempts >= self.endpoints.all().len();
                 return Err(match call {
                     Rpc::WriteOnce(..) if retry.is_in_doubt() => {
-                        Error::NoAnswer { address, reason }
+                        Error::NoAnswer { address, reason: reason.to_string() }
                     }
                     _ if let Failure::Mismatch(why) = failed.failure
                         && why.is_foreign()
@@ -460,7 +450,6 @@ impl Session {
         {
             self.endpoints.note_dead_end(leader, format!("it leads to node {}", node.id));
         }
-        expect_version(call, node.version).map_err(Failure::Rejected)?;
 
         let body;
         let call = if let Route::Forwarded = route {
@@ -481,18 +470,14 @@ impl Session {
 
     /// Chooses the route and the endpoint of the next attempt, after one on the route `last`.
     fn choose_route(&mut self, last: &Route, failure: &Failure) -> Route {
-        // A node that reports a timeline can also forward, and a pinned client uses no other node.
-        let can_forward = self.shared.connector.pin.timeline().is_some();
         if let Route::Redirected { leader, from } = last
             && let Some(reason) = failure.why_not_reached()
         {
             self.endpoints.note_dead_end(*leader, reason);
-            if can_forward {
-                // The other addresses that the cluster has named are probably no better.
-                self.transport.disconnect();
-                self.endpoints.redirect(from);
-                return Route::Direct;
-            }
+            // The other addresses that the cluster has named are probably no better.
+            self.transport.disconnect();
+            self.endpoints.redirect(from);
+            return Route::Direct;
         }
 
         let Failure::Rejected(RpcError::NotLeader { leader, client_address }) = failure else {
@@ -501,7 +486,7 @@ impl Session {
         };
 
         let is_unreachable = client_address.is_none() || self.endpoints.dead_end(*leader).is_some();
-        if is_unreachable && can_forward && !matches!(last, Route::Forwarded) {
+        if is_unreachable && !matches!(last, Route::Forwarded) {
             return Route::Forwarded;
         }
 

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use kv_proto::{Event, Revision, Watch};
+use kv_proto::{Event, Revision, RpcError, Watch};
 
 use crate::error::Error;
 
@@ -133,7 +133,7 @@ impl Subscription {
 
     /// Returns the error for a compaction that has overtaken the watch.
     pub(crate) fn compacted(&self, compacted: Revision) -> Error {
-        Error::Server(kv_proto::Error::Compacted { asked: self.next, compacted })
+        Error::Server(RpcError::Compacted { asked: self.next, compacted })
     }
 
     /// Takes the oldest unread event. Taking the last one ends a pause.

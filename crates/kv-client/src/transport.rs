@@ -38,13 +38,12 @@ pub(crate) enum Transport {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Node {
     pub(crate) id: u64,
-    pub(crate) version: u16,
     pub(crate) limits: Limits,
 }
 
 impl From<&Welcome> for Node {
     fn from(welcome: &Welcome) -> Self {
-        Self { id: welcome.node_id, version: welcome.version, limits: welcome.limits }
+        Self { id: welcome.node_id, limits: welcome.limits }
     }
 }
 

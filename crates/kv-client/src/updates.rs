@@ -4,7 +4,7 @@ use std::iter;
 use std::time::Duration;
 
 use futures_lite::{StreamExt, stream};
-use kv_proto::{Event, KeyValue, Range, Revision, Watch};
+use kv_proto::{Event, KeyValue, Range, Revision, RpcError, Watch};
 use log::debug;
 use pacing::Backoff;
 
@@ -129,5 +129,5 @@ impl AsyncKv {
 }
 
 fn is_compacted(error: &Error) -> bool {
-    matches!(error, Error::Server(kv_proto::Error::Compacted { .. }))
+    matches!(error, Error::Server(RpcError::Compacted { .. }))
 }

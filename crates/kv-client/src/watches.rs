@@ -16,9 +16,9 @@
 //! 4. no watch advances for a while, and the node fails a linearizable read. A node that is cut off
 //!    from the others still reports its status and its old progress.
 //!
-//! Nodes of release 0.1.0, which has no watches, and nodes of another cluster are skipped. The
-//! watches end if all nodes are like that, for example after a backup was restored. An address
-//! that does not respond delays that by the client's timeout.
+//! Nodes of another cluster are skipped. The watches end if all nodes are like that, for example
+//! after a backup was restored. An address that does not respond delays that by the client's
+//! timeout.
 
 use std::collections::HashMap;
 use std::mem;
@@ -36,12 +36,11 @@ use crate::attempt::{ATTEMPT_PARTS, Failure};
 use crate::background::{self, locked, sleep, within};
 use crate::connection::ConnectionError;
 use crate::deadline::Deadline;
-use crate::error::{Error, waiting_reason};
+use crate::error::Error;
 use crate::link::{FIRST_STREAM_ID, Link, Listener, Priority, SilenceLimits};
 use crate::pin::OpenError;
 use crate::shared::SharedCluster;
 use crate::subscription::Subscription;
-use crate::version::expect_version;
 
 /// How often the node is asked for its status. It has at least this long to respond.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -269,12 +268,8 @@ impl Watches {
     async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, silence_limit: Duration) -> Departure {
         // The link's own timeout may be that of a far more patient call.
         let limit_to_connect = self.shared.connect_timeout(silence_limit);
-        let version = match link.ready(SilenceLimits::both(limit_to_connect)).await {
-            Ok(welcome) => welcome.version,
-            Err(error) => return error.into(),
-        };
-        if let Err(error) = expect_version(&Rpc::Watch(Watch::prefix(b"")), version) {
-            return Departure::Rejected(error.into());
+        if let Err(error) = link.ready(SilenceLimits::both(limit_to_connect)).await {
+            return error.into();
         }
 
         let listener: Weak<Self> = Arc::downgrade(self);
@@ -327,7 +322,7 @@ impl Watches {
                 Some(Ok(_)) => {}
                 // A user may not read that key. The denial took a quorum all the same.
                 Some(Err(Failure::Rejected(error))) if error.is_denial() => {}
-                Some(Err(failure)) => return failure.reason(),
+                Some(Err(failure)) => return failure.reason().to_string(),
                 None => return ConnectionError::TimedOut.to_string(),
             }
         }
@@ -476,9 +471,7 @@ impl WatchTable {
                 self.end(handle, error)
             }
             // The user of a certificate also gets a new identity with a new connection.
-            WatchReply::Ended(WatchEnd::Failed(error)) => {
-                self.fail(handle, error.into(), Login::Possible)
-            }
+            WatchReply::Ended(WatchEnd::Failed(error)) => self.fail(handle, error, Login::Possible),
             WatchReply::Ended(_) => self.fail(handle, RpcError::ShuttingDown, Login::Possible),
             // `Created`, and what later versions add.
             _ => {
@@ -515,13 +508,10 @@ impl From<OpenError> for Departure {
             OpenError::Connection(ConnectionError::Refused(error)) if !error.is_temporary() => {
                 Self::Rejected(Error::Server(error))
             }
-            OpenError::Connection(ConnectionError::Refused(error)) => {
-                Self::Failed(error.to_string())
-            }
-            OpenError::Connection(error) => match error.to_string() {
-                why if waiting_reason(&why).is_some() => Self::Failed(why),
-                why => Self::Unreachable(why),
-            },
+            OpenError::Connection(
+                error @ (ConnectionError::Refused(_) | ConnectionError::Waiting(_)),
+            ) => Self::Failed(error.to_string()),
+            OpenError::Connection(error) => Self::Unreachable(error.to_string()),
             OpenError::Mismatch(why) if why.is_foreign() => Self::Rejected(why.into_permanent()),
             OpenError::Mismatch(why) => Self::Failed(why.to_string()),
         }

@@ -170,9 +170,9 @@ fn a_dropped_guard_is_revoked_in_the_background_once_the_server_responds() {
                 }
                 _ if back.load(Ordering::SeqCst) => {
                     counted.fetch_add(1, Ordering::SeqCst);
-                    Play::Fail(RpcError::LeaseNotFound { lease: id }.into())
+                    Play::Fail(RpcError::LeaseNotFound { lease: id })
                 }
-                _ => Play::Fail(RpcError::NoLeader.into()),
+                _ => Play::Fail(RpcError::NoLeader),
             },
             _ => Play::Drop,
         });

@@ -17,7 +17,7 @@ fn serves(pieces: u64) -> Fake {
             done: asked.piece,
             total: pieces,
         })),
-        _ => Play::Fail(kv_proto::Error::malformed("there is no such piece")),
+        _ => Play::Fail(RpcError::malformed("there is no such piece")),
     })
 }
 
@@ -44,7 +44,7 @@ fn pieces_come_in_order_and_end_with_the_last_although_more_were_asked_for() -> 
 
 #[test]
 fn the_first_node_that_can_gives_it() -> Result<(), Error> {
-    let busy = Fake::single(|_| Play::Fail(kv_proto::Error::Busy));
+    let busy = Fake::single(|_| Play::Fail(RpcError::Busy));
     let server = serves(3);
     let client = client(&[&nobody(), &busy.address, &server.address]);
 
@@ -57,10 +57,10 @@ fn the_first_node_that_can_gives_it() -> Result<(), Error> {
 
 #[test]
 fn a_node_of_another_cluster_gets_no_login() -> Result<(), Error> {
-    let reject = |error| Play::Fail(RpcError::Auth(error).into());
+    let reject = |error| Play::Fail(RpcError::Auth(error));
     let ours = Fake::single(move |call| match call {
         Rpc::Auth(_) => reject(AuthError::NotEnabled),
-        _ => Play::Fail(kv_proto::Error::Busy),
+        _ => Play::Fail(RpcError::Busy),
     });
     let greeting = Greeting::Welcome { cluster_id: 8 };
     let theirs = Fake::start_with(1, greeting, move |_| reject(AuthError::LoginFailed));
@@ -76,7 +76,7 @@ fn a_node_of_another_cluster_gets_no_login() -> Result<(), Error> {
 
 #[test]
 fn where_nobody_can_the_last_one_says_why() {
-    let busy = Fake::single(|_| Play::Fail(kv_proto::Error::Busy));
+    let busy = Fake::single(|_| Play::Fail(RpcError::Busy));
 
     let refused = client(&[&busy.address]).backup(BackupOptions::default()).map(|_| ());
     let message = refused.expect_err("it is busy").to_string();

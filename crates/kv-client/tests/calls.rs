@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use kv_client::{Client, Error, Options};
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    ExitCode, Header, Outcome, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcReply,
-    RpcResponse, WriteOutcome,
+    ExitCode, Header, Outcome, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcError,
+    RpcReply, RpcResponse, WriteOutcome,
 };
 
 use crate::fake::{Fake, Greeting, Play, Store, nobody, status};
@@ -27,7 +27,7 @@ fn ok() -> Play {
 
 /// Starts a server that fails its first write with `error` and accepts the second. Also returns the
 /// number of writes.
-fn failing_once(error: kv_proto::Error) -> (Fake, Arc<AtomicU32>) {
+fn failing_once(error: RpcError) -> (Fake, Arc<AtomicU32>) {
     let writes = Arc::new(AtomicU32::new(0));
     let count = Arc::clone(&writes);
     let server = Fake::start(move |call| match call {
@@ -61,9 +61,9 @@ fn a_client_that_knows_only_a_node_that_does_not_serve_finds_another() -> Result
     let corrupt = Fake::start(move |call| {
         let mut responses = Vec::new();
         if !matches!(call, Rpc::Status) {
-            let error = kv_proto::Error::Diverged { node: 2, index: 9 };
+            let error = RpcError::Diverged { node: 2, index: 9 };
             // The requests before it ask for the status and for the time.
-            let rejection = RpcResponse::Failed { id: 3, error: error.into() };
+            let rejection = RpcResponse::Failed { id: 3, error };
             let header = Header::default();
             let status = RpcResponse::Done { id: 1, header, reply: members.clone() };
             rejection.write(&mut responses).expect("a short frame");
@@ -124,7 +124,7 @@ fn a_write_follows_the_leader() -> Result<(), Error> {
     let leader = Fake::store();
     let address = leader.address.clone();
     let follower = Fake::start(move |_| {
-        Play::Fail(kv_proto::Error::NotLeader { leader: 1, client_address: Some(address.clone()) })
+        Play::Fail(RpcError::NotLeader { leader: 1, client_address: Some(address.clone()) })
     });
 
     let mut client = client(&[&follower.address]);
@@ -140,7 +140,7 @@ fn followers_that_name_a_dead_leader_are_asked_until_there_is_another() -> Resul
     let follower = Fake::start(move |call| match call {
         Rpc::Write(_) if asked.fetch_add(1, Ordering::SeqCst) < 4 => {
             let client_address = Some(dead.clone());
-            Play::Fail(kv_proto::Error::NotLeader { leader: 9, client_address })
+            Play::Fail(RpcError::NotLeader { leader: 9, client_address })
         }
         Rpc::Write(_) => ok(),
         _ => Play::Hang,
@@ -160,7 +160,7 @@ fn a_dead_endpoint_is_passed_over() -> Result<(), Error> {
 /// A node at its connection limit must not be retried until the timeout.
 #[test]
 fn a_node_without_a_place_for_the_client_is_left_for_another() -> Result<(), Error> {
-    let full = Fake::start_with(1, Greeting::Refuse(kv_proto::Error::Busy), |_| Play::Hang);
+    let full = Fake::start_with(1, Greeting::Refuse(RpcError::Busy), |_| Play::Hang);
     let server = Fake::store();
     client(&[&full.address, &server.address]).put(b"k", b"v")?;
     Ok(())
@@ -212,12 +212,12 @@ fn the_other_nodes_are_learned_from_the_first() -> Result<(), Error> {
 #[test]
 fn a_write_that_was_not_applied_is_repeated() -> Result<(), Error> {
     let errors = [
-        kv_proto::Error::NoLeader,
-        kv_proto::Error::Busy,
-        kv_proto::Error::ShuttingDown,
-        kv_proto::Error::Overwritten,
-        kv_proto::Error::TooManyInFlight { limit: 1 },
-        kv_proto::Error::Timeout { waited_millis: 1, outcome: Outcome::NotApplied },
+        RpcError::NoLeader,
+        RpcError::Busy,
+        RpcError::ShuttingDown,
+        RpcError::Overwritten,
+        RpcError::TooManyInFlight { limit: 1 },
+        RpcError::Timeout { waited_millis: 1, outcome: Outcome::NotApplied },
     ];
 
     for error in errors {
@@ -231,9 +231,9 @@ fn a_write_that_was_not_applied_is_repeated() -> Result<(), Error> {
 #[test]
 fn a_write_that_may_have_been_applied_is_never_repeated() {
     let errors = [
-        kv_proto::Error::LeadershipLost,
-        kv_proto::Error::Internal { reason: "test".into() },
-        kv_proto::Error::Timeout { waited_millis: 1, outcome: Outcome::Unknown },
+        RpcError::LeadershipLost,
+        RpcError::Internal { reason: "test".into() },
+        RpcError::Timeout { waited_millis: 1, outcome: Outcome::Unknown },
     ];
 
     for error in errors {
@@ -250,7 +250,7 @@ fn a_write_that_may_have_been_applied_is_never_repeated() {
 
 #[test]
 fn a_write_that_cannot_succeed_is_not_repeated() {
-    let (server, writes) = failing_once(kv_proto::Error::KeyNotFound);
+    let (server, writes) = failing_once(RpcError::KeyNotFound);
     let failure = client(&[&server.address]).put(b"k", b"v").expect_err("it was refused");
     assert_eq!(failure.exit_code(), ExitCode::NotFound);
     assert_eq!(writes.load(Ordering::SeqCst), 1);
@@ -260,7 +260,7 @@ fn a_write_that_cannot_succeed_is_not_repeated() {
 fn what_breaks_the_limits_is_not_even_sent() {
     let mut client = client(&[&nobody()]);
     let empty = client.put(b"", b"v").expect_err("an empty key");
-    assert_eq!(empty, Error::Server(kv_proto::Error::EmptyKey));
+    assert_eq!(empty, Error::Server(RpcError::EmptyKey));
 
     let large = client.put(b"k", &vec![0; 11 << 20]).expect_err("no cluster accepts it");
     assert_eq!(large.exit_code(), ExitCode::Usage);
@@ -331,7 +331,7 @@ fn a_cluster_that_is_down_is_unavailable_and_nothing_was_changed() {
 
 #[test]
 fn a_read_has_no_unknown_outcome() {
-    let error = kv_proto::Error::Internal { reason: "test".into() };
+    let error = RpcError::Internal { reason: "test".into() };
     let server = Fake::start(move |_| Play::Fail(error.clone()));
     let mut client = client_within(&[&server.address], Duration::from_millis(200));
 
@@ -341,7 +341,7 @@ fn a_read_has_no_unknown_outcome() {
 
 #[test]
 fn a_server_that_speaks_another_version_is_reported_immediately() {
-    let error = kv_proto::Error::UnsupportedVersion { server_min: 7, server_max: 9 };
+    let error = RpcError::UnsupportedVersion { server_min: 7, server_max: 9 };
     let server = Fake::start_with(1, Greeting::Refuse(error.clone()), |_| Play::Hang);
     let failure = client(&[&server.address]).get(b"k").expect_err("no common version");
     assert_eq!(failure, Error::Server(error));
@@ -385,7 +385,7 @@ fn a_node_of_another_cluster_is_not_talked_to() -> Result<(), Error> {
 
 #[test]
 fn a_node_of_another_cluster_leaves_an_outage_of_the_own_one_temporary() {
-    let ours = Fake::single(|_| Play::Fail(kv_proto::Error::NoLeader));
+    let ours = Fake::single(|_| Play::Fail(RpcError::NoLeader));
     let theirs = Fake::start_with(1, Greeting::Welcome { cluster_id: 8 }, |_| ok());
     let mut client = client_within(&[&ours.address, &theirs.address], Duration::from_secs(1));
 
@@ -474,7 +474,7 @@ fn a_write_whose_outcome_is_forgotten_is_not_repeated() {
 
 #[test]
 fn the_rejection_of_a_copy_does_not_hide_that_an_earlier_one_was_applied() -> Result<(), Error> {
-    let rejection = kv_proto::Error::InvalidOptions { reason: "a limit was lowered".into() };
+    let rejection = RpcError::InvalidArgument { reason: "a limit was lowered".into() };
     let server = with_write_ids([Play::Drop, Play::Fail(rejection)]);
 
     client(&[&server.address]).put(b"k", b"v")?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_client::{Client, Connection, ConnectionError, Deadline, Error, Options};
-use kv_proto::{Command, Put, Role, Rpc, RpcResponse};
+use kv_proto::{Command, Put, Role, Rpc, RpcResponse, ServerHello};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
 
@@ -32,10 +32,10 @@ fn every_configured_node_has_a_row_the_dead_ones_too() -> Result<(), Error> {
     let rows: Vec<_> = status
         .nodes
         .iter()
-        .map(|row| (row.member.id, row.status.as_ref().map(|status| status.role)))
+        .map(|row| (row.member.id, row.status.as_ref().map(|it| it.role).map_err(|why| &**why)))
         .collect();
-    let refused = "connection refused".to_owned();
-    assert_eq!(rows, [(1, Ok(Role::Leader)), (2, Ok(Role::Follower)), (3, Err(&refused))]);
+    let refused = "connection refused";
+    assert_eq!(rows, [(1, Ok(Role::Leader)), (2, Ok(Role::Follower)), (3, Err(refused))]);
     Ok(())
 }
 
@@ -45,7 +45,26 @@ fn a_node_that_nobody_can_locate_is_down_and_says_why() -> Result<(), Error> {
     let status = Client::new([leader.address.clone()], Options::default())?.cluster_status()?;
 
     let why = status.nodes[1].status.as_ref().expect_err("nobody knows where it is");
-    assert_eq!(why, "its client address is unknown");
+    assert_eq!(why.to_string(), "its client address is unknown");
+    Ok(())
+}
+
+#[test]
+fn only_a_waiting_node_counts_as_waiting() -> Result<(), Error> {
+    let failure_at =
+        |address: &str| Client::new([address], Options::default())?.status(address).map(drop);
+
+    let mut frames = Vec::new();
+    ServerHello::write_waiting("for\nnode 2", &mut frames)?;
+    let waiting = Fake::start_with(1, Greeting::Raw(frames), |_| Play::Hang);
+    let failure = failure_at(&waiting.address).expect_err("it has not started");
+    assert_eq!(failure.waiting_reason(), Some("for node 2"));
+    assert!(failure.to_string().ends_with("the node is waiting: for node 2"), "{failure}");
+
+    // The same words in another error mean nothing.
+    let reason = ConnectionError::Lost("the node is waiting: for node 2".into()).into();
+    let lost = Error::Unavailable { waited: Duration::ZERO, address: nobody(), reason };
+    assert_eq!(lost.waiting_reason(), None);
     Ok(())
 }
 

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use kv_client::kv_proto::{
-    Error as ServerError, Event, EventKind, KeyValue, OperationReply, Outcome, Part, PutReply,
-    Range, RangeReply, Revision, Rpc, RpcReply, Watch, WatchEnd, WatchReply,
+    Event, EventKind, KeyValue, OperationReply, Outcome, Part, PutReply, Range, RangeReply,
+    Revision, Rpc, RpcError, RpcReply, Watch, WatchEnd, WatchReply,
 };
 use kv_client::{Error, Kv, Options, Watcher};
 
@@ -102,7 +102,7 @@ fn a_request_that_is_too_large_fails_alone() {
 
     let value = vec![b'v'; (1 << 20) + 1];
     let error = kv.put("k", &value).expect_err("it is too large");
-    assert!(matches!(error, Error::Server(ServerError::TooLarge { part: Part::Value, .. })));
+    assert!(matches!(error, Error::Server(RpcError::TooLarge { part: Part::Value, .. })));
 
     kv.put("k", "v").expect("the connection is unharmed");
     assert_eq!(server.accepted(), 1);
@@ -206,7 +206,7 @@ fn a_watch_has_no_gap_and_no_repetition_wherever_its_connection_breaks() {
 
     let asked = Revision::new(53);
     let compacted = Revision::new(60);
-    assert_eq!(end, Error::Server(ServerError::Compacted { asked, compacted }));
+    assert_eq!(end, Error::Server(RpcError::Compacted { asked, compacted }));
     assert!(watcher.next().is_none());
 }
 
@@ -227,7 +227,7 @@ fn a_watch_leaves_a_node_whose_progress_stalls() {
         let watches = Arc::clone(&watches);
         move |_| {
             if watches.load(Ordering::SeqCst) > 0 {
-                return Play::Fail(ServerError::NoLeader);
+                return Play::Fail(RpcError::NoLeader);
             }
             Play::At(Revision::new(50), RpcReply::Range(RangeReply::default()))
         }
@@ -272,7 +272,7 @@ fn without_events(server: Fake) -> (Fake, mpsc::Receiver<()>) {
 #[test]
 fn a_watch_follows_as_soon_as_a_call_finds_a_new_leader() {
     let (old, created) = without_events(Fake::single(|call| match call {
-        Rpc::Write(_) => Play::Fail(ServerError::NoLeader),
+        Rpc::Write(_) => Play::Fail(RpcError::NoLeader),
         _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     }));
     let (_new, kv, mut watcher) = watching_elsewhere(&old, &created);

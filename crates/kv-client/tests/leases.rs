@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kv_client::kv_proto::{
-    Error as ServerError, LeaseCommand, LeaseId, LeaseReply, Revision, Rpc, RpcReply, Write,
+    LeaseCommand, LeaseId, LeaseReply, Revision, Rpc, RpcError, RpcReply, Write,
 };
 use kv_client::{Kv, Options};
 
@@ -23,9 +23,9 @@ fn a_revocation_is_sent_again_until_the_server_confirms_it() {
                 Play::At(Revision::FRESH, RpcReply::Lease(LeaseReply::Granted { id, ttl_millis }))
             }
             _ if counted.fetch_add(1, Ordering::SeqCst) == 0 => {
-                Play::Fail(ServerError::LeadershipLost)
+                Play::Fail(RpcError::LeadershipLost)
             }
-            _ => Play::Fail(ServerError::LeaseNotFound { lease: id }),
+            _ => Play::Fail(RpcError::LeaseNotFound { lease: id }),
         }
     });
 

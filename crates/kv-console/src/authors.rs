@@ -12,7 +12,7 @@ use kv_proto::{AdminCall, AdminReply, Member, Revision, Rpc, RpcReply};
 use serde::Serialize;
 
 use crate::failure::{Failure, Result};
-use crate::members::{admin_if_supported, ask_all};
+use crate::members::{admin, ask_all};
 use crate::node::{Node, Peer, Requests};
 
 /// How long the audit log is searched.
@@ -100,7 +100,7 @@ fn dated(node: &impl Node, members: &[Member], revisions: &[Revision]) -> Vec<(R
     let reports = ask_all(node, members, |_, peer| {
         let mut ages = Vec::new();
         for &revision in revisions {
-            ages.push(match admin_if_supported(peer, AdminCall::RevisionAge { revision })? {
+            ages.push(match admin(peer, AdminCall::RevisionAge { revision })? {
                 Some(AdminReply::RevisionAge { millis }) => millis,
                 _ => None,
             });
@@ -127,9 +127,7 @@ fn dated(node: &impl Node, members: &[Member], revisions: &[Revision]) -> Vec<(R
 /// Returns the revision of an earlier time.
 pub(crate) fn revision_ago(node: &impl Node, millis: u64) -> Result<Revision> {
     let members = node.status()?.1.members;
-    let reports = ask_all(node, &members, |_, peer| {
-        admin_if_supported(peer, AdminCall::RevisionAgo { millis })
-    });
+    let reports = ask_all(node, &members, |_, peer| admin(peer, AdminCall::RevisionAgo { millis }));
 
     let known = reports.into_iter().filter_map(|report| match report {
         Ok(Some(AdminReply::RevisionAgo(revision))) => revision,

@@ -13,15 +13,14 @@ use kv_doctor::{
 };
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
-    ACTIVITY_SINCE_VERSION, AdminCall, AdminReply, ClusterSettings, Difference, Member, Rpc,
-    RpcReply, Setting,
+    AdminCall, AdminReply, ClusterSettings, Difference, Member, Rpc, RpcReply, Setting,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::failure::{Failure, Result};
 use crate::json::Number;
-use crate::members::{MemberResult, admin_if_supported, ask_all, report};
+use crate::members::{MemberResult, admin, ask_all, report};
 use crate::node::{Node, Peer, Requests};
 use crate::{demo, trends};
 
@@ -57,7 +56,7 @@ pub(crate) fn overview(node: &impl Node) -> Result {
             "clientAddress": member.client_address,
             "isLearner": seen.learners.contains(&member.id),
             "isCutOff": seen.cut_off.contains(&member.id),
-            "error": status.as_ref().err(),
+            "error": status.as_ref().err().map(ToString::to_string),
             "status": status.as_ref().ok().map(|status| json!({
                 "role": status.role.name(),
                 "term": status.term,
@@ -122,10 +121,7 @@ fn by_id(
 /// Returns the graphs and the events of all members.
 pub(crate) fn trends(node: &impl Node) -> Result {
     let members = node.status()?.1.members;
-    let reports = ask_all(node, &members, |_, peer| {
-        let has_trends = peer.welcome().version >= ACTIVITY_SINCE_VERSION;
-        if has_trends { report(peer, ReportTopic::Trends) } else { Ok(None) }
-    });
+    let reports = ask_all(node, &members, |_, peer| report(peer, ReportTopic::Trends));
 
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     Ok(trends::combine(by_id(&members, reports), now.try_into().unwrap_or_default()))
@@ -212,7 +208,7 @@ fn ask_members(node: &impl Node) -> Result<Observation> {
                 seen.details.push(details);
                 NodeRow { member, status, difference }
             }
-            Err(why) => NodeRow { member, status: Err(why), difference: None },
+            Err(why) => NodeRow { member, status: Err(why.into()), difference: None },
         });
     }
     Ok(seen)
@@ -225,14 +221,13 @@ fn ask_member(
     let (_, RpcReply::Status(status)) = peer.call(Rpc::Status)? else {
         return Err("a response of an unexpected kind".into());
     };
-    let health = match admin_if_supported(peer, AdminCall::Health)? {
+    let health = match admin(peer, AdminCall::Health)? {
         Some(AdminReply::Health(health)) => Some(health),
         _ => None,
     };
 
-    // A member whose release reports no health is asked only for its status.
-    let difference = match health.is_some().then(|| peer.call(Rpc::Digests)).transpose()? {
-        Some((_, RpcReply::Digests(digests))) => digests.difference,
+    let difference = match peer.call(Rpc::Digests)? {
+        (_, RpcReply::Digests(digests)) => digests.difference,
         _ => None,
     };
 
@@ -286,7 +281,7 @@ pub(crate) fn transfer_leadership(node: &impl Node, transfer: &Transfer) -> Resu
 }
 
 fn settings_in_force(peer: &mut dyn Peer) -> MemberResult<Option<ClusterSettings>> {
-    Ok(match admin_if_supported(peer, AdminCall::Settings)? {
+    Ok(match admin(peer, AdminCall::Settings)? {
         Some(AdminReply::Settings { in_force, .. }) => Some(in_force),
         _ => None,
     })

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use kv_proto::admin::ReportTopic;
-use kv_proto::{AdminCall, AdminReply, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION};
+use kv_proto::{AdminCall, AdminReply, Member, Rpc, RpcReply};
 
 use crate::node::{Node, Peer};
 
@@ -40,7 +40,7 @@ pub(crate) fn report(
     peer: &mut dyn Peer,
     topic: ReportTopic,
 ) -> MemberResult<Option<(SystemTime, String)>> {
-    Ok(match admin_if_supported(peer, AdminCall::Report(topic))? {
+    Ok(match admin(peer, AdminCall::Report(topic))? {
         Some(AdminReply::Report { unix_millis, text }) => {
             Some((SystemTime::UNIX_EPOCH + Duration::from_millis(unix_millis), text))
         }
@@ -48,15 +48,8 @@ pub(crate) fn report(
     })
 }
 
-/// Sends a request, unless the member's protocol version is too old to decode it.
-pub(crate) fn admin_if_supported(
-    peer: &mut dyn Peer,
-    call: AdminCall,
-) -> MemberResult<Option<AdminReply>> {
-    if peer.welcome().version < TIMELINE_SINCE_VERSION {
-        return Ok(None);
-    }
-
+/// Sends an administrative request. Returns `None` for a response of another kind.
+pub(crate) fn admin(peer: &mut dyn Peer, call: AdminCall) -> MemberResult<Option<AdminReply>> {
     Ok(match peer.call(Rpc::Admin(call))? {
         (_, RpcReply::Admin(reply)) => Some(*reply),
         _ => None,

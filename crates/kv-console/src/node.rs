@@ -86,7 +86,7 @@ pub(crate) trait Requests: Node {
     /// Executes a write, and waits until this node has applied it: the page reads from here.
     fn write(&self, write: &Write<'_>) -> Result<(Header, RpcReply)> {
         let mut bytes = Vec::new();
-        write.encode(&mut bytes).map_err(RpcError::from)?;
+        write.encode(&mut bytes)?;
 
         // etcd's API can store larger values than a plain write allows. A write with an ID can too.
         let is_large = bytes.len() > Limits::default().max_value_bytes as usize;

@@ -1,8 +1,8 @@
 //! Ranks the busiest clients, prefixes and keys of all members.
 
 use kv_activity::{ClientRank, Counts, KeysRank, Order, Ranking, Report};
+use kv_proto::Revision;
 use kv_proto::admin::ReportTopic;
-use kv_proto::{ACTIVITY_SINCE_VERSION, Revision};
 use kv_store::Need;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -36,9 +36,6 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
     members.sort_by_key(|it| Some(it.id) != status.node.leader);
 
     let asked = ask_all(node, &members, |_, peer| {
-        if peer.welcome().version < ACTIVITY_SINCE_VERSION {
-            return Err("it runs an earlier release".into());
-        }
         let (_, text) = report(peer, ReportTopic::Activity { seconds: *seconds })?.unzip();
         serde_json::from_str::<Report>(&text.unwrap_or_default()).map_err(|why| why.to_string())
     });

@@ -5,8 +5,8 @@
 //! 1. *Probes* show the advertised client addresses as a client without a certificate sees them.
 //! 2. The nodes report all their *listeners*.
 //!
-//! A member that is down passes until the next check, and so do the listeners of a node of version
-//! 0.4.0. Firewalls and the choice of CAs are not examined.
+//! A member that is down passes until the next check. Firewalls and the choice of CAs are not
+//! examined.
 
 use std::collections::BTreeSet;
 use std::thread;

@@ -13,7 +13,7 @@ use crate::writer::{self, Writer};
 use crate::{nodes, survey};
 
 /// Returns a sentence for each kind of oversized change that a mirror has reported to the standby.
-/// Nodes that are down, or run version 0.4.0, do not contribute.
+/// Nodes that are down do not contribute.
 pub fn seen(standby: &mut Client) -> Result<Vec<String>> {
     let notes = nodes::merged_notes(&nodes::ask(standby, Notes::default())?);
     let limits = Limits::highest();

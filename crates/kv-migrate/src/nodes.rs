@@ -17,7 +17,7 @@ pub(crate) struct Node {
 }
 
 /// Adds `news` to every node's notes, and returns their reports. Skips the nodes that do not
-/// respond, and those of version 0.4.0.
+/// respond.
 pub(crate) fn ask(standby: &mut Client, news: Notes) -> Result<Vec<Node>> {
     // The client learns every advertised address, and may have others behind a port mapping.
     let rows = standby.cluster_status()?.nodes;
@@ -27,12 +27,12 @@ pub(crate) fn ask(standby: &mut Client, news: Notes) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for address in standby.endpoints().all().iter().filter(|address| !silent.contains(*address)) {
         match standby.standby_node(address, news) {
-            Ok(Some(answer)) => {
+            Ok(answer) => {
                 let id = answer.header.node_id;
                 nodes.push(Node { id, address: address.clone(), report: answer.reply });
             }
             Err(error) if writer::is_denial(&error) => return Err(error.into()),
-            Ok(None) | Err(_) => {}
+            Err(_) => {}
         }
     }
 

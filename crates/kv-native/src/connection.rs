@@ -23,9 +23,8 @@ use kv_node::watches::{WatchCall, WatchUpdate};
 use kv_proto::auth::{AuthCall, AuthReply, CertifiedUser};
 use kv_proto::response::write_events;
 use kv_proto::{
-    AdminReply, Caller, ClientHello, HEADER_BYTES, Header, Limits, MAX_HELLO_BYTES,
-    OLDEST_PROTOCOL_VERSION, Part, Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
-    ServerHello, Welcome,
+    AdminReply, Caller, ClientHello, Header, Limits, MAX_HELLO_BYTES, Part, Principal, Rpc,
+    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
 };
 use kv_store::{Auth, Need, SharedAuth};
 use log::{debug, trace};
@@ -38,7 +37,6 @@ use crate::counters::ClientCounters;
 use crate::first_bytes::{Protocol, protocol};
 use crate::handshakes::Opened;
 use crate::joins::JoinCheck;
-use crate::oversized::Oversized;
 use crate::permits::Permit;
 use crate::unread::Share;
 use crate::uploads::{Permission, Uploads};
@@ -101,12 +99,6 @@ pub(crate) struct Connection {
     pub(crate) unread: Share,
     in_flight: u32,
     max_in_flight: u32,
-
-    /// The negotiated version of the protocol.
-    version: u16,
-    /// The largest frame body that the client accepts.
-    max_response_bytes: usize,
-    oversized: Oversized,
 
     stage: Stage,
     /// Reading has stopped before the end of the input, because a limit is reached.
@@ -185,9 +177,6 @@ impl Connection {
             unread: Share::default(),
             in_flight: 0,
             max_in_flight: 0,
-            version: OLDEST_PROTOCOL_VERSION,
-            max_response_bytes: MAX_HELLO_BYTES,
-            oversized: Oversized::default(),
             stage: Stage::New,
             is_paused: false,
             counters,
@@ -212,10 +201,6 @@ impl Connection {
         auth: &Auth,
         incoming: &mut Incoming,
     ) -> Reading {
-        while let Some(watch) = self.oversized.next_to_cancel() {
-            incoming.watch_calls.push((self.id, watch, WatchCall::Cancel));
-        }
-
         for _ in 0..MAX_READS_IN_A_ROW {
             let may_be_http = self.is_new() && self.is_client();
             let protocol =
@@ -338,7 +323,7 @@ impl Connection {
             if is_new {
                 match ClientHello::decode(body).and_then(|hello| hello.negotiate()) {
                     Ok(version) => self.open(version, welcome, &limits.configured),
-                    Err(error) => return self.fail(error.into()),
+                    Err(error) => return self.fail(error),
                 }
                 continue;
             }
@@ -385,7 +370,7 @@ impl Connection {
                 && let Err(error) = joins.check_call(&request.call, self.caller, &*self.stream)
             {
                 self.counters.failed(&error);
-                self.write(RpcResponse::Failed { id, error });
+                self.write(&RpcResponse::Failed { id, error });
                 continue;
             }
 
@@ -433,7 +418,7 @@ impl Connection {
                 }
                 Err(error) => {
                     self.counters.failed(&error);
-                    self.write(RpcResponse::Failed { id, error });
+                    self.write(&RpcResponse::Failed { id, error });
                 }
             }
         }
@@ -466,7 +451,6 @@ impl Connection {
         if let Some(permit) = &mut self.permit {
             permit.mark_known();
         }
-        self.version = version;
 
         // The settings may change while the connection is open, so each request is checked later.
         self.reader.set_max_body_bytes(match self.caller {
@@ -477,7 +461,6 @@ impl Connection {
         let limits = Limits { max_in_flight: welcome.limits.max_in_flight, ..*configured };
         let welcome = Welcome { version, limits, ..welcome.clone() };
         self.max_in_flight = limits.max_in_flight;
-        self.max_response_bytes = welcome.max_response_frame_bytes();
         self.say_hello(&ServerHello::Welcome(welcome));
     }
 
@@ -491,8 +474,8 @@ impl Connection {
     /// stage.
     pub(crate) fn say_goodbye(&mut self, error: RpcError) {
         match self.stage {
-            Stage::New => self.say_hello(&ServerHello::Refused(error.into())),
-            Stage::Open => self.write(RpcResponse::Closing { error }),
+            Stage::New => self.say_hello(&ServerHello::Refused(error)),
+            Stage::Open => self.write(&RpcResponse::Closing { error }),
             Stage::Finished | Stage::HandedOver => {}
         }
     }
@@ -516,7 +499,7 @@ impl Connection {
         }
 
         if self.waiting.is_empty() && self.has_space() {
-            return self.write(reply.into_response());
+            return self.write(&reply.into_response());
         }
         self.waiting_bytes += reply_bytes(&reply.result);
         self.waiting.push_back(reply);
@@ -564,13 +547,6 @@ impl Connection {
                 self.watch_responses.as_mut().and_then(|responses| responses.next())
         {
             let WatchUpdate { id, header, reply, unfetched, .. } = response;
-            if self.oversized.has_ended(id) {
-                if let SharedReply::Ended(_) = reply {
-                    self.oversized.forget(id);
-                }
-                continue;
-            }
-
             let is_written = match &reply {
                 SharedReply::Events { events, continues } => {
                     self.write_events(id, header, events, *continues)
@@ -578,7 +554,7 @@ impl Connection {
                 _ => false,
             };
             if !is_written {
-                self.write(RpcResponse::Done { id, header, reply: RpcReply::Watch(reply.into()) });
+                self.write(&RpcResponse::Done { id, header, reply: RpcReply::Watch(reply.into()) });
             }
 
             let end = self.all_sent + self.unsent_bytes() as u64;
@@ -603,21 +579,7 @@ impl Connection {
         }
 
         let events = events.iter().map(|event| (&**event, event.native()));
-        let start = self.unsent.len();
         write_events(&mut self.unsent, id, header, &events, continues).is_ok()
-            && self.remove_oversized_frame(start).is_none()
-    }
-
-    /// Removes the last frame, which begins at `start`, if the client cannot receive it. Returns
-    /// the size of its body in that case.
-    fn remove_oversized_frame(&mut self, start: usize) -> Option<usize> {
-        let size_bytes = self.unsent.len() - start - HEADER_BYTES;
-        if size_bytes <= self.max_response_bytes {
-            return None;
-        }
-
-        self.unsent.truncate(start);
-        Some(size_bytes)
     }
 
     /// Responds to the request for the timeline, if this node has one by now.
@@ -627,25 +589,17 @@ impl Connection {
             && let Some(id) = self.timeline_request.take()
         {
             let reply = RpcReply::Admin(Box::new(AdminReply::Timeline(timeline)));
-            self.write(RpcResponse::new(id, Ok((Header::default(), reply))));
+            self.write(&RpcResponse::new(id, Ok((Header::default(), reply))));
         }
     }
 
-    fn write(&mut self, response: RpcResponse) {
+    fn write(&mut self, response: &RpcResponse) {
         // The client must know the cluster before it sees anything of its state.
         if self.timeline_request.is_some() {
             self.announce_timeline();
         }
 
-        let response = response.for_version(self.version);
-        let start = self.unsent.len();
-        let Err(error) = response.write(&mut self.unsent) else {
-            if let Some(size_bytes) = self.remove_oversized_frame(start) {
-                let error = self.oversized.replace(response, size_bytes, self.max_response_bytes);
-                self.write(error);
-            }
-            return;
-        };
+        let Err(error) = response.write(&mut self.unsent) else { return };
 
         let Some(id) = response.id() else { return };
         let error = RpcError::Internal { reason: format!("cannot send the response: {error}") };
@@ -667,7 +621,7 @@ impl Connection {
             && let Some(reply) = self.waiting.pop_front()
         {
             self.waiting_bytes -= reply_bytes(&reply.result);
-            self.write(reply.into_response());
+            self.write(&reply.into_response());
         }
         if self.watch_responses.is_some() {
             self.encode_watch_responses();
@@ -709,7 +663,7 @@ impl Connection {
             Ok(Permission::Rejected(id)) => {
                 let error = RpcError::Busy;
                 self.counters.failed(&error);
-                self.write(RpcResponse::Failed { id, error });
+                self.write(&RpcResponse::Failed { id, error });
                 Some(Reading::OutOfMemory)
             }
             Err(error) => {

@@ -443,7 +443,7 @@ pub fn rejection(protocol: Protocol, why: &'static str) -> Vec<u8> {
         Protocol::Native => {
             let mut frame = Vec::new();
             // Writing fails only for a message that is too long, and this one is constant.
-            let _ = ServerHello::Refused(RpcError::invalid(why).into()).write(&mut frame);
+            let _ = ServerHello::Refused(RpcError::invalid(why)).write(&mut frame);
             frame
         }
         // Also for HTTP/2: gRPC takes a GOAWAY for a shutdown, and does not show its reason.

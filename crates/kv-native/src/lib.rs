@@ -45,7 +45,6 @@ mod keepalive;
 mod listener;
 mod mailboxes;
 mod nodes;
-mod oversized;
 mod permits;
 mod renewals;
 mod reserve;

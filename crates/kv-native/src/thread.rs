@@ -490,7 +490,7 @@ impl ClientThread {
         // A TLS client could be told the reason only after a handshake.
         let mut hello = Vec::new();
         if self.handshakes.is_none()
-            && ServerHello::Refused(RpcError::Busy.into()).write(&mut hello).is_ok()
+            && ServerHello::Refused(RpcError::Busy).write(&mut hello).is_ok()
         {
             // The client may have left.
             let _ = socket.send_now(&hello).and_then(|_| socket.end_sending());

@@ -14,10 +14,7 @@ use kv_node::replica::{
     ApplyWork, Effect, Event, KvApplication, MemberAddresses, Replica, RequestId,
 };
 use kv_node::reply::Reply;
-use kv_proto::{
-    Caller, Command, FrameReader, Header, Limits, OLDEST_PROTOCOL_VERSION, Put, Rpc, RpcRequest,
-    RpcResponse,
-};
+use kv_proto::{Caller, Command, FrameReader, Header, Limits, Put, Rpc, RpcRequest, RpcResponse};
 use kv_store::{Applied, Position, Store};
 use raft_core::{
     Boot, Config, Entries, Entry, Index, Message, NodeId, Payload, Raft, RoleKind, Time, Write,
@@ -257,7 +254,7 @@ impl Cluster {
         for Reply { request_id, result } in replies {
             let (header, reply) = result.expect("every put is done");
             let done = RpcResponse::Done { id: request_id.request, header, reply };
-            done.for_version(OLDEST_PROTOCOL_VERSION).write(&mut self.unsent).unwrap();
+            done.write(&mut self.unsent).unwrap();
             self.answers += 1;
         }
         self.unsent.clear();

@@ -15,7 +15,6 @@ use crate::standby::{Notes, StandbyNode, StandbyStatus};
 
 /// An administrative request. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AdminCall {
     /// Transfers leadership. Only the leader executes this.
     TransferLeadership {
@@ -31,35 +30,34 @@ pub enum AdminCall {
         /// The entry: see [`Trace::index`].
         index: u64,
     },
-    /// Requests a node's [`Health`], whatever state it is in. Since protocol version 6.
+    /// Requests a node's [`Health`], whatever state it is in.
     Health,
     /// Requests the timeline from a node whose handshake had none. The response has no timeout: it
-    /// precedes the first other response after the node has a timeline. Since protocol version 6.
+    /// precedes the first other response after the node has a timeline.
     Timeline,
-    /// Requests the revision of an earlier time, from a node's own record. Since version 6.
+    /// Requests the revision of an earlier time, from a node's own record.
     RevisionAgo {
         /// How long ago, in milliseconds.
         millis: u64,
     },
-    /// Requests how long ago a node reached a revision, from the same record. Since version 6.
+    /// Requests how long ago a node reached a revision, from the same record.
     RevisionAge {
         /// The revision.
         revision: Revision,
     },
-    /// Requests a report of a node about itself. Since protocol version 6.
+    /// Requests a report of a node about itself.
     Report(ReportTopic),
-    /// Requests the current state of a standby. Since protocol version 9.
+    /// Requests the current state of a standby.
     Standby,
     /// Adds to a node's notes, and requests its [`StandbyNode`]. Any but the default notes require
-    /// the role `root`. Since protocol version 10.
+    /// the role `root`.
     StandbyNode(Notes),
-    /// Requests the quotas by prefix, with their usage. Since protocol version 10.
+    /// Requests the quotas by prefix, with their usage.
     Quotas,
 }
 
 /// What a node can report. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum ReportTopic {
     /// Its `kv_` and `process_` metrics, in the text format of Prometheus.
     Metrics,
@@ -71,12 +69,12 @@ pub enum ReportTopic {
         after_micros: u64,
     },
     /// A sample of its recent requests, changes and watches, as JSON for `top`. A user gets only
-    /// what it may see. Since protocol version 7.
+    /// what it may see.
     Activity {
         /// How far the sample reaches back. A node keeps an hour.
         seconds: u32,
     },
-    /// Its recent events, and an hour of figures for graphs, as JSON. Since protocol version 7.
+    /// Its recent events, and an hour of figures for graphs, as JSON.
     Trends,
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Alarm;
-use crate::error::{Error, RpcError};
+use crate::error::RpcError;
 use crate::table;
 
 /// The maximum number of raised alarms. A client may name any number as a member.
@@ -17,7 +17,6 @@ const MAX_RAISED: usize = 256;
 
 /// A change of the alarms. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AlarmCommand {
     /// Raises an alarm.
     Raise {
@@ -89,7 +88,7 @@ impl Alarms {
     /// # Errors
     ///
     /// Returns codec errors, which cannot occur with at most 256 alarms.
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, RpcError> {
         table::encode(self)
     }
 

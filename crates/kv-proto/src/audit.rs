@@ -1,4 +1,4 @@
-//! The audit log: who changed what, from where and when. Since protocol version 6.
+//! The audit log: who changed what, from where and when.
 //!
 //! Every node keeps its own audit log, from the moment that the cluster gets a user or a role.
 
@@ -29,7 +29,6 @@ impl AuditQuery {
 
 /// Selects records. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AuditFilter {
     /// The records that meet all given conditions, and their gaps. Requires the role `root`. The
     /// node responds from its local state, so also without a leader.
@@ -49,7 +48,7 @@ pub enum AuditFilter {
         since: Revision,
     },
     /// One record of each of these revisions, which are in ascending order. As for `Records`, it
-    /// requires the role `root` and no leader. Since protocol version 7.
+    /// requires the role `root` and no leader.
     Revisions(Vec<Revision>),
 }
 
@@ -73,7 +72,6 @@ pub struct AuditPage {
 
 /// One line of the audit log. It never holds a value or a secret. Serialize it only as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct AuditRecord<'a> {
     /// In UTC, as in `2027-01-31T08:00:00.000Z`.
     #[serde(borrow)]

@@ -83,7 +83,6 @@ impl Permission {
 
 /// A change of users or roles. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum AuthCommand {
     /// Enables authentication. The user `root` must exist and have the role `root`.
@@ -156,7 +155,6 @@ fn check_hash(hash: &str) -> Result<(), AuthError> {
 
 /// A request about users that changes nothing. The order of the variants is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AuthCall {
     /// Asks whether authentication is enabled.
     Status,
@@ -180,7 +178,6 @@ pub enum AuthCall {
 
 /// What a client logs in with. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Credentials {
     /// A user name and a password.
     Password {
@@ -256,7 +253,6 @@ macro_rules! errors {
     ($($variant:ident => $message:literal,)*) => {
         /// Why a login or a change of users was rejected. The order is the wire format.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-        #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
         pub enum AuthError {
             $(#[doc = $message] #[error($message)] $variant,)*
         }

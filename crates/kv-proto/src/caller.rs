@@ -9,7 +9,6 @@ use crate::certificates::CertificateId;
 
 /// The sender of a request, as the server has identified it. It is never taken from the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Caller {
     /// A client of any protocol, connected to the client port from this address.
     Client(SocketAddr, Principal),
@@ -45,7 +44,6 @@ impl Caller {
 
 /// Whose rights a request runs with. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Principal {
     /// A client without credentials.
     #[default]
@@ -74,7 +72,6 @@ pub enum Principal {
 
 /// What a user has identified itself with, as far as the cluster can revoke that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Proof {
     /// A login, which lasts as long as the key that has signed its token.
     Token {

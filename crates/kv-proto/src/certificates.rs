@@ -1,4 +1,4 @@
-//! The certificates that a cluster has issued to its users. Since protocol version 7.
+//! The certificates that a cluster has issued to its users.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,6 @@ pub const ROTATION_WARNING_SECONDS: u64 = 365 * 86_400;
 
 /// All that decides whether a certificate is revoked. The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CertificateId {
     /// The [number](crate::keyring::Authority::number) of its authority.
     pub authority: u32,
@@ -22,7 +21,6 @@ pub struct CertificateId {
 
 /// What the cluster records of a certificate. The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct IssuedCertificate {
     /// Identifies the certificate.
     pub id: CertificateId,
@@ -34,7 +32,6 @@ pub struct IssuedCertificate {
 
 /// The recorded certificates of existing users. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CertificateList {
     /// In the order of their expiry.
     pub certificates: Vec<ListedCertificate>,
@@ -44,7 +41,6 @@ pub struct CertificateList {
 
 /// A line of a [`CertificateList`]. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ListedCertificate {
     /// The serial number.
     pub serial: u64,

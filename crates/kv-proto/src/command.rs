@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::{Error, Part, RpcError};
+use crate::error::{Part, RpcError};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::span::Span;
@@ -69,7 +69,7 @@ pub struct Delete<'a> {
     /// The end of the range, exclusive. Empty for a single key.
     pub range_end: &'a [u8],
     /// Whether to return the deleted key-value pairs. If they do not fit in one reply, nothing is
-    /// deleted and the error is [`Error::TooLarge`].
+    /// deleted and the error is [`RpcError::TooLarge`].
     pub prev: bool,
 }
 
@@ -83,8 +83,8 @@ impl<'a> Delete<'a> {
 /// Discards old revisions, making them unreadable. Changes no key and creates no revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compact {
-    /// Keeps this revision and all later ones. [`Error::Compacted`] if an earlier compaction
-    /// already reached it, [`Error::FutureRevision`] if it does not exist yet.
+    /// Keeps this revision and all later ones. [`RpcError::Compacted`] if an earlier compaction
+    /// already reached it, [`RpcError::FutureRevision`] if it does not exist yet.
     Revision(Revision),
     /// Keeps the current revision and up to this many before it. Never fails.
     Keep(u64),
@@ -108,8 +108,8 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::TooLarge`] for a key of 4 GiB or more, leaving `out` unchanged.
-    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    /// [`RpcError::TooLarge`] for a key of 4 GiB or more, leaving `out` unchanged.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         let (meta, key, rest) = match self {
             Self::Put(put) => {
                 let meta = Meta::Put {
@@ -142,11 +142,11 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] if this release does not know the command, and
+    /// [`RpcError::Malformed`] if this release does not know the command, and
     /// [`RpcError::InvalidArgument`] for a put that both keeps the value and sets a new one.
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, RpcError> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
-            return Err(Error::malformed("a command in an unknown format"));
+            return Err(RpcError::malformed("a command in an unknown format"));
         };
 
         let (meta, raw) = codec::decode(bytes)?;
@@ -156,7 +156,7 @@ impl<'a> Command<'a> {
                 let value = match (keep_value, rest) {
                     (false, value) => Some(value),
                     (true, []) => None,
-                    (true, _) => return Err(RpcError::invalid(VALUE_KEPT_AND_GIVEN).into()),
+                    (true, _) => return Err(RpcError::invalid(VALUE_KEPT_AND_GIVEN)),
                 };
                 Ok(Self::Put(Put { key, value, lease, prev }))
             }
@@ -165,7 +165,7 @@ impl<'a> Command<'a> {
                 Ok(Self::Delete(Delete { key, range_end, prev }))
             }
             Meta::Compact(compact) if raw.is_empty() => Ok(Self::Compact(compact)),
-            Meta::Compact(_) => Err(Error::malformed("bytes behind a compaction")),
+            Meta::Compact(_) => Err(RpcError::malformed("bytes behind a compaction")),
         }
     }
 
@@ -173,8 +173,8 @@ impl<'a> Command<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], or [`Error::TooLarge`] with the exceeded limit.
-    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    /// [`RpcError::EmptyKey`], or [`RpcError::TooLarge`] with the exceeded limit.
+    pub fn validate(&self, limits: &Limits) -> Result<(), RpcError> {
         match self {
             Self::Put(put) => {
                 limits.check_key(put.key)?;
@@ -190,15 +190,15 @@ impl<'a> Command<'a> {
     }
 }
 
-fn key_bytes(key: &[u8]) -> Result<u32, Error> {
-    u32::try_from(key.len()).map_err(|_| Error::TooLarge {
+fn key_bytes(key: &[u8]) -> Result<u32, RpcError> {
+    u32::try_from(key.len()).map_err(|_| RpcError::TooLarge {
         part: Part::Key,
         size_bytes: key.len() as u64,
         limit_bytes: u64::from(u32::MAX),
     })
 }
 
-fn split_key(raw: &[u8], key_bytes: u32) -> Result<(&[u8], &[u8]), Error> {
+fn split_key(raw: &[u8], key_bytes: u32) -> Result<(&[u8], &[u8]), RpcError> {
     raw.split_at_checked(key_bytes as usize)
-        .ok_or_else(|| Error::malformed("a command shorter than its key"))
+        .ok_or_else(|| RpcError::malformed("a command shorter than its key"))
 }

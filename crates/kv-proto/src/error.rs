@@ -7,7 +7,6 @@ use wire::codec::CodecError;
 
 use crate::admin::Alarm;
 use crate::auth::AuthError;
-pub use crate::compat::error::Error;
 use crate::ids::{LeaseId, Revision};
 use crate::quota::FullPrefix;
 
@@ -16,7 +15,7 @@ use crate::quota::FullPrefix;
 /// The order of the variants and fields is the wire format: add new ones at the end. The store
 /// replicates the error of a rejected write, so such an error must not contain prose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+#[non_exhaustive]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum RpcError {
     /// The server violated one of its own invariants. A write may have been applied.
@@ -134,7 +133,7 @@ pub enum LimitKind {
     ResponseMemory,
 }
 
-/// A feature that older releases lack. The order of the variants is the wire format.
+/// A feature that needs a feature level. The order of the variants is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the names describe them")]

@@ -1,7 +1,7 @@
 //! Exit codes of the command-line tools.
 
 use crate::auth::AuthError;
-use crate::error::{Error, Outcome, RpcError};
+use crate::error::{Outcome, RpcError};
 
 /// The exit code of a command-line tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +31,8 @@ impl ExitCode {
 
     /// Returns the exit code for a write that failed with `error`. Reads have no unknown outcome:
     /// for them, [`Unknown`](Self::Unknown) means [`Unavailable`](Self::Unavailable).
-    pub fn of(error: &Error) -> Self {
-        match RpcError::from(error.clone()) {
+    pub fn of(error: &RpcError) -> Self {
+        match error {
             error if error.outcome() == Outcome::Unknown => Self::Unknown,
             error if error.is_temporary() => Self::Unavailable,
             RpcError::LevelMissing(_)

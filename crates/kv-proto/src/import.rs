@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::{Error, RpcError};
+use crate::error::RpcError;
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 
@@ -72,8 +72,8 @@ impl<'a> ImportedChange<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`].
-    pub fn decode_all(mut bytes: &'a [u8]) -> Result<Vec<Self>, Error> {
+    /// [`RpcError::Malformed`].
+    pub fn decode_all(mut bytes: &'a [u8]) -> Result<Vec<Self>, RpcError> {
         let mut changes = Vec::new();
         while !bytes.is_empty() {
             let (head, rest): (ChangeHead, _) = codec::decode(bytes)?;
@@ -147,7 +147,7 @@ impl ChangeHead {
     }
 
     /// Completes the change with its key and value, which it removes from the front of `raw`.
-    fn into_change<'a>(self, raw: &mut &'a [u8]) -> Result<ImportedChange<'a>, Error> {
+    fn into_change<'a>(self, raw: &mut &'a [u8]) -> Result<ImportedChange<'a>, RpcError> {
         let key = take(raw, self.key_bytes)?;
         let put = match self.put {
             Some(PutHead { create_revision, version, lease, value_bytes }) => {
@@ -176,8 +176,8 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] above 1 MiB of metadata (over 10,000 changes). `out` is unchanged.
-    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    /// [`RpcError::Malformed`] above 1 MiB of metadata (over 10,000 changes). `out` is unchanged.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         let changes = self.changes.iter().map(ChangeHead::of).collect();
         let head = Head { revision: self.revision, is_last: self.is_last, changes };
 
@@ -198,20 +198,20 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`].
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
+    /// [`RpcError::Malformed`].
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, RpcError> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
-            return Err(Error::malformed("an import in an unknown format"));
+            return Err(RpcError::malformed("an import in an unknown format"));
         };
 
         let (Head { revision, is_last, changes }, mut raw) = codec::decode(bytes)?;
         let changes = changes
             .into_iter()
             .map(|head| head.into_change(&mut raw))
-            .collect::<Result<_, Error>>()?;
+            .collect::<Result<_, RpcError>>()?;
 
         if !raw.is_empty() {
-            return Err(Error::malformed("bytes behind an import"));
+            return Err(RpcError::malformed("bytes behind an import"));
         }
         Ok(Self { changes, revision, is_last })
     }
@@ -220,9 +220,9 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`], or [`RpcError::InvalidArgument`] for unordered
-    /// changes, inconsistent metadata or a revision above 2^62.
-    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    /// [`RpcError::EmptyKey`], [`RpcError::TooLarge`], or [`RpcError::InvalidArgument`] for
+    /// unordered changes, inconsistent metadata or a revision above 2^62.
+    pub fn validate(&self, limits: &Limits) -> Result<(), RpcError> {
         if self.revision.get() > MAX_REVISION {
             return Err(invalid(format!(
                 "revision {} is above the limit of {MAX_REVISION}, and would leave too few for \
@@ -268,16 +268,16 @@ impl<'a> Import<'a> {
 }
 
 /// Removes this many bytes from the front of `raw`, and returns them.
-fn take<'a>(raw: &mut &'a [u8], bytes: u32) -> Result<&'a [u8], Error> {
+fn take<'a>(raw: &mut &'a [u8], bytes: u32) -> Result<&'a [u8], RpcError> {
     let Some((taken, rest)) = raw.split_at_checked(bytes as usize) else {
-        return Err(Error::malformed("a truncated import"));
+        return Err(RpcError::malformed("a truncated import"));
     };
     *raw = rest;
     Ok(taken)
 }
 
-fn invalid(reason: impl Into<String>) -> Error {
-    RpcError::invalid(reason).into()
+fn invalid(reason: impl Into<String>) -> RpcError {
+    RpcError::invalid(reason)
 }
 
 fn length(bytes: &[u8]) -> u32 {

@@ -81,7 +81,6 @@ pub enum Stage {
 
 /// A pair of CAs: one for nodes and one for clients. The order of the fields is the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Authority {
     /// A random word, with which the names of both certificates end.
     pub id: String,
@@ -102,7 +101,6 @@ impl Authority {
 
 /// What the cluster stores of a join token. The order of the fields is the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TokenHash {
     /// The SHA-256 hash of its secret.
     pub hash: [u8; 32],
@@ -112,7 +110,6 @@ pub struct TokenHash {
 
 /// A change of the keyring. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum KeyringCommand {
     /// Makes a [new join token](KeyringCall::NewJoinToken) valid.
@@ -305,7 +302,6 @@ impl Keyring {
 
 /// A request about certificates that changes nothing. The order of the variants is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum KeyringCall {
     /// Asks for the stage.
     Status,
@@ -337,7 +333,6 @@ pub enum KeyringReply {
 
 /// The public part of a keyring. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct KeyringStatus {
     /// What the cluster is doing with its authorities.
     pub stage: Stage,
@@ -351,7 +346,6 @@ pub struct KeyringStatus {
 
 /// Everything that a user needs to connect. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct UserCertificate {
     /// The certificate and its private key, in PEM.
     pub identity: Secret,

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use crate::error::{Error, LimitKind, RpcError};
+use crate::error::{LimitKind, RpcError};
 use crate::ids::LeaseId;
 use crate::reply::Bytes;
 
@@ -19,7 +19,6 @@ pub const MAX_TTL_MILLIS: u64 = 9_000_000_000_000;
 
 /// A write that changes leases. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum LeaseCommand {
     /// Grants a lease.
     Grant {
@@ -33,7 +32,7 @@ pub enum LeaseCommand {
         /// The leases, at most [`MAX_RENEWALS`].
         ids: Vec<LeaseId>,
     },
-    /// Revokes a lease and deletes its keys, or fails with [`Error::LeaseNotFound`].
+    /// Revokes a lease and deletes its keys, or fails with [`RpcError::LeaseNotFound`].
     Revoke {
         /// The lease.
         id: LeaseId,
@@ -45,8 +44,8 @@ impl LeaseCommand {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] above 1 MiB, far beyond [`MAX_RENEWALS`]. `out` is unchanged.
-    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    /// [`RpcError::Malformed`] above 1 MiB, far beyond [`MAX_RENEWALS`]. `out` is unchanged.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         let start = out.len();
         codec::encode(out, &(FORMAT, self)).map_err(|error| {
             out.truncate(start);
@@ -58,11 +57,11 @@ impl LeaseCommand {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
+    /// [`RpcError::Malformed`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, RpcError> {
         match bytes.split_first() {
             Some((&FORMAT, bytes)) => Ok(codec::decode_all(bytes)?),
-            _ => Err(Error::malformed("a change of leases in an unknown format")),
+            _ => Err(RpcError::malformed("a change of leases in an unknown format")),
         }
     }
 
@@ -71,14 +70,14 @@ impl LeaseCommand {
     /// # Errors
     ///
     /// [`RpcError::ZeroLeaseId`], or an exceeded [`MAX_RENEWALS`] or [`MAX_TTL_MILLIS`].
-    pub fn validate(&self) -> Result<(), Error> {
+    pub fn validate(&self) -> Result<(), RpcError> {
         match self {
-            Self::Grant { id: Some(id), .. } if id.get() == 0 => Err(RpcError::ZeroLeaseId.into()),
+            Self::Grant { id: Some(id), .. } if id.get() == 0 => Err(RpcError::ZeroLeaseId),
             Self::Grant { ttl_millis, .. } if *ttl_millis > MAX_TTL_MILLIS => {
-                Err(LimitKind::LeaseTtl.exceeded(ttl_millis / 1000, MAX_TTL_MILLIS / 1000).into())
+                Err(LimitKind::LeaseTtl.exceeded(ttl_millis / 1000, MAX_TTL_MILLIS / 1000))
             }
             Self::Renew { ids } if ids.len() > MAX_RENEWALS => {
-                Err(LimitKind::Renewals.exceeded(ids.len() as u64, MAX_RENEWALS as u64).into())
+                Err(LimitKind::Renewals.exceeded(ids.len() as u64, MAX_RENEWALS as u64))
             }
             _ => Ok(()),
         }
@@ -101,7 +100,7 @@ pub enum LeaseQuery {
         /// The last lease of the previous reply. `None` starts from the beginning.
         after: Option<LeaseId>,
     },
-    /// Lists leases in ID order, with their expiry times. Since protocol version 6.
+    /// Lists leases in ID order, with their expiry times.
     Expiries {
         /// The last lease of the previous reply. `None` starts from the beginning.
         after: Option<LeaseId>,

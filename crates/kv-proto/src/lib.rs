@@ -12,6 +12,7 @@
 //! | [`auth`], [`keyring`] | users, roles and permissions; certificate authorities |
 //! | [`log_command`] | what the Raft log holds; `levels` has the table of feature levels |
 //! | [`ids`], [`limits`], [`exit`] | revisions and lease IDs, size limits, exit codes |
+//! | [`old_data`] | the form of errors that old outcomes and digests contain |
 //!
 //! One rule shapes every format here: **the codec of `wire` encodes the metadata, and the raw keys
 //! and values follow.** A write request contains exactly the bytes of the [`Command`], so a server
@@ -19,6 +20,8 @@
 //!
 //! Node IDs, cluster IDs, terms and log indexes belong to Raft. Here they are only for display, so
 //! they are plain `u64`. [`Revision`] and [`LeaseId`] belong to the data model and have types.
+//!
+//! **This API is unstable**, apart from the types that `kv-client` exports at its root.
 //!
 //! What this crate does not do: it opens no socket, knows no Raft, and stores nothing.
 
@@ -31,7 +34,6 @@ pub mod auth;
 mod caller;
 pub mod certificates;
 pub mod command;
-mod compat;
 pub mod error;
 pub mod exit;
 pub mod hello;
@@ -45,6 +47,7 @@ pub mod limits;
 pub mod log_command;
 pub mod log_feed;
 pub mod members;
+pub mod old_data;
 pub mod profile;
 pub mod quota;
 pub mod range;
@@ -65,12 +68,10 @@ pub use admin::{AdminCall, AdminReply};
 pub use alarms::{AlarmCommand, Alarms};
 pub use caller::{Caller, Origin, Principal, Proof, Source};
 pub use command::{Command, Compact, Delete, LeaseChange, Put};
-pub use compat::*;
-pub use error::{Error, Feature, LimitKind, Outcome, Part, RpcError};
+pub use error::{Feature, LimitKind, Outcome, Part, RpcError};
 pub use exit::ExitCode;
 pub use hello::{
-    ACTIVITY_SINCE_VERSION, ClientHello, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION,
-    PROTOCOL_VERSION, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
+    ClientHello, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, ServerHello, Welcome,
 };
 pub use ids::{LeaseId, Revision};
 pub use import::{Import, ImportedChange, ImportedPut};

@@ -2,13 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, Part};
+use crate::error::{Part, RpcError};
 use crate::settings::{ClusterSettings, Setting};
 use crate::transaction::MAX_STEPS;
 
-/// An upper bound on the frame body of a request, in bytes, regardless of the handshake. Up to
-/// protocol version 7, the bound also applies to a response.
+/// An upper bound on the frame body of a request, in bytes, regardless of the handshake.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
+
+/// An upper bound on the frame body of a response, in bytes. The largest one is an event with two
+/// values of 10 MiB, behind a batch of other events.
+pub const MAX_RESPONSE_FRAME_BYTES: usize = 24 << 20;
 
 /// The default and the minimum of [`Setting::MaxRequestBytes`]. etcd has the same default.
 pub const DEFAULT_REQUEST_BYTES: u32 = 3 << 19;
@@ -77,7 +80,7 @@ impl Limits {
     /// As [`of`](Self::of), for the values of `max-request-bytes` and `max-txn-ops`.
     #[inline]
     pub fn of_values(request_bytes: u64, txn_ops: u64) -> Self {
-        // A leader of 0.2.0 or earlier does not know `max-request-bytes`, and stores it unchecked.
+        // Releases up to 0.2.0 stored any value for `max-request-bytes`.
         let narrow = |value| u32::try_from(value).unwrap_or(u32::MAX);
         let bytes = narrow(request_bytes).clamp(DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES);
         let steps = LISTS_PER_TXN * narrow(txn_ops).min(HIGHEST_TXN_OPS);
@@ -106,16 +109,6 @@ impl Limits {
         self.max_request_bytes > DEFAULT_REQUEST_BYTES
     }
 
-    /// Returns the largest frame body that a server with these limits sends up to protocol version
-    /// 7, in bytes, capped at [`MAX_FRAME_BYTES`].
-    /// [`Welcome::max_response_frame_bytes`](crate::Welcome::max_response_frame_bytes) covers every
-    /// version.
-    pub fn max_response_frame_bytes(&self) -> usize {
-        let largest_pair = self.max_key_bytes as usize + self.max_value_bytes as usize;
-        let raw = (self.max_reply_bytes as usize).max(largest_pair);
-        raw.saturating_add(wire::codec::MAX_METADATA_BYTES).min(MAX_FRAME_BYTES)
-    }
-
     /// Returns the limits for imports and writes with a write ID: a value may fill the whole
     /// request, as in etcd. Other writes may reach a replica that would reject such a value.
     #[must_use]
@@ -132,30 +125,30 @@ impl Limits {
     }
 
     /// Checks a key to store, or the first key of a range.
-    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), RpcError> {
         if key.is_empty() {
-            return Err(Error::EmptyKey);
+            return Err(RpcError::EmptyKey);
         }
         check_size(Part::Key, key.len(), self.max_key_bytes)
     }
 
     /// Checks the end of a range. It may be one byte longer than the longest key, to be the
     /// successor of that key.
-    pub(crate) fn check_range_end(&self, range_end: &[u8]) -> Result<(), Error> {
+    pub(crate) fn check_range_end(&self, range_end: &[u8]) -> Result<(), RpcError> {
         let limit = self.max_key_bytes.saturating_add(1);
         check_size(Part::RangeEnd, range_end.len(), limit)
     }
 
-    pub(crate) fn check_value(&self, value: &[u8]) -> Result<(), Error> {
+    pub(crate) fn check_value(&self, value: &[u8]) -> Result<(), RpcError> {
         check_size(Part::Value, value.len(), self.max_value_bytes)
     }
 }
 
-fn check_size(part: Part, size_bytes: usize, limit_bytes: u32) -> Result<(), Error> {
+fn check_size(part: Part, size_bytes: usize, limit_bytes: u32) -> Result<(), RpcError> {
     if size_bytes <= limit_bytes as usize {
         return Ok(());
     }
-    Err(Error::TooLarge {
+    Err(RpcError::TooLarge {
         part,
         size_bytes: size_bytes as u64,
         limit_bytes: u64::from(limit_bytes),
@@ -172,11 +165,5 @@ mod tests {
         let pair = limits.max_key_bytes + limits.max_value_bytes;
         assert!(pair + 64 <= limits.max_request_bytes);
         assert!(pair <= limits.max_reply_bytes);
-    }
-
-    #[test]
-    fn a_server_that_claims_huge_limits_is_not_believed() {
-        let limits = Limits { max_reply_bytes: u32::MAX, ..Limits::default() };
-        assert_eq!(limits.max_response_frame_bytes(), MAX_FRAME_BYTES);
     }
 }

@@ -26,7 +26,7 @@ use crate::alarms::AlarmCommand;
 use crate::auth::AuthCommand;
 use crate::caller::{Origin, Principal, Proof, Source};
 use crate::command::Command;
-use crate::error::Error;
+use crate::error::RpcError;
 use crate::ids::Revision;
 use crate::keyring::KeyringCommand;
 use crate::levels::{
@@ -61,7 +61,6 @@ const PROVEN_ORIGIN_PREFIX: [u8; 9] = [ENVELOPE, 6, 0, 0, 0, 9, 0, 0, 0];
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum LogCommand<'a> {
     /// A client write.
     Write(Write<'a>),
@@ -75,7 +74,6 @@ pub enum LogCommand<'a> {
 
 /// A command that the cluster issues itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum ClusterCommand {
     /// Raises the feature level to one that every member supports. Never lowers it.
     RaiseFeatureLevel(u32),
@@ -182,7 +180,7 @@ pub enum LogCommandError {
     NeedsLevel(u32),
     /// The command is invalid. Every node that supports its feature level rejects it.
     #[error("{0}")]
-    Refused(Error),
+    Refused(RpcError),
 }
 
 impl<'a> LogCommand<'a> {
@@ -242,7 +240,7 @@ impl<'a> LogCommand<'a> {
             return Err(LogCommandError::NeedsLevel(level));
         }
 
-        let (kind, write) = codec::decode(body).map_err(Error::from)?;
+        let (kind, write) = codec::decode(body).map_err(RpcError::from)?;
         let command = match (kind, write) {
             (Kind::RaiseFeatureLevel(level), []) => ClusterCommand::RaiseFeatureLevel(level),
             (Kind::BeginTimeline { id, revision }, []) => {
@@ -289,7 +287,7 @@ impl Write<'_> {
     /// # Errors
     ///
     /// Returns codec errors, which no current write causes.
-    pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), RpcError> {
         let level = self.feature_level();
         // Nodes of level 0 read writes of level 0 without an envelope.
         if level > 0 {
@@ -353,7 +351,7 @@ impl WriteId {
     /// # Errors
     ///
     /// Returns codec errors, which no write ID causes.
-    pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), RpcError> {
         out.reserve(WRITE_ID_PREFIX.len() + Self::BYTES + bytes.len());
         put_envelope(WRITE_ID_LEVEL, &Kind::Write { attributes: HAS_WRITE_ID }, out)?;
         codec::encode(out, self)?;
@@ -377,7 +375,7 @@ impl WriteId {
     /// # Errors
     ///
     /// Returns codec errors, which no write ID causes.
-    pub fn encode_question(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn encode_question(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         put_envelope(WRITE_ID_LEVEL, &Kind::Outcome(*self), out)
     }
 }
@@ -416,7 +414,7 @@ impl ClusterCommand {
     /// # Errors
     ///
     /// Returns codec errors, which no current command causes.
-    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         let kind = match self.clone() {
             Self::Settings(change) => Kind::Settings(change),
             Self::RaiseFeatureLevel(level) => Kind::RaiseFeatureLevel(level),
@@ -501,18 +499,18 @@ fn envelope_level(bytes: &[u8]) -> u32 {
     }
 }
 
-fn put_envelope(level: u32, kind: &Kind, out: &mut Vec<u8>) -> Result<(), Error> {
+fn put_envelope(level: u32, kind: &Kind, out: &mut Vec<u8>) -> Result<(), RpcError> {
     out.push(ENVELOPE);
     out.extend_from_slice(&level.to_le_bytes());
     Ok(codec::encode(out, kind)?)
 }
 
 fn malformed() -> LogCommandError {
-    Error::malformed("an envelope in the log holds no command").into()
+    RpcError::malformed("an envelope in the log holds no command").into()
 }
 
-impl From<Error> for LogCommandError {
-    fn from(error: Error) -> Self {
+impl From<RpcError> for LogCommandError {
+    fn from(error: RpcError) -> Self {
         Self::Refused(error)
     }
 }
@@ -619,7 +617,7 @@ mod tests {
 
     fn is_malformed(bytes: &[u8]) -> bool {
         let decoded = LogCommand::decode(bytes);
-        matches!(decoded, Err(LogCommandError::Refused(Error::Malformed { .. })))
+        matches!(decoded, Err(LogCommandError::Refused(RpcError::Malformed { .. })))
     }
 
     #[test]

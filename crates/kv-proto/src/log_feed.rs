@@ -1,4 +1,4 @@
-//! Reads of the committed log, for continuous backups. Since protocol version 7.
+//! Reads of the committed log, for continuous backups.
 //!
 //! The state is a function of the log, so a backup and the entries after it reproduce every later
 //! state. The keys that sign tokens and certificates are left out of the entries.
@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::error::RpcError;
 use crate::range::Consistency;
 use crate::reply::StateDigest;
-
-/// The first protocol version with [`LogCall::problem`].
-pub const PROBLEM_SINCE_VERSION: u16 = 8;
 
 /// Requests entries that a node has applied. It requires the role `root`. The order of the fields
 /// is the wire format.
@@ -26,7 +23,7 @@ pub struct LogCall {
     /// The progress of the caller's archive, for the node's log retention and metrics.
     pub archived: Option<Archived>,
     /// What fails in the caller's archive, for the node's metrics. A call with a problem is a
-    /// separate kind of request, which needs [`PROBLEM_SINCE_VERSION`].
+    /// separate kind of request.
     #[serde(skip)]
     pub problem: Option<ArchiveProblem>,
 }
@@ -167,7 +164,6 @@ pub struct LogEntry<'a> {
 
 /// The content of a [`LogEntry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum EntryContent<'a> {
     /// Nothing: it is the first entry of a leader.
     Noop,

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, RpcError};
+use crate::error::RpcError;
 use crate::table;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum MemberCommand {
     /// Adds a member.
     Add {
@@ -100,8 +99,8 @@ impl MemberRecords {
     /// # Errors
     ///
     /// Fails, and changes nothing, if the command conflicts with the records.
-    pub fn apply(&mut self, command: MemberCommand) -> Result<(), Error> {
-        let reject = |reason: String| Err(RpcError::invalid(reason).into());
+    pub fn apply(&mut self, command: MemberCommand) -> Result<(), RpcError> {
+        let reject = |reason: String| Err(RpcError::invalid(reason));
 
         match command {
             MemberCommand::Add { id, raft_address, client_address, role } => {
@@ -155,7 +154,7 @@ impl MemberRecords {
     /// # Errors
     ///
     /// Fails if the records exceed the codec's limit, which allows several thousand.
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, RpcError> {
         table::encode(self)
     }
 

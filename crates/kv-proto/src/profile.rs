@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::error::RpcError;
 use crate::table;
 
 /// The name and the URLs of a member. The order of the fields is the wire format.
@@ -39,7 +39,7 @@ impl MemberProfiles {
     /// # Errors
     ///
     /// Fails if they exceed the codec's limit.
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, RpcError> {
         table::encode(self)
     }
 

@@ -1,4 +1,4 @@
-//! Quotas by prefix. Since feature level 9 and protocol version 10.
+//! Quotas by prefix. Since feature level 9.
 //!
 //! An operator sets [rules](QuotaRule). Every node counts the usage of the prefixes that they
 //! limit, and the leader replicates the [state](PrefixState) of each prefix that reaches a limit.
@@ -73,7 +73,6 @@ impl QuotaRule {
 
 /// A change of the rules. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum QuotaCommand {
     /// Adds a rule, or replaces the one with the same prefix.
     Set(QuotaRule),
@@ -84,7 +83,6 @@ pub enum QuotaCommand {
 /// How far a prefix is beyond its size limit. It closes in steps, because Kubernetes deletes an
 /// object by first updating it. The order of the variants is the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Fullness {
     /// Below the limit.
     #[default]
@@ -179,20 +177,6 @@ impl QuotaUnit {
     pub fn reached(self, prefix: &[u8], limit: u64) -> RpcError {
         let prefix = prefix.escape_ascii().to_string();
         RpcError::QuotaExceeded(Box::new(FullPrefix { prefix, limit, unit: self }))
-    }
-}
-
-impl FullPrefix {
-    /// The reverse of `to_string`, for the released error type, which can hold only the text.
-    pub(crate) fn recognize(text: &str) -> Option<Self> {
-        let (_, rest) = text.split_once('"')?;
-        let (prefix, rest) = rest.rsplit_once('"')?;
-        let limit = rest.split(' ').find_map(|word| word.parse().ok())?;
-
-        let units = [QuotaUnit::Bytes, QuotaUnit::Keys, QuotaUnit::Children];
-        let mut candidates =
-            units.into_iter().map(|unit| Self { prefix: prefix.into(), limit, unit });
-        candidates.find(|candidate| candidate.to_string() == text)
     }
 }
 

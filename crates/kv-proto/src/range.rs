@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, RpcError};
+use crate::error::RpcError;
 use crate::ids::Revision;
 use crate::limits::Limits;
 use crate::span::{Span, TO_THE_END, prefix_end};
@@ -100,8 +100,8 @@ impl Range {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`].
-    pub fn span(&self) -> Result<Span<'_>, Error> {
+    /// [`RpcError::EmptyKey`].
+    pub fn span(&self) -> Result<Span<'_>, RpcError> {
         Span::parse(&self.key, &self.range_end)
     }
 
@@ -109,12 +109,12 @@ impl Range {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`] or [`RpcError::ZeroLimit`].
-    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    /// [`RpcError::EmptyKey`], [`RpcError::TooLarge`] or [`RpcError::ZeroLimit`].
+    pub fn validate(&self, limits: &Limits) -> Result<(), RpcError> {
         limits.check_key(&self.key)?;
         limits.check_range_end(&self.range_end)?;
         if self.options.limit == Some(0) {
-            return Err(RpcError::ZeroLimit.into());
+            return Err(RpcError::ZeroLimit);
         }
         Ok(())
     }

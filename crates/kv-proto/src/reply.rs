@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::AdminReply;
-pub use crate::compat::messages::reply::*;
 use crate::ids::{LeaseId, Revision};
 use crate::lease::LeaseReply;
 use crate::log_feed::LogReply;
@@ -30,8 +29,7 @@ pub enum RpcReply {
     Transaction(TransactionReply),
     /// The result of a compaction.
     Compact(CompactReply),
-    /// A change of the members or the settings, or an import, was applied. Servers before protocol
-    /// version 6 send [`Compact`](Self::Compact) instead.
+    /// A change of the members or the settings, or an import, was applied.
     Applied,
     /// The result of a lease command or query.
     Lease(LeaseReply),
@@ -200,24 +198,12 @@ pub struct NodeStatus {
     pub state_digest: u64,
     /// The software version.
     pub version: String,
-    /// The disk state. Sent only if unhealthy, in a separate reply kind, since protocol version 2.
+    /// The disk state. Sent only if unhealthy, in a separate reply kind.
     #[serde(skip)]
     pub disk: DiskState,
-    /// Outgoing snapshots, by node ID. Sent only if any, in a separate reply kind, since version 3.
+    /// Outgoing snapshots, by node ID. Sent only if any, in a separate reply kind.
     #[serde(skip)]
     pub sending: Vec<Sending>,
-}
-
-impl NodeStatus {
-    /// Removes what a client of this protocol version cannot decode.
-    pub(crate) fn restrict_to(&mut self, version: u16) {
-        if version < 2 {
-            self.disk = DiskState::Fine;
-        }
-        if version < 3 {
-            self.sending.clear();
-        }
-    }
 }
 
 /// Progress of a snapshot transfer to a node that needs entries which are no longer in the log.

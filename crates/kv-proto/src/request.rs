@@ -6,7 +6,6 @@ use wire::frame::{HEADER_BYTES, write_frame};
 
 use crate::admin::AdminCall;
 use crate::auth::AuthCall;
-pub use crate::compat::messages::request::*;
 use crate::error::RpcError;
 use crate::lease::LeaseQuery;
 use crate::log_feed::{ArchiveProblem, LogCall};
@@ -29,7 +28,6 @@ pub struct RpcRequest<'a> {
 
 /// An operation that a client can request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Rpc<'a> {
     /// An encoded [`Write`](crate::Write), or a change of the members or the settings.
     Write(&'a [u8]),
@@ -61,11 +59,11 @@ pub enum Rpc<'a> {
     Admin(AdminCall),
     /// Executes an encoded [`Command`](crate::Command), and returns the timing of each stage.
     Trace(&'a [u8]),
-    /// Wraps another request. Since protocol version 6.
+    /// Wraps another request.
     Forward(Forward<'a>),
-    /// Logs in, or reads users and roles. Since protocol version 6.
+    /// Logs in, or reads users and roles.
     Auth(Box<AuthCall>),
-    /// Reads committed entries of the log. Since protocol version 7.
+    /// Reads committed entries of the log.
     Log(Box<LogCall>),
 }
 
@@ -132,7 +130,7 @@ enum Kind {
     WriteOnce(WriteId),
 }
 
-/// The kinds since protocol version 5.
+/// The kinds that are not on the hot path.
 #[derive(Serialize, Deserialize)]
 enum ExtendedKind {
     /// Raw bytes: the key, then the range end.

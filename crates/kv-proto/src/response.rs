@@ -8,9 +8,7 @@ use wire::codec::{self, CodecError};
 use wire::frame::{write_frame, write_frame_of};
 
 use crate::admin::AdminReply;
-pub use crate::compat::messages::response::*;
 use crate::error::RpcError;
-use crate::hello::TYPED_ERRORS_SINCE_VERSION;
 use crate::ids::{LeaseId, Revision};
 use crate::lease::{self, LeaseReply};
 use crate::log_feed::LogReply;
@@ -206,25 +204,6 @@ impl RpcResponse {
         }
     }
 
-    /// Converts the response to a form that a client of this protocol version can decode.
-    #[must_use]
-    #[inline]
-    pub fn for_version(mut self, version: u16) -> Self {
-        match &mut self {
-            Self::Failed { error, .. } | Self::Closing { error } => {
-                *error = error.clone().for_version(version);
-            }
-            _ if version >= TYPED_ERRORS_SINCE_VERSION => {}
-            Self::Done { reply: RpcReply::Status(status), .. } => status.node.restrict_to(version),
-            Self::Done { reply: reply @ RpcReply::Applied, .. } => {
-                *reply = RpcReply::Compact(CompactReply::default());
-            }
-            // A client sends only requests whose other replies it knows.
-            Self::Done { .. } => {}
-        }
-        self
-    }
-
     /// Appends the frame to `out`.
     ///
     /// # Errors
@@ -261,8 +240,8 @@ impl RpcResponse {
         let done = |id, header, reply| Self::Done { id, header, reply };
         let response = match meta {
             Meta::Done { id, header, body } => done(id, header, raw.reply(body)?),
-            Meta::Failed { id, error } => Self::Failed { id, error: error.into_owned().typed() },
-            Meta::Closing { error } => Self::Closing { error: error.into_owned().typed() },
+            Meta::Failed { id, error } => Self::Failed { id, error: error.into_owned() },
+            Meta::Closing { error } => Self::Closing { error: error.into_owned() },
             Meta::Transaction { id, header, replies } => {
                 let mut replies = replies.into_iter();
                 match raw.operation(&mut replies, 0)? {
@@ -347,7 +326,7 @@ fn range_body<'a>(range: &'a RangeReply, raw: &mut Vec<&'a [u8]>) -> Body<'a> {
     }
 }
 
-/// Returns the oldest variant that can express the status, so that old clients can decode it.
+/// Returns the shortest variant that can express the status. The decoder rejects the others.
 fn status_body(status: &StatusReply) -> Body<'_> {
     match (&*status.node.sending, status.node.disk) {
         ([], DiskState::Fine) => Body::Status(Cow::Borrowed(status)),

@@ -67,7 +67,6 @@ pub enum Attempt<'a> {
 
 /// What the driver does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Decision {
     /// Return the result of this attempt.
     Return,

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::error::RpcError;
 use crate::limits::{DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 use crate::table;
 
@@ -293,7 +293,7 @@ impl ClusterSettings {
     /// # Errors
     ///
     /// Returns codec errors, which cannot occur with at most 256 settings.
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, RpcError> {
         table::encode(self)
     }
 

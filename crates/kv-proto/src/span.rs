@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use crate::error::Error;
+use crate::error::RpcError;
 
 /// The range end that means "to the end of the key space".
 pub const TO_THE_END: &[u8] = b"\0";
@@ -27,10 +27,11 @@ impl<'a> Span<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`] if `key` is empty. To select every key, start at `\0`, the smallest key.
-    pub fn parse(key: &'a [u8], range_end: &'a [u8]) -> Result<Self, Error> {
+    /// [`RpcError::EmptyKey`] if `key` is empty. To select every key, start at `\0`, the smallest
+    /// key.
+    pub fn parse(key: &'a [u8], range_end: &'a [u8]) -> Result<Self, RpcError> {
         match (key, range_end) {
-            ([], _) => Err(Error::EmptyKey),
+            ([], _) => Err(RpcError::EmptyKey),
             (key, []) => Ok(Self::One(key)),
             (key, TO_THE_END) => Ok(Self::From(key)),
             (key, end) => Ok(Self::Between(key, end.max(key))),
@@ -86,7 +87,7 @@ mod tests {
         assert_eq!(Span::parse(b"a", b"c"), Ok(Span::Between(b"a", b"c")));
         assert_eq!(Span::parse(b"a", b"\0"), Ok(Span::From(b"a")));
         assert_eq!(Span::parse(b"\0", b"\0"), Ok(Span::From(b"\0")));
-        assert_eq!(Span::parse(b"", b"\0"), Err(Error::EmptyKey));
+        assert_eq!(Span::parse(b"", b"\0"), Err(RpcError::EmptyKey));
     }
 
     #[test]

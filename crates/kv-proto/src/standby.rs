@@ -23,7 +23,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::auth::AuthCommand;
-use crate::error::Error;
+use crate::error::RpcError;
 use crate::ids::{LeaseId, Revision};
 use crate::table;
 
@@ -67,7 +67,6 @@ impl StandbyCommand {
 /// `part` is the number of staged parts that precede the changes of the command. Part 0 discards
 /// what was staged before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Step {
     /// Makes a cluster that has never been written to a standby, which is
@@ -166,8 +165,8 @@ impl Standby {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] above 1 MiB.
-    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+    /// [`RpcError::Malformed`] above 1 MiB.
+    pub fn encode(&self) -> Result<Vec<u8>, RpcError> {
         table::encode(self)
     }
 
@@ -179,7 +178,6 @@ impl Standby {
 
 /// How far a standby is on its way to serving. The order of the variants is the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Phase {
     /// The source serves the applications.
     #[default]

@@ -4,9 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wire::codec;
 
-use crate::error::Error;
+use crate::error::RpcError;
 
-pub(crate) fn encode<T: Serialize + Default + PartialEq>(table: &T) -> Result<Vec<u8>, Error> {
+pub(crate) fn encode<T: Serialize + Default + PartialEq>(table: &T) -> Result<Vec<u8>, RpcError> {
     let mut bytes = Vec::new();
     if *table != T::default() {
         codec::encode(&mut bytes, table)?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use crate::command::{Command, Delete, LeaseChange, Put};
-use crate::error::{Error, LimitKind, RpcError};
+use crate::error::{LimitKind, RpcError};
 use crate::ids::{LeaseId, Revision};
 use crate::levels::{DEEP_LEVEL, HISTORY_LEVEL, TRANSACTION_LEVEL};
 use crate::limits::{HIGHEST_STEPS, Limits};
@@ -338,7 +338,7 @@ impl<'a> Transaction<'a> {
     /// # Errors
     ///
     /// [`RpcError::LimitExceeded`] for more steps than any server allows. `out` is unchanged.
-    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         let mut steps = Vec::new();
         let mut raw = Vec::new();
         self.write_steps(&mut steps, &mut raw);
@@ -421,10 +421,10 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`], or [`RpcError::LimitExceeded`] if it exceeds [`MAX_DEPTH`].
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
+    /// [`RpcError::Malformed`], or [`RpcError::LimitExceeded`] if it exceeds [`MAX_DEPTH`].
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, RpcError> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
-            return Err(Error::malformed("a transaction in an unknown format"));
+            return Err(RpcError::malformed("a transaction in an unknown format"));
         };
 
         let (steps, raw) = decode_steps(bytes)?;
@@ -433,12 +433,12 @@ impl<'a> Transaction<'a> {
             Some(Step::Transaction { compare, then, otherwise }) => {
                 reader.transaction([compare, then, otherwise], 1)?
             }
-            _ => return Err(Error::malformed("a transaction that begins with something else")),
+            _ => return Err(RpcError::malformed("a transaction that begins with something else")),
         };
 
         match (reader.steps.next(), reader.raw) {
             (None, []) => Ok(transaction),
-            _ => Err(Error::malformed("bytes behind a transaction")),
+            _ => Err(RpcError::malformed("bytes behind a transaction")),
         }
     }
 
@@ -446,15 +446,15 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`], [`Error::TooLarge`], [`RpcError::LimitExceeded`] for too many steps, or
-    /// [`RpcError::DuplicateKey`] if one branch changes a key twice.
-    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    /// [`RpcError::EmptyKey`], [`RpcError::TooLarge`], [`RpcError::LimitExceeded`] for too many
+    /// steps, or [`RpcError::DuplicateKey`] if one branch changes a key twice.
+    pub fn validate(&self, limits: &Limits) -> Result<(), RpcError> {
         let mut steps = 0;
         self.check_steps(limits, 1, &mut steps)?;
 
         let max_steps = limits.max_txn_steps();
         if steps > max_steps {
-            return Err(LimitKind::TxnSteps.exceeded(steps as u64, max_steps as u64).into());
+            return Err(LimitKind::TxnSteps.exceeded(steps as u64, max_steps as u64));
         }
         self.check_duplicates()
     }
@@ -465,15 +465,15 @@ impl<'a> Transaction<'a> {
     /// # Errors
     ///
     /// [`RpcError::LimitExceeded`] with the count and the limit.
-    pub fn check_operations(&self, limit: u64) -> Result<(), Error> {
+    pub fn check_operations(&self, limit: u64) -> Result<(), RpcError> {
         let count = self.compare.len();
         if count as u64 > limit {
-            return Err(LimitKind::TxnComparisons.exceeded(count as u64, limit).into());
+            return Err(LimitKind::TxnComparisons.exceeded(count as u64, limit));
         }
 
         let count = self.then.len().max(self.otherwise.len());
         if count as u64 > limit {
-            return Err(LimitKind::TxnOperations.exceeded(count as u64, limit).into());
+            return Err(LimitKind::TxnOperations.exceeded(count as u64, limit));
         }
 
         self.then.iter().chain(&self.otherwise).try_for_each(|operation| match operation {
@@ -518,8 +518,8 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`RpcError::DuplicateKey`] or [`Error::EmptyKey`].
-    pub fn check_duplicates(&self) -> Result<(), Error> {
+    /// [`RpcError::DuplicateKey`] or [`RpcError::EmptyKey`].
+    pub fn check_duplicates(&self) -> Result<(), RpcError> {
         self.check_writes().map(|_| ())
     }
 
@@ -561,9 +561,14 @@ impl<'a> Transaction<'a> {
     }
 
     /// Checks each comparison and operation by itself, and adds their number to `steps`.
-    fn check_steps(&self, limits: &Limits, depth: usize, steps: &mut usize) -> Result<(), Error> {
+    fn check_steps(
+        &self,
+        limits: &Limits,
+        depth: usize,
+        steps: &mut usize,
+    ) -> Result<(), RpcError> {
         if depth > MAX_DEPTH {
-            return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64).into());
+            return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64));
         }
         *steps += self.compare.len() + self.then.len() + self.otherwise.len();
 
@@ -588,13 +593,13 @@ impl<'a> Transaction<'a> {
 
     /// Checks that no branch changes a key twice, and returns all keys that the branches may
     /// change.
-    fn check_writes(&self) -> Result<Vec<Written<'_>>, Error> {
+    fn check_writes(&self) -> Result<Vec<Written<'_>>, RpcError> {
         let mut written = Self::written_by(&self.then)?;
         written.extend(Self::written_by(&self.otherwise)?);
         Ok(written)
     }
 
-    fn written_by<'s>(branch: &'s [Operation<'a>]) -> Result<Vec<Written<'s>>, Error> {
+    fn written_by<'s>(branch: &'s [Operation<'a>]) -> Result<Vec<Written<'s>>, RpcError> {
         let mut written = Vec::new();
         for (position, operation) in branch.iter().enumerate() {
             match operation {
@@ -620,11 +625,11 @@ impl<'a> Transaction<'a> {
 
 /// Writes the format byte and the codec's layout of a sequence. Each step is encoded separately,
 /// because all steps together can exceed the codec's limit.
-fn encode_steps(steps: &[Step], out: &mut Vec<u8>) -> Result<(), Error> {
+fn encode_steps(steps: &[Step], out: &mut Vec<u8>) -> Result<(), RpcError> {
     // The first step is the transaction itself, which no limit counts.
     let count = steps.len() - 1;
     if count > HIGHEST_STEPS {
-        return Err(LimitKind::TxnSteps.exceeded(count as u64, HIGHEST_STEPS as u64).into());
+        return Err(LimitKind::TxnSteps.exceeded(count as u64, HIGHEST_STEPS as u64));
     }
 
     out.push(FORMAT);
@@ -633,10 +638,10 @@ fn encode_steps(steps: &[Step], out: &mut Vec<u8>) -> Result<(), Error> {
 }
 
 /// Returns the steps at the beginning of `bytes`, and the raw bytes behind them.
-fn decode_steps(bytes: &[u8]) -> Result<(Vec<Step>, &[u8]), Error> {
+fn decode_steps(bytes: &[u8]) -> Result<(Vec<Step>, &[u8]), RpcError> {
     let (count, mut rest): (usize, _) = codec::decode(bytes)?;
     if count > HIGHEST_STEPS + 1 {
-        return Err(Error::malformed("a transaction with more steps than any server allows"));
+        return Err(RpcError::malformed("a transaction with more steps than any server allows"));
     }
 
     // The count may be wrong, so it reserves only as much memory as an ordinary transaction needs.
@@ -722,7 +727,7 @@ impl<'a> FurthestDeletes<'a> {
 }
 
 /// Checks that no key is put by one operation and changed by another one. Deletes may overlap.
-fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
+fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), RpcError> {
     // In this order, a put follows every delete that begins at or before its key.
     written.sort_unstable_by_key(|it| (it.first, it.is_put, it.position));
 
@@ -737,7 +742,7 @@ fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
         let is_put_twice = last_put
             .is_some_and(|last| last.first == change.first && last.position != change.position);
         if is_put_twice || deletes.conflict_with(change) {
-            return Err(duplicate_key(change.first).into());
+            return Err(duplicate_key(change.first));
         }
         last_put = Some(*change);
     }
@@ -765,10 +770,10 @@ struct StepReader<'a> {
 }
 
 impl<'a> StepReader<'a> {
-    fn transaction(&mut self, counts: [u32; 3], depth: usize) -> Result<Transaction<'a>, Error> {
+    fn transaction(&mut self, counts: [u32; 3], depth: usize) -> Result<Transaction<'a>, RpcError> {
         // Validation checks the depth too, but too late to keep this recursion within the stack.
         if depth > MAX_DEPTH {
-            return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64).into());
+            return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64));
         }
 
         let [compare, then, otherwise] = counts;
@@ -780,7 +785,7 @@ impl<'a> StepReader<'a> {
         })
     }
 
-    fn compare(&mut self) -> Result<Compare<'a>, Error> {
+    fn compare(&mut self) -> Result<Compare<'a>, RpcError> {
         let Some(Step::Compare { key_bytes, range_end_bytes, operator, target }) =
             self.steps.next()
         else {
@@ -802,7 +807,7 @@ impl<'a> StepReader<'a> {
         })
     }
 
-    fn operation(&mut self, depth: usize) -> Result<Operation<'a>, Error> {
+    fn operation(&mut self, depth: usize) -> Result<Operation<'a>, RpcError> {
         Ok(match self.steps.next() {
             Some(Step::Put { key_bytes, value_bytes, lease, prev }) => Operation::Put(Put {
                 key: self.take(key_bytes)?,
@@ -827,16 +832,16 @@ impl<'a> StepReader<'a> {
         })
     }
 
-    fn take(&mut self, bytes: u32) -> Result<&'a [u8], Error> {
+    fn take(&mut self, bytes: u32) -> Result<&'a [u8], RpcError> {
         let (taken, rest) = self
             .raw
             .split_at_checked(bytes as usize)
-            .ok_or_else(|| Error::malformed("a transaction shorter than its keys and values"))?;
+            .ok_or_else(|| RpcError::malformed("a transaction shorter than its keys and values"))?;
         self.raw = rest;
         Ok(taken)
     }
 }
 
-fn misplaced() -> Error {
-    Error::malformed("a transaction whose steps do not match their counts")
+fn misplaced() -> RpcError {
+    RpcError::malformed("a transaction whose steps do not match their counts")
 }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::error::RpcError;
 use crate::ids::Revision;
 use crate::limits::Limits;
 use crate::range::Range;
@@ -73,8 +73,8 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`].
-    pub fn span(&self) -> Result<Span<'_>, Error> {
+    /// [`RpcError::EmptyKey`].
+    pub fn span(&self) -> Result<Span<'_>, RpcError> {
         Span::parse(&self.key, &self.range_end)
     }
 
@@ -82,8 +82,8 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// [`Error::EmptyKey`] or [`Error::TooLarge`].
-    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    /// [`RpcError::EmptyKey`] or [`RpcError::TooLarge`].
+    pub fn validate(&self, limits: &Limits) -> Result<(), RpcError> {
         limits.check_key(&self.key)?;
         limits.check_range_end(&self.range_end)
     }
@@ -121,7 +121,7 @@ pub enum WatchEnd {
         compacted: Revision,
     },
     /// Another error, such as a shutdown. A new watch may succeed, possibly on another node.
-    Failed(Error),
+    Failed(#[serde(with = "crate::old_data::untyped_field")] RpcError),
 }
 
 /// A change to one key.

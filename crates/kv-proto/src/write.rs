@@ -1,7 +1,7 @@
 //! The writes that a client can request.
 
 use crate::command::Command;
-use crate::error::Error;
+use crate::error::RpcError;
 use crate::import::{self, Import};
 use crate::lease::{self, LeaseCommand};
 use crate::levels::{IMPORT_LEVEL, LEASE_LEVEL};
@@ -10,7 +10,6 @@ use crate::transaction::{self, Transaction};
 
 /// A write: the content of a [`Rpc::Write`](crate::Rpc::Write).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Write<'a> {
     /// A put, a delete or a compaction.
     Command(Command<'a>),
@@ -28,7 +27,7 @@ impl<'a> Write<'a> {
     /// # Errors
     ///
     /// Same as `decode` of [`Command`], [`Transaction`], [`LeaseCommand`] or [`Import`].
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, RpcError> {
         match bytes.first() {
             Some(&(transaction::FORMAT | lease::FORMAT | import::FORMAT)) => {
                 Self::decode_other(bytes)
@@ -39,7 +38,7 @@ impl<'a> Write<'a> {
 
     /// Not inlined, to keep its code off the hot path of puts.
     #[inline(never)]
-    fn decode_other(bytes: &'a [u8]) -> Result<Self, Error> {
+    fn decode_other(bytes: &'a [u8]) -> Result<Self, RpcError> {
         match bytes.first() {
             Some(&lease::FORMAT) => LeaseCommand::decode(bytes).map(Self::Lease),
             Some(&import::FORMAT) => Import::decode(bytes).map(Self::Import),
@@ -52,7 +51,7 @@ impl<'a> Write<'a> {
     /// # Errors
     ///
     /// Same as `encode` of [`Command`], [`Transaction`], [`LeaseCommand`] or [`Import`].
-    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), RpcError> {
         match self {
             Self::Command(command) => command.encode(out),
             Self::Transaction(transaction) => transaction.encode(out),
@@ -66,7 +65,7 @@ impl<'a> Write<'a> {
     /// # Errors
     ///
     /// Same as `validate` of [`Command`], [`Transaction`], [`LeaseCommand`] or [`Import`].
-    pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
+    pub fn validate(&self, limits: &Limits) -> Result<(), RpcError> {
         match self {
             Self::Command(command) => command.validate(limits),
             Self::Transaction(transaction) => transaction.validate(limits),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, RpcError};
+use crate::error::RpcError;
 pub use crate::levels::WRITE_ID_LEVEL;
 
 /// How long a known logical time is used for new IDs.
@@ -54,15 +54,14 @@ impl WriteId {
     ///
     /// [`RpcError::InvalidArgument`] unless the number is 0 to [`MAX_UNANSWERED`] above the lowest
     /// pending one.
-    pub fn validate(&self) -> Result<(), Error> {
+    pub fn validate(&self) -> Result<(), RpcError> {
         let Self { number, lowest_unanswered, .. } = self;
         match number.checked_sub(*lowest_unanswered) {
             Some(0..=MAX_UNANSWERED) => Ok(()),
             _ => Err(RpcError::invalid(format!(
                 "write {number} must be 0 to {MAX_UNANSWERED} after the client's oldest pending \
                  write, {lowest_unanswered}: wait for that response"
-            ))
-            .into()),
+            ))),
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Typed errors, and their form in released programs and protocol versions.
+//! Typed errors, and their untyped form.
 
+use kv_proto::auth::AuthError;
+use kv_proto::old_data::{typed, untyped, untyped_outcome};
 use kv_proto::{
-    CompactReply, Error, ExitCode, Feature, HEADER_BYTES, Header, LimitKind, Limits, RpcError,
-    RpcReply, RpcResponse,
+    CompactReply, ExitCode, Feature, HEADER_BYTES, Header, LimitKind, Limits, RpcError, RpcReply,
+    RpcResponse, ServerHello, WatchEnd, WatchReply,
 };
 
 fn typed_errors() -> Vec<RpcError> {
@@ -18,6 +20,7 @@ fn typed_errors() -> Vec<RpcError> {
         RpcError::Importing,
         RpcError::Alarm(kv_proto::admin::Alarm::NoSpace),
         RpcError::NotPermitted,
+        RpcError::Auth(AuthError::InvalidToken),
         RpcError::ZeroLimit,
         RpcError::ZeroLeaseId,
         RpcError::MissingLeaseId,
@@ -30,79 +33,90 @@ fn typed_errors() -> Vec<RpcError> {
     all
 }
 
-fn body(response: RpcResponse, version: u16) -> Vec<u8> {
+fn body(response: &RpcResponse) -> Vec<u8> {
     let mut frame = Vec::new();
-    response.for_version(version).write(&mut frame).unwrap();
+    response.write(&mut frame).unwrap();
     frame.split_off(HEADER_BYTES)
 }
 
-#[test]
-fn a_typed_error_survives_the_released_type_and_every_protocol_version() {
-    for error in typed_errors() {
-        let released = Error::from(error.clone());
-        assert_eq!(RpcError::from(released.clone()), error);
-        if error != RpcError::LevelMissing(Feature::Other) {
-            assert_eq!(released.to_string(), error.to_string());
-        }
+/// Returns the code of a failed response, which follows the kind of response and the ID.
+fn code(body: &[u8]) -> u32 {
+    u32::from_le_bytes(body[12..16].try_into().unwrap())
+}
 
-        let response = RpcResponse::Failed { id: 1, error };
-        for version in 1..=6 {
-            assert_eq!(RpcResponse::decode(&body(response.clone(), version)), Ok(response.clone()));
-        }
+#[test]
+fn a_typed_error_survives_its_untyped_form() {
+    for error in typed_errors() {
+        let stored = untyped(error.clone());
+        assert_eq!(code(&body(&RpcResponse::new(1, Err(stored.clone())))), error.code());
+        assert_eq!(typed(stored), error);
     }
 }
 
 #[test]
-fn older_clients_get_the_released_code_and_sentence_and_newer_ones_no_prose() {
-    // The kind of response, the ID, and the code.
-    let code = |body: &[u8]| u32::from_le_bytes(body[12..16].try_into().unwrap());
+fn a_failed_request_has_a_code_of_its_own_and_no_prose() {
     for error in typed_errors() {
-        let response = RpcResponse::Failed { id: 1, error: error.clone() };
-        assert_eq!(code(&body(response.clone(), 5)), error.code());
-        let typed = body(response, 6);
-        assert!(code(&typed) >= 20 && typed.len() < 48, "{error:?}");
+        let response = RpcResponse::new(1, Err(error));
+        let body = body(&response);
+        assert!(code(&body) >= 20 && body.len() < 48, "{response:?}");
+        assert_eq!(RpcResponse::decode(&body), Ok(response));
     }
+}
 
-    let missing = RpcResponse::Failed { id: 1, error: RpcError::LevelMissing(Feature::Leases) };
-    let sentence = "leases are not possible yet: a node that is down, or of an earlier release, is \
-                    a member";
-    assert!(body(missing, 5).ends_with(sentence.as_bytes()));
+/// A client of release 0.5.0 cannot decode a code above 19 there, and its server sends none.
+#[test]
+fn the_end_of_a_watch_and_a_rejected_handshake_have_the_untyped_form() {
+    for (error, sentence) in [
+        (RpcError::NotPermitted, "permission denied"),
+        (AuthError::NoCredentials.into(), "authentication is required: log in as a user"),
+        (
+            AuthError::InvalidToken.into(),
+            "the login or the certificate has expired or was revoked: log in again",
+        ),
+        (
+            RpcError::LevelMissing(Feature::Leases),
+            "leases are not possible yet: a node that is down, or of an earlier release, is a \
+             member",
+        ),
+        (
+            LimitKind::Watches.exceeded(2, 1),
+            "this node would have 2 watches, above the limit of 1: use another node, or raise the \
+             limit with 'kv-cli config set max-watches'",
+        ),
+    ] {
+        let length = (sentence.len() as u64).to_le_bytes();
+        let expected = [&10_u32.to_le_bytes(), length.as_slice(), sentence.as_bytes()].concat();
+
+        let reply = RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error.clone())));
+        let response = RpcResponse::new(1, Ok((Header::default(), reply)));
+        assert!(body(&response).ends_with(&expected), "{error}");
+        assert_eq!(RpcResponse::decode(&body(&response)), Ok(response));
+
+        let hello = ServerHello::Refused(error);
+        let mut frame = Vec::new();
+        hello.write(&mut frame).unwrap();
+        assert!(frame.ends_with(&expected), "{hello:?}");
+        assert_eq!(ServerHello::decode(&frame[HEADER_BYTES..]), Ok(hello));
+    }
 }
 
 #[test]
 fn other_prose_stays_as_it_is() {
     for reason in ["", "\"", "7 \"keys\" of 8", "permission denied, or not", "99999999999999999999"]
     {
-        let released = Error::InvalidOptions { reason: reason.into() };
-        assert_eq!(RpcError::from(released), RpcError::invalid(reason));
+        assert_eq!(typed(RpcError::invalid(reason)), RpcError::invalid(reason));
     }
 }
 
 #[test]
-fn sentences_of_released_nodes_and_programs_are_understood() {
-    let reason = "this node would have 2 watches, above the limit of 1: use another node, or raise \
-                  the limit with 'kv-cli config set max-watches'";
-    let released = Error::InvalidOptions { reason: reason.into() };
-    assert_eq!(RpcError::from(released), LimitKind::Watches.exceeded(2, 1));
-
-    let own = Error::level_missing("traces are not possible");
-    assert!(own.is_level_missing() && own.to_string().starts_with("traces"));
-}
-
-#[test]
 fn exit_codes_follow_the_type() {
-    let exit_code = |error: RpcError| ExitCode::of(&error.into());
-    assert_eq!(exit_code(RpcError::NotPermitted), ExitCode::NotPermitted);
-    assert_eq!(exit_code(RpcError::LevelMissing(Feature::Leases)), ExitCode::Unavailable);
-    assert_eq!(exit_code(RpcError::Importing), ExitCode::Usage);
+    assert_eq!(ExitCode::of(&RpcError::NotPermitted), ExitCode::NotPermitted);
+    assert_eq!(ExitCode::of(&RpcError::LevelMissing(Feature::Leases)), ExitCode::Unavailable);
+    assert_eq!(ExitCode::of(&RpcError::Importing), ExitCode::Usage);
 }
 
 #[test]
-fn older_clients_get_a_compaction_for_a_change_of_the_cluster() {
-    let received = |version| {
-        let applied = RpcResponse::new(1, Ok((Header::default(), RpcReply::Applied)));
-        RpcResponse::decode(&body(applied, version)).unwrap().into_result().unwrap().1
-    };
-    assert_eq!(received(5), RpcReply::Compact(CompactReply::default()));
-    assert_eq!(received(6), RpcReply::Applied);
+fn an_untyped_outcome_has_a_compaction_for_a_change_of_the_cluster() {
+    let stored = untyped_outcome(Ok((Header::default(), RpcReply::Applied)));
+    assert_eq!(stored, Ok((Header::default(), RpcReply::Compact(CompactReply::default()))));
 }

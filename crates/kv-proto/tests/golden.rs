@@ -4,11 +4,10 @@
 
 use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, Archived, LogCall, ProblemCause};
 use kv_proto::{
-    BackupPiece, BackupRequest, Call, ClientHello, Command, Compact, CompactReply, Consistency,
-    Delete, DeleteReply, Difference, DigestsReply, DiskState, Error, Header, KeyValue, LeaseChange,
-    LeaseId, Limits, Member, NodeStatus, Put, PutReply, Range, RangeReply, Reply, Request,
-    Response, Revision, Role, Rpc, RpcRequest, Sending, ServerHello, StateDigest, StatusReply,
-    Welcome,
+    BackupPiece, BackupRequest, ClientHello, Command, Compact, CompactReply, Consistency, Delete,
+    DeleteReply, Difference, DigestsReply, DiskState, Header, KeyValue, LeaseChange, LeaseId,
+    Limits, Member, NodeStatus, Put, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcError,
+    RpcReply, RpcRequest, RpcResponse, Sending, ServerHello, StateDigest, StatusReply, Welcome,
 };
 use wire::frame::HEADER_BYTES;
 
@@ -25,21 +24,21 @@ fn command(command: Command<'_>) -> Vec<u8> {
     bytes
 }
 
-fn request(call: Call<'_>) -> Vec<u8> {
+fn request(call: Rpc<'_>) -> Vec<u8> {
     let mut frame = Vec::new();
-    let request = Request { id: 258, timeout_millis: 5_000, call };
+    let request = RpcRequest::new(258, 5_000, call);
     request.write(&mut frame).expect("the request is short");
     frame.split_off(HEADER_BYTES)
 }
 
-fn response(response: &Response) -> Vec<u8> {
+fn response(response: &RpcResponse) -> Vec<u8> {
     let mut frame = Vec::new();
     response.write(&mut frame).expect("the answer is short");
     frame.split_off(HEADER_BYTES)
 }
 
-fn done(reply: Reply) -> Vec<u8> {
-    response(&Response::Done {
+fn done(reply: RpcReply) -> Vec<u8> {
+    response(&RpcResponse::Done {
         id: 258,
         header: Header { cluster_id: 0xc1, node_id: 2, revision: Revision::new(9), term: 3 },
         reply,
@@ -76,8 +75,16 @@ fn commands() {
 #[test]
 fn handshakes() {
     let mut frame = Vec::new();
-    ClientHello::default().write(&mut frame).expect("a hello is short");
+    let mut hello = ClientHello::default();
+    hello.write(&mut frame).expect("a hello is short");
+    expect(&frame[HEADER_BYTES..], "6b762d70726f746f0a000a00");
+
+    // The hello of release 0.5.0.
+    let mut frame = Vec::new();
+    hello.min_version = 1;
+    hello.write(&mut frame).expect("a hello is short");
     expect(&frame[HEADER_BYTES..], "6b762d70726f746f01000a00");
+    assert_eq!(hello.negotiate(), Ok(10));
 
     let welcome = ServerHello::Welcome(Welcome {
         version: 1,
@@ -95,35 +102,31 @@ fn handshakes() {
     );
 
     let mut frame = Vec::new();
-    ServerHello::Refused(Error::ShuttingDown).write(&mut frame).expect("a hello is short");
+    ServerHello::Refused(RpcError::ShuttingDown).write(&mut frame).expect("a hello is short");
     expect(&frame[HEADER_BYTES..], "010000000e000000");
 }
 
 #[test]
-fn a_welcome_ends_with_the_timeline_since_version_6() {
-    let written = |version, timeline| {
+fn a_welcome_ends_with_the_timeline() {
+    let written = |timeline| {
         let limits = Limits::default();
         let server = String::new();
-        let welcome = Welcome { version, cluster_id: 0xc1, node_id: 2, limits, server };
+        let welcome = Welcome { version: 10, cluster_id: 0xc1, node_id: 2, limits, server };
         let mut frame = Vec::new();
         let hello = ServerHello::Welcome(welcome);
         hello.write_with_timeline(timeline, &mut frame).expect("a hello is short");
         frame.split_off(HEADER_BYTES)
     };
 
-    assert_eq!(written(5, Some(258)), written(5, None));
-    let named = written(6, Some(258));
-    expect(
-        named.strip_prefix(&*written(6, None)).expect("only the end differs"),
-        "0201000000000000",
-    );
+    let named = written(Some(258));
+    expect(named.strip_prefix(&*written(None)).expect("only the end differs"), "0201000000000000");
     assert_eq!(ServerHello::decode_with_timeline(&named).map(|it| it.1), Ok(Some(258)));
-    assert_eq!(ServerHello::decode(&named), ServerHello::decode(&written(6, None)));
+    assert_eq!(ServerHello::decode(&named), ServerHello::decode(&written(None)));
 }
 
 #[test]
 fn a_forwarded_request_follows_its_caller() {
-    use kv_proto::{Forward, Rpc, RpcRequest};
+    use kv_proto::Forward;
     let mut forward = Forward::new(b"(a request)");
     forward.caller = b"me";
 
@@ -140,7 +143,7 @@ fn a_forwarded_request_follows_its_caller() {
 #[test]
 fn requests() {
     expect(
-        &request(Call::Write(b"(a command)")),
+        &request(Rpc::Write(b"(a command)")),
         "02010000000000008813000000000000286120636f6d6d616e6429",
     );
 
@@ -150,31 +153,31 @@ fn requests() {
     range.options.keys_only = true;
     range.options.consistency = Consistency::Stale;
     expect(
-        &request(Call::Range(range)),
+        &request(Rpc::Range(range)),
         "0201000000000000881300000100000001000000010600000000000000010a00 \
          00000000000000000000000100020000006163",
     );
 
-    expect(&request(Call::Status), "02010000000000008813000002000000");
+    expect(&request(Rpc::Status), "02010000000000008813000002000000");
     let backup = BackupRequest { piece: 3, consistency: Consistency::Stale };
     expect(
-        &request(Call::Backup(backup)),
+        &request(Rpc::Backup(backup)),
         "02010000000000008813000003000000030000000000000002000000",
     );
-    expect(&request(Call::Digests), "02010000000000008813000004000000");
+    expect(&request(Rpc::Digests), "02010000000000008813000004000000");
 }
 
 #[test]
 fn replies_to_writes() {
     expect(
-        &done(Reply::Put(PutReply { prev: None })),
+        &done(RpcReply::Put(PutReply { prev: None })),
         "000000000201000000000000c100000000000000020000000000000009000000 \
          0000000003000000000000000000000000",
     );
 
     let put = PutReply { prev: Some(pair()) };
     expect(
-        &done(Reply::Put(put)),
+        &done(RpcReply::Put(put)),
         "000000000201000000000000c100000000000000020000000000000009000000 \
          0000000003000000000000000000000001010000000200000005000000000000 \
          0007000000000000000200000000000000014d000000000000006b7661",
@@ -182,7 +185,7 @@ fn replies_to_writes() {
 
     let delete = DeleteReply { deleted: 1, prev: vec![pair()] };
     expect(
-        &done(Reply::Delete(delete)),
+        &done(RpcReply::Delete(delete)),
         "000000000201000000000000c100000000000000020000000000000009000000 \
          0000000003000000000000000100000001000000000000000100000000000000 \
          0100000002000000050000000000000007000000000000000200000000000000 \
@@ -199,7 +202,7 @@ fn replies_to_reads() {
         next_key: Some(b"l".as_slice().into()),
     };
     expect(
-        &done(Reply::Range(range)),
+        &done(RpcReply::Range(range)),
         "000000000201000000000000c100000000000000020000000000000009000000 \
          0000000003000000000000000200000001000000000000000100000002000000 \
          050000000000000007000000000000000200000000000000014d000000000000 \
@@ -224,7 +227,7 @@ fn replies_to_reads() {
         members: vec![member],
     };
     expect(
-        &done(Reply::Status(status.clone())),
+        &done(RpcReply::Status(status.clone())),
         "000000000201000000000000c100000000000000020000000000000009000000 \
          0000000003000000000000000300000002000000000000000300000000000000 \
          683a31010300000000000000683a320200000003000000000000000102000000 \
@@ -233,51 +236,45 @@ fn replies_to_reads() {
          000300000000000000683a31010300000000000000683a32",
     );
 
-    // A node with a full disk, for clients of versions 2 and 1.
+    // A node with a full disk.
     status.node.disk = DiskState::Full;
-    let full = done(Reply::Status(status.clone()));
+    let full = done(RpcReply::Status(status.clone()));
     assert_eq!(full[44..48], 7_u32.to_le_bytes());
     assert_eq!(full[full.len() - 4..], 2_u32.to_le_bytes());
-    let older = Reply::Status(status.clone()).for_version(1);
-    let with_full_disk = status.clone();
-    status.node.disk = DiskState::Fine;
-    assert_eq!(older, Reply::Status(status.clone()));
 
-    // A node that sends a snapshot, and its answer to a client of version 2.
-    status = with_full_disk;
+    // A node that sends a snapshot.
     status.node.sending = vec![Sending { to: 3, pieces: 4, bytes: 5, done: 6, total: 7 }];
-    let sends = done(Reply::Status(status.clone()));
+    let sends = done(RpcReply::Status(status));
     assert_eq!(sends[44..48], 8_u32.to_le_bytes());
     expect(
         &sends[sends.len() - 52..],
         "020000000100000000000000 0300000000000000 0400000000000000 0500000000000000 \
          0600000000000000 0700000000000000",
     );
-    assert_eq!(done(Reply::Status(status).for_version(2)), full);
 }
 
 #[test]
-fn replies_of_version_2() {
+fn replies_to_maintenance() {
     let header = "000000000201000000000000c100000000000000020000000000000009000000\
                   000000000300000000000000";
     let expect_body = |reply, golden: &str| expect(&done(reply), &format!("{header}{golden}"));
 
     let compacted = Revision::new(8);
     expect_body(
-        Reply::Compact(CompactReply { compacted, overdue: 7 }),
+        RpcReply::Compact(CompactReply { compacted, overdue: 7 }),
         "0400000008000000000000000700000000000000",
     );
 
     let bytes = b"piece".as_slice().into();
     expect_body(
-        Reply::Backup(BackupPiece { bytes, is_last: true, done: 3, total: 4 }),
+        RpcReply::Backup(BackupPiece { bytes, is_last: true, done: 3, total: 4 }),
         "0500000005000000010300000000000000040000000000000070 69656365",
     );
 
     let digest = |index| StateDigest { index, digest: 0xd1 };
     let difference = Some(Difference { index: 64, others: vec![1, 2], is_outvoted: true });
     expect_body(
-        Reply::Digests(DigestsReply {
+        RpcReply::Digests(DigestsReply {
             applied: digest(70),
             checkpoints: vec![digest(64)],
             difference,
@@ -335,9 +332,9 @@ fn reports_of_an_archiver() {
 
 #[test]
 fn errors() {
-    let failed = Response::Failed {
+    let failed = RpcResponse::Failed {
         id: 258,
-        error: Error::NotLeader { leader: 2, client_address: Some("h:2".into()) },
+        error: RpcError::NotLeader { leader: 2, client_address: Some("h:2".into()) },
     };
     expect(
         &response(&failed),
@@ -345,15 +342,16 @@ fn errors() {
          00683a32",
     );
 
-    let diverged = Response::Failed { id: 258, error: Error::Diverged { node: 3, index: 64 } };
+    let diverged =
+        RpcResponse::Failed { id: 258, error: RpcError::Diverged { node: 3, index: 64 } };
     expect(
         &response(&diverged),
         "01000000020100000000000012000000030000000000000040 00000000000000",
     );
 
-    let no_space = Response::Failed { id: 258, error: Error::NoSpace { node: 3 } };
+    let no_space = RpcResponse::Failed { id: 258, error: RpcError::NoSpace { node: 3 } };
     expect(&response(&no_space), "01000000020100000000000013000000 0300000000000000");
 
-    let closing = Response::Closing { error: Error::malformed("x") };
+    let closing = RpcResponse::Closing { error: RpcError::malformed("x") };
     expect(&response(&closing), "020000000b000000010000000000000078");
 }

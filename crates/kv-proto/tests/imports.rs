@@ -1,6 +1,6 @@
 //! Imports: every one comes back, and has the documented bytes.
 
-use kv_proto::{Error, Import, ImportedChange, ImportedPut, LeaseId, Revision, Write};
+use kv_proto::{Import, ImportedChange, ImportedPut, LeaseId, Revision, RpcError, Write};
 
 pub(crate) fn example() -> Write<'static> {
     let put = ImportedPut::new(Revision::new(5), 2, Some(LeaseId::new(9)), b"value");
@@ -32,7 +32,10 @@ fn an_import_has_the_documented_bytes() {
     assert_eq!(Write::decode(&bytes), Ok(example()));
 
     for cut in 0..bytes.len() {
-        assert!(matches!(Write::decode(&bytes[..cut]), Err(Error::Malformed { .. })), "at {cut}");
+        assert!(
+            matches!(Write::decode(&bytes[..cut]), Err(RpcError::Malformed { .. })),
+            "at {cut}"
+        );
     }
     assert!(Write::decode(&[&*bytes, b"?"].concat()).is_err());
 }

@@ -1,15 +1,14 @@
-//! Requests and answers of protocol version 5: every one comes back, and has the documented bytes.
+//! Requests and responses beyond puts and ranges: each comes back, and has the documented bytes.
 
 use kv_proto::response::{EventMetadata, write_events};
 use kv_proto::{
-    AdminCall, AdminReply, AnyCall, AnyReply, AnyRequest, AnyResponse, Error, Event, EventKind,
-    Filters, Header, Identity, KeyValue, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Limits,
-    Query, Range, Request, Response, Revision, RpcReply, RpcResponse, Watch, WatchEnd, WatchReply,
-    Write, WriteOutcome,
+    AdminCall, AdminReply, Event, EventKind, Filters, Header, KeyValue, LeaseCommand, LeaseId,
+    LeaseQuery, LeaseReply, Limits, Query, Range, Revision, Rpc, RpcError, RpcReply, RpcRequest,
+    RpcResponse, Watch, WatchEnd, WatchReply, Write, WriteId, WriteOutcome,
 };
 use wire::frame::HEADER_BYTES;
 
-const IDENTITY: Identity = Identity::new(u64::MAX, 7, 6, 5);
+const IDENTITY: WriteId = WriteId::new(u64::MAX, 7, 6, 5);
 const HEADER: Header = Header { cluster_id: 1, node_id: 2, revision: Revision::new(9), term: 3 };
 
 fn key_value(version: u64) -> KeyValue {
@@ -23,28 +22,32 @@ fn key_value(version: u64) -> KeyValue {
     }
 }
 
-pub(crate) fn body_of(response: &AnyResponse) -> Vec<u8> {
+fn done(reply: RpcReply) -> RpcResponse {
+    RpcResponse::Done { id: 7, header: HEADER, reply }
+}
+
+pub(crate) fn body_of(response: &RpcResponse) -> Vec<u8> {
     let mut frame = Vec::new();
     response.write(&mut frame).expect("it is short");
     frame.split_off(HEADER_BYTES)
 }
 
-pub(crate) fn events() -> AnyResponse {
+pub(crate) fn events() -> RpcResponse {
     let put = Event::new(EventKind::Put, key_value(2), Some(key_value(1)));
     let deletion = Event::new(EventKind::Delete, key_value(0), None);
     let reply = WatchReply::Events { events: vec![put, deletion], continues: true };
-    AnyResponse::Watch { id: 7, header: HEADER, reply }
+    done(RpcReply::Watch(reply))
 }
 
-pub(crate) fn lease_with_keys() -> AnyResponse {
+pub(crate) fn lease_with_keys() -> RpcResponse {
     let keys = vec![b"a".as_slice().into(), b"bc".as_slice().into()];
     let reply =
         LeaseReply::Remaining { granted_millis: 2000, remaining_millis: 9, keys, more: true };
-    AnyResponse::Lease { id: 7, header: HEADER, reply }
+    done(RpcReply::Lease(reply))
 }
 
 #[test]
-fn every_request_comes_back_and_earlier_decoders_reject_it() {
+fn every_request_comes_back() {
     let mut query = Query::from(Range::prefix(b"a"));
     let mut filters = Filters::default();
     filters.min_mod_revision = Some(Revision::new(4));
@@ -52,31 +55,30 @@ fn every_request_comes_back_and_earlier_decoders_reject_it() {
     let watch = Watch::prefix(b"a").from_revision(Revision::new(4)).with_previous();
 
     for call in [
-        AnyCall::Query(Box::new(query)),
-        AnyCall::Lease(LeaseQuery::TimeToLive { id: LeaseId::new(7), keys: true }),
-        AnyCall::Lease(LeaseQuery::List { after: None }),
-        AnyCall::Lease(LeaseQuery::Expiries { after: Some(LeaseId::new(7)) }),
-        AnyCall::Watch(watch),
-        AnyCall::WatchProgress,
-        AnyCall::EndWatch,
-        AnyCall::Write(IDENTITY, b"a command"),
-        AnyCall::Outcome(IDENTITY),
-        AnyCall::Time,
-        AnyCall::Admin(AdminCall::TransferLeadership { to: Some(2) }),
-        AnyCall::Trace(b"a command"),
+        Rpc::Query(Box::new(query)),
+        Rpc::Lease(LeaseQuery::TimeToLive { id: LeaseId::new(7), keys: true }),
+        Rpc::Lease(LeaseQuery::List { after: None }),
+        Rpc::Lease(LeaseQuery::Expiries { after: Some(LeaseId::new(7)) }),
+        Rpc::Watch(watch),
+        Rpc::WatchProgress,
+        Rpc::EndWatch,
+        Rpc::WriteOnce(IDENTITY, b"a command"),
+        Rpc::Outcome(IDENTITY),
+        Rpc::Time,
+        Rpc::Admin(AdminCall::TransferLeadership { to: Some(2) }),
+        Rpc::Trace(b"a command"),
     ] {
-        let request = AnyRequest::new(7, 5000, call);
+        let request = RpcRequest::new(7, 5000, call);
         let mut frame = Vec::new();
         request.write(&mut frame).expect("it is short");
 
         let body = &frame[HEADER_BYTES..];
-        assert_eq!(AnyRequest::decode(body), Ok(request));
-        assert!(matches!(Request::decode(body), Err(Error::Malformed { .. })));
+        assert_eq!(RpcRequest::decode(body), Ok(request));
     }
 }
 
 #[test]
-fn every_response_comes_back_and_earlier_decoders_reject_it() {
+fn every_response_comes_back() {
     let ids = vec![LeaseId::new(1), LeaseId::new(2)];
     let leases = [
         LeaseReply::Granted { id: LeaseId::new(1), ttl_millis: 2000 },
@@ -92,33 +94,32 @@ fn every_response_comes_back_and_earlier_decoders_reject_it() {
         WatchReply::Progress,
         WatchReply::Ended(WatchEnd::Cancelled),
         WatchReply::Ended(WatchEnd::Compacted { compacted: Revision::new(8) }),
-        WatchReply::Ended(WatchEnd::Failed(Error::ShuttingDown)),
+        WatchReply::Ended(WatchEnd::Failed(RpcError::ShuttingDown)),
     ];
-    let leases = leases.map(|reply| AnyResponse::done(7, HEADER, AnyReply::Lease(reply)));
-    let watches = watches.map(|reply| AnyResponse::Watch { id: 7, header: HEADER, reply });
+    let leases = leases.map(|reply| done(RpcReply::Lease(reply)));
+    let watches = watches.map(|reply| done(RpcReply::Watch(reply)));
 
     let outcomes = [
-        AnyReply::Outcome(WriteOutcome::NotApplied),
-        AnyReply::Outcome(WriteOutcome::Forgotten),
-        AnyReply::Outcome(WriteOutcome::WithoutPairs { succeeded: true, deleted: 9 }),
-        AnyReply::Time(Some(5)),
-        AnyReply::Time(None),
-        AnyReply::Admin(AdminReply::LeadershipTransferred.into()),
+        RpcReply::Outcome(WriteOutcome::NotApplied),
+        RpcReply::Outcome(WriteOutcome::Forgotten),
+        RpcReply::Outcome(WriteOutcome::WithoutPairs { succeeded: true, deleted: 9 }),
+        RpcReply::Time(Some(5)),
+        RpcReply::Time(None),
+        RpcReply::Admin(AdminReply::LeadershipTransferred.into()),
     ];
     for reply in outcomes.clone() {
-        let response = AnyResponse::done(7, HEADER, reply.clone());
+        let response = done(reply.clone());
         assert_eq!(response.into_result(), Ok((HEADER, reply)));
     }
 
-    let outcomes = outcomes.map(|reply| AnyResponse::done(7, HEADER, reply));
+    let outcomes = outcomes.map(done);
     let longer = [events(), lease_with_keys()];
     for response in leases.into_iter().chain(watches).chain(outcomes).chain(longer) {
         let body = &*body_of(&response);
-        assert_eq!(AnyResponse::decode(body), Ok(response.clone()));
+        assert_eq!(RpcResponse::decode(body), Ok(response.clone()));
         assert_eq!(response.id(), Some(7));
-        assert!(matches!(Response::decode(body), Err(Error::Malformed { .. })));
-        assert!(AnyResponse::decode(&body[..body.len() - 1]).is_err());
-        assert!(AnyResponse::decode(&[body, b"?"].concat()).is_err());
+        assert!(RpcResponse::decode(&body[..body.len() - 1]).is_err());
+        assert!(RpcResponse::decode(&[body, b"?"].concat()).is_err());
     }
 }
 
@@ -145,7 +146,7 @@ fn changes_of_leases_have_the_documented_bytes_and_limits() {
         LeaseCommand::Renew { ids: vec![id; kv_proto::lease::MAX_RENEWALS + 1] },
     ] {
         let refusal = Write::Lease(refused).validate(&limits);
-        assert!(matches!(refusal, Err(Error::InvalidOptions { .. })), "{refusal:?}");
+        assert!(matches!(refusal, Err(RpcError::LimitExceeded { .. })), "{refusal:?}");
     }
 }
 
@@ -159,7 +160,7 @@ fn the_health_of_a_node_has_the_documented_bytes() {
     health.has_complete_state = true;
     health.alarms = vec![kv_proto::admin::Alarm::Corrupt];
 
-    let response = AnyResponse::done(7, HEADER, AnyReply::Admin(AdminReply::Health(health).into()));
+    let response = done(RpcReply::Admin(AdminReply::Health(health).into()));
     let body = body_of(&response);
 
     let documented: [&[u8]; 6] = [
@@ -171,7 +172,7 @@ fn the_health_of_a_node_has_the_documented_bytes() {
         &[0; 24],
     ];
     assert!(body.ends_with(&documented.concat()), "{body:?}");
-    assert_eq!(AnyResponse::decode(&body), Ok(response));
+    assert_eq!(RpcResponse::decode(&body), Ok(response));
 }
 
 #[test]
@@ -185,8 +186,8 @@ fn the_listeners_and_notes_of_a_node_have_the_documented_bytes() {
     node.notes.oversized_key_bytes = 7;
     node.notes.exposure = Some(Exposure::MoreOpen);
 
-    let reply = AnyReply::Admin(AdminReply::StandbyNode(node.into()).into());
-    let response = AnyResponse::done(7, HEADER, reply);
+    let reply = RpcReply::Admin(AdminReply::StandbyNode(node.into()).into());
+    let response = done(reply);
     let body = body_of(&response);
 
     let documented: [&[u8]; 4] = [
@@ -196,7 +197,7 @@ fn the_listeners_and_notes_of_a_node_have_the_documented_bytes() {
         b"\x01\x07\0\0\0\0\0\0\0\x01\x01\0\0\0",
     ];
     assert!(body.ends_with(&documented.concat()), "{body:?}");
-    assert_eq!(AnyResponse::decode(&body), Ok(response));
+    assert_eq!(RpcResponse::decode(&body), Ok(response));
 }
 
 #[test]

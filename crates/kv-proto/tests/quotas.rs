@@ -1,7 +1,7 @@
 //! The formats of quotas by prefix.
 
 use kv_proto::quota::{Fullness, PrefixState, QuotaCommand, QuotaRule, QuotaUnit};
-use kv_proto::{ClusterCommand, Error, ExitCode, HEADER_BYTES, LogCommand, RpcError, RpcResponse};
+use kv_proto::{ClusterCommand, ExitCode, HEADER_BYTES, LogCommand, RpcResponse};
 
 #[test]
 fn every_byte_of_a_command_is_as_documented() {
@@ -50,18 +50,8 @@ fn every_byte_of_the_error_is_as_documented() {
 }
 
 #[test]
-fn an_older_client_gets_the_reason_as_text_and_the_released_type_keeps_it() {
-    for error in [
-        QuotaUnit::Bytes.reached(b"7 \"quoted\" \xff", 8),
-        QuotaUnit::Keys.reached(b"", 8),
-        QuotaUnit::Children.reached(b"/", 8),
-    ] {
-        assert_eq!(error.clone().for_version(9), RpcError::invalid(error.to_string()));
-        assert_eq!(error.clone().for_version(10), error);
-
-        let released = Error::from(error.clone());
-        assert_eq!(ExitCode::of(&released), ExitCode::Unavailable);
-        assert!(!released.is_temporary(), "no client retries it by itself");
-        assert_eq!(RpcError::from(released), error);
-    }
+fn a_full_prefix_is_unavailable_but_no_client_retries_it() {
+    let error = QuotaUnit::Keys.reached(b"full/", 8);
+    assert_eq!(ExitCode::of(&error), ExitCode::Unavailable);
+    assert!(!error.is_temporary());
 }

@@ -1,11 +1,11 @@
 //! Tests that decoding reverses encoding, and that invalid input only causes an error.
 
 use kv_proto::{
-    BackupPiece, BackupRequest, Bytes, Call, ClientHello, Command, Compact, CompactReply,
-    Consistency, Delete, DeleteReply, Difference, DigestsReply, Direction, DiskState, Error,
-    Header, KeyValue, LeaseChange, LeaseId, Limits, Member, NodeStatus, Outcome, Part, Put,
-    PutReply, Range, RangeOptions, RangeReply, Reply, Request, Response, Revision, Role, Sending,
-    ServerHello, SortBy, StateDigest, StatusReply, Welcome,
+    BackupPiece, BackupRequest, Bytes, ClientHello, Command, Compact, CompactReply, Consistency,
+    Delete, DeleteReply, Difference, DigestsReply, Direction, DiskState, Header, KeyValue,
+    LeaseChange, LeaseId, Limits, Member, NodeStatus, Outcome, Part, Put, PutReply, Range,
+    RangeOptions, RangeReply, Revision, Role, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
+    Sending, ServerHello, SortBy, StateDigest, StatusReply, Welcome,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -118,30 +118,30 @@ fn digests() -> impl Strategy<Value = DigestsReply> {
     )
 }
 
-fn reply() -> impl Strategy<Value = Reply> {
+fn reply() -> impl Strategy<Value = RpcReply> {
     let range = (vec(key_value(), 0..4), any::<(u64, bool)>(), proptest::option::of(shared()));
     prop_oneof![
-        proptest::option::of(key_value()).prop_map(|prev| Reply::Put(PutReply { prev })),
+        proptest::option::of(key_value()).prop_map(|prev| RpcReply::Put(PutReply { prev })),
         (any::<u64>(), vec(key_value(), 0..4))
-            .prop_map(|(deleted, prev)| Reply::Delete(DeleteReply { deleted, prev })),
-        range.prop_map(|(kvs, (count, more), next_key)| Reply::Range(RangeReply {
+            .prop_map(|(deleted, prev)| RpcReply::Delete(DeleteReply { deleted, prev })),
+        range.prop_map(|(kvs, (count, more), next_key)| RpcReply::Range(RangeReply {
             kvs,
             count,
             more,
             next_key,
         })),
-        status().prop_map(Reply::Status),
+        status().prop_map(RpcReply::Status),
         (revision(), any::<u64>()).prop_map(|(compacted, overdue)| {
-            Reply::Compact(CompactReply { compacted, overdue })
+            RpcReply::Compact(CompactReply { compacted, overdue })
         }),
         (shared(), any::<(bool, u64, u64)>()).prop_map(|(bytes, (is_last, done, total))| {
-            Reply::Backup(BackupPiece { bytes, is_last, done, total })
+            RpcReply::Backup(BackupPiece { bytes, is_last, done, total })
         }),
-        digests().prop_map(Reply::Digests),
+        digests().prop_map(RpcReply::Digests),
     ]
 }
 
-fn error() -> impl Strategy<Value = Error> {
+fn error() -> impl Strategy<Value = RpcError> {
     let part = prop_oneof![
         Just(Part::Key),
         Just(Part::RangeEnd),
@@ -151,23 +151,24 @@ fn error() -> impl Strategy<Value = Error> {
     ];
     let outcome = prop_oneof![Just(Outcome::NotApplied), Just(Outcome::Unknown)];
     prop_oneof![
-        ".{0,20}".prop_map(|reason| Error::Internal { reason }),
-        (any::<u64>(), proptest::option::of(".{0,20}"))
-            .prop_map(|(leader, client_address)| { Error::NotLeader { leader, client_address } }),
-        Just(Error::NoLeader),
+        ".{0,20}".prop_map(|reason| RpcError::Internal { reason }),
+        (any::<u64>(), proptest::option::of(".{0,20}")).prop_map(|(leader, client_address)| {
+            RpcError::NotLeader { leader, client_address }
+        }),
+        Just(RpcError::NoLeader),
         (part, any::<(u64, u64)>()).prop_map(|(part, (size_bytes, limit_bytes))| {
-            Error::TooLarge { part, size_bytes, limit_bytes }
+            RpcError::TooLarge { part, size_bytes, limit_bytes }
         }),
         (revision(), revision())
-            .prop_map(|(asked, compacted)| Error::Compacted { asked, compacted }),
+            .prop_map(|(asked, compacted)| RpcError::Compacted { asked, compacted }),
         (any::<u64>(), outcome)
-            .prop_map(|(waited_millis, outcome)| Error::Timeout { waited_millis, outcome }),
-        any::<(u64, u64)>().prop_map(|(node, index)| Error::Diverged { node, index }),
-        any::<u64>().prop_map(|node| Error::NoSpace { node }),
+            .prop_map(|(waited_millis, outcome)| RpcError::Timeout { waited_millis, outcome }),
+        any::<(u64, u64)>().prop_map(|(node, index)| RpcError::Diverged { node, index }),
+        any::<u64>().prop_map(|node| RpcError::NoSpace { node }),
     ]
 }
 
-fn response() -> impl Strategy<Value = Response> {
+fn response() -> impl Strategy<Value = RpcResponse> {
     let header = (any::<(u64, u64, u64)>(), revision()).prop_map(|(numbers, revision)| Header {
         cluster_id: numbers.0,
         node_id: numbers.1,
@@ -175,13 +176,13 @@ fn response() -> impl Strategy<Value = Response> {
         term: numbers.2,
     });
     prop_oneof![
-        (any::<u64>(), header, reply()).prop_map(|(id, header, reply)| Response::Done {
+        (any::<u64>(), header, reply()).prop_map(|(id, header, reply)| RpcResponse::Done {
             id,
             header,
             reply
         }),
-        (any::<u64>(), error()).prop_map(|(id, error)| Response::Failed { id, error }),
-        error().prop_map(|error| Response::Closing { error }),
+        (any::<u64>(), error()).prop_map(|(id, error)| RpcResponse::Failed { id, error }),
+        error().prop_map(|error| RpcResponse::Closing { error }),
     ]
 }
 
@@ -241,12 +242,12 @@ proptest! {
     ) {
         let range = Range { key: key.clone(), range_end, options };
         let backup = BackupRequest { piece: id, consistency: options.consistency };
-        let plain = [Call::Status, Call::Backup(backup), Call::Digests];
-        for call in [Call::Write(&key), Call::Range(range)].into_iter().chain(plain) {
-            let request = Request { id, timeout_millis, call };
+        let plain = [Rpc::Status, Rpc::Backup(backup), Rpc::Digests];
+        for call in [Rpc::Write(&key), Rpc::Range(range)].into_iter().chain(plain) {
+            let request = RpcRequest::new(id, timeout_millis, call);
             let mut frame = Vec::new();
             request.write(&mut frame)?;
-            prop_assert_eq!(Request::decode(&frame[HEADER_BYTES..]), Ok(request));
+            prop_assert_eq!(RpcRequest::decode(&frame[HEADER_BYTES..]), Ok(request));
         }
     }
 
@@ -254,7 +255,7 @@ proptest! {
     fn every_response_is_read_back(response in response()) {
         let mut frame = Vec::new();
         response.write(&mut frame)?;
-        prop_assert_eq!(Response::decode(&frame[HEADER_BYTES..]), Ok(response));
+        prop_assert_eq!(RpcResponse::decode(&frame[HEADER_BYTES..]), Ok(response));
     }
 
     #[test]
@@ -262,13 +263,13 @@ proptest! {
         let mut frame = Vec::new();
         response.write(&mut frame)?;
         let body = &frame[HEADER_BYTES..];
-        prop_assert!(Response::decode(&body[..keep.index(body.len())]).is_err());
+        prop_assert!(RpcResponse::decode(&body[..keep.index(body.len())]).is_err());
     }
 
     #[test]
     fn no_bytes_do_worse_than_an_error(bytes in prop_oneof![vec(any::<u8>(), 0..200), hostile()]) {
-        let _ = Request::decode(&bytes);
-        let _ = Response::decode(&bytes);
+        let _ = RpcRequest::decode(&bytes);
+        let _ = RpcResponse::decode(&bytes);
         let _ = ClientHello::decode(&bytes);
         let _ = ServerHello::decode(&bytes);
         if let Ok(command) = Command::decode(&bytes) {
@@ -291,7 +292,7 @@ proptest! {
 }
 
 #[test]
-fn a_handshake_is_read_back() -> Result<(), Error> {
+fn a_handshake_is_read_back() -> Result<(), RpcError> {
     let mut frame = Vec::new();
     ClientHello::default().write(&mut frame)?;
     let hello = ClientHello::decode(&frame[HEADER_BYTES..])?;
@@ -304,7 +305,7 @@ fn a_handshake_is_read_back() -> Result<(), Error> {
         limits: Limits::default(),
         server: "0.1.0".into(),
     };
-    for answer in [ServerHello::Welcome(welcome), ServerHello::Refused(Error::ShuttingDown)] {
+    for answer in [ServerHello::Welcome(welcome), ServerHello::Refused(RpcError::ShuttingDown)] {
         let mut frame = Vec::new();
         answer.write(&mut frame)?;
         assert_eq!(ServerHello::decode(&frame[HEADER_BYTES..]), Ok(answer));
@@ -323,10 +324,10 @@ fn a_full_reply_fits_a_frame() -> Result<(), Box<dyn std::error::Error>> {
         version: 2,
         lease: Some(LeaseId::new(5)),
     };
-    let response = Response::Done {
+    let response = RpcResponse::Done {
         id: 1,
         header: Header::default(),
-        reply: Reply::Range(RangeReply {
+        reply: RpcReply::Range(RangeReply {
             kvs: vec![pair; limits.max_reply_pairs as usize],
             count: 1 << 40,
             more: true,
@@ -338,7 +339,7 @@ fn a_full_reply_fits_a_frame() -> Result<(), Box<dyn std::error::Error>> {
     response.write(&mut frame)?;
 
     let body = &frame[HEADER_BYTES..];
-    assert!(body.len() <= limits.max_response_frame_bytes());
-    assert_eq!(Response::decode(body)?, response);
+    assert!(body.len() <= kv_proto::limits::MAX_RESPONSE_FRAME_BYTES);
+    assert_eq!(RpcResponse::decode(body)?, response);
     Ok(())
 }

@@ -1,46 +1,46 @@
 //! Tests the validation of requests, and the error messages.
 
 use kv_proto::{
-    ClientHello, Command, Delete, Error, ExitCode, LeaseChange, LeaseId, Limits, Outcome,
-    PROTOCOL_VERSION, Part, Put, Range, Revision,
+    ClientHello, Command, Delete, ExitCode, LeaseChange, LeaseId, Limits, Outcome,
+    PROTOCOL_VERSION, Part, Put, Range, Revision, RpcError,
 };
 
 fn limits() -> Limits {
     Limits::default()
 }
 
-fn one_of_each() -> Vec<Error> {
+fn one_of_each() -> Vec<RpcError> {
     vec![
-        Error::Internal { reason: "two answers to one ticket".into() },
-        Error::NotLeader { leader: 2, client_address: Some("127.0.0.1:9081".into()) },
-        Error::NoLeader,
-        Error::Busy,
-        Error::TooLarge { part: Part::Value, size_bytes: 2_000_000, limit_bytes: 1_048_576 },
-        Error::EmptyKey,
-        Error::FutureRevision { asked: Revision::new(9), current: Revision::new(4) },
-        Error::Compacted { asked: Revision::new(3), compacted: Revision::new(8) },
-        Error::KeyNotFound,
-        Error::LeaseNotFound { lease: LeaseId::new(77) },
-        Error::InvalidOptions { reason: "a limit of 0 returns nothing: leave it out".into() },
-        Error::malformed("7 bytes too many"),
-        Error::UnsupportedVersion { server_min: 1, server_max: 3 },
-        Error::TooManyInFlight { limit: 1024 },
-        Error::ShuttingDown,
-        Error::Overwritten,
-        Error::LeadershipLost,
-        Error::Timeout { waited_millis: 5000, outcome: Outcome::Unknown },
-        Error::Diverged { node: 3, index: 4096 },
-        Error::NoSpace { node: 3 },
+        RpcError::Internal { reason: "two answers to one ticket".into() },
+        RpcError::NotLeader { leader: 2, client_address: Some("127.0.0.1:9081".into()) },
+        RpcError::NoLeader,
+        RpcError::Busy,
+        RpcError::TooLarge { part: Part::Value, size_bytes: 2_000_000, limit_bytes: 1_048_576 },
+        RpcError::EmptyKey,
+        RpcError::FutureRevision { asked: Revision::new(9), current: Revision::new(4) },
+        RpcError::Compacted { asked: Revision::new(3), compacted: Revision::new(8) },
+        RpcError::KeyNotFound,
+        RpcError::LeaseNotFound { lease: LeaseId::new(77) },
+        RpcError::InvalidArgument { reason: "a limit of 0 returns nothing: leave it out".into() },
+        RpcError::malformed("7 bytes too many"),
+        RpcError::UnsupportedVersion { server_min: 1, server_max: 3 },
+        RpcError::TooManyInFlight { limit: 1024 },
+        RpcError::ShuttingDown,
+        RpcError::Overwritten,
+        RpcError::LeadershipLost,
+        RpcError::Timeout { waited_millis: 5000, outcome: Outcome::Unknown },
+        RpcError::Diverged { node: 3, index: 4096 },
+        RpcError::NoSpace { node: 3 },
     ]
 }
 
 #[test]
 fn an_empty_key_is_rejected() {
     let put = Command::Put(Put::new(b"", b"v"));
-    assert_eq!(put.validate(&limits()), Err(Error::EmptyKey));
+    assert_eq!(put.validate(&limits()), Err(RpcError::EmptyKey));
     let delete = Command::Delete(Delete::key(b""));
-    assert_eq!(delete.validate(&limits()), Err(Error::EmptyKey));
-    assert_eq!(Range::key(b"").validate(&limits()), Err(Error::EmptyKey));
+    assert_eq!(delete.validate(&limits()), Err(RpcError::EmptyKey));
+    assert_eq!(Range::key(b"").validate(&limits()), Err(RpcError::EmptyKey));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn the_successor_of_the_longest_key_can_end_a_range() {
 fn a_range_limited_to_nothing_is_rejected() {
     let mut range = Range::key(b"k");
     range.options.limit = Some(0);
-    assert!(matches!(range.validate(&limits()), Err(Error::InvalidOptions { .. })));
+    assert_eq!(range.validate(&limits()), Err(RpcError::ZeroLimit));
 }
 
 #[test]
@@ -95,31 +95,35 @@ fn a_put_that_keeps_the_value_and_brings_one_is_rejected() {
     assert_eq!(Command::decode(&bytes), Ok(put));
 
     bytes.extend_from_slice(b"value");
-    assert!(matches!(Command::decode(&bytes), Err(Error::InvalidOptions { .. })));
+    assert!(matches!(Command::decode(&bytes), Err(RpcError::InvalidArgument { .. })));
 }
 
 #[test]
-fn a_stranger_and_a_newer_client_are_told_why() {
+fn a_stranger_and_a_client_of_another_version_are_told_why() {
     let mut frame = Vec::new();
     ClientHello::default().write(&mut frame).expect("a hello is short");
     let body = &mut frame[wire::frame::HEADER_BYTES..];
     body[0] ^= 1;
-    assert!(matches!(ClientHello::decode(body), Err(Error::Malformed { .. })));
+    assert!(matches!(ClientHello::decode(body), Err(RpcError::Malformed { .. })));
 
     let mut newer = ClientHello::default();
     newer.min_version = PROTOCOL_VERSION + 1;
     newer.max_version = PROTOCOL_VERSION + 1;
-    assert!(matches!(newer.negotiate(), Err(Error::UnsupportedVersion { .. })));
+    assert!(matches!(newer.negotiate(), Err(RpcError::UnsupportedVersion { .. })));
     newer.min_version = PROTOCOL_VERSION;
     assert_eq!(newer.negotiate(), Ok(PROTOCOL_VERSION), "the newest that both know");
 
     let mut older = ClientHello::default();
-    older.max_version = 1;
-    assert_eq!(older.negotiate(), Ok(1), "a client from before goes on working");
+    older.min_version = 1;
+    older.max_version = 9;
+    assert_eq!(
+        older.negotiate(),
+        Err(RpcError::UnsupportedVersion { server_min: 10, server_max: 10 })
+    );
 
     let mut upside_down = ClientHello::default();
-    upside_down.min_version = 9;
-    upside_down.max_version = 0;
+    upside_down.min_version = PROTOCOL_VERSION + 1;
+    upside_down.max_version = PROTOCOL_VERSION;
     assert!(upside_down.negotiate().is_err());
 }
 
@@ -130,18 +134,6 @@ fn the_code_of_an_error_is_its_tag_on_the_wire() {
         let mut bytes = Vec::new();
         wire::codec::encode(&mut bytes, &error).expect("an error is short");
         assert_eq!(bytes[..4], error.code().to_le_bytes(), "{error:?}");
-    }
-}
-
-/// A client of version 1 cannot decode a newer error, and would report that the server uses another
-/// protocol.
-#[test]
-fn an_older_client_is_told_only_what_it_knows() {
-    for error in one_of_each() {
-        let told = error.clone().for_version(1);
-        assert!(told.code() <= 17, "{error:?} becomes {told:?}");
-        assert_eq!((told.is_temporary(), told.outcome()), (error.is_temporary(), error.outcome()));
-        assert_eq!(error.clone().for_version(2), error);
     }
 }
 
@@ -184,7 +176,7 @@ fn outcomes_and_exit_codes_agree_with_the_table() {
         assert_eq!(ExitCode::of(&error), expected, "{error}");
     }
 
-    let timeout = Error::Timeout { waited_millis: 5, outcome: Outcome::NotApplied };
+    let timeout = RpcError::Timeout { waited_millis: 5, outcome: Outcome::NotApplied };
     assert_eq!(ExitCode::of(&timeout).code(), 4);
 }
 

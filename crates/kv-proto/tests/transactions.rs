@@ -1,9 +1,9 @@
 //! The encoding of transactions and of their answers.
 
 use kv_proto::{
-    AnyReply, AnyResponse, Compare, Delete, DeleteReply, Error, Filters, Header, KeyValue,
-    LeaseChange, LeaseId, Limits, Operation, OperationReply, Operator, Put, PutReply, Query, Range,
-    RangeReply, Response, Revision, Target, Transaction, TransactionReply,
+    Compare, Delete, DeleteReply, Filters, Header, KeyValue, LeaseChange, LeaseId, Limits,
+    Operation, OperationReply, Operator, Put, PutReply, Query, Range, RangeReply, Revision,
+    RpcError, RpcReply, RpcResponse, Target, Transaction, TransactionReply,
 };
 use wire::frame::HEADER_BYTES;
 
@@ -45,12 +45,11 @@ fn pair() -> KeyValue {
 pub(crate) fn answer(reply: TransactionReply) -> Vec<u8> {
     let header = Header { cluster_id: 0xc1, node_id: 2, revision: Revision::new(9), term: 3 };
     let mut frame = Vec::new();
-    let response = AnyResponse::done(258, header, AnyReply::Transaction(reply));
+    let response = RpcResponse::Done { id: 258, header, reply: RpcReply::Transaction(reply) };
     response.write(&mut frame).expect("it is short");
     let body = frame.split_off(HEADER_BYTES);
 
-    assert_eq!(AnyResponse::decode(&body), Ok(response));
-    assert!(Response::decode(&body).is_err(), "clients of earlier versions do not know it");
+    assert_eq!(RpcResponse::decode(&body), Ok(response));
     body
 }
 
@@ -119,7 +118,7 @@ fn more_than_eight_levels_need_feature_level_5() {
 fn a_count_without_its_steps_is_malformed() {
     let mut bytes = encode(&Transaction::new([], [Operation::from(Put::new(b"k", b"v"))]));
     bytes[17] = 0xff;
-    assert!(matches!(Transaction::decode(&bytes), Err(Error::Malformed { .. })));
+    assert!(matches!(Transaction::decode(&bytes), Err(RpcError::Malformed { .. })));
 }
 
 #[test]

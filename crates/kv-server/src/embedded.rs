@@ -28,7 +28,7 @@ use clap::Parser;
 use crossbeam_channel::{Sender, bounded};
 use flags::Size;
 use kv_client::{AsyncKv, Connection, ConnectionError, Deadline, Kv};
-use kv_proto::{Range, Rpc, RpcError, RpcReply};
+use kv_proto::{Range, Rpc, RpcReply};
 use log::error;
 use tempfile::TempDir;
 
@@ -143,9 +143,7 @@ impl Embedded {
             match is_ready(self.address, &deadline) {
                 Ok(true) => return Ok(()),
                 // The directory has users, and the program has to log in.
-                Err(ConnectionError::Refused(error))
-                    if RpcError::from(error.clone()).is_denial() =>
-                {
+                Err(ConnectionError::Refused(error)) if error.is_denial() => {
                     return Ok(());
                 }
                 Ok(false) | Err(_) => thread::sleep(Duration::from_millis(2)),

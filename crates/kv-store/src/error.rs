@@ -207,12 +207,6 @@ impl From<kv_proto::RpcError> for Failure {
     }
 }
 
-impl From<kv_proto::Error> for Failure {
-    fn from(error: kv_proto::Error) -> Self {
-        Self::Rejected(error.into())
-    }
-}
-
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
         Self::Broken(error)

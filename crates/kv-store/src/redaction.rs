@@ -10,7 +10,7 @@
 use kv_proto::auth::{AuthCommand, Secret};
 use kv_proto::keyring::{Authority, Keyring, KeyringCommand};
 use kv_proto::levels::AUTH_LEVEL;
-use kv_proto::{ClusterCommand, Error, LogCommand, Origin};
+use kv_proto::{ClusterCommand, LogCommand, Origin, RpcError};
 
 use crate::auth::{Certificates, STAND_IN_PREFIX, token_key_id};
 use crate::codec::{Cursor, put_bytes};
@@ -27,7 +27,7 @@ const REPLACED: [TableId; 3] = [TOKEN_KEY, KEYRING, CERTIFICATES];
 /// # Errors
 ///
 /// If the command cannot be encoded again. Then it must not leave the node.
-pub fn redact(command: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+pub fn redact(command: &[u8]) -> Result<Option<Vec<u8>>, RpcError> {
     let (_, inner) = Origin::split(command);
     // Nearly all entries end here, without being decoded.
     if LogCommand::feature_level(inner) < AUTH_LEVEL {

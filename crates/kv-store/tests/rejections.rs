@@ -32,8 +32,8 @@ fn reject(fed: &mut Fed, write: &Write<'_>) -> RpcError {
 
 #[track_caller]
 fn assert_sentence(fed: &mut Fed, write: &Write<'_>, expected: &str) {
-    match kv_proto::Error::from(reject(fed, write)) {
-        kv_proto::Error::InvalidOptions { reason } | kv_proto::Error::Malformed { reason } => {
+    match kv_proto::old_data::untyped(reject(fed, write)) {
+        RpcError::InvalidArgument { reason } | RpcError::Malformed { reason } => {
             assert_eq!(reason, expected);
         }
         other => panic!("expected \"{expected}\", found {other:?}"),

@@ -5,7 +5,8 @@ use std::net::TcpStream;
 
 use kv_client::{Connection, Deadline};
 use kv_proto::{
-    ClientHello, Command, Error, Header, Put, Rpc, RpcReply, RpcRequest, RpcResponse, ServerHello,
+    ClientHello, Command, Header, Put, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
+    ServerHello,
 };
 use wire::frame::FrameReader;
 
@@ -65,14 +66,14 @@ impl RawClient {
     }
 
     /// Sends one request to a node, and returns its response.
-    pub fn call(address: &str, call: Rpc<'_>) -> Result<(Header, RpcReply), Error> {
+    pub fn call(address: &str, call: Rpc<'_>) -> Result<(Header, RpcReply), RpcError> {
         let mut client = Self::greeted(address);
         let mut frame = Vec::new();
         RpcRequest::new(1, 30_000, call).write(&mut frame).unwrap();
         client.send(&frame);
 
         let response = RpcResponse::decode(&client.receive().expect("a response")).unwrap();
-        response.into_result().map_err(Error::from)
+        response.into_result()
     }
 
     pub fn assert_closed(mut self, context: &str) {

@@ -8,8 +8,8 @@ use std::fmt::Debug;
 
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    Command, Compact, Delete, Error, KeyValue, LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put,
-    Range, RangeReply, Revision, Rpc, RpcReply, Transaction, TransactionReply, Write, WriteId,
+    Command, Compact, Delete, KeyValue, LeaseChange, LeaseCommand, LeaseId, LeaseReply, Put, Range,
+    RangeReply, Revision, Rpc, RpcError, RpcReply, Transaction, TransactionReply, Write, WriteId,
 };
 
 use crate::native::RawClient;
@@ -18,7 +18,7 @@ use crate::{Cluster, wait_for_ok};
 pub const HOUR_MILLIS: u64 = 3_600_000;
 
 /// A reply with the revision of its header.
-pub type Response<T = RpcReply> = Result<(Revision, T), Error>;
+pub type Response<T = RpcReply> = Result<(Revision, T), RpcError>;
 
 #[derive(Debug)]
 pub struct Servers {
@@ -45,7 +45,7 @@ impl Servers {
     /// Sends a request to node 1, and follows its redirect to the leader.
     pub fn ask(&self, call: &Rpc<'_>) -> Response {
         match self.ask_at(1, call) {
-            Err(Error::NotLeader { .. }) => self.ask_at(self.cluster.leader(), call),
+            Err(RpcError::NotLeader { .. }) => self.ask_at(self.cluster.leader(), call),
             response => response,
         }
     }

@@ -1,5 +1,7 @@
 //! A TCP transport for Raft messages, built on threads, blocking sockets and bounded queues.
 //!
+//! **This API is unstable**, apart from what `raft-node` exports at its root.
+//!
 //! ```text
 //! Network::send --> Outbox (per peer, bounded) -> writer thread --TCP--> reader thread -> event
 //!                                                 connects, writes,      delivers messages,

@@ -1,5 +1,7 @@
 //! A file-based write-ahead log for Raft, with crash recovery.
 //!
+//! **This API is unstable**, apart from what the documentation of `raft-core` uses.
+//!
 //! It makes one guarantee: **everything that the log has acknowledged survives any crash, and if
 //! the storage medium loses it anyway, the log reports that.** It never mistakes corruption for a
 //! torn write, because it checks each sector:

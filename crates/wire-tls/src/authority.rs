@@ -57,7 +57,7 @@ impl Authority {
     ///
     /// If the certificate or the key is damaged.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, Error> {
-        let damaged = || Error("the certificate or the key of an authority is damaged".into());
+        let damaged = || Error::new("the certificate or the key of an authority is damaged".into());
 
         let bytes =
             CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| damaged())?;
@@ -179,5 +179,5 @@ fn set_validity(params: &mut CertificateParams, validity: &Range<u64>) {
 }
 
 fn failed(why: impl fmt::Display) -> Error {
-    Error(format!("cannot issue a certificate: {why}"))
+    Error::new(format!("cannot issue a certificate: {why}"))
 }

@@ -59,7 +59,8 @@ impl Context {
             }
         };
         let started = thread::Builder::new().name("tls-reload".into()).spawn(reload);
-        started.map_err(|why| Error(format!("cannot start a thread to reload files: {why}")))?;
+        started
+            .map_err(|why| Error::new(format!("cannot start a thread to reload files: {why}")))?;
 
         Ok(context)
     }

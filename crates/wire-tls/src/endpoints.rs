@@ -120,16 +120,18 @@ impl ServerTls {
 
     fn load_as(options: Options, role: Role) -> Result<Self, Error> {
         if options.identity.is_none() {
-            return Err(Error("a server needs a certificate and its key: specify both".into()));
+            return Err(Error::new(
+                "a server needs a certificate and its key: specify both".into(),
+            ));
         }
 
         let has_names =
             !options.allowed_common_names.is_empty() || !options.allowed_hostnames.is_empty();
         if has_names && options.trusted_ca_file.is_none() {
-            return Err(Error("allowed names need a trusted CA file: specify one".into()));
+            return Err(Error::new("allowed names need a trusted CA file: specify one".into()));
         }
         if has_names && options.certificate_is_optional {
-            return Err(Error("allowed names need a certificate from every client".into()));
+            return Err(Error::new("allowed names need a certificate from every client".into()));
         }
 
         Context::load(options, role).map(Self)
@@ -237,7 +239,7 @@ impl PeerTls {
             || options.certificate_is_optional
         {
             let why = "peers always verify each other: specify a trusted CA file";
-            return Err(Error(why.into()));
+            return Err(Error::new(why.into()));
         }
 
         ServerTls::load_as(options, Role::Peer).map(|server| Self::new(server.0))

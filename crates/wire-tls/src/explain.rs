@@ -4,6 +4,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, PeerIncompatible};
 
 use crate::certificate::{Certificate, MIN_RSA_BITS, Purpose};
+use crate::error::Error;
 use crate::trust::{Rejection, Trust};
 use crate::version_1::{Leaf, Version1};
 
@@ -198,13 +199,13 @@ pub(crate) fn wrong_signature(leaf: &[u8], version_1: Version1) -> String {
 pub(crate) const NOT_TLS: &str = "the other side does not use TLS: enable it on both or on neither";
 
 /// Explains an error of rustls. `own` is the certificate that this side presents.
-pub(crate) fn failure(error: &rustls::Error, own: Option<&[u8]>) -> String {
+pub(crate) fn failure(error: &rustls::Error, own: Option<&[u8]>) -> Error {
     use rustls::Error as E;
-    match error {
+    Error::new(match error {
         E::NoCertificatesPresented => "it presented no certificate: give it one that a trusted \
                                        authority has issued"
             .into(),
-        E::AlertReceived(alert) => rejected(*alert, own),
+        E::AlertReceived(alert) => return rejected(*alert, own),
         E::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
@@ -214,7 +215,7 @@ pub(crate) fn failure(error: &rustls::Error, own: Option<&[u8]>) -> String {
         ) => NO_VERSION.into(),
         E::PeerIncompatible(why) => format!("{NO_ALGORITHM} ({why:?})"),
         other => format!("TLS failed: {other}"),
-    }
+    })
 }
 
 const NO_VERSION: &str = "the two sides have no TLS version in common: allow the same on both";
@@ -223,13 +224,16 @@ const NO_ALGORITHM: &str = "the two sides have no cipher suite or algorithm in c
                             suite that fits the type of the server's key";
 
 /// Explains an alert of the other side. Its own log has the details.
-fn rejected(alert: AlertDescription, own: Option<&[u8]>) -> String {
+fn rejected(alert: AlertDescription, own: Option<&[u8]>) -> Error {
     use AlertDescription as A;
     let what = match (alert, own) {
-        (A::ProtocolVersion, _) => return NO_VERSION.into(),
-        (A::HandshakeFailure | A::InsufficientSecurity, _) => return NO_ALGORITHM.into(),
+        (A::ProtocolVersion, _) => return Error::new(NO_VERSION.into()),
+        (A::HandshakeFailure | A::InsufficientSecurity, _) => {
+            return Error::new(NO_ALGORITHM.into());
+        }
         (A::CertificateRequired | A::BadCertificate, None) => {
-            return "the server requires a client certificate: specify one, and its key".into();
+            let why = "the server requires a client certificate: specify one, and its key";
+            return Error::certificate_rejected(why.into());
         }
         (A::UnknownCA | A::DecryptError, _) => {
             "because it does not trust the issuer: add the authority to its trusted CA file"
@@ -243,8 +247,12 @@ fn rejected(alert: AlertDescription, own: Option<&[u8]>) -> String {
         (A::BadCertificate | A::CertificateUnknown, _) => {
             "as invalid: check that the other side trusts its issuer, and that it names the host"
         }
-        _ => return format!("the other side ended TLS with the alert {alert:?}: see its log"),
+        _ => {
+            let why = format!("the other side ended TLS with the alert {alert:?}: see its log");
+            return Error::new(why);
+        }
     };
 
-    format!("the other side rejected the certificate {} {what}", subject(own.unwrap_or_default()))
+    let own = subject(own.unwrap_or_default());
+    Error::certificate_rejected(format!("the other side rejected the certificate {own} {what}"))
 }

@@ -42,7 +42,7 @@ impl Contents {
 
     /// Returns an error whose message is the path, followed by `what`.
     pub(crate) fn error(&self, what: &str) -> Error {
-        Error(format!("{} {what}", self.path.display()))
+        Error::new(format!("{} {what}", self.path.display()))
     }
 
     pub(crate) fn bytes(&self) -> Result<&[u8], Error> {

@@ -202,10 +202,10 @@ impl Handshake {
             self.received_bytes == 0 && matches!(self.session, Connection::Client(_));
         match transferred {
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
-            Ok(0) if awaits_server_hello => Err(Error(CLOSED_EARLY.into()).into()),
+            Ok(0) if awaits_server_hello => Err(Error::new(CLOSED_EARLY.into()).into()),
             // A server that closes with the client's hello unread causes a reset instead.
             Err(error) if awaits_server_hello && error.kind() == ErrorKind::ConnectionReset => {
-                Err(Error(CLOSED_EARLY.into()).into())
+                Err(Error::new(CLOSED_EARLY.into()).into())
             }
             Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "closed during the handshake")),
             Ok(count) if !is_writing => self.process(count),
@@ -219,7 +219,7 @@ impl Handshake {
         self.received_bytes += count;
         if self.received_bytes > MAX_RECEIVED_BYTES {
             let why = "the handshake exceeds 32 KiB: shorten the certificate chain";
-            return Err(Error(why.into()).into());
+            return Err(Error::new(why.into()).into());
         }
 
         let Err(error) = self.session.process_new_packets() else { return Ok(()) };
@@ -229,11 +229,13 @@ impl Handshake {
 
         let own = self.identity.as_ref().and_then(|chain| chain.cert.first()).map(AsRef::as_ref);
         let why = match (self.verifier.rejection.get(), error) {
-            (Some(why), _) => why.clone(),
-            (None, rustls::Error::InvalidMessage(_)) if is_first => explain::NOT_TLS.into(),
+            (Some(why), _) => Error::new(why.clone()),
+            (None, rustls::Error::InvalidMessage(_)) if is_first => {
+                Error::new(explain::NOT_TLS.into())
+            }
             (None, error) => explain::failure(&error, own),
         };
-        Err(Error(why).into())
+        Err(why.into())
     }
 
     /// Discards a rejected client's input until the client closes, or for [`LINGER_TIMEOUT`].

@@ -17,7 +17,7 @@ pub(crate) fn parse(
     let mut chain = certificate.certificates()?;
     let unusable = |leaf: &[u8]| {
         explain::unusable(leaf, version_1)
-            .map(|why| Error(format!("{}: {why}", certificate.path.display())))
+            .map(|why| Error::new(format!("{}: {why}", certificate.path.display())))
     };
 
     let Ok(signer) = provider.key_provider.load_private_key(key.private_key()?) else {
@@ -71,7 +71,7 @@ pub(crate) fn ephemeral(provider: &CryptoProvider) -> Result<CertifiedKey, Error
     let made = generate(&["localhost".into()])?;
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
     CertifiedKey::from_der(vec![made.cert.der().clone()], key.into(), provider)
-        .map_err(|why| Error(format!("cannot use a self-signed certificate: {why}")))
+        .map_err(|why| Error::new(format!("cannot use a self-signed certificate: {why}")))
 }
 
 #[cfg(feature = "self-signed")]
@@ -83,6 +83,9 @@ fn generate(hosts: &[String]) -> Result<rcgen::CertifiedKey<rcgen::KeyPair>, Err
         Ok(rcgen::CertifiedKey { cert: params.self_signed(&signing_key)?, signing_key })
     };
     generate().map_err(|why: rcgen::Error| {
-        Error(format!("cannot create a self-signed certificate for {}: {why}", hosts.join(", ")))
+        Error::new(format!(
+            "cannot create a self-signed certificate for {}: {why}",
+            hosts.join(", ")
+        ))
     })
 }

@@ -53,7 +53,7 @@ pub fn inspect(
         .map(|key| identity::parse(&file, &Contents::read(key), Version1::Accepted, &provider));
     let (chain, key_problem) = match pair {
         Some(Ok(pair)) => (pair.cert, None),
-        Some(Err(error)) => (file.certificates()?, Some(error.0)),
+        Some(Err(error)) => (file.certificates()?, Some(error.to_string())),
         None => (file.certificates()?, None),
     };
     let leaf = &chain[0];

@@ -84,7 +84,7 @@ impl FromStr for Version {
         match text.to_ascii_uppercase().trim_start_matches("TLS") {
             "1.2" => Ok(Self::Tls12),
             "1.3" => Ok(Self::Tls13),
-            _ => Err(Error("expected TLS1.2 or TLS1.3".into())),
+            _ => Err(Error::new("expected TLS1.2 or TLS1.3".into())),
         }
     }
 }
@@ -111,7 +111,7 @@ impl FromStr for Step {
             "accept" => Ok(Self::Accept),
             "dial" => Ok(Self::Dial),
             "require" => Ok(Self::Require),
-            _ => Err(Error("expected accept, dial or require".into())),
+            _ => Err(Error::new("expected accept, dial or require".into())),
         }
     }
 }
@@ -123,7 +123,7 @@ impl Options {
         let allowed = min..=max;
         if allowed.is_empty() {
             let why = "the minimum TLS version is above the maximum: change one of them";
-            return Err(Error(why.into()));
+            return Err(Error::new(why.into()));
         }
 
         let all = [(Version::Tls13, &TLS13), (Version::Tls12, &TLS12)];
@@ -154,7 +154,7 @@ impl Options {
         if allows_tls12 && provider.cipher_suites.iter().all(is_tls13) {
             let known: Vec<_> =
                 all.into_iter().filter(|suite| !is_tls13(suite)).map(name).collect();
-            return Err(Error(format!(
+            return Err(Error::new(format!(
                 "none of the cipher suites is available for TLS 1.2: require TLS 1.3, or list one \
                  of {}",
                 known.join(", ")

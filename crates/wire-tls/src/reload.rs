@@ -98,7 +98,9 @@ impl Files {
                 Revocations::parse(&files[0], &authorities.value.certificates(), &none, provider)
             })?),
             (Some(_), None) => {
-                return Err(Error("a revocation list needs a trusted CA file: specify one".into()));
+                return Err(Error::new(
+                    "a revocation list needs a trusted CA file: specify one".into(),
+                ));
             }
         };
 

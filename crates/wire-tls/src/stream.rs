@@ -186,7 +186,7 @@ impl Stream {
         if let Ok(peer) = self.socket.peer_addr() {
             log::warn!("closing the connection with {peer}: {why}");
         }
-        self.distrust.get_or_init(|| Error(why));
+        self.distrust.get_or_init(|| Error::new(why));
 
         // This wakes any thread blocked on the socket. It fails only if the connection has ended.
         let _ = self.socket.shutdown(Shutdown::Both);
@@ -267,11 +267,11 @@ impl Stream {
                 Ok(_) if ciphertext.is_empty() => return filled,
                 Ok(_) => match session.read_tls(&mut ciphertext) {
                     Ok(_) => continue,
-                    Err(error) => Some(Err(Error(format!("TLS failed: {error}")))),
+                    Err(error) => Some(Err(Error::new(format!("TLS failed: {error}")))),
                 },
                 Err(error) => {
                     let own = self.identity.as_ref().and_then(|chain| chain.cert.first());
-                    Some(Err(Error(explain::failure(&error, own.map(AsRef::as_ref)))))
+                    Some(Err(explain::failure(&error, own.map(AsRef::as_ref))))
                 }
             };
             return filled;

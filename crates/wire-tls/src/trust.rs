@@ -33,7 +33,7 @@ pub(crate) fn system_file() -> Result<PathBuf, Error> {
     let usual =
         || SYSTEM_FILES.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
     env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(usual).ok_or_else(|| {
-        Error("this system has no certificate authorities: specify a trusted CA file".into())
+        Error::new("this system has no certificate authorities: specify a trusted CA file".into())
     })
 }
 
@@ -103,7 +103,7 @@ impl Authorities {
         if self.certificates.iter().any(vouches) {
             return Ok(());
         }
-        Err(Error(format!(
+        Err(Error::new(format!(
             "this node's certificate is issued by the CA {} in {}, which has an unknown critical \
              extension, so nodes with these options reject it: issue the CA certificate again \
              without marking the extension as critical",
@@ -361,7 +361,9 @@ impl Trust {
 pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
     let bare = host.trim_start_matches('[').split([']', '%']).next().unwrap_or(host);
     ServerName::try_from(bare.to_owned()).map_err(|_| {
-        Error(format!("no certificate can be valid for {host:?}: use a DNS name or an IP address"))
+        Error::new(format!(
+            "no certificate can be valid for {host:?}: use a DNS name or an IP address"
+        ))
     })
 }
 

@@ -18,9 +18,6 @@ use log::{info, warn};
 use super::login::Login;
 use crate::failure::Failure;
 
-/// The first protocol version with [`Rpc::Log`].
-const SINCE_VERSION: u16 = 7;
-
 /// The `backup-max-age` that an archiver sets if the cluster has none.
 const MAX_AGE: Duration = Duration::from_mins(10);
 
@@ -70,7 +67,7 @@ impl Cluster {
         }
 
         // A node whose release lacks continuous backup can still name the other members.
-        self.first(|address| self.learn_members(address, &mut self.log_in(address)?))?;
+        self.first(|address| self.learn_members(address, &mut self.connect(address)?))?;
         self.check_service()?;
         Ok(timeline)
     }
@@ -120,8 +117,7 @@ impl Cluster {
                 Ok(Some(timeline)) => *counts.entry(timeline).or_default() += 1,
                 Ok(None) => {
                     failure = Some(Failure::unavailable(format!(
-                        "{address} has no timeline yet: the cluster is starting, or has a member \
-                         of version 0.1.1 or earlier"
+                        "{address} has no timeline yet: the cluster is starting"
                     )));
                 }
                 Err(why) => failure = failure.or(Some(why)),
@@ -200,18 +196,7 @@ impl Cluster {
         Self { skipped: count, ..self.clone() }
     }
 
-    /// Connects to a member whose log can be read.
-    pub(super) fn connect(&self, address: &str) -> Result<Connection, Failure> {
-        let connection = self.log_in(address)?;
-        if connection.welcome().version < SINCE_VERSION {
-            return Err(Failure::unavailable(format!(
-                "{address} runs a release without continuous backup: upgrade it"
-            )));
-        }
-        Ok(connection)
-    }
-
-    /// Returns a client that begins at a member whose log can be read.
+    /// Returns a client that begins at this member.
     pub(super) fn client(&self, address: &str) -> Result<Client, Failure> {
         self.connect(address)?;
         Client::with_config([address], self.login.config()).map_err(|it| of_client(&it))
@@ -273,7 +258,7 @@ impl Cluster {
         result.map(|it| (it.header, it.reply)).map_err(|it| of_connection(address, &it))
     }
 
-    fn log_in(&self, address: &str) -> Result<Connection, Failure> {
+    pub(super) fn connect(&self, address: &str) -> Result<Connection, Failure> {
         let check = |connection: Connection| match connection.timeline() {
             timeline if timeline == self.known().timeline => Ok(connection),
             None => {

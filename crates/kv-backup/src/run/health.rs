@@ -1,7 +1,7 @@
 //! [`Health`]: the one verdict on a backup, from the results of all tasks of its archiver.
 //!
 //! While any task fails, the archiver reports no restorable moment. So the backup becomes stale
-//! after `backup-max-age`, also on nodes of 0.2.0, and a short failure raises no alert.
+//! after `backup-max-age`, and a short failure raises no alert.
 //!
 //! While only pruning or full backups fail, the archive has newer moments than its age says.
 

@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use kv_client::Connection;
-use kv_client::kv_proto::log_feed::{LogCall, PROBLEM_SINCE_VERSION};
 use log::debug;
 
 use super::cluster::Cluster;
@@ -34,7 +32,7 @@ pub(super) fn send_last(cluster: &Cluster, health: &Health) {
     let Some(call) = health.report() else { return };
     for address in cluster.addresses() {
         let sent =
-            cluster.connect(&address).and_then(|mut it| send(cluster, &address, &mut it, call));
+            cluster.connect(&address).and_then(|mut it| cluster.read(&address, &mut it, call));
         if let Err(failure) = sent {
             debug!("cannot report: {failure}");
         }
@@ -86,7 +84,7 @@ impl Reporter<'_> {
         while let Some(call) = self.health.report()
             && cluster.includes(address, &connection)
         {
-            send(cluster, address, &mut connection, call)?;
+            cluster.read(address, &mut connection, call)?;
             cluster.learn_members(address, &mut connection)?;
             cluster.renew_login(address, &mut connection);
             if !self.sleep(INTERVAL) {
@@ -99,17 +97,4 @@ impl Reporter<'_> {
     fn sleep(&self, duration: Duration) -> bool {
         signals::sleep_unless(duration, || self.is_finished.load(Ordering::Relaxed))
     }
-}
-
-fn send(
-    cluster: &Cluster,
-    address: &str,
-    connection: &mut Connection,
-    mut call: LogCall,
-) -> Result<(), Failure> {
-    // A node of 0.2.0 gets the verdict without its cause.
-    if connection.welcome().version < PROBLEM_SINCE_VERSION {
-        call.problem = None;
-    }
-    cluster.read(address, connection, call).map(drop)
 }

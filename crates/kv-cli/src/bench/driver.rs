@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError};
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::Consistency;
-use kv_client::{Connection, ConnectionError};
+use kv_client::{Connection, ConnectionError, RpcError};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 
@@ -304,7 +304,7 @@ impl<'a> Driver<'a> {
         }
         self.tally.unknown_writes += match reason {
             // A stopping node has responded to every request that it accepted.
-            ConnectionError::Refused(kv_client::kv_proto::Error::ShuttingDown) => 0,
+            ConnectionError::Refused(RpcError::ShuttingDown) => 0,
             _ => link.pending_writes() as u64,
         };
 

@@ -167,7 +167,7 @@ fn ask_endpoint(address: &str, config: &Config) -> Result<Option<Endpoint>, Erro
             address: address.to_owned(),
             cluster_id: status.header.cluster_id,
             status: status.reply.node,
-            health: client.health(address)?.reply,
+            health: Some(client.health(address)?.reply),
         })
     });
     if is_foreign { Ok(endpoint.ok()) } else { endpoint.map(Some) }

@@ -94,12 +94,7 @@ struct Row {
 
 /// Prints the members as the best informed node knows them. Needs no quorum.
 fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let voters = match client.membership() {
-        Ok(response) => Some(response.reply.voters),
-        // Release 0.1.0 does not support this request, and all its members vote.
-        Err(kv_client::Error::Server(_)) => None,
-        Err(error) => return Err(error.into()),
-    };
+    let voters = client.membership()?.reply.voters;
 
     let status = client.status(client.endpoints().current())?.reply;
     // A follower that has been removed gets no further entries, so only the others know of it.
@@ -110,7 +105,7 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
     };
 
     let rows = members.into_iter().map(|Member { id, raft_address, client_address }| {
-        let is_voter = voters.as_ref().is_none_or(|voters| voters.contains(&id));
+        let is_voter = voters.contains(&id);
         Row { id, raft_address, client_address, role: if is_voter { "voter" } else { "learner" } }
     });
     if format == Format::Json {

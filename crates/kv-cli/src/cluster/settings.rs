@@ -78,7 +78,7 @@ fn set(
     };
 
     let change: SettingsChange = [(setting, number)].into_iter().collect();
-    // The client checks the range too, because a server before 0.1.2 would store any value.
+    // A value that no server accepts needs no connection.
     change.check().map_err(Failure::Usage)?;
     client.change_settings(change).map_err(Failure::Write)?;
 

@@ -140,7 +140,7 @@ fn summary(observation: &Observation, verdict: &Verdict) -> String {
     lines.join("\n")
 }
 
-/// Returns a line about the data and the versions. Releases before 0.1.2 do not report the figures.
+/// Returns a line about the data and the versions.
 fn data_summary(cluster: &ClusterStatus, survey: &Survey) -> Option<String> {
     let Health { revision, keys, size_in_use, .. } = survey.reference()?;
     let size = output::size(*size_in_use);
@@ -280,7 +280,7 @@ impl From<&NodeRow> for JsonNode {
             sending: status.map_or_default(|status| status.sending.clone()),
             differs_from: row.difference.as_ref().map(|difference| difference.others.clone()),
             is_outvoted: row.difference.as_ref().map(|difference| difference.is_outvoted),
-            reason: row.status.as_ref().err().cloned(),
+            reason: row.status.as_ref().err().map(ToString::to_string),
             waiting: row.waiting_reason().map(str::to_owned),
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use comfy_table::{CellAlignment, Table};
 use kv_activity::{ClientRank, Counts, KeysRank, Ranking, Report};
 use kv_client::kv_proto::admin::ReportTopic;
-use kv_client::kv_proto::{ACTIVITY_SINCE_VERSION, AdminCall, AdminReply, Rpc, RpcReply};
+use kv_client::kv_proto::{AdminCall, AdminReply, Rpc, RpcReply};
 use kv_client::{Client, Config, Connection, Deadline, NodeRow};
 use serde_json::{Value, json};
 
@@ -88,16 +88,13 @@ fn ask_all(nodes: &[NodeRow], config: &Config, seconds: u32) -> Vec<Result<Repor
 /// Returns a node's activity in the last `seconds`, or a reason to show to the user.
 fn ask(node: &NodeRow, config: &Config, seconds: u32) -> Result<Report, String> {
     if let Err(why_down) = &node.status {
-        return Err(why_down.clone());
+        return Err(why_down.to_string());
     }
     let address = node.member.client_address.as_ref().ok_or("its client address is unknown")?;
 
     let deadline = Deadline::after(NODE_TIMEOUT);
     let mut connection =
         Connection::open_with(address, config, &deadline).map_err(|why| why.to_string())?;
-    if connection.welcome().version < ACTIVITY_SINCE_VERSION {
-        return Err("it runs an earlier release".into());
-    }
 
     let call = Rpc::Admin(AdminCall::Report(ReportTopic::Activity { seconds }));
     let response = connection.call(call, &deadline).map_err(|why| why.to_string())?;

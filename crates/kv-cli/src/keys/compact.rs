@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use kv_client::kv_proto::{Compact, Error as RpcError, Revision};
+use kv_client::kv_proto::{Compact, Revision, RpcError};
 use kv_client::{Client, Kv};
 use serde::Serialize;
 

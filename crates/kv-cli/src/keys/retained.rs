@@ -1,6 +1,6 @@
 //! The retained history of the store, and how far back it reaches.
 
-use kv_client::kv_proto::{self, Range, Revision};
+use kv_client::kv_proto::{Range, Revision, RpcError};
 use kv_client::{Client, Error, Kv};
 
 use crate::args::since::Since;
@@ -16,7 +16,7 @@ pub(super) fn oldest(kv: &Kv, keys: &Range) -> Result<Revision, Failure> {
     // A read at the very first revision either succeeds, or fails with the oldest one.
     match kv.range(&range) {
         Ok(_) => Ok(Revision::FRESH),
-        Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
+        Err(Error::Server(RpcError::Compacted { compacted, .. })) => Ok(compacted),
         Err(error) => Err(error.into()),
     }
 }

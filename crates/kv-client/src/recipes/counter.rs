@@ -146,7 +146,8 @@ impl AsyncCounter {
         Error::Unavailable {
             waited: deadline.allowed(),
             address: self.kv.parts.shared.endpoints().current().into(),
-            reason: format!("other updates of \"{}\" used up the time", self.key.escape_ascii()),
+            reason: format!("other updates of \"{}\" used up the time", self.key.escape_ascii())
+                .into(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_lite::stream;
-use kv_proto::{KeyValue, LeaseChange, Put, Revision, Watch};
+use kv_proto::{KeyValue, LeaseChange, Put, Revision, RpcError, Watch};
 
 use crate::async_kv::AsyncKv;
 use crate::background::{block_on, within};
@@ -306,7 +306,7 @@ impl Observation {
             self.is_stale = true;
             if let Some(Err(error)) = event {
                 self.watcher = None;
-                if !matches!(error, Error::Server(kv_proto::Error::Compacted { .. })) {
+                if !matches!(error, Error::Server(RpcError::Compacted { .. })) {
                     return Err(error);
                 }
             }

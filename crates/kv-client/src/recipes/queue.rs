@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_lite::{FutureExt, StreamExt, future};
 use kv_proto::{
     Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, Operation, OperationReply,
-    Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction, Watch,
+    Operator, Outcome, Put, Query, Range, Revision, RpcError, SortBy, Target, Transaction, Watch,
 };
 use log::warn;
 use pacing::Backoff;
@@ -118,7 +118,7 @@ pub(super) async fn acquire_with(
             Err(error) => error,
         };
 
-        let is_compacted = matches!(error, Error::Server(kv_proto::Error::Compacted { .. }));
+        let is_compacted = matches!(error, Error::Server(RpcError::Compacted { .. }));
         match wait.remaining() {
             Some(left) if error.is_temporary() || is_ended(&error) || is_compacted => {
                 sleep(left.min(backoff.next_wait())).await;
@@ -245,7 +245,7 @@ pub(super) async fn wait_for_delete(
             None => {}
             Some(Ok(event)) if !is_awaited(&event.kv.key) => {}
             // A compaction may have discarded the deletion.
-            Some(Ok(_) | Err(Error::Server(kv_proto::Error::Compacted { .. }))) => return Ok(true),
+            Some(Ok(_) | Err(Error::Server(RpcError::Compacted { .. }))) => return Ok(true),
             Some(Err(error)) => return Err(error),
         }
     }
@@ -365,15 +365,15 @@ pub(super) fn still_there(key: &[u8], created: Revision) -> Compare<'_> {
 
 /// Returns the error for a waiter or holder whose entry is gone.
 pub(super) fn ended(lease: &Lease) -> Error {
-    Error::Server(kv_proto::Error::LeaseNotFound { lease: lease.id() })
+    Error::Server(RpcError::LeaseNotFound { lease: lease.id() })
 }
 
 fn is_ended(error: &Error) -> bool {
-    matches!(error, Error::Server(kv_proto::Error::LeaseNotFound { .. }))
+    matches!(error, Error::Server(RpcError::LeaseNotFound { .. }))
 }
 
 fn unexpected() -> Error {
-    Error::Server(kv_proto::Error::malformed("unexpected response to a transaction"))
+    Error::Server(RpcError::malformed("unexpected response to a transaction"))
 }
 
 #[cfg(test)]

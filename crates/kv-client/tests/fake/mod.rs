@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use kv_proto::{
     ClientHello, Command, Compact, CompactReply, DeleteReply, Difference, DigestsReply, DiskState,
-    Error, Header, KeyValue, LeaseCommand, LeaseId, Limits, LogCommand, MAX_HELLO_BYTES, Member,
-    NodeStatus, PROTOCOL_VERSION, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcReply,
-    RpcRequest, RpcResponse, ServerHello, Span, StatusReply, Watch, WatchReply, Welcome,
+    Header, KeyValue, LeaseCommand, LeaseId, Limits, LogCommand, MAX_HELLO_BYTES, Member,
+    NodeStatus, PROTOCOL_VERSION, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcError,
+    RpcReply, RpcRequest, RpcResponse, ServerHello, Span, StatusReply, Watch, WatchReply, Welcome,
     Write as KvWrite, WriteId,
 };
 use kv_store::{Feed, FeedPosition, Options as StoreOptions, Position, Previous};
@@ -37,7 +37,7 @@ pub fn nobody() -> String {
 /// What the server does with a request.
 pub enum Play {
     Reply(RpcReply),
-    Fail(Error),
+    Fail(RpcError),
     /// Sends no response, and keeps the connection open.
     Hang,
     /// Closes the connection.
@@ -79,7 +79,7 @@ struct Server {
 /// Reaction to a handshake.
 pub enum Greeting {
     Welcome { cluster_id: u64 },
-    Refuse(Error),
+    Refuse(RpcError),
     Silence,
     Raw(Vec<u8>),
 }
@@ -178,7 +178,7 @@ impl Fake {
 
             match applied {
                 Ok(reply) => Play::At(store.revision(), reply),
-                Err(error) => Play::Fail(error.into()),
+                Err(error) => Play::Fail(error),
             }
         });
 
@@ -333,7 +333,12 @@ impl Server {
         let request = RpcRequest::decode(body).expect("the client sends requests");
         let id = request.id;
 
+        // The script decides whether this server reaches a leader.
         let call = match request.call {
+            Rpc::Forward(forward) => RpcRequest::decode(forward.request).expect("a request").call,
+            call => call,
+        };
+        let call = match call {
             call @ (Rpc::Write(_)
             | Rpc::Range(_)
             | Rpc::Status
@@ -404,7 +409,7 @@ impl Server {
 
         let response = match played {
             Play::Reply(reply) => RpcResponse::Done { id, header: self.header(), reply },
-            Play::Fail(error) => RpcResponse::Failed { id, error: error.into() },
+            Play::Fail(error) => RpcResponse::Failed { id, error },
             Play::At(revision, reply) => {
                 let header = Header { revision, ..self.header() };
                 return RpcResponse::Done { id, header, reply }.write(out).is_ok();

@@ -85,7 +85,7 @@ impl Cluster {
             member: member(id),
             status: (self.nodes.iter().find(|it| it.status.member.id == id))
                 .map(|it| it.status.clone())
-                .ok_or_else(|| "connection refused".into()),
+                .ok_or_else(|| "connection refused".to_owned().into()),
             difference: self.difference.clone().filter(|it| it.0 == id).map(|it| it.1),
         };
 

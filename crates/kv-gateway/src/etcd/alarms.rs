@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use kv_node::admission::Action;
 use kv_proto::admin::Alarm;
-use kv_proto::{AlarmCommand, ClusterCommand, Rpc, RpcError};
+use kv_proto::{AlarmCommand, ClusterCommand, Rpc};
 
 use super::auth::Freshness;
 use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -64,7 +64,7 @@ impl<N: Node> Etcd<N> {
 
     async fn change_alarms(&self, command: AlarmCommand) -> Result<()> {
         let mut bytes = Vec::new();
-        ClusterCommand::Alarm(command).encode(&mut bytes).map_err(RpcError::from)?;
+        ClusterCommand::Alarm(command).encode(&mut bytes)?;
         self.calls.call(&Rpc::Write(&bytes)).await?;
 
         // From now on, the status and the probes of this node show the change.

@@ -244,15 +244,10 @@ impl<N: Node> Etcd<N> {
             None => return Ok(()),
         };
         let mut bytes = Vec::new();
-        ClusterCommand::Describe(id, Box::new(profile))
-            .encode(&mut bytes)
-            .map_err(RpcError::from)?;
+        ClusterCommand::Describe(id, Box::new(profile)).encode(&mut bytes)?;
 
-        match self.calls.call(&Rpc::Write(&bytes)).await {
-            // While a member runs a release before 0.1.2, only the first URL is listed.
-            Ok(_) | Err(RpcError::LevelMissing(_)) => Ok(self.calls.confirm().await.map(drop)?),
-            Err(error) => Err(error.into()),
-        }
+        self.calls.call(&Rpc::Write(&bytes)).await?;
+        Ok(self.calls.confirm().await.map(drop)?)
     }
 
     async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), RpcError> {

@@ -18,8 +18,8 @@ use crate::node::Node;
 /// The interval at which a waiting call checks whether the cluster id is final.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a cluster that serves reads may take to commit its timeline.
-const TIMELINE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval at which a waiting call checks whether the cluster still has a leader.
+const LEADER_INTERVAL: Duration = Duration::from_secs(2);
 
 impl<N: Node> Etcd<N> {
     /// Returns the cluster id as clients of etcd see it.
@@ -47,17 +47,19 @@ impl<N: Node> Etcd<N> {
             }
         };
 
-        // While a member runs version 0.1.0, nothing enters the log before the first write.
-        let is_absent = async {
-            self.calls.confirm().await?;
-            sleep(TIMELINE_TIMEOUT).await;
-            self.calls.confirm().await
+        let leaderless = async {
+            loop {
+                if let Err(error) = self.calls.confirm().await {
+                    return error;
+                }
+                sleep(LEADER_INTERVAL).await;
+            }
         };
 
         tokio::select! {
             biased;
             () = known => {}
-            confirmed = is_absent => confirmed?,
+            error = leaderless => return Err(error.into()),
         }
         self.shared.has_final_cluster_id.store(true, Ordering::Relaxed);
         Ok(())

@@ -194,12 +194,6 @@ impl From<UploadError> for Status {
     }
 }
 
-impl From<kv_proto::Error> for Status {
-    fn from(error: kv_proto::Error) -> Self {
-        RpcError::from(error).into()
-    }
-}
-
 impl From<RpcError> for Status {
     fn from(error: RpcError) -> Self {
         match error {
@@ -242,10 +236,8 @@ impl From<RpcError> for Status {
             | RpcError::ZeroLeaseId => {
                 Self::with_text(Code::InvalidArgument, format!("etcdserver: {error}"))
             }
-            RpcError::MissingLeaseId
-            | RpcError::Internal { .. }
-            | RpcError::Malformed { .. }
-            | RpcError::UnsupportedVersion { .. } => {
+            // The rest are faults of the server or the protocol.
+            _ => {
                 warn!("a request to the etcd API failed: {error}");
                 Self::with_text(Code::Unknown, format!("etcdserver: {error}"))
             }

@@ -25,9 +25,6 @@ use pacing::FairQueue;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The first protocol version with [`Forward`].
-const FORWARD_SINCE_VERSION: u16 = 6;
-
 /// The size from which a write to the socket takes no further request. Until the socket has taken
 /// it, the others wait on this node, where clients can take turns.
 const WRITE_BYTES: usize = 256 << 10;
@@ -213,14 +210,9 @@ impl Backlog {
             }
             state.written.insert(id, Written { deadline, waiter: Some(waiter) });
 
-            let body = &frame[HEADER_BYTES..];
-            let call = if welcome.version < FORWARD_SINCE_VERSION {
-                RpcRequest::decode(body).map_err(io::Error::other)?.call
-            } else {
-                caller.clear();
-                origin.encode(&mut caller);
-                Rpc::Forward(Forward::on_behalf_of(&caller, body))
-            };
+            caller.clear();
+            origin.encode(&mut caller);
+            let call = Rpc::Forward(Forward::on_behalf_of(&caller, &frame[HEADER_BYTES..]));
 
             // The time in the queue counts, or the leader's response could seem overdue.
             let timeout_millis = millis(deadline.saturating_duration_since(now)).max(1);

@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kv_proto::limits::MAX_RESPONSE_FRAME_BYTES;
 use kv_proto::{FrameReader, RpcError, RpcResponse, RpcResult, Welcome};
 use log::debug;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
@@ -128,7 +129,7 @@ async fn exchange(node: Arc<impl Node>, leader: u64, patience: &Patience, backlo
     backlog.is_connected.store(true, Ordering::Relaxed);
 
     let (reader, writer) = split(stream);
-    let frames = FrameReader::new(welcome.max_response_frame_bytes());
+    let frames = FrameReader::new(MAX_RESPONSE_FRAME_BYTES);
     let has_received = AtomicBool::new(false);
     let ended = tokio::select! {
         ended = read(reader, frames, backlog, [&has_received, &patience.has_any_received]) => ended,

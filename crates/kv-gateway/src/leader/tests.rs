@@ -27,7 +27,13 @@ fn push(backlog: &Backlog, port: u16, bytes: usize) -> Receiver<RpcResult> {
 
 fn welcome(max_in_flight: u32) -> Welcome {
     let limits = Limits { max_in_flight, ..Limits::default() };
-    Welcome { version: 6, cluster_id: 0, node_id: 0, limits, server: String::new() }
+    Welcome {
+        version: kv_proto::PROTOCOL_VERSION,
+        cluster_id: 0,
+        node_id: 0,
+        limits,
+        server: String::new(),
+    }
 }
 
 /// Returns the IDs in the next write to the socket.

@@ -60,16 +60,15 @@ pub(super) fn misfits(standby: &mut StandbyView) -> Result<Vec<Concern>> {
 }
 
 /// The mirror bypasses quotas by prefix, but the applications will not.
-pub(super) fn full_prefixes(standby: &mut StandbyView) -> Option<Concern> {
-    // A standby of version 0.4.0 rejects the question, and has no quotas.
-    let prefixes = standby.client.quotas().ok()?.reply.prefixes;
-    let full = prefixes.iter().find(|usage| !usage.state.is_open())?;
+pub(super) fn full_prefixes(standby: &mut StandbyView) -> Result<Option<Concern>> {
+    let prefixes = standby.client.quotas()?.reply.prefixes;
+    let Some(full) = prefixes.iter().find(|usage| !usage.state.is_open()) else { return Ok(None) };
 
-    Some(Check::Limits.warning(format!(
+    Ok(Some(Check::Limits.warning(format!(
         "the standby's prefix \"{}\" has reached its quota, and will reject new keys: see 'kv-cli \
          quota list'",
         full.prefix.escape_ascii()
-    )))
+    ))))
 }
 
 /// Without the source, a large revision is only a risk: nested transactions can put more keys than

@@ -116,7 +116,7 @@ pub fn of_standby(standby: &mut StandbyView) -> Result<Vec<Concern>> {
     concerns.extend(logins::required_login(standby));
     concerns.extend(standby.noted_exposures());
     concerns.extend(limits::misfits(standby)?);
-    concerns.extend(limits::full_prefixes(standby));
+    concerns.extend(limits::full_prefixes(standby)?);
     concerns.extend(limits::seen_requests(standby));
     concerns.extend(standby.health());
     Ok(concerns)
@@ -162,7 +162,7 @@ fn run(check: Check, source: &mut SourceView, standby: &mut StandbyView) -> Resu
         Check::Health => concerns.extend(standby.health()),
         Check::Limits => {
             concerns.extend(limits::misfits(standby)?);
-            concerns.extend(limits::full_prefixes(standby));
+            concerns.extend(limits::full_prefixes(standby)?);
             concerns.extend(limits::compare(source, standby));
             concerns.extend(capacity::quota(source, standby));
         }

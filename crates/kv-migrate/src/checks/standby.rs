@@ -24,7 +24,6 @@ pub struct StandbyView {
     pub(super) requires_login: bool,
     settings: ClusterSettings,
     observation: Observation,
-    /// Lacks the nodes of version 0.4.0.
     reports: Vec<Node>,
     addresses: Vec<String>,
 }

@@ -113,7 +113,7 @@ impl Switch {
     pub fn new(mut source: Etcd, mut standby: Writer) -> Result<Self> {
         let cluster = state_of(&standby)?.source.clone();
         let health = standby.call(|client| client.health(client.endpoints().current()))?;
-        let timeline = health.reply.and_then(|health| health.timeline).unwrap_or_default();
+        let timeline = health.reply.timeline.unwrap_or_default();
 
         // The ID includes the timeline, unless the cluster was bootstrapped without one.
         let native_id = health.header.cluster_id;
@@ -166,7 +166,7 @@ impl Switch {
         self.wait_for_mirror()?;
 
         let health = self.follower.standby.call(|it| it.health(it.endpoints().current()))?;
-        preconditions::alarms(&health.reply.map_or_default(|health| health.alarms))?;
+        preconditions::alarms(&health.reply.alarms)?;
 
         let mut standby = StandbyView::of(self.follower.standby.client(), self.state()?, observe)?;
         let cluster = self.source.clone();
@@ -290,8 +290,8 @@ impl Switch {
         self.alarms.raise(&mut self.follower.source, position)?;
         if !self.follower.source.rejects_deletions()? {
             return Err(Error::other(
-                "the source still accepts deletions after a CORRUPT alarm: if it runs Quorate \
-                 0.3.0 or earlier, upgrade all its members first",
+                "the source still accepts deletions after a CORRUPT alarm: a switch could \
+                 lose them, so upgrade all its members first",
             ));
         }
 

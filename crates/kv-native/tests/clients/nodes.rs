@@ -8,7 +8,7 @@ use kv_client::{Connection, ConnectionError, Deadline};
 use kv_native::Bounds;
 use kv_proto::{
     AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Principal,
-    Put, Range, Rpc, RpcRequest, Watch,
+    Put, Range, Rpc, RpcError, RpcRequest, Watch,
 };
 use raft_core::NodeId;
 use wire::transport::Transport;
@@ -39,7 +39,7 @@ fn send(connection: &mut Connection, call: Rpc<'_>) {
 
 fn is_rejected(connection: &mut Connection, call: Rpc<'_>) -> bool {
     let result = connection.call(call, &deadline());
-    matches!(result, Err(ConnectionError::Refused(kv_proto::Error::InvalidOptions { .. })))
+    matches!(result, Err(ConnectionError::Refused(RpcError::InvalidArgument { .. })))
 }
 
 fn encoded(command: MemberCommand) -> Vec<u8> {

@@ -188,7 +188,10 @@ mod tests {
 
     use super::*;
 
-    fn apply(store: &mut Store, encode: impl FnOnce(&mut Vec<u8>) -> Result<(), kv_proto::Error>) {
+    fn apply(
+        store: &mut Store,
+        encode: impl FnOnce(&mut Vec<u8>) -> Result<(), kv_proto::RpcError>,
+    ) {
         let mut command = Vec::new();
         encode(&mut command).expect("it is short");
         let at = Position { term: 1, index: store.applied_index() + 1 };

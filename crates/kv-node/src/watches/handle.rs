@@ -193,7 +193,7 @@ impl Watches {
 /// Rejects a message that does not reach the hub.
 pub(super) fn reject(message: Message, why: &RpcError) {
     if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
-        let reply = SharedReply::Ended(WatchEnd::Failed(why.clone().into()));
+        let reply = SharedReply::Ended(WatchEnd::Failed(why.clone()));
         outlet(WatchUpdate {
             id,
             header: Header::default(),

@@ -405,7 +405,7 @@ impl Hub {
             Some((watch.client, watch.id, denial))
         });
         for (client, id, why) in denied.collect::<Vec<_>>() {
-            self.end(client, id, WatchEnd::Failed(why.into()));
+            self.end(client, id, WatchEnd::Failed(why));
         }
     }
 
@@ -451,10 +451,10 @@ impl Hub {
         // A denial takes precedence over the other errors.
         let need = Need::Read(&watch.key, &watch.range_end);
         let admitted = self.auth.authorize(principal, need).and(admitted);
-        let span = match admitted.and_then(|()| Ok(watch.span()?)) {
+        let span = match admitted.and_then(|()| watch.span()) {
             Ok(span) => span,
             Err(error) => {
-                let ended = SharedReply::Ended(WatchEnd::Failed(error.into()));
+                let ended = SharedReply::Ended(WatchEnd::Failed(error));
                 return client.send(id, header, ended, 0);
             }
         };
@@ -591,7 +591,7 @@ impl Hub {
     pub(super) fn end_all(&mut self, why: &RpcError) {
         let all: Vec<_> = self.watches.values().map(|watch| (watch.client, watch.id)).collect();
         for (client, id) in all {
-            self.end(client, id, WatchEnd::Failed(why.clone().into()));
+            self.end(client, id, WatchEnd::Failed(why.clone()));
         }
     }
 

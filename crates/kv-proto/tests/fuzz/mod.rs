@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use hunt::{corpus, corpus_has, hunt};
 use kv_proto::{
-    AnyCall, AnyRequest, Call, ClientHello, Command, Delete, Error, Header, KeyValue, LeaseCommand,
-    LeaseId, Limits, Member, NodeStatus, PROTOCOL_VERSION, Put, PutReply, Range, RangeReply, Reply,
-    Request, Response, Revision, Role, Sending, ServerHello, StatusReply, Watch, Welcome,
+    ClientHello, Command, Delete, Header, KeyValue, LeaseCommand, LeaseId, Limits, Member,
+    NodeStatus, PROTOCOL_VERSION, Put, PutReply, Range, RangeReply, Revision, Role, Rpc, RpcError,
+    RpcReply, RpcRequest, RpcResponse, Sending, ServerHello, StatusReply, Watch, Welcome,
 };
 use wire::frame::HEADER_BYTES;
 
@@ -49,17 +49,17 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         more: true,
         next_key: Some(b"next".as_slice().into()),
     };
-    let put_reply = Reply::Put(PutReply { prev: Some(pair) });
+    let put_reply = RpcReply::Put(PutReply { prev: Some(pair) });
 
     vec![
-        ("request-write", request(Call::Write(&put))),
-        ("request-range", request(Call::Range(Range::new(b"a".to_vec(), b"z".to_vec())))),
-        ("request-status", request(Call::Status)),
+        ("request-write", request(Rpc::Write(&put))),
+        ("request-range", request(Rpc::Range(Range::new(b"a".to_vec(), b"z".to_vec())))),
+        ("request-status", request(Rpc::Status)),
         ("response-put", done(put_reply)),
-        ("response-range", done(Reply::Range(range))),
-        ("response-status", done(Reply::Status(status()))),
-        ("response-status-sending", done(Reply::Status(sending()))),
-        ("response-failed", response(&Response::Failed { id: 7, error: not_leader() })),
+        ("response-range", done(RpcReply::Range(range))),
+        ("response-status", done(RpcReply::Status(status()))),
+        ("response-status-sending", done(RpcReply::Status(sending()))),
+        ("response-failed", response(&RpcResponse::Failed { id: 7, error: not_leader() })),
         ("hello-client", framed(2, |out| ClientHello::default().write(out).is_ok())),
         ("hello-refused", framed(3, |out| ServerHello::Refused(not_leader()).write(out).is_ok())),
         ("hello-welcome", framed(3, |out| ServerHello::Welcome(welcome()).write(out).is_ok())),
@@ -81,13 +81,13 @@ fn framed(kind: u8, write: impl FnOnce(&mut Vec<u8>) -> bool) -> Vec<u8> {
     [vec![kind], frame.split_off(HEADER_BYTES)].concat()
 }
 
-fn request(call: Call<'_>) -> Vec<u8> {
-    framed(0, |out| Request { id: 7, timeout_millis: 5000, call }.write(out).is_ok())
+fn request(call: Rpc<'_>) -> Vec<u8> {
+    framed(0, |out| RpcRequest::new(7, 5000, call).write(out).is_ok())
 }
 
 fn watch() -> Vec<u8> {
     let watch = Watch::prefix(b"key").from_revision(Revision::new(5));
-    framed(0, |out| AnyRequest::new(7, 5000, AnyCall::Watch(watch)).write(out).is_ok())
+    framed(0, |out| RpcRequest::new(7, 5000, Rpc::Watch(watch)).write(out).is_ok())
 }
 
 fn lease_command() -> Vec<u8> {
@@ -97,16 +97,16 @@ fn lease_command() -> Vec<u8> {
     bytes
 }
 
-fn response(response: &Response) -> Vec<u8> {
+fn response(response: &RpcResponse) -> Vec<u8> {
     framed(1, |out| response.write(out).is_ok())
 }
 
-fn done(reply: Reply) -> Vec<u8> {
-    response(&Response::Done { id: 7, header: Header::default(), reply })
+fn done(reply: RpcReply) -> Vec<u8> {
+    response(&RpcResponse::Done { id: 7, header: Header::default(), reply })
 }
 
-fn not_leader() -> Error {
-    Error::NotLeader { leader: 2, client_address: Some("h:2".into()) }
+fn not_leader() -> RpcError {
+    RpcError::NotLeader { leader: 2, client_address: Some("h:2".into()) }
 }
 
 fn welcome() -> Welcome {

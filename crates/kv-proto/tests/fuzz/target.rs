@@ -1,7 +1,7 @@
 //! The property to test: a decoder either rejects its input, or encoding the result returns the
 //! same bytes. For errors and replies to operators, other bytes with the same meaning will do.
 
-use kv_proto::{ClientHello, RpcReply, RpcRequest, RpcResponse, ServerHello, Write};
+use kv_proto::{ClientHello, RpcReply, RpcRequest, RpcResponse, ServerHello, WatchReply, Write};
 use wire::frame::HEADER_BYTES;
 
 /// Decodes a body and encodes it again. Returns `None` if the body is rejected.
@@ -16,10 +16,10 @@ pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
             let response = RpcResponse::decode(body).ok()?;
             response.write(&mut frame).ok()?;
 
-            // The error of an earlier release is read as its typed form, and the maps in replies to
-            // operators are sorted.
-            let has_one_form = matches!(&response, RpcResponse::Done { reply, .. }
-                if !matches!(reply, RpcReply::Admin(_)));
+            // The error of a watch is read as its typed form, and the maps in replies to operators
+            // are sorted.
+            let has_one_form = !matches!(&response, RpcResponse::Done { reply, .. }
+                if matches!(reply, RpcReply::Admin(_) | RpcReply::Watch(WatchReply::Ended(_))));
             let is_equivalent = !has_one_form
                 && RpcResponse::decode(&frame[HEADER_BYTES..]) == Ok(response)
                 && RpcResponse::decode(body.split_last()?.1).is_err();
@@ -31,6 +31,14 @@ pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
         3 => {
             let (hello, timeline) = ServerHello::decode_with_timeline(body).ok()?;
             hello.write_with_timeline(timeline, &mut frame).ok()?;
+
+            // The error of a rejection is read as its typed form too.
+            let is_equivalent = matches!(hello, ServerHello::Refused(_))
+                && ServerHello::decode(&frame[HEADER_BYTES..]) == Ok(hello)
+                && ServerHello::decode(body.split_last()?.1).is_err();
+            if is_equivalent {
+                return Some(body.to_vec());
+            }
         }
         _ => {
             let mut write = Vec::new();

@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_leader_change_during_the_first_write_does_not_end_the_demo() {
-        let failure = |error: RpcError| Err(Error::Server(error.into()));
+        let failure = |error: RpcError| Err(Error::Server(error));
 
         for last in [Ok(()), failure(RpcError::NoLeader)] {
             let is_success = last.is_ok();

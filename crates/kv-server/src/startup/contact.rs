@@ -9,8 +9,8 @@ use std::time::Duration;
 use addresses::Address;
 use kv_client::{Connection, ConnectionError, Deadline};
 use kv_proto::{
-    AdminCall, AdminReply, ClusterCommand, Member, MemberCommand, MemberRecord, Rpc, RpcError,
-    RpcReply, StatusReply, Wanted,
+    AdminCall, AdminReply, ClusterCommand, Member, MemberCommand, MemberRecord, Rpc, RpcReply,
+    StatusReply, Wanted,
 };
 use raft_net_tcp::{RequestsError, Roster, Security};
 
@@ -101,7 +101,7 @@ impl ClusterView {
     fn at_client_port(address: &str) -> Result<Self, ConnectionError> {
         let connection = Connection::open(address, &Deadline::after(CONNECT_TIMEOUT))?;
         match Self::ask(connection, address) {
-            Err(ConnectionError::Refused(why)) if RpcError::from(why.clone()).is_denial() => {
+            Err(ConnectionError::Refused(why)) if why.is_denial() => {
                 let why =
                     "this is a client port, which requires a login: give --join a Raft address";
                 Err(ConnectionError::Unreachable(why.into()))

@@ -325,7 +325,7 @@ fn respond(
         let written = match rules.permitters {
             Permitters::Certified if permits && !is_certified => {
                 let denial = RpcError::NotPermitted;
-                ServerHello::Refused(denial.into()).write(&mut frames)
+                ServerHello::Refused(denial).write(&mut frames)
             }
             permitters => {
                 let counts = permits && permitters != Permitters::Nobody;

@@ -1,7 +1,7 @@
 //! The removal of old revisions, by age, number and memory.
 
 use kv_client::{Client, Error};
-use kv_proto::{Delete, Operation, Put, Range, Revision, Setting, Transaction};
+use kv_proto::{Delete, Operation, Put, Range, Revision, RpcError, Setting, Transaction};
 use kv_testkit::http::metrics;
 use kv_testkit::{Cluster, wait_until};
 
@@ -13,7 +13,7 @@ fn read_at(client: &mut Client, key: &[u8], revision: u64) -> Result<Option<Vec<
 }
 
 fn is_compacted(outcome: &Result<Option<Vec<u8>>, Error>) -> bool {
-    matches!(outcome, Err(Error::Server(kv_proto::Error::Compacted { .. })))
+    matches!(outcome, Err(Error::Server(RpcError::Compacted { .. })))
 }
 
 #[test]

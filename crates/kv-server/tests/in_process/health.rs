@@ -7,7 +7,7 @@ use kv_testkit::grpc::Client;
 use kv_testkit::{Cluster, wait_for};
 
 fn health(cluster: &Cluster, id: usize) -> Health {
-    cluster.client().health(&cluster.client_address(id)).unwrap().reply.unwrap()
+    cluster.client().health(&cluster.client_address(id)).unwrap().reply
 }
 
 fn raise_alarm(cluster: &Cluster, id: usize) {

@@ -2,14 +2,10 @@
 
 use kv_client::Client;
 use kv_gateway::etcd::messages::{PutRequest, PutResponse};
-use kv_proto::{
-    ClientHello, Command, Compare, Outcome, Put, Range, Rpc, RpcError, RpcReply, RpcRequest,
-    RpcResponse, RpcResult, Setting, Transaction, Watch, WatchEnd, WatchReply,
-};
+use kv_proto::{Compare, Put, Range, RpcError, Setting, Transaction, Watch};
 use kv_testkit::etcd::{PUT, connect, failure};
 use kv_testkit::grpc::Failure;
 use kv_testkit::http::{console_call, post};
-use kv_testkit::native::RawClient;
 use kv_testkit::{Cluster, TIMEOUT, users, wait_until};
 use serde_json::json;
 
@@ -18,7 +14,7 @@ const LARGEST: usize = 10 << 20;
 
 fn level(cluster: &Cluster, node: usize) -> u32 {
     let health = cluster.client().health(&cluster.client_address(node)).unwrap();
-    health.reply.unwrap().feature_level
+    health.reply.feature_level
 }
 
 /// Changes a setting, and waits until `node` follows the change.
@@ -191,7 +187,7 @@ fn a_request_that_is_rejected_anyway_does_not_raise_the_level() {
     // A rise would precede this write in the log.
     root.put(b"key", b"").unwrap();
     let health = root.health(&cluster.client_address(1)).unwrap();
-    assert_eq!(health.reply.unwrap().feature_level, 6);
+    assert_eq!(health.reply.feature_level, 6);
 }
 
 #[test]
@@ -209,61 +205,4 @@ fn adding_the_flags_in_a_rolling_restart_raises_the_level() {
 fn a_new_cluster_takes_the_level_that_its_flags_need() {
     let cluster = Cluster::in_process_with(1, &[RAISED_LIMITS]);
     wait_until("the level", || level(&cluster, 1) == 7);
-}
-
-/// A connection with protocol version 7.
-struct ReleasedClient(RawClient);
-
-impl ReleasedClient {
-    fn connect(address: &str) -> Self {
-        let mut hello = ClientHello::default();
-        hello.max_version = 7;
-        let mut frame = Vec::new();
-        hello.write(&mut frame).unwrap();
-
-        let mut client = RawClient::connect(address);
-        client.send(&frame);
-        client.receive().unwrap();
-        Self(client)
-    }
-
-    fn call(&mut self, id: u64, call: Rpc<'_>) -> RpcResult {
-        let mut frame = Vec::new();
-        RpcRequest::new(id, 30_000, call).write(&mut frame).unwrap();
-        self.0.send(&frame);
-        self.receive(id)
-    }
-
-    fn receive(&mut self, id: u64) -> RpcResult {
-        let frame = self.0.receive().unwrap();
-        assert!(frame.len() <= 5 << 20, "the client would close its connection");
-
-        let response = RpcResponse::decode(&frame).unwrap();
-        assert_eq!(response.id(), Some(id));
-        response.into_result()
-    }
-}
-
-#[test]
-fn a_released_client_gets_an_error_for_a_value_that_it_cannot_receive() {
-    let cluster = Cluster::in_process(1);
-    let mut released = ReleasedClient::connect(&cluster.client_address(1));
-    cluster.set(Setting::MaxRequestBytes, LARGEST as u64);
-    let revision = cluster.kv().put("key", vec![7; 6 << 20]).unwrap();
-
-    let error = released.call(1, Rpc::Range(Range::key("key"))).unwrap_err();
-    assert!(error.to_string().contains("upgrade the client") && !error.is_temporary(), "{error}");
-
-    let mut put = Vec::new();
-    Command::Put(Put { prev: true, ..Put::new(b"key", b"small") }).encode(&mut put).unwrap();
-    let error = released.call(2, Rpc::Write(&put)).unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown, "the write was applied");
-
-    released.call(3, Rpc::Watch(Watch::key("key").from_revision(revision))).unwrap();
-    let (_, reply) = released.receive(3).unwrap();
-    assert!(matches!(reply, RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(_)))), "{reply:?}");
-
-    // The event of the small value must not follow the gap.
-    released.call(4, Rpc::Watch(Watch::key("key").from_revision(revision.next()))).unwrap();
-    released.receive(4).unwrap();
 }

@@ -6,8 +6,8 @@ use kv_gateway::etcd::messages::{
     RangeRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
 };
 use kv_proto::{
-    Delete, Error, LeaseCommand, LeaseId, Range, Rpc, RpcReply, RpcRequest, RpcResponse, Setting,
-    Transaction, Watch, WatchEnd, WatchReply,
+    Delete, LeaseCommand, LeaseId, Range, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
+    Setting, Transaction, Watch, WatchEnd, WatchReply,
 };
 use kv_testkit::http::metrics;
 use kv_testkit::native::RawClient;
@@ -78,7 +78,7 @@ fn next_answer(connection: &mut RawClient) -> RpcResponse {
     RpcResponse::decode(&connection.receive().expect("an answer")).unwrap()
 }
 
-fn watch(connection: &mut RawClient, id: u64) -> Result<(), Error> {
+fn watch(connection: &mut RawClient, id: u64) -> Result<(), RpcError> {
     let mut frame = Vec::new();
     RpcRequest::new(id, 30_000, Rpc::Watch(Watch::key("key"))).write(&mut frame).unwrap();
     connection.send(&frame);
@@ -152,6 +152,6 @@ fn history_beyond_its_size_is_compacted() {
         client.range(&range)
     };
     let error = wait_for("a compaction", || read(revisions[10]).err());
-    assert!(matches!(error, kv_client::Error::Server(Error::Compacted { .. })), "{error}");
+    assert!(matches!(error, kv_client::Error::Server(RpcError::Compacted { .. })), "{error}");
     read(revisions[18]).expect("the latest versions stay");
 }

@@ -1,6 +1,6 @@
 //! Settings that all nodes follow: changed by an operator, and by the flags of one node.
 
-use kv_proto::{Consistency, Error, Range, Revision, Rpc, Setting};
+use kv_proto::{Consistency, Range, Revision, Rpc, RpcError, Setting};
 use kv_testkit::native::RawClient;
 use kv_testkit::{Cluster, wait_for};
 
@@ -71,7 +71,7 @@ fn a_setting_is_in_force_on_every_node_and_flags_overrule_it_only_when_they_chan
         // A client would move on to another node after an error.
         wait_for("the old revisions to go", || {
             let read = RawClient::call(&cluster.client_address(id), Rpc::Range(range.clone()));
-            matches!(read, Err(Error::Compacted { .. })).then_some(())
+            matches!(read, Err(RpcError::Compacted { .. })).then_some(())
         });
     }
 

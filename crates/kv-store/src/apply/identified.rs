@@ -8,12 +8,11 @@
 //! An outcome enters the digest as it is encoded. So the error of an admitted write must be a typed
 //! one, without prose. Below feature level 5 it is stored as the frozen sentence of the releases.
 
-use kv_proto::hello::TYPED_ERRORS_SINCE_VERSION;
 use kv_proto::log_command::TYPED_OUTCOMES_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
     HEADER_BYTES, Header, OperationReply, Principal, PutReply, Revision, RpcError, RpcReply,
-    RpcResponse, TransactionReply, Write, WriteId, WriteOutcome,
+    RpcResponse, TransactionReply, Write, WriteId, WriteOutcome, old_data,
 };
 
 use crate::error::Failure;
@@ -115,7 +114,10 @@ impl Store {
                 let result = RpcResponse::decode(bytes).and_then(RpcResponse::into_result);
                 let revision =
                     result.as_ref().map_or(self.replicated.revision, |(header, _)| header.revision);
-                Applied { revision, result: result.map(|(_, reply)| reply) }
+                Applied {
+                    revision,
+                    result: result.map(|(_, reply)| reply).map_err(old_data::typed),
+                }
             }
         }
     }
@@ -195,13 +197,13 @@ impl Store {
         result: &Result<RpcReply, RpcError>,
     ) -> Box<[u8]> {
         let header = Header { revision, ..Header::default() };
-        let mut response = RpcResponse::new(0, result.clone().map(|reply| (header, reply)));
+        let mut stored = result.clone().map(|reply| (header, reply));
         if self.replicated.cluster.feature_level < TYPED_OUTCOMES_LEVEL {
-            response = response.for_version(TYPED_ERRORS_SINCE_VERSION - 1);
+            stored = old_data::untyped_outcome(stored);
         }
 
         let mut frame = Vec::new();
-        let is_encoded = response.write(&mut frame).is_ok();
+        let is_encoded = RpcResponse::new(0, stored).write(&mut frame).is_ok();
         if !is_encoded || frame.len() > HEADER_BYTES + MAX_RESPONSE_BYTES {
             frame.clear();
             let reply = RpcReply::Outcome(without_pairs(result));

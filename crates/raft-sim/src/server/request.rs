@@ -7,7 +7,7 @@ use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::{
     Caller, ClusterCommand, Command, Compact, Compare, Consistency, Delete, LeaseChange,
     LeaseCommand, LeaseId, LeaseQuery, Limits, MemberCommand, NewMember, Operator, Put, Revision,
-    Rpc, RpcRequest, Setting, Target, Transaction, Write, WriteId,
+    Rpc, RpcError, RpcRequest, Setting, Target, Transaction, Write, WriteId,
 };
 use kv_store::Auth;
 use raft_core::NodeId;
@@ -297,7 +297,7 @@ fn body(call: &Rpc<'_>) -> Vec<u8> {
     call.to_body().expect("only requests of megabytes fail")
 }
 
-fn encoded(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), kv_proto::Error>) -> Vec<u8> {
+fn encoded(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), RpcError>) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode(&mut bytes).expect("only commands of megabytes fail");
     bytes

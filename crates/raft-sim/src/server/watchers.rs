@@ -138,7 +138,7 @@ impl World {
             self.trace.note(self.now, || format!("watch {id} at {revision}: {}", brief(&reply)));
 
             // A node that has found damage sends its watchers elsewhere.
-            let shutdown = WatchReply::Ended(WatchEnd::Failed(RpcError::ShuttingDown.into()));
+            let shutdown = WatchReply::Ended(WatchEnd::Failed(RpcError::ShuttingDown));
             if reply != shutdown || !self.nodes[watcher.at].was_damaged {
                 watcher.take(revision, &reply, oldest, &self.ledger, &mut self.tally)?;
             }
@@ -257,7 +257,7 @@ impl Watcher {
         let is_first = self.reported.is_none();
 
         if let WatchReply::Ended(WatchEnd::Failed(error)) = reply {
-            let may_fail = match RpcError::from(error.clone()) {
+            let may_fail = match error {
                 // The node has not caught up with its cluster in time.
                 RpcError::Timeout { .. } => is_first,
                 RpcError::Importing => ledger.standby().incomplete_from(self.base).is_some(),

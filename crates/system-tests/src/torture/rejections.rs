@@ -7,8 +7,8 @@ use std::fmt::Debug;
 
 use kv_client::Kv;
 use kv_client::kv_proto::{
-    self, Compare, LeaseCommand, LeaseId, LimitKind, Operation, Operator, Put, Range, Revision,
-    RpcError, Setting, Target, Transaction,
+    Compare, LeaseCommand, LeaseId, LimitKind, Operation, Operator, Put, Range, Revision, RpcError,
+    Setting, Target, Transaction,
 };
 use kv_testkit::{Cluster, http};
 
@@ -65,7 +65,7 @@ fn check_native_writes(kv: &Kv) -> Attempt {
     rejected(writing(vec![], vec![future.into()]), &(1_u64 << 60).to_string())?;
 
     let lease = LeaseId::new(424_242);
-    let unknown = kv_proto::Error::LeaseNotFound { lease };
+    let unknown = RpcError::LeaseNotFound { lease };
     rejected(kv.change_leases(&LeaseCommand::Revoke { id: lease }), &unknown.to_string())
 }
 

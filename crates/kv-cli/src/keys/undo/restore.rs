@@ -3,7 +3,7 @@
 //! Each transaction checks that its keys are unchanged. A value within a few bytes of the request
 //! limit leaves no space for that check, which then runs in a request just before the write.
 
-use kv_client::kv_proto::{self, Compare, Operation, Put, Revision, Transaction};
+use kv_client::kv_proto::{Compare, Operation, Put, Revision, RpcError, Transaction};
 use kv_client::{Client, Error, Kv};
 use kv_undo::Difference;
 
@@ -21,7 +21,7 @@ pub(crate) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<
 
     client.with_long_values(|client| match (client.transaction(&transaction), &*transaction.then) {
         // A value that has filled the request of a plain put leaves no space for a comparison.
-        (Err(Error::Server(kv_proto::Error::TooLarge { .. })), [Operation::Put(put)]) => {
+        (Err(Error::Server(RpcError::TooLarge { .. })), [Operation::Put(put)]) => {
             compare_then_put(&transaction.compare, *put, client)
         }
         (Ok(response), _) => Ok(response.reply.succeeded.then_some(response.header.revision)),

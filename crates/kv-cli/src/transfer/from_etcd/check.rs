@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_client::kv_proto::{Import, ImportedChange, Limits, Revision, RpcError};
+use kv_client::kv_proto::{Import, ImportedChange, Limits, Revision};
 use kv_migrate::source::{Pair, Scan, Selection, Source};
 
 use crate::escape;
@@ -43,7 +43,7 @@ fn problem(pair: &Pair, limits: &Limits, buffer: &mut Vec<u8>) -> Option<String>
 
     buffer.clear();
     if let Err(error) = import.validate(limits).and_then(|()| import.encode(buffer)) {
-        return Some(RpcError::from(error).to_string());
+        return Some(error.to_string());
     }
 
     let request_bytes = buffer.len() + REQUEST_OVERHEAD_BYTES;

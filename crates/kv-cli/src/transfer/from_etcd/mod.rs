@@ -133,7 +133,7 @@ fn abort(client: &mut Client, format: Format, out: &mut impl Write) -> Result<()
 
     // This check only improves the message. The cluster rejects the deletions outside an import.
     let health = migration.client.health(migration.client.endpoints().current())?.reply;
-    if health.is_some_and(|health| !health.is_importing) {
+    if !health.is_importing {
         return Err(Failure::Usage("no import is in progress, so nothing was changed".into()));
     }
 

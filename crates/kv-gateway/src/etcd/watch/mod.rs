@@ -473,9 +473,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
                 let ended = WatchResponse { header, compact_revision, ..ended };
                 self.responder.send(&ended).await?;
             }
-            WatchEnd::Failed(error)
-                if watch.is_created && RpcError::from(error.clone()) == RpcError::NotPermitted =>
-            {
+            WatchEnd::Failed(error) if watch.is_created && error == RpcError::NotPermitted => {
                 let cancel_reason = Status::from(error).cancel_reason();
                 self.responder.send(&WatchResponse { cancel_reason, ..ended }).await?;
             }

@@ -258,10 +258,9 @@ impl StateBuilder {
             let change = ImportedChange::new(revision, *sub, key, put);
             Import::new([change], revision).validate(&Limits::highest()).map_err(|why| {
                 OfflineError::Rejected(format!(
-                    "the key \"{}\" at revision {revision} is not supported ({}): delete it with \
-                     etcd, and compact",
+                    "the key \"{}\" at revision {revision} is not supported ({why}): delete it \
+                     with etcd, and compact",
                     key[..key.len().min(200)].escape_ascii(),
-                    RpcError::from(why)
                 ))
             })?;
 

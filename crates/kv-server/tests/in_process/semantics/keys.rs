@@ -2,8 +2,8 @@
 
 use kv_client::{Connection, Deadline};
 use kv_proto::{
-    Command, Consistency, Direction, Error, Filters, LeaseChange, LeaseId, Put, PutReply, Query,
-    Range, RangeOptions, RangeReply, Revision, Rpc, RpcReply, Setting, SortBy, Write,
+    Command, Consistency, Direction, Filters, LeaseChange, LeaseId, Put, PutReply, Query, Range,
+    RangeOptions, RangeReply, Revision, Rpc, RpcError, RpcReply, Setting, SortBy, Write,
 };
 use kv_testkit::semantics::{HOUR_MILLIS, Servers, assert_rejected, check, encoded, leased};
 use kv_testkit::{Cluster, TIMEOUT, wait_for};
@@ -57,7 +57,7 @@ fn the_end_of_a_range_selects_its_keys(servers: &mut Servers) {
     ] {
         assert_eq!(keys(&read(key, end).unwrap().1), found);
     }
-    assert_eq!(read("", ""), Err(Error::EmptyKey));
+    assert_eq!(read("", ""), Err(RpcError::EmptyKey));
 }
 
 fn a_limit_cuts_the_pairs_and_not_the_count(servers: &mut Servers) {
@@ -112,12 +112,12 @@ fn revisions_can_be_read_from_the_compacted_to_the_current_one(servers: &mut Ser
     servers.compact(compacted);
     let (header, reply) = read(compacted).unwrap();
     assert_eq!((header, &*reply.kvs[0].value), (current, &b"2"[..]));
-    assert_eq!(read(old), Err(Error::Compacted { asked: old, compacted }));
-    let future = Error::FutureRevision { asked: current.next(), current };
+    assert_eq!(read(old), Err(RpcError::Compacted { asked: old, compacted }));
+    let future = RpcError::FutureRevision { asked: current.next(), current };
     assert_eq!(read(current.next()), Err(future.clone()));
     assert_eq!(servers.try_compact(current.next()), Err(future));
     for asked in [old, compacted] {
-        assert_eq!(servers.try_compact(asked), Err(Error::Compacted { asked, compacted }));
+        assert_eq!(servers.try_compact(asked), Err(RpcError::Compacted { asked, compacted }));
     }
 }
 
@@ -127,7 +127,7 @@ fn a_put_keeps_only_what_it_is_told_to_keep(servers: &mut Servers) {
     let keep_value = Put { value: None, ..plain };
     let keep_lease = Put { lease: LeaseChange::Keep, ..plain };
     for put in [keep_value, keep_lease] {
-        assert_eq!(servers.put_with(put), Err(Error::KeyNotFound));
+        assert_eq!(servers.put_with(put), Err(RpcError::KeyNotFound));
     }
     for (put, value, kept) in
         [(plain, "plain", None), (keep_value, "leased", None), (keep_lease, "plain", Some(lease))]
@@ -143,7 +143,7 @@ fn a_put_returns_the_previous_pair_or_changes_nothing(servers: &mut Servers) {
     let revision = servers.put("key", "old");
     let prev = servers.get("key");
     let lease = LeaseId::new(404);
-    assert_eq!(servers.put_with(leased(b"key", lease)), Err(Error::LeaseNotFound { lease }));
+    assert_eq!(servers.put_with(leased(b"key", lease)), Err(RpcError::LeaseNotFound { lease }));
     let answer = servers.put_with(Put { prev: true, ..Put::new(b"key", b"new") });
     assert_eq!(answer, Ok((revision.next(), RpcReply::Put(PutReply { prev }))));
 }
@@ -155,7 +155,7 @@ fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {
     assert_eq!((limits.max_key_bytes, limits.max_request_bytes), (4096, 1536 << 10));
     let put = |key, value| servers.put_with(Put::new(&vec![b'z'; key], &vec![0; value]));
     put(4096, 0).unwrap();
-    assert_eq!(put(0, 0), Err(Error::EmptyKey));
+    assert_eq!(put(0, 0), Err(RpcError::EmptyKey));
     assert_rejected(put(4097, 0), "limit of 4096");
     // With an identity, a value may fill its request. Without one, the released limit holds.
     let largest = limits.max_value_bytes as usize;
@@ -175,7 +175,7 @@ fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
     let asked = Revision::new(compacted.get() - 1);
     assert_eq!(
         servers.range(all_with(|it| it.revision = Some(asked))),
-        Err(Error::Compacted { asked, compacted })
+        Err(RpcError::Compacted { asked, compacted })
     );
 }
 

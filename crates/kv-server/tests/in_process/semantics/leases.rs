@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    Error, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Revision, Rpc, RpcReply, RpcRequest,
+    LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Revision, Rpc, RpcError, RpcReply, RpcRequest,
     RpcResponse, Transaction, Watch, Write,
 };
 use kv_testkit::native::RawClient;
@@ -47,7 +47,7 @@ fn remaining_millis(servers: &Servers, id: LeaseId) -> Option<u64> {
 }
 
 /// Attaches keys, not in their order.
-fn attach(servers: &Servers, lease: LeaseId) -> Result<Revision, Error> {
+fn attach(servers: &Servers, lease: LeaseId) -> Result<Revision, RpcError> {
     let puts = [b"c", b"a", b"b"].map(|key| leased(key, lease).into());
     servers.transaction(Transaction::new([], puts)).map(|(revision, _)| revision)
 }

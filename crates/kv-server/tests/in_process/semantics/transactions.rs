@@ -3,7 +3,7 @@
 use kv_proto::Operator::{Equal, Greater, Less, NotEqual};
 use kv_proto::transaction::MAX_DEPTH;
 use kv_proto::{
-    Compare, Delete, Error, LeaseId, Operation, OperationReply, Put, Range, Revision, Target,
+    Compare, Delete, LeaseId, Operation, OperationReply, Put, Range, Revision, RpcError, Target,
     Transaction,
 };
 use kv_testkit::Cluster;
@@ -128,5 +128,5 @@ fn a_guard_over_a_range_notices_deletions(servers: &mut Servers) {
     servers.compact(compacted);
     assert!(holds(servers, guard(compacted)));
     let answer = servers.transaction(Transaction::new([guard(asked)], [delete("g2")]));
-    assert_eq!(answer, Err(Error::Compacted { asked, compacted }));
+    assert_eq!(answer, Err(RpcError::Compacted { asked, compacted }));
 }

@@ -36,7 +36,7 @@ fn no_watch_overlaps_an_import() {
             };
             let assert_ended = |reply| {
                 let WatchReply::Ended(WatchEnd::Failed(why)) = reply else { panic!("{reply:?}") };
-                assert_eq!(kv_proto::RpcError::from(why), kv_proto::RpcError::Importing);
+                assert_eq!(why, kv_proto::RpcError::Importing);
             };
 
             // An import ends the existing watches, and rejects new ones.

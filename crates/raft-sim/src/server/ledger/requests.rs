@@ -194,7 +194,6 @@ fn read(copy: &Store, query: &Query) -> Applied {
     let result = match query {
         Query::Range(query) => copy.range(&query.range).map(RpcReply::Range),
         Query::Transaction(bytes) => Transaction::decode(bytes)
-            .map_err(Into::into)
             .and_then(|transaction| copy.read_transaction(&transaction))
             .map(RpcReply::Transaction),
         Query::Lease(query, _) => Ok(RpcReply::Lease(copy.find_lease(query, 0))),

@@ -22,7 +22,7 @@ pub(super) fn call_or_settle<T>(
     let (result, unanswered) = kv.track(call);
     let settle = |error: Error| match (error.outcome(), &*unanswered, error) {
         (Outcome::Unknown, [write], _) => outcome(kv, write),
-        (Outcome::NotApplied, [], Error::Server(error)) => Resolution::Failed(error.into()),
+        (Outcome::NotApplied, [], Error::Server(error)) => Resolution::Failed(error),
         (Outcome::NotApplied, [], _) => Resolution::NotApplied,
         other => panic!("{other:?}"),
     };

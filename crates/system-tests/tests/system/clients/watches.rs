@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::Kv;
 use kv_proto::{
-    Bytes, ClientHello, Compact, Delete, Error, EventKind, FrameReader, Revision, Rpc, RpcReply,
+    Bytes, ClientHello, Compact, Delete, EventKind, FrameReader, Revision, Rpc, RpcError, RpcReply,
     RpcRequest, RpcResponse, Watch, WatchEnd, WatchReply,
 };
 use kv_testkit::faults::Fault;
@@ -155,7 +155,7 @@ impl Subscriber {
                     watcher.reported = Revision::new(compacted.get() - 1);
                     connection.send([(id, watcher.resume())])?;
                 }
-                WatchReply::Ended(WatchEnd::Failed(Error::ShuttingDown)) => return None,
+                WatchReply::Ended(WatchEnd::Failed(RpcError::ShuttingDown)) => return None,
                 other => panic!("{other:?}"),
             }
         }

@@ -143,7 +143,7 @@ pub(super) fn assert_is_back(cluster: &mut Cluster, at: usize, id: u64) {
 }
 
 pub(super) fn timeline(cluster: &Cluster, at: usize) -> Option<u64> {
-    cluster.polling_client().health(&cluster.client_address(at)).ok()?.reply?.timeline
+    cluster.polling_client().health(&cluster.client_address(at)).ok()?.reply.timeline
 }
 
 pub(super) fn etcd_client(cluster: &Cluster, at: usize) -> grpc::Client {

@@ -493,7 +493,7 @@ impl Operator {
         wait_for("all members to have one state and one timeline", || {
             let state = |address: String| {
                 let node = client.status(&address).ok()?.reply.node;
-                let timeline = client.health(&address).ok()?.reply?.timeline?;
+                let timeline = client.health(&address).ok()?.reply.timeline?;
                 Some((node.applied_index, node.state_digest, timeline))
             };
             (addresses().map(state).collect::<Option<BTreeSet<_>>>()?.len() == 1).then_some(())

@@ -313,7 +313,7 @@ fn with_a_quota_by_prefix_churn_shortens_the_history_and_raises_no_alarm() {
         client.put(b"/churn/key", &[0; 4096]).unwrap();
     }
     wait_until("the compaction", || {
-        let health = client.health(&etcd.client_address('a')).unwrap().reply.unwrap();
+        let health = client.health(&etcd.client_address('a')).unwrap().reply;
         assert_eq!(health.alarms, []);
         health.size_in_use <= 60_000
     });

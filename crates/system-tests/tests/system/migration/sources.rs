@@ -321,7 +321,7 @@ fn a_change_that_did_not_fit_is_logged_and_remembered_across_restarts() {
     let mirror = Process::spawn(stores.command().arg("--allow-more-open"));
     let address = stores.standby.client_address(1);
     wait_for("the inspection", || {
-        let answer = stores.standby.client().standby_node(&address, Notes::default()).ok()??;
+        let answer = stores.standby.client().standby_node(&address, Notes::default()).ok()?;
         answer.reply.notes.exposure.filter(|it| *it == Exposure::Allowed)
     });
     mirror.wait_for_log(EQUAL);
@@ -347,5 +347,5 @@ fn any_user_can_read_the_notes_but_only_root_can_add_to_them() {
     assert!(cluster.client().standby_node(&address, Notes::default()).is_err());
     assert!(ann.standby_node(&address, notes).unwrap_err().rpc_error().unwrap().is_denial());
     root.standby_node(&address, notes).unwrap();
-    assert_eq!(ann.standby_node(&address, Notes::default()).unwrap().unwrap().reply.notes, notes);
+    assert_eq!(ann.standby_node(&address, Notes::default()).unwrap().reply.notes, notes);
 }

@@ -16,7 +16,7 @@ fn cli(cluster: &Cluster, words: &str) -> (Option<i32>, String, String) {
 }
 
 fn level(client: &Client, cluster: &Cluster) -> u32 {
-    client.health(&cluster.client_address(1)).unwrap().reply.unwrap().feature_level
+    client.health(&cluster.client_address(1)).unwrap().reply.feature_level
 }
 
 /// Limits `full/` to two keys, and fills it.

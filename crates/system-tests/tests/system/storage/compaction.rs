@@ -1,7 +1,7 @@
 //! The removal of old revisions, across a crash of all nodes.
 
 use kv_client::{Client, Error};
-use kv_proto::{Compact, Range, Revision};
+use kv_proto::{Compact, Range, Revision, RpcError};
 use kv_testkit::Cluster;
 
 fn read_at(client: &mut Client, key: &[u8], revision: u64) -> Result<Option<Vec<u8>>, Error> {
@@ -12,7 +12,7 @@ fn read_at(client: &mut Client, key: &[u8], revision: u64) -> Result<Option<Vec<
 }
 
 fn is_compacted(outcome: &Result<Option<Vec<u8>>, Error>) -> bool {
-    matches!(outcome, Err(Error::Server(kv_proto::Error::Compacted { .. })))
+    matches!(outcome, Err(Error::Server(RpcError::Compacted { .. })))
 }
 
 #[test]

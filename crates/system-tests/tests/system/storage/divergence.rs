@@ -2,7 +2,7 @@
 
 use kv_client::Client;
 use kv_proto::{
-    Command, Consistency, Difference, Error, Put, Range, Rpc, RpcReply, RpcRequest, RpcResponse,
+    Command, Consistency, Difference, Put, Range, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
     Watch, WatchEnd, WatchReply,
 };
 use kv_store::{Position, Store};
@@ -50,14 +50,14 @@ fn difference(cluster: &Cluster, id: usize) -> Option<Difference> {
 }
 
 /// Returns the error of a stale read from this node, if it fails.
-fn stale_read(address: &str) -> Option<Error> {
+fn stale_read(address: &str) -> Option<RpcError> {
     let mut range = Range::key(b"colour");
     range.options.consistency = Consistency::Stale;
     RawClient::call(address, Rpc::Range(range)).err()
 }
 
 /// Returns the error with which this node ends a new watch.
-fn watch_error(address: &str) -> Option<Error> {
+fn watch_error(address: &str) -> Option<RpcError> {
     let mut client = RawClient::greeted(address);
     let mut frame = Vec::new();
     let call = Rpc::Watch(Watch::key(b"colour"));
@@ -86,7 +86,7 @@ fn one_corrupt_node_of_three_stops_serving_and_the_others_continue() {
     let found = wait_for("the node to find out", || difference(&cluster, corrupt));
     assert!(found.is_outvoted && found.others == healthy, "{found:?}");
     let rejection = stale_read(&cluster.client_address(corrupt));
-    assert_eq!(rejection, Some(Error::Diverged { node: corrupt as u64, index: found.index }));
+    assert_eq!(rejection, Some(RpcError::Diverged { node: corrupt as u64, index: found.index }));
     assert_eq!(watch_error(&cluster.client_address(corrupt)), rejection);
 
     // A client of this node moves on to the next one, and gets no wrong response.

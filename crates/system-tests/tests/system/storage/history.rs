@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::kv_proto::{
-    Command, Compact, Compare, Error, Operation, Put, Range, Revision, Rpc, RpcResponse,
+    Command, Compact, Compare, Operation, Put, Range, Revision, Rpc, RpcError, RpcResponse,
     Transaction,
 };
 use kv_client::{Client, Connection, ConnectionError, Deadline};
@@ -101,7 +101,7 @@ fn a_list_in_pages_is_whole_under_full_load_a_failover_and_compactions_up_to_its
             // The last pages are read at the compacted revision.
             let oldest = Revision::new(revision.get() - 7_u64.saturating_sub(page));
             wait_for_ok("a compaction", || match client.compact(Compact::Revision(oldest)) {
-                Ok(_) | Err(kv_client::Error::Server(Error::Compacted { .. })) => Ok(()),
+                Ok(_) | Err(kv_client::Error::Server(RpcError::Compacted { .. })) => Ok(()),
                 Err(error) => Err(error),
             });
 

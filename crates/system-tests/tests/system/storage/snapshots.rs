@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use kv_client::{Client, Error};
-use kv_proto::{Range, Revision, Role};
+use kv_proto::{Range, Revision, Role, RpcError};
 use kv_testkit::workload::{StopOnDrop, incompressible, key};
 use kv_testkit::{Cluster, wait_for, wait_until};
 
@@ -288,7 +288,7 @@ fn last_log_file(cluster: &Cluster, id: usize) -> u32 {
 fn is_forgotten(client: &mut Client, revision: Revision) -> bool {
     let mut range = Range::key(key(0));
     range.options.revision = Some(revision);
-    matches!(client.range(&range), Err(Error::Server(kv_proto::Error::Compacted { .. })))
+    matches!(client.range(&range), Err(Error::Server(RpcError::Compacted { .. })))
 }
 
 /// In each round, one node is killed and returns when it needs a snapshot, and the next one is

@@ -1,7 +1,7 @@
 //! Idempotent writes. [`crate::clients::retries`] has the client library's part.
 
 use kv_proto::write_id::MAX_UNANSWERED;
-use kv_proto::{Command, Error, Put, Rpc, RpcReply, Write, WriteId, WriteOutcome};
+use kv_proto::{Command, Put, Rpc, RpcError, RpcReply, Write, WriteId, WriteOutcome};
 use kv_testkit::semantics::{HOUR_MILLIS, Response, Servers, assert_rejected, check, encoded};
 use kv_testkit::{Cluster, wait_for};
 
@@ -76,10 +76,10 @@ fn a_duplicate_gets_the_first_error(servers: &mut Servers) {
     let touch =
         encoded(&Write::Command(Command::Put(Put { value: None, ..Put::new(b"new", b"") })));
     let write = Rpc::WriteOnce(servers.identity(), &touch);
-    assert_eq!(servers.ask(&write), Err(Error::KeyNotFound));
+    assert_eq!(servers.ask(&write), Err(RpcError::KeyNotFound));
 
     servers.put("new", "");
-    assert_eq!(servers.ask(&write), Err(Error::KeyNotFound));
+    assert_eq!(servers.ask(&write), Err(RpcError::KeyNotFound));
 }
 
 fn large_pairs_are_not_kept(servers: &mut Servers) {

@@ -1,19 +1,24 @@
-//! The sentences that replace typed errors in protocol versions 1 to 5. **They are a format.**
+//! The *untyped* form of an error, which has only the codes 0 to 19. Every later error appears in
+//! it as an invalid argument with a fixed sentence. **These sentences are a format.**
 //!
-//! Below feature level 5, the sentence of a rejected write enters the state digest, and released
-//! clients match on [`LEVEL_MISSING`]. A node that words one differently is taken for corrupt, so
-//! this text must not change, and must not be built from text elsewhere. People never read it:
-//! errors are converted back before they are displayed. Errors without a sentence here are never
-//! replicated, and are sent as they are displayed.
+//! - Below feature level 5, the outcome of a write is stored in this form, and enters the state
+//!   digest. A node that words a sentence differently is taken for corrupt.
+//! - Protocol version 10 has this form in two places: a rejected handshake, and the end of a watch.
+//!
+//! So the text must not change, also where it is an error's message. People never read it: an error
+//! is converted back as soon as it is decoded.
 
 use crate::admin::Alarm;
 use crate::auth::AuthError;
 use crate::error::{Feature, LimitKind, RpcError};
 use crate::limits::Limits;
-use crate::quota::FullPrefix;
+use crate::reply::{CompactReply, RpcReply};
+use crate::response::RpcResult;
 
-pub(super) const LEVEL_MISSING: &str =
-    " yet: a node that is down, or of an earlier release, is a member";
+/// The code that nearly all later errors share.
+const INVALID_ARGUMENT: u32 = 10;
+
+const LEVEL_MISSING: &str = " yet: a node that is down, or of an earlier release, is a member";
 
 /// The limits that [`recognize`] tries.
 const LIMITS: [LimitKind; 16] = [
@@ -36,7 +41,8 @@ const LIMITS: [LimitKind; 16] = [
 ];
 
 /// The features that [`recognize`] tries.
-const FEATURES: [Feature; 8] = [
+const FEATURES: [Feature; 9] = [
+    Feature::Other,
     Feature::MemberChanges,
     Feature::Transactions,
     Feature::Leases,
@@ -58,8 +64,84 @@ const PLAIN_ERRORS: [RpcError; 7] = [
     RpcError::MissingLeaseId,
 ];
 
-/// Returns the text that stands for `error` where only a sentence can be sent or stored.
-pub(super) fn sentence(error: &RpcError) -> String {
+impl RpcError {
+    /// Returns the code of the error's [untyped form](crate::old_data). It enters the state digest
+    /// at every feature level, and the metrics count errors by it.
+    pub fn code(&self) -> u32 {
+        match self {
+            Self::Internal { .. } => 0,
+            Self::NotLeader { .. } => 1,
+            Self::NoLeader => 2,
+            Self::Busy => 3,
+            Self::TooLarge { .. } => 4,
+            Self::EmptyKey => 5,
+            Self::FutureRevision { .. } => 6,
+            Self::Compacted { .. } => 7,
+            Self::KeyNotFound => 8,
+            Self::LeaseNotFound { .. } => 9,
+            Self::Malformed { .. } | Self::MissingLeaseId => 11,
+            Self::UnsupportedVersion { .. } => 12,
+            Self::TooManyInFlight { .. } => 13,
+            Self::ShuttingDown => 14,
+            Self::Overwritten => 15,
+            Self::LeadershipLost => 16,
+            Self::Timeout { .. } => 17,
+            Self::Diverged { .. } => 18,
+            Self::NoSpace { .. } => 19,
+            _ => INVALID_ARGUMENT,
+        }
+    }
+}
+
+/// Converts the result of a write to the form that is stored below feature level 5.
+///
+/// # Errors
+///
+/// The untyped form of the write's error.
+pub fn untyped_outcome(result: RpcResult) -> RpcResult {
+    match result {
+        Ok((header, RpcReply::Applied)) => Ok((header, RpcReply::Compact(CompactReply::default()))),
+        result => result.map_err(untyped),
+    }
+}
+
+/// Converts an error to its untyped form.
+#[cold]
+pub fn untyped(error: RpcError) -> RpcError {
+    match error {
+        RpcError::MissingLeaseId => RpcError::malformed(sentence(&error)),
+        _ if error.code() == INVALID_ARGUMENT => RpcError::invalid(sentence(&error)),
+        _ => error,
+    }
+}
+
+/// The reverse of [`untyped`]. An error that is typed already stays as it is.
+#[cold]
+pub fn typed(error: RpcError) -> RpcError {
+    match &error {
+        RpcError::InvalidArgument { reason } | RpcError::Malformed { reason } => {
+            recognize(reason).unwrap_or(error)
+        }
+        _ => error,
+    }
+}
+
+/// Encodes a field in the untyped form, for `#[serde(with)]`.
+pub(crate) mod untyped_field {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::{RpcError, typed, untyped};
+
+    pub(crate) fn serialize<S: Serializer>(error: &RpcError, to: S) -> Result<S::Ok, S::Error> {
+        untyped(error.clone()).serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<RpcError, D::Error> {
+        RpcError::deserialize(from).map(typed)
+    }
+}
+
+fn sentence(error: &RpcError) -> String {
     match error {
         RpcError::LimitExceeded { limit, actual, maximum } => {
             limit_sentence(*limit, actual.unwrap_or_default(), *maximum)
@@ -153,7 +235,7 @@ fn limit_sentence(kind: LimitKind, count: u64, limit: u64) -> Option<String> {
 
 /// The reverse of [`sentence`]: fills the key or the numbers in `text` into every typed error, and
 /// returns the one that has exactly this sentence.
-pub(super) fn recognize(text: &str) -> Option<RpcError> {
+fn recognize(text: &str) -> Option<RpcError> {
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok());
     let (actual, maximum) = match (numbers.next(), numbers.next()) {
         (actual, Some(maximum)) => (actual, maximum),
@@ -169,12 +251,6 @@ pub(super) fn recognize(text: &str) -> Option<RpcError> {
         .chain(PLAIN_ERRORS)
         .chain(quoted_key.map(|(key, _)| RpcError::DuplicateKey { key: key.into() }))
         .chain(AuthError::ALL.iter().copied().map(RpcError::Auth))
-        .chain([Alarm::NoSpace, Alarm::Corrupt].map(RpcError::Alarm))
-        .chain(FullPrefix::recognize(text).map(|full| RpcError::QuotaExceeded(full.into())));
-    if let Some(error) = candidates.find(|error| sentence(error) == text) {
-        return Some(error);
-    }
-
-    // `Error::level_missing` accepts any description of a feature.
-    text.ends_with(LEVEL_MISSING).then_some(RpcError::LevelMissing(Feature::Other))
+        .chain([Alarm::NoSpace, Alarm::Corrupt].map(RpcError::Alarm));
+    candidates.find(|error| sentence(error) == text)
 }
