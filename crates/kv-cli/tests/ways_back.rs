@@ -1,8 +1,5 @@
 //! A change of many keys can be seen beforehand, and reverted afterwards.
 
-use kv_client::kv_proto::Setting;
-use kv_testkit::wait_until;
-
 use crate::desk::Desk;
 use crate::runs::parsed;
 
@@ -104,27 +101,6 @@ fn a_dry_run_does_not_read_the_values_that_its_transaction_deletes() {
 
     let operations = "then delete big/ --prefix then get big/ --prefix";
     desk.fails(&format!("kv txn --dry-run {operations}"), 0, "20 would be deleted");
-}
-
-/// The first request that needs a raised limit also raises the level, which prevents a rollback.
-#[test]
-fn a_dry_run_of_many_reads_keeps_the_feature_level() {
-    let mut desk = Desk::new();
-    desk.server.wait_for_features();
-    desk.server.stop(1);
-    desk.server.restart_with(1, &["--set=max-request-bytes=4MiB,max-txn-ops=3000"]);
-    wait_until("the flags to be stored", || {
-        let [stored, _] = desk.server.client().settings().unwrap().reply;
-        stored.limit(Setting::MaxTxnOps) == 3000
-    });
-    let address = desk.server.client_address(1);
-    let level = || desk.server.client().health(&address).unwrap().reply.feature_level;
-
-    desk.expect("seq -f 'then get %04000g' 500 >reads.txn; kv txn --dry-run reads.txn", "");
-    assert_eq!(level(), 6);
-
-    desk.sh("kv txn reads.txn");
-    assert_eq!(level(), 7);
 }
 
 #[test]

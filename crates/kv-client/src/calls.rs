@@ -184,8 +184,7 @@ impl Client {
         })
     }
 
-    /// Executes a step of a mirror, a switch or a promotion. The first step raises the cluster to
-    /// feature level 8, which cannot be undone.
+    /// Executes a step of a mirror, a switch or a promotion.
     ///
     /// # Errors
     ///
@@ -208,8 +207,7 @@ impl Client {
         })
     }
 
-    /// Sets or removes the quota of a prefix. Requires the role `root`. The first rule raises the
-    /// cluster to feature level 9, which cannot be undone.
+    /// Sets or removes the quota of a prefix. Requires the role `root`.
     ///
     /// # Errors
     ///

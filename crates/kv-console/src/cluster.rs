@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use kv_client::{ClusterStatus, NodeRow};
 use kv_doctor::{
     Details, Endpoint, Finding, LimitRow, Metrics, Observation, Survey, Verdict, diagnose,
-    inactive_limits, limit_rows, setting_text, warnings,
+    limit_rows, setting_text, warnings,
 };
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
@@ -132,8 +132,7 @@ pub(crate) fn doctor(node: &impl Node) -> Result {
     add_settings(node, &mut seen);
 
     let findings = [diagnose(&seen), warnings(&seen.details)];
-    let rows: Value =
-        findings.iter().flatten().chain(&inactive_limits(&seen)).map(finding).collect();
+    let rows: Value = findings.iter().flatten().map(finding).collect();
     let limits: Value = limit_rows(&seen).iter().map(limit).collect();
     Ok(json!({ "findings": rows, "limits": limits, "nodes": seen.cluster.nodes.len() }))
 }

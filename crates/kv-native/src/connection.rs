@@ -322,7 +322,7 @@ impl Connection {
 
             if is_new {
                 match ClientHello::decode(body).and_then(|hello| hello.negotiate()) {
-                    Ok(version) => self.open(version, welcome, &limits.configured),
+                    Ok(version) => self.open(version, welcome, &limits),
                     Err(error) => return self.fail(error),
                 }
                 continue;

@@ -28,7 +28,7 @@ struct Known {
 }
 
 impl KnownTimeline {
-    /// Returns the id of the timeline, once every member can name it.
+    /// Returns the id of the timeline, once the state has one.
     pub fn id(&self) -> Option<u64> {
         self.0.id.get().copied()
     }
@@ -45,11 +45,7 @@ impl KnownTimeline {
 
     /// Records what a state at this revision shows.
     pub(crate) fn follow(&self, cluster: ClusterState, revision: Revision) {
-        // A restored cluster has a timeline at a lower level too. But members that lack level 4
-        // cannot name the timeline, and a client that knew it would reject them.
-        if cluster.feature_level >= TIMELINE_LEVEL
-            && let Some(id) = cluster.timeline.id()
-        {
+        if let Some(id) = cluster.timeline.id() {
             self.0.id.get_or_init(|| id);
         }
 
@@ -80,7 +76,7 @@ mod tests {
             (Timeline::Original, 0, 2, None, Some(WithoutTimeline)),
             (Timeline::Original, 3, 1, None, Some(WithoutTimeline)),
             (Timeline::Awaited, 0, 1, None, None),
-            (Timeline::Named(7), 3, 1, None, Some(WithoutTimeline)),
+            (Timeline::Named(7), 3, 1, Some(7), Some(WithoutTimeline)),
             (Timeline::Named(7), TIMELINE_LEVEL, 1, Some(7), Some(WithoutTimeline)),
         ] {
             let known = KnownTimeline::default();

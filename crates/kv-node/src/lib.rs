@@ -53,7 +53,6 @@ pub mod reads;
 pub mod repair;
 pub mod replica;
 pub mod reply;
-pub mod request_limits;
 pub mod request_memory;
 pub mod settings;
 pub mod shared;

@@ -4,12 +4,10 @@
 //! The apply thread learns of a change from the store, and passes the values on: to the store, the
 //! event loop, the sender of snapshots, and the watches. Other threads read them here.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kv_proto::{ClusterSettings, Limits, Setting};
-
-use crate::request_limits::RequestLimits;
 
 /// The settings in force on this node. Clones share them.
 #[derive(Clone, Debug)]
@@ -19,8 +17,6 @@ pub struct SettingsInForce {
     memory: Arc<Mutex<NodeMemory>>,
     /// By the numbers of the settings.
     current: Arc<[AtomicU64]>,
-    /// The applied feature level, on which the limits of requests depend.
-    feature_level: Arc<AtomicU32>,
 }
 
 /// The memory that a node may use, which can change while the node runs.
@@ -43,7 +39,6 @@ impl SettingsInForce {
             flags: flags.clone(),
             memory: Arc::new(Mutex::new(memory)),
             current: Setting::ALL.iter().map(|_| AtomicU64::default()).collect(),
-            feature_level: Arc::default(),
         };
         settings.follow(&settings.values(&ClusterSettings::default()));
         settings
@@ -75,14 +70,8 @@ impl SettingsInForce {
         }
     }
 
-    pub(crate) fn follow_level(&self, feature_level: u32) {
-        self.feature_level.store(feature_level, Ordering::Relaxed);
-    }
-
-    pub fn request_limits(&self) -> RequestLimits {
-        let configured =
-            Limits::of_values(self.get(Setting::MaxRequestBytes), self.get(Setting::MaxTxnOps));
-        RequestLimits::new(configured, self.feature_level.load(Ordering::Relaxed))
+    pub fn request_limits(&self) -> Limits {
+        Limits::of_values(self.get(Setting::MaxRequestBytes), self.get(Setting::MaxTxnOps))
     }
 
     pub fn get(&self, setting: Setting) -> u64 {

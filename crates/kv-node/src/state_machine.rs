@@ -197,7 +197,6 @@ impl StateMachine {
             | Q::Admin(AdminCall::TransferLeadership { .. })
             | Q::Inspect(..)
             | Q::Redirect(_)
-            | Q::RaiseLevel(_)
             | Q::CaughtUp
             | Q::Leaderless => return Ok(()),
         };

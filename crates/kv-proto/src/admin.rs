@@ -139,8 +139,7 @@ pub struct Health {
     pub timeline: Option<u64>,
     /// The feature level of the cluster, according to the node's state.
     pub feature_level: u32,
-    /// The highest feature level that the node supports. Here and in `member_levels`, a level that
-    /// the cluster neither has nor needs for its settings does not count.
+    /// The highest feature level that the node supports.
     pub supported_level: u32,
     /// The highest feature level that each other member supports, by ID. `None` if the member has
     /// not connected since this node started.

@@ -10,7 +10,6 @@ use crate::audit::{AuditPage, AuditQuery};
 use crate::caller::Principal;
 use crate::certificates::CertificateId;
 use crate::keyring::{KeyringCall, KeyringCommand, KeyringReply};
-pub use crate::levels::AUTH_LEVEL;
 use crate::span::{TO_THE_END, prefix_end};
 
 /// The name of the user that must exist while authentication is enabled, and of the role that may

@@ -35,7 +35,7 @@ pub struct IssuedCertificate {
 pub struct CertificateList {
     /// In the order of their expiry.
     pub certificates: Vec<ListedCertificate>,
-    /// False while a member runs a release that cannot record certificates.
+    /// Always true. It remains because it is part of the wire format.
     pub is_recording: bool,
 }
 

@@ -1,26 +1,17 @@
-//! The feature levels, and what each one enables. Only the constants that other modules export are
-//! a stable API.
+//! The feature levels, and what each one enables.
 //!
 //! The level of a cluster determines what its log, snapshots and state files may contain, and how
 //! commands are applied. Level 0 has puts, deletes and compactions. A released level never changes.
-
-use crate::limits::Limits;
-use crate::settings::ClusterSettings;
+//! The levels below [`MIN_FEATURE_LEVEL`] remain in envelopes, and in stored logs.
 
 /// The newest feature level that this release supports.
 ///
 /// `docs/internals/formats/commands.md` lists what each level introduces.
 pub const FEATURE_LEVEL: u32 = 9;
 
-/// The level that every cluster reaches once all members support it. A higher level rules out a
-/// rollback to 0.2.0, so a cluster takes that step only for a setting that needs it, to become a
-/// standby, or for a quota by prefix.
-pub const DEFAULT_LEVEL: u32 = 6;
-
-/// Returns the level to which a leader raises a cluster with these settings.
-pub fn wanted_level(settings: &ClusterSettings) -> u32 {
-    if Limits::of(settings).are_raised() { LARGE_REQUESTS_LEVEL } else { DEFAULT_LEVEL }
-}
+/// The floor of a running cluster. A node refuses peers that lack this level, so a leader can raise
+/// its cluster to it without asking them. An upgrade alone never goes beyond it.
+pub const MIN_FEATURE_LEVEL: u32 = 9;
 
 // Level 1
 
@@ -61,8 +52,6 @@ pub const TYPED_OUTCOMES_LEVEL: u32 = 5;
 pub const DEEP_LEVEL: u32 = 5;
 /// Every expired lease gets a revision of its own, and a tick expires fewer leases.
 pub const OWN_REVISION_LEVEL: u32 = 5;
-/// Every member can list the expiry times of leases.
-pub const EXPIRIES_LEVEL: u32 = 5;
 /// Deletions beyond the first 1000 changes of a revision enter the digest only by their number.
 pub const COUNTED_DELETIONS_LEVEL: u32 = 5;
 /// A compaction also removes the versions that the compacted revision has superseded. Earlier
@@ -81,7 +70,7 @@ pub const PROOF_LEVEL: u32 = 6;
 
 // Level 7
 
-/// Replicas apply commands up to [`Limits::highest`], instead of the default limits.
+/// Replicas apply commands up to the [highest limits](crate::Limits::highest), not the defaults.
 pub const LARGE_REQUESTS_LEVEL: u32 = 7;
 
 // Level 8

@@ -68,8 +68,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the limits that these settings ask for. Limits above the default take effect at
-    /// feature level 7.
+    /// Returns the limits that these settings ask for.
     pub fn of(settings: &ClusterSettings) -> Self {
         Self::of_values(
             settings.limit(Setting::MaxRequestBytes),
@@ -105,7 +104,7 @@ impl Limits {
     }
 
     /// Raising either setting raises the size of a request, because of the allowances.
-    pub(crate) fn are_raised(&self) -> bool {
+    fn are_raised(&self) -> bool {
         self.max_request_bytes > DEFAULT_REQUEST_BYTES
     }
 

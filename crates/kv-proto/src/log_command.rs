@@ -33,7 +33,7 @@ use crate::levels::{
     AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PROOF_LEVEL, QUOTA_LEVEL,
     SETTINGS_LEVEL, STANDBY_LEVEL, WRITE_ID_LEVEL,
 };
-pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
+pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL};
 use crate::members::MemberCommand;
 use crate::profile::MemberProfile;
 use crate::quota::{PrefixState, QuotaCommand};

@@ -35,7 +35,6 @@ pub enum Setting {
     /// earlier if the disk or the quota is nearly full.
     KeepSize = 5,
     /// The maximum number of comparisons in a transaction, and of operations in each branch.
-    /// A value above 1365 raises the cluster to feature level 7.
     MaxTxnOps = 6,
     /// The maximum number of leases in the cluster.
     MaxLeases = 7,
@@ -63,8 +62,7 @@ pub enum Setting {
     /// How far a continuous backup may lag before it is reported as stale; 0 if there is none.
     /// Until then, the nodes retain the log entries that it lacks. `kv-backup run` sets 10 minutes.
     BackupMaxAge = 17,
-    /// The maximum size of a request. A value above the default raises the cluster to feature
-    /// level 7. Larger values that are already stored stay readable.
+    /// The maximum size of a request. Larger values that are already stored stay readable.
     MaxRequestBytes = 18,
 }
 

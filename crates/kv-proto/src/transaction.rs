@@ -482,21 +482,6 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// Checks that every member of a cluster at this feature level can decode the transaction.
-    ///
-    /// # Errors
-    ///
-    /// [`RpcError::LimitExceeded`] with the depth and the limit of that level.
-    pub fn check_depth(&self, feature_level: u32) -> Result<(), RpcError> {
-        if feature_level >= DEEP_LEVEL {
-            return Ok(());
-        }
-        match self.uses().depth {
-            ..=SHALLOW_DEPTH => Ok(()),
-            depth => Err(LimitKind::TxnDepth.exceeded(depth as u64, SHALLOW_DEPTH as u64)),
-        }
-    }
-
     /// Returns whether neither branch can change a key. Such a transaction is a read.
     pub fn is_read_only(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(|operation| match operation {

@@ -14,7 +14,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RpcError;
-pub use crate::levels::WRITE_ID_LEVEL;
 
 /// How long a known logical time is used for new IDs.
 const TIME_LIFETIME: Duration = Duration::from_millis(MAX_VALID_MILLIS / 2);

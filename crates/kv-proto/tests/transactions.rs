@@ -110,8 +110,6 @@ fn more_than_eight_levels_need_feature_level_5() {
     };
 
     assert_eq!([nest(8).feature_level(), nest(9).feature_level()], [2, 5]);
-    assert!(nest(8).check_depth(2).is_ok() && nest(129).check_depth(5).is_ok());
-    assert!(nest(9).check_depth(4).is_err_and(|error| error.to_string().contains("limit of 8")));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The function through which every change of a key passes, except for those of a
 //! [large deletion](crate::sweep).
 
-use kv_proto::levels::COUNTED_DELETIONS_LEVEL;
 use kv_proto::{LeaseId, Revision};
 
 use crate::changed_keys::ChangedKey;
@@ -13,7 +12,7 @@ use crate::value_log::Record;
 use crate::value_log::values::Values;
 
 /// After this many changes in a revision, the digest only counts deletions. All replicas must use
-/// the same number: see [`COUNTED_DELETIONS_LEVEL`].
+/// the same number, so another one would need a new feature level.
 pub(crate) const DIGESTED_CHANGES: u32 = 1000;
 
 impl Store {
@@ -26,7 +25,8 @@ impl Store {
     /// log.
     pub(crate) fn change(&mut self, id: KeyId, record: &Record<'_>) {
         self.local.deletes += u64::from(record.put.is_none());
-        if record.put.is_some() || record.sub < DIGESTED_CHANGES || !self.counts_deletions() {
+        if record.put.is_some() || record.sub < DIGESTED_CHANGES || !self.rules().counts_deletions()
+        {
             digest_record(&mut self.replicated.digest, record);
         }
         if self.replicated.auth.changes() > 0 {
@@ -63,12 +63,6 @@ impl Store {
         let old_bytes = self.index.history(id).live().map(|(_, live)| live.value_bytes);
         let new_bytes = version.live().map(|(_, live)| live.value_bytes);
         self.local.usage.note(&self.replicated.quotas, key, old_bytes, new_bytes);
-    }
-
-    /// Returns whether a large deletion enters the digest by the number of its keys. To hash a
-    /// million keys would stall every request.
-    pub(crate) fn counts_deletions(&self) -> bool {
-        self.replicated.cluster.feature_level >= COUNTED_DELETIONS_LEVEL
     }
 
     /// Notes for watches which record the next one supersedes, if the key exists.

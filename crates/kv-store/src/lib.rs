@@ -73,17 +73,18 @@
 //!    variant of `Rpc`. Add its encoding, its validation, an `RpcReply` and typed `RpcError`
 //!    variants. The error of a write is replicated, so it must not contain prose. Pin the bytes
 //!    with a golden test, and describe them in `docs/internals/formats`.
-//! 3. **Give a write a new feature level** in `levels.rs`, and a `Feature` for the error that
-//!    rejects it below that level. Older nodes cannot apply it, so no leader may propose it
-//!    earlier.
+//! 3. **Give a write a new feature level** in `levels.rs`. Older nodes cannot apply it, so a leader
+//!    raises the level before it proposes the write. The leader reads that level from the envelope,
+//!    and the envelope of a write ID always names level 3: if the write can have an ID, check its
+//!    own level in `replica/mod.rs`. A changed rule for an existing command goes into `Rules`.
 //! 4. **Tell the retry policy** what a duplicate does: `Write::can_have_id` and `Retry::new`.
 //! 5. **Apply it in `kv-store/src/apply`.** The code must be deterministic (no clock, randomness or
 //!    unordered map), and must validate the command again.
 //! 6. **Admit it in `kv-node/src/admission`.** The server does not compile until the operation has
-//!    an access right and a route. Add the maximum size of its response to `reply/size.rs`. A write
-//!    also needs its `Feature` in `replica/mod.rs`; a read needs a `Query` in `replica/request.rs`
-//!    and its handler in `apply/queries.rs`. Say which users may call it in
-//!    `kv-store/src/auth/decide.rs`, and for a read in `StateMachine::authorize`.
+//!    an access right and a route. Add the maximum size of its response to `reply/size.rs`. A read
+//!    also needs a `Query` in `replica/request.rs`, and its handler in `apply/queries.rs`. Say
+//!    which users may call it in `kv-store/src/auth/decide.rs`, and for a read in
+//!    `StateMachine::authorize`.
 //! 7. **Serve it in `kv-gateway`** if etcd's API has it: a method in the service's file under
 //!    `etcd/`, a route in `etcd/mod.rs`, and etcd's wording for each new error in `etcd/status.rs`.
 //! 8. **Expose it**: a method in `kv-client/src/session.rs`, wrapped by `Client`, `AsyncKv` and
@@ -138,7 +139,6 @@ pub use read::pending::PendingRange;
 pub use read::scan::{SLICE_KEYS, Scan, ScanStep, StartedRead};
 pub use redaction::redact;
 pub use store::{AHEAD, Applied, Options, Stats, Store};
-pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};
 pub use tables::revision_time::RevisionTime;
 pub use tables::timed::Clock;

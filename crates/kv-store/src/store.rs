@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec;
 
-use kv_proto::levels::{HISTORY_LEVEL, RELEASE_LEVEL};
 use kv_proto::span::Span;
 use kv_proto::standby::Standby;
 use kv_proto::{
@@ -32,7 +31,7 @@ use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::retention::Retention;
 use crate::observer::Observer;
-use crate::old_data;
+use crate::old_data::{self, Rules};
 use crate::quotas::{QuotaTable, Usage};
 use crate::read::counts::Counts;
 use crate::snapshot::{Snapshot, Snapshots};
@@ -484,7 +483,7 @@ impl Store {
         };
 
         let changes = self.next_seq - first_seq;
-        if changes > DIGESTED_CHANGES.into() && self.counts_deletions() {
+        if changes > DIGESTED_CHANGES.into() && self.rules().counts_deletions() {
             self.replicated.digest.number(changes);
         }
         self.replicated.digest.number(outcome_code(&result));
@@ -814,7 +813,7 @@ impl Store {
     /// Has all garbage removed from the files, in the background. Returns `None` while compacted
     /// versions are not garbage yet: try again after some [sweeping](Self::sweep).
     pub fn defragment(&self) -> Option<Defragmentation> {
-        if self.index.is_sweeping() || self.links.has_removable(self.releases_versions()) {
+        if self.index.is_sweeping() || self.links.has_removable(self.rules().releases_versions()) {
             return None;
         }
         self.disk().map(|disk| Defragmentation::begin(&disk.sources))
@@ -860,7 +859,7 @@ impl Store {
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.
     pub fn excess(&self, quota_bytes: u64) -> Option<Revision> {
         // The size of the history is not known before a sweep has finished.
-        if self.replicated.cluster.feature_level < HISTORY_LEVEL || self.index.is_sweeping() {
+        if !self.rules().compacts_by_log() || self.index.is_sweeping() {
             return None;
         }
 
@@ -979,13 +978,13 @@ impl Store {
         }
 
         // Every entry does a bounded part of the work, so that none takes long.
-        let is_by_log = self.replicated.cluster.feature_level >= HISTORY_LEVEL;
+        let is_by_log = self.rules().compacts_by_log();
         let retention = if is_by_log { Retention::ALL } else { self.local.retention };
         let history_bytes = self.links.size_bytes();
         let mut deletions = 0;
         for _ in 0..steps {
             let old = match self.links.pop(retention, self.replicated.revision) {
-                None if self.releases_versions() => self.links.release(),
+                None if self.rules().releases_versions() => self.links.release(),
                 old => old,
             };
             let Some(old) = old else { break };
@@ -1031,8 +1030,10 @@ impl Store {
         self.links.removes_oldest &= !self.replicated.cluster.is_importing;
     }
 
-    pub(crate) fn releases_versions(&self) -> bool {
-        self.replicated.cluster.feature_level >= RELEASE_LEVEL
+    /// Returns the rules under which the next entry is applied.
+    #[inline]
+    pub(crate) fn rules(&self) -> Rules {
+        Rules::at(self.replicated.cluster.feature_level)
     }
 }
 

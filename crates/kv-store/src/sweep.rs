@@ -64,10 +64,10 @@ impl Store {
         // Once the compacted revision has lost a deletion, no watch can use its other deletions.
         let has_begun = self.tables.incomplete_revision() >= self.links.compacted();
         self.links.removes_oldest =
-            (is_short || self.lacks_memory() || has_begun) && self.releases_versions();
+            (is_short || self.lacks_memory() || has_begun) && self.rules().releases_versions();
 
         self.limit_removal();
-        self.local.owes_removal = self.links.has_removable(self.releases_versions())
+        self.local.owes_removal = self.links.has_removable(self.rules().releases_versions())
             || self.index.needs_purge(&self.links);
     }
 
@@ -107,7 +107,7 @@ impl Store {
 
         let modified = self.replicated.revision;
         let first_seq = self.next_seq;
-        let digests_all = !self.counts_deletions();
+        let digests_all = !self.rules().counts_deletions();
         let sweep = self.index.begin_sweep(target, modified, first_seq, first_sub);
         let records = || {
             let record = |(sub, key)| Record { modified, sub, key, put: None };

@@ -29,6 +29,8 @@ pub struct Config {
     /// The data directory of this node. It lets nodes detect a peer that has lost its data. `None`
     /// if the node stores nothing that must survive a restart.
     pub directory: Option<Directory>,
+    /// Peers that introduce themselves with a lower feature level are refused.
+    pub min_feature_level: u32,
     /// Intervals and timeouts.
     pub timing: Timing,
     /// Memory limits.
@@ -55,6 +57,7 @@ impl Config {
             peers,
             client_address: String::new(),
             directory: None,
+            min_feature_level: 0,
             timing: Timing::for_heartbeat(Duration::from_millis(50)),
             limits: Limits::default(),
             snapshots: Snapshots::default(),

@@ -192,7 +192,7 @@ impl KnownPeers {
     /// Refuses peers of a lower feature level from now on. Returns the ones admitted already.
     pub(crate) fn require_level(&self, level: u32) -> Vec<NodeId> {
         let mut state = lock(&self.0);
-        state.required_level = level;
+        state.required_level = state.required_level.max(level);
         let too_low = state.profiles.extract_if(.., |_, profile| profile.feature_level < level);
         too_low.map(|(peer, _)| peer).collect()
     }
@@ -298,9 +298,8 @@ fn level_too_low(peer: NodeId, theirs: u32, required: u32) -> Refusal {
     Refusal {
         code: RefusalCode::Version,
         sentence: format!(
-            "{peer} runs an earlier release (feature level {theirs}), which cannot read what this \
-             cluster has written since all of its nodes were upgraded (feature level {required}): \
-             upgrade it to the release of the other nodes"
+            "{peer} runs an earlier release (feature level {theirs}), but this node needs feature \
+             level {required} of its peers: upgrade it to the release of the other nodes"
         ),
     }
 }

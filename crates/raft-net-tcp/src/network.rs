@@ -210,6 +210,7 @@ impl Network {
         let peers = config.peers.clone();
         let known_peers =
             KnownPeers::open(config.directory.as_ref(), introduction, discoverer.as_ref())?;
+        known_peers.require_level(config.min_feature_level);
 
         let listen = config.listen;
         let cannot_listen = |source| StartError::Listen { address: listen, source };
@@ -428,7 +429,7 @@ impl Network {
     }
 
     /// Refuses peers below this feature level from now on, and closes their connections. The error
-    /// tells their operator what to do.
+    /// tells their operator what to do. The required level never falls.
     pub fn require_feature_level(&self, level: u32) {
         for peer in self.shared.known_peers.require_level(level) {
             self.shared.inbound_connections.shut_all_of(peer);

@@ -101,6 +101,19 @@ fn every_introduction_is_reported_also_those_before_the_callback_was_set() {
 }
 
 #[test]
+fn the_configured_feature_level_is_required_from_the_start_and_never_falls() {
+    let (_nobody, address) = listener();
+    let mut config = config(1, &[(2, address)]);
+    config.min_feature_level = 3;
+    let one = start(listener().0, config, Introduction::new(3));
+    one.network.require_feature_level(1);
+
+    let (reply, _) = call(&one, 0xB1, (2, None, 0x70, 3));
+    assert_eq!(RefusalCode::from(refusal_in(&reply).0), RefusalCode::Version);
+    assert_admitted(&one, 0xB1, (3, None, 0x70, 3));
+}
+
+#[test]
 fn a_peer_below_the_required_feature_level_is_rejected_with_the_reason() {
     let (_nobody, address) = listener();
     let one = start(listener().0, config(1, &[(2, address)]), Introduction::new(3));

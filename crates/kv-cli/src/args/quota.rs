@@ -33,7 +33,7 @@ pub(crate) struct SetArgs {
     /// Apply the limits to each child of the prefix, which ends with the next /
     #[arg(long)]
     pub(crate) each_child: bool,
-    /// Do not ask before the first quota raises the feature level
+    /// Do not ask before the first quota, which may shorten the history
     #[arg(short, long)]
     pub(crate) yes: bool,
 }

@@ -4,8 +4,7 @@ use std::io::Write;
 
 use kv_client::Client;
 use kv_doctor::{
-    Availability, Finding, StandbyReport, Verdict, diagnose, inactive_limits, overcommitted_quotas,
-    warnings,
+    Availability, Finding, StandbyReport, Verdict, diagnose, overcommitted_quotas, warnings,
 };
 use serde::Serialize;
 
@@ -27,7 +26,6 @@ pub(crate) fn run(
     let findings = &diagnose(&observation);
     let nodes = observation.cluster.nodes.len();
     let warnings = &mut warnings(&observation.details);
-    warnings.extend(inactive_limits(&observation));
     warnings.extend(overcommitted_quotas(&observation));
     print(&Report { nodes, health, standby, findings, warnings }, format, out)?;
 

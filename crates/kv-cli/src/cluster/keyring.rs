@@ -229,10 +229,6 @@ pub(super) fn list(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let list = client.certificates()?;
-    if !list.is_recording {
-        output::warn("no certificate is recorded until every member is upgraded");
-    }
-
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let rows = list.certificates.iter().map(|certificate| Row {
         serial: serial_text(certificate.serial),

@@ -4,8 +4,6 @@ use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Client;
-use kv_client::kv_proto::RpcError;
-use kv_client::kv_proto::levels::QUOTA_LEVEL;
 use kv_client::kv_proto::quota::{Fullness, PrefixUsage, QuotaCommand, QuotaRule};
 use kv_doctor::{Finding, overcommitted_quotas, size_text};
 use serde::Serialize;
@@ -80,15 +78,9 @@ fn set(
 
     let existing = client.quotas()?.reply.prefixes;
     if existing.is_empty() {
-        announce_first(args.yes, client)?;
+        announce_first(args.yes)?;
     }
-    client.change_quota(QuotaCommand::Set(rule.clone())).map_err(|error| {
-        match error.rpc_error() {
-            Some(RpcError::LevelMissing(_)) => Failure::Write(error)
-                .with_advice("start and upgrade all members that 'kv-cli status' lists, and retry"),
-            _ => Failure::Write(error),
-        }
-    })?;
+    client.change_quota(QuotaCommand::Set(rule.clone())).map_err(Failure::Write)?;
 
     if let Some(loss) = lost_limit(&rule, &existing) {
         output::note(&loss);
@@ -156,24 +148,13 @@ fn lost_limit(rule: &QuotaRule, existing: &[PrefixUsage]) -> Option<String> {
 }
 
 /// Says what the first quota changes, and lets a person at a terminal back out.
-fn announce_first(is_confirmed: bool, client: &mut Client) -> Result<(), Failure> {
-    let mut consequence = String::from(
-        "while a quota exists, the leader compacts the history to its share of the space, so a \
-         large history may be discarded at once",
-    );
-
-    let seen = health::observe(client)?;
-    if seen.survey.reference().is_none_or(|health| health.feature_level < QUOTA_LEVEL) {
-        consequence = format!(
-            "the first quota raises the cluster to feature level {QUOTA_LEVEL} for good: from then \
-             on, kv-server, kv-backup and 'kv-cli snapshot save' of 0.4.0 cannot read its log or \
-             its snapshots, so upgrade them and any mirror first. Also, {consequence}"
-        );
-    }
+fn announce_first(is_confirmed: bool) -> Result<(), Failure> {
+    let consequence = "while a quota exists, the leader compacts the history to its share of the \
+                       space, so a large history may be discarded at once";
 
     if is_confirmed || !can_ask() {
-        output::note(&consequence);
-    } else if !confirm(&consequence) {
+        output::note(consequence);
+    } else if !confirm(consequence) {
         return Err(Failure::Incomplete("no quota was set".into()));
     }
     Ok(())
@@ -188,10 +169,7 @@ fn remove(
     let prefixes = client.quotas()?.reply.prefixes;
 
     // The report omits what the caller may not read, so the server must first check the permission.
-    if let Err(error) = client.change_quota(QuotaCommand::Remove(prefix.to_vec())) {
-        let has_no_quotas = matches!(error.rpc_error(), Some(RpcError::LevelMissing(_)));
-        return Err(if has_no_quotas { Failure::NotFound } else { Failure::Write(error) });
-    }
+    client.change_quota(QuotaCommand::Remove(prefix.to_vec())).map_err(Failure::Write)?;
 
     let found = prefixes.iter().find(|usage| usage.prefix == prefix).ok_or(Failure::NotFound)?;
     let rule = Rule::of(&found.rule);

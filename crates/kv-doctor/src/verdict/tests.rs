@@ -1,6 +1,6 @@
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::admin::Health;
-use kv_client::kv_proto::{Difference, Member, Role, Setting};
+use kv_client::kv_proto::{Difference, Member, Role};
 
 use super::*;
 use crate::{Details, Endpoint, Metrics, Survey, diagnose};
@@ -203,22 +203,6 @@ fn the_members_that_hold_the_feature_level_back_are_named() {
         it.health(1).feature_level = 3;
         it.health(1).member_levels = [(2, Some(3)), (3, None)].into();
     });
-}
-
-#[test]
-fn a_raised_limit_is_a_warning_until_the_level_supports_it() {
-    let warns = |setting, value, level| {
-        let mut cluster = Cluster::healthy(3);
-        cluster.health(1).feature_level = level;
-        let settings = Some([(setting, value)].into_iter().collect());
-        cluster.details.push(Details { id: 2, settings, ..Details::default() });
-        crate::inactive_limits(&cluster.observe()).is_some()
-    };
-
-    for (setting, highest) in [(Setting::MaxRequestBytes, 1536 << 10), (Setting::MaxTxnOps, 1365)] {
-        assert!(warns(setting, highest + 1, 6));
-        assert!(!warns(setting, highest + 1, 7) && !warns(setting, highest, 6));
-    }
 }
 
 #[test]

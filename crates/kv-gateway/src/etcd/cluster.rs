@@ -247,7 +247,7 @@ impl<N: Node> Etcd<N> {
         ClusterCommand::Describe(id, Box::new(profile)).encode(&mut bytes)?;
 
         self.calls.call(&Rpc::Write(&bytes)).await?;
-        Ok(self.calls.confirm().await.map(drop)?)
+        Ok(self.calls.confirm().await?)
     }
 
     async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), RpcError> {

@@ -4,10 +4,9 @@ use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
-use kv_proto::levels::EXPIRIES_LEVEL;
 use kv_proto::{
-    AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
-    Principal, Rpc, RpcError, RpcReply, RpcResult, Write,
+    Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, Rpc, RpcError, RpcReply,
+    RpcResult, Write,
 };
 use prost::Message;
 use prost::bytes::Bytes;
@@ -243,26 +242,14 @@ impl<N: Node> Etcd<N> {
     }
 
     pub(super) async fn lease_leases(&self, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-        let (header, ids) = if !self.node.has_leader().await? {
-            (self.calls.status().await?.0, self.node.own_leases().await??)
-        } else if self.knows_expiries().await? {
+        let (header, ids) = if self.node.has_leader().await? {
             self.leases_by_expiry().await?
         } else {
-            self.all_leases().await?
+            (self.calls.status().await?.0, self.node.own_leases().await??)
         };
 
         let leases = ids.into_iter().map(|id| LeaseStatus { id: lease_number(id) }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.header(&header)), leases })
-    }
-
-    /// Returns whether every member knows [`LeaseQuery::Expiries`]. A read may be forwarded, and a
-    /// leader before version 0.1.2 would close the connection.
-    async fn knows_expiries(&self) -> Result<bool> {
-        self.calls.catch_up().await;
-        let own = self.calls.for_caller(Caller::Local);
-        let (_, reply) = own.call_here(Rpc::Admin(AdminCall::Health)).await?;
-        let RpcReply::Admin(reply) = reply else { return Err(unexpected().into()) };
-        Ok(matches!(*reply, AdminReply::Health(health) if health.feature_level >= EXPIRIES_LEVEL))
     }
 
     /// Returns the ids of all leases, starting with the one that expires first.
@@ -278,22 +265,6 @@ impl<N: Node> Etcd<N> {
             if is_last {
                 all.sort_unstable_by_key(|(id, expiry_millis)| (*expiry_millis, *id));
                 return Ok((header, all.into_iter().map(|(id, _)| id).collect()));
-            }
-        }
-    }
-
-    /// Returns the ids of all leases, in ascending order.
-    async fn all_leases(&self) -> std::result::Result<(Header, Vec<LeaseId>), RpcError> {
-        let mut all = Vec::new();
-        loop {
-            let after = all.last().copied();
-            let (header, reply) = self.page_of_leases(LeaseQuery::List { after }).await?;
-            let LeaseReply::Leases { ids, more } = reply else { return Err(unexpected()) };
-
-            let is_last = !more || ids.is_empty();
-            all.extend(ids);
-            if is_last {
-                return Ok((header, all));
             }
         }
     }
@@ -386,7 +357,7 @@ mod tests {
     use std::time::Duration;
 
     use kv_node::admission::Action;
-    use kv_proto::RpcRequest;
+    use kv_proto::{Caller, RpcRequest};
     use tokio::sync::Notify;
 
     use super::*;

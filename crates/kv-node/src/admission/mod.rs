@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
-use kv_proto::levels::DEFAULT_LEVEL;
 use kv_proto::quota::QuotaCommand;
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Consistency, Forward, Limits, LogCommand,
@@ -34,11 +33,8 @@ use kv_store::{Auth, Need};
 use log::debug;
 use raft_core::{Index, NodeId};
 
-use crate::replica::{
-    Call, Denied, Event, Inspection, Inspector, LevelCause, Query, Request, RequestId,
-};
+use crate::replica::{Call, Denied, Event, Inspection, Inspector, Query, Request, RequestId};
 use crate::reply::size as reply_size;
-use crate::request_limits::{RequestLimits, level_for};
 use crate::request_memory::SMALL_REQUEST_BYTES;
 use crate::watches::{Searcher, WatchCall};
 
@@ -127,30 +123,19 @@ pub fn admit(
     admit_as(&Context { caller, principal, source, limits, auth, unix_millis }, operation)
 }
 
-/// As [`admit`], for a request of `size_bytes` under the limits of a running node. A request that
-/// lacks only the feature level becomes a call to raise that level, after which its sender retries.
+/// As [`admit`], for a request of `size_bytes`.
 #[inline]
 pub fn admit_request(
     caller: Caller,
     connection: u64,
     request: RpcRequest<'_>,
     size_bytes: usize,
-    limits: &RequestLimits,
+    limits: &Limits,
     auth: &Auth,
     unix_millis: &dyn Fn() -> u64,
 ) -> Result<Admitted, RpcError> {
-    let admit_under = |limits: &Limits, request| {
-        check_size(size_bytes, limits)?;
-        admit(caller, Operation::Rpc(connection, request), limits, auth, unix_millis)
-    };
-    if limits.in_force == limits.configured {
-        return admit_under(&limits.in_force, request);
-    }
-
-    admit_under(&limits.in_force, request.clone()).or_else(|error| {
-        let admitted = admit_under(&limits.configured, request)?;
-        ask_for_level(admitted, RequestLimits::explain(error), auth)
-    })
+    check_size(size_bytes, limits)?;
+    admit(caller, Operation::Rpc(connection, request), limits, auth, unix_millis)
 }
 
 #[inline]
@@ -161,32 +146,6 @@ fn check_size(size_bytes: usize, limits: &Limits) -> Result<(), RpcError> {
         return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
     }
     Ok(())
-}
-
-/// Replaces a request that only the raised limits admit with a call to raise the feature level.
-#[cold]
-fn ask_for_level(
-    admitted: Admitted,
-    held_back: RpcError,
-    auth: &Auth,
-) -> Result<Admitted, RpcError> {
-    // A request to forward is admitted again on its way to the leader.
-    let Admitted::Request(mut request) = admitted else { return Ok(admitted) };
-
-    // The rise is irreversible, so a request that will be denied must not cause it.
-    let is_permitted = match &request.call {
-        Call::Write(_) | Call::Trace(..) => true,
-        Call::Read(Query::Transaction(bytes)) => {
-            let transaction = Write::decode(bytes)?;
-            auth.authorize(request.waiter.principal, Need::Write(&transaction)).is_ok()
-        }
-        Call::Read(Query::Denied(_)) => false,
-        _ => return Err(held_back),
-    };
-    if is_permitted {
-        request.call = Query::RaiseLevel(LevelCause::Request(held_back)).into_call();
-    }
-    Ok(Admitted::Request(request))
 }
 
 /// A request's sender, and the rules for it.
@@ -373,7 +332,7 @@ fn route(
             context.propose(Need::AnyUser, command)
         }
         Rpc::Trace(bytes) => {
-            // The log gets these bytes without a feature level, so every release must know them.
+            // The log gets these bytes without an envelope, which every other write needs.
             Command::decode(bytes)?.validate(limits)?;
             let mut command = context.begin_command(bytes.len());
             command.extend_from_slice(bytes);
@@ -462,8 +421,7 @@ fn copying_puts(write: &Write<'_>) -> u32 {
 }
 
 impl Context<'_> {
-    /// Returns whether log entries name their origin. A cluster that never had a user needs none,
-    /// and may have members that cannot read one.
+    /// Returns whether log entries name their origin. A cluster that never had a user needs none.
     #[inline]
     fn logs_origins(&self) -> bool {
         // A new leader may be sent a user before it has applied the entry that adds the first.
@@ -552,7 +510,7 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
         command.unix_millis = (context.unix_millis)();
     }
 
-    // The feature level rises for good, so an invalid rule must not cause that.
+    // An invalid rule costs no log entry.
     if let ClusterCommand::Quota(change) = &command
         && let QuotaCommand::Set(rule) = &**change
     {
@@ -569,7 +527,7 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
             return Err(RpcError::NotPermitted);
         }
 
-        // Below their feature level, replicas accept such a command.
+        // A change without an effect costs no log entry either.
         if context.auth.authorize(context.principal, Need::Root).is_ok() {
             context.auth.check_effect(change)?;
         }
@@ -580,22 +538,8 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
         }
     }
 
-    // A node proposes its flags at every start, also after an upgrade, so only a client's change
-    // asks for a feature level.
-    let asks_for_level = match &command {
-        ClusterCommand::Settings(change) if context.principal != Principal::Node => {
-            change.check().is_ok() && level_for(change) > DEFAULT_LEVEL
-        }
-        _ => false,
-    };
-
     command.encode(&mut bytes)?;
-    Ok(match context.propose(Need::Command(&LogCommand::Cluster(command)), bytes) {
-        Call::Write(command) if asks_for_level => {
-            Query::RaiseLevel(LevelCause::Setting(command)).into_call()
-        }
-        call => call,
-    })
+    Ok(context.propose(Need::Command(&LogCommand::Cluster(command)), bytes))
 }
 
 /// Anyone may log in, and logins wait in a queue, so they must be small.

@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_proto::admin::Membership;
-use kv_proto::levels::wanted_level;
 use kv_proto::{Header, MemberRecords, RpcError, Setting};
 use kv_store::{Auth, Store, StoreError, snapshot};
 use log::error;
@@ -360,12 +359,11 @@ impl<H: Host> Applier<H> {
         self.shared.has_complete_state.store(self.completeness.is_complete(), Ordering::Release);
     }
 
-    /// Publishes the timeline, the feature level, the alarm, the members and the users. Must be
-    /// called whenever the state has changed, before any response from it is sent.
+    /// Publishes the timeline, the alarm, the members and the users. Must be called whenever the
+    /// state has changed, before any response from it is sent.
     fn publish(&mut self) {
         let store = self.state.store();
         self.shared.timeline.follow(store.cluster(), store.revision());
-        self.shared.settings.follow_level(store.cluster().feature_level);
         self.notices.report_alarm(store);
 
         if !Arc::ptr_eq(&self.published_records, store.member_records()) {
@@ -445,7 +443,6 @@ impl<H: Host> Applier<H> {
         store.resize_caches(caches.recent, caches.read);
 
         self.shared.settings.follow(&values);
-        self.notices.send(Notice::WantedLevel(wanted_level(&values)));
         self.shared.audit.set_size(value(Setting::AuditSize));
         self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
         self.shared.request_memory.follow_settings();

@@ -9,10 +9,8 @@ use kv_proto::admin::{self, Health, Trace};
 use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials, Secret};
 use kv_proto::certificates::CertificateList;
 use kv_proto::keyring::{KeyringCall, KeyringReply, KeyringStatus};
-use kv_proto::levels::{PROOF_LEVEL, wanted_level};
 use kv_proto::log_feed::LogCall;
 use kv_proto::standby::StandbyStatus;
-use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
 };
@@ -99,7 +97,6 @@ impl<H: Host> Applier<H> {
             Query::Range(_)
             | Query::Transaction(_)
             | Query::Status(None)
-            | Query::RaiseLevel(_)
             | Query::CaughtUp
             | Query::Leaderless => {
                 return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });
@@ -109,10 +106,7 @@ impl<H: Host> Applier<H> {
             Query::Renewal(ids) => {
                 RpcReply::Lease(store.renew_frozen(&ids).ok_or(RpcError::Overwritten)?)
             }
-            Query::Time => {
-                let is_supported = store.cluster().feature_level >= WRITE_ID_LEVEL;
-                RpcReply::Time(is_supported.then(|| store.clock().now))
-            }
+            Query::Time => RpcReply::Time(Some(store.clock().now)),
             Query::Status(Some(status)) => RpcReply::Status(self.status(request_id, *status)),
             Query::Digests(difference) => RpcReply::Digests(self.state.digests(difference)),
             Query::Backup(request) => {
@@ -221,16 +215,7 @@ impl<H: Host> Applier<H> {
         let cluster = store.cluster();
         health.timeline = cluster.timeline.id();
         health.feature_level = cluster.feature_level;
-
-        // Clients of every release warn if the cluster stays below a level that is reported here.
-        let useful_level = wanted_level(&store.settings()).max(cluster.feature_level);
-        health.supported_level = useful_level;
-        for level in health.member_levels.values_mut().flatten() {
-            // A member of a later release has its own rules.
-            if *level <= FEATURE_LEVEL {
-                *level = useful_level.min(*level);
-            }
-        }
+        health.supported_level = FEATURE_LEVEL;
 
         health.has_complete_state = self.completeness.is_complete();
         health.is_importing = cluster.is_importing;
@@ -327,12 +312,11 @@ impl<H: Host> Applier<H> {
 
     fn keyring(&self, request_id: RequestId, call: KeyringCall) -> Result<KeyringReply, RpcError> {
         let auth = self.store().auth();
-        let is_recording = self.store().cluster().feature_level >= PROOF_LEVEL;
         let issue = |user: &str| {
             let (issued, record) = self.host.issue_certificate(auth, user)?;
             // Audited here, because the client may never record the certificate in the Raft log.
             self.shared.audit.issued(self.client(request_id), user, issued.serial);
-            Ok::<_, RpcError>((issued, is_recording.then_some(record)))
+            Ok::<_, RpcError>((issued, Some(record)))
         };
 
         Ok(match call {
@@ -347,7 +331,7 @@ impl<H: Host> Applier<H> {
             }
             KeyringCall::List => KeyringReply::List(CertificateList {
                 certificates: auth.list_certificates(),
-                is_recording,
+                is_recording: true,
             }),
             KeyringCall::NewJoinToken => {
                 let (token, hash) = self.host.join_token(auth)?;

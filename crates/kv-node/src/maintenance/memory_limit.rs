@@ -8,7 +8,6 @@
 //! further member that hangs adds ten seconds. The limit applies again about ten seconds after the
 //! voter returns.
 
-use kv_proto::levels::MEMORY_LEVEL;
 use kv_store::Store;
 
 use super::running_members::RunningMembers;
@@ -63,13 +62,13 @@ impl MemoryLimit {
             Some(announced) => *announced != self.bytes,
             None => store.memory_bytes() >= self.bytes / ANNOUNCED_PART,
         };
-        (is_due && store.cluster().feature_level >= MEMORY_LEVEL).then_some(self.bytes)
+        is_due.then_some(self.bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::{ClusterCommand, Limits};
+    use kv_proto::{ClusterCommand, FEATURE_LEVEL, Limits};
     use kv_store::Position;
 
     use super::*;
@@ -78,7 +77,7 @@ mod tests {
     fn the_smallest_running_voter_counts_and_a_changed_limit_is_announced() {
         let mut store = Store::new(Limits::default());
         let limit = |member, bytes| ClusterCommand::LimitMemory { member, bytes };
-        let raise = ClusterCommand::RaiseFeatureLevel(MEMORY_LEVEL);
+        let raise = ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL);
         for (index, command) in (1..).zip([raise, limit(1, 50), limit(2, 700), limit(4, 100)]) {
             let mut bytes = Vec::new();
             command.encode(&mut bytes).unwrap();

@@ -10,7 +10,6 @@ mod running_members;
 
 use std::time::Duration;
 
-use kv_proto::auth::AUTH_LEVEL;
 use kv_proto::{AlarmCommand, ClusterCommand, Revision, Setting};
 use kv_store::{AlarmClearing, Store};
 use log::warn;
@@ -149,10 +148,6 @@ impl Upkeep {
         own: u64,
         reporting: Reporting,
     ) -> Option<Notice> {
-        if store.cluster().feature_level < AUTH_LEVEL {
-            return None;
-        }
-
         let clearing =
             if self.policy.keeps_alarms { AlarmClearing::Manual } else { AlarmClearing::Automatic };
         let quota_bytes = self.settings.get(Setting::Quota);

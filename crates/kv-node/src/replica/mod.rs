@@ -30,17 +30,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::admin::Alarm;
-use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
-use kv_proto::levels::{
-    DEFAULT_LEVEL, FREEZE_LEVEL, LARGE_REQUESTS_LEVEL, PROOF_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL,
-};
-use kv_proto::quota::QuotaCommand;
+use kv_proto::auth::{AuthCommand, Secret};
+use kv_proto::levels::WRITE_ID_LEVEL;
 use kv_proto::standby::Step;
-use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
-    LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError,
-    SettingsChange, Write, WriteId,
+    LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
+    WriteId,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -60,13 +56,9 @@ pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
-pub use request::{
-    BackupHealth, Denied, Inspection, Inspector, LevelCause, Query, ReplicaState, RequestId,
-};
+pub use request::{BackupHealth, Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
 pub use responses::read_error;
 use ticks::Ticks;
-
-use crate::request_limits::level_for;
 
 pub type Replica = raft_node::replica::Replica<KvApplication>;
 pub type Event = raft_node::replica::Event<KvApplication>;
@@ -152,8 +144,6 @@ pub enum Notice {
     ExtraLog(Option<u64>),
     /// The index after which the log stays for a continuous backup, if any.
     Archived(Option<u64>),
-    /// The feature level that the settings need.
-    WantedLevel(u32),
 }
 
 impl KvApplication {
@@ -223,11 +213,38 @@ impl KvApplication {
         self
     }
 
-    /// Rejects a request for the moment, unless this node knows that the feature level stays below
-    /// `needed`. If no member runs an earlier release, only a leader knows that, and only after it
-    /// has applied what earlier leaders proposed.
+    /// Returns the feature level below which this node accepts no write.
+    #[inline]
+    fn floor(&self) -> u32 {
+        self.commands.as_ref().map_or(0, ClusterCommands::floor)
+    }
+
+    /// Returns true while the leader may propose only what brings the cluster to the floor.
+    #[inline]
+    fn is_below_floor(&self) -> bool {
+        self.feature_level < self.floor()
+    }
+
+    /// Rejects a write unless this node has applied the floor, and the level of its `envelope`.
+    #[inline]
+    fn check_level(
+        &mut self,
+        envelope: u32,
+        status: &dyn Fn() -> NodeStatus,
+    ) -> Result<(), RpcError> {
+        let needed = envelope.max(self.floor());
+        if self.feature_level < needed {
+            self.await_level(needed, &status())?;
+            return Err(RpcError::LevelMissing(Feature::Other));
+        }
+        Ok(())
+    }
+
+    /// Rejects a request for the moment, and lets the level rise for it, unless this node knows
+    /// that the level stays below `needed`. If no member runs an earlier release, only a leader
+    /// knows that, and only after it has applied what earlier leaders proposed.
     #[cold]
-    fn await_level(&self, needed: u32, status: &NodeStatus) -> Result<(), RpcError> {
+    fn await_level(&mut self, needed: u32, status: &NodeStatus) -> Result<(), RpcError> {
         let raft = &status.raft;
         // The member with the earlier release may be the leader, which could not read the request.
         if self.commands.as_ref().is_some_and(|it| it.is_held_below(needed, &raft.cluster)) {
@@ -235,63 +252,16 @@ impl KvApplication {
         }
         self.require_leadership(status)?;
 
-        let all_respond = raft.cluster.members().all(|id| !is_silent(id, raft));
-        let may_rise = |commands: &ClusterCommands| {
-            !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster, all_respond)
-        };
-        // Every client retries `NoLeader`.
-        if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
-    }
-
-    /// Delays a change of the settings until the cluster has the level that the change needs, so
-    /// that the new values are in force when the client gets its response. If the level may not or
-    /// cannot rise now, the change proceeds without it.
-    fn raise_level_for(
-        &mut self,
-        change: &SettingsChange,
-        status: &NodeStatus,
-    ) -> Result<(), RpcError> {
-        let needed = level_for(change);
-        if needed <= self.feature_level.max(DEFAULT_LEVEL) {
-            return Ok(());
+        let Some(commands) = &mut self.commands else { return Ok(()) };
+        if needed > commands.floor() && self.changes.has_applied(raft.term) {
+            if raft.cluster.members().any(|id| is_silent(id, raft)) {
+                return Ok(());
+            }
+            commands.need_level(needed);
         }
 
-        self.require_leadership(status)?;
-        if let Some(commands) = &mut self.commands {
-            // An outdated state may lack a limit that was raised long ago.
-            if !self.changes.has_applied(status.raft.term) {
-                return Err(RpcError::NoLeader);
-            }
-            if commands.is_raised_limit_new() {
-                commands.permit_level(needed, &status.raft.cluster);
-            }
-            commands.want_level(needed);
-        }
-        self.await_level(needed, status)
-    }
-
-    /// Lets the level rise for a client. Returns the call to execute for that client.
-    #[cold]
-    fn permit_level(&mut self, cause: &LevelCause, status: &NodeStatus) -> Result<Call, RpcError> {
-        if let Some(commands) = &mut self.commands {
-            commands.permit_level(LARGE_REQUESTS_LEVEL, &status.raft.cluster);
-        }
-
-        match cause {
-            LevelCause::Setting(command) => Ok(Call::Write(command.clone())),
-            // The level has risen since the admission, so the client's retry will be admitted.
-            LevelCause::Request(_) if self.feature_level >= LARGE_REQUESTS_LEVEL => {
-                Err(RpcError::NoLeader)
-            }
-            LevelCause::Request(held_back) => {
-                // Admission may have learned of the raised limits before this thread.
-                if let Some(commands) = &mut self.commands {
-                    commands.want_level(LARGE_REQUESTS_LEVEL);
-                }
-                self.await_level(LARGE_REQUESTS_LEVEL, status)?;
-                Err(held_back.clone())
-            }
-        }
+        // Every client retries this error.
+        Err(RpcError::NoLeader)
     }
 
     /// Returns the next command that this leader proposes by itself, beginning with `tick`.
@@ -302,7 +272,14 @@ impl KvApplication {
         members: &ClusterConfig,
         tick: Option<ClusterCommand>,
     ) -> Option<Command> {
+        let is_below_floor = self.is_below_floor();
         let commands = self.commands.as_mut()?;
+        if is_below_floor {
+            let mut bytes = Vec::new();
+            commands.due(now, members)?.encode(&mut bytes).ok()?;
+            return Some(bytes.into());
+        }
+
         let command = tick.or_else(|| commands.due(now, members)).or_else(|| {
             let command = members::replaced(&self.records, members)?;
             commands.may_repeat(now).then_some(command)
@@ -315,8 +292,7 @@ impl KvApplication {
         let command = command.or_else(|| self.take_requested_command());
 
         // A client could request some of the same commands, so those name the node as their origin.
-        let node =
-            if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
+        let node = Principal::Node;
         let mut bytes = Vec::new();
         if let Some(command) = command {
             if matches!(
@@ -356,45 +332,16 @@ impl KvApplication {
         Err(self.explain(RequestError::Rejected(why)))
     }
 
-    /// Leaves the proof out of a command while a member cannot read it. The node that has received
-    /// the request has checked the proof.
-    fn remove_early_proof(
-        &self,
-        command: &mut Command,
-        status: &dyn Fn() -> NodeStatus,
-    ) -> Result<(), RpcError> {
-        let (mut origin, rest) = Origin::split(command);
-        if self.feature_level < PROOF_LEVEL && origin.principal.proof().is_some() {
-            self.await_level(PROOF_LEVEL, &status())?;
-
-            origin.principal = origin.principal.with_proof(None);
-            let mut enclosed = Vec::with_capacity(command.len());
-            origin.enclose(&mut enclosed);
-            enclosed.extend_from_slice(rest);
-            *command = enclosed.into();
-        }
-        Ok(())
-    }
-
-    /// Checks a write that needs a feature level, and completes it. Returns the call that must be
-    /// executed in its place, if any.
+    /// Checks a write that is more than a put, delete or compaction, and completes it. Returns the
+    /// call that must be executed in its place, if any.
     #[cold]
     fn check_enveloped(
         &mut self,
         command: &mut Command,
         status: &dyn Fn() -> NodeStatus,
     ) -> Result<Option<Call>, RpcError> {
-        self.remove_early_proof(command, status)?;
-
-        // Find the feature to name if the level is too low, and what needs further steps.
-        let mut members = None;
-        let mut lease = None;
-        let mut write_id = None;
-        let feature = match LogCommand::decode(command) {
-            Ok(LogCommand::Cluster(ClusterCommand::Members(change))) => {
-                members = Some(change);
-                Feature::MemberChanges
-            }
+        let (lease, write_id) = match LogCommand::decode(command) {
+            Ok(LogCommand::Cluster(command)) => return self.check_cluster_command(command, status),
             Ok(LogCommand::Write(Write::Lease(LeaseCommand::Renew { ids })))
                 if self.ticks.is_frozen() =>
             {
@@ -402,100 +349,42 @@ impl KvApplication {
                 self.require_leadership(&status())?;
                 return Ok(Some(Call::Read(Query::Renewal(ids))));
             }
-            Ok(LogCommand::Write(Write::Lease(change))) => {
-                lease = Some(change);
-                Feature::Leases
-            }
-            Ok(LogCommand::Identified(id, Write::Lease(change))) => {
-                lease = Some(change);
-                write_id = Some(id);
-                Feature::Leases
-            }
-            // The envelope of a write with an ID does not tell how deep its transaction is.
-            Ok(
-                LogCommand::Write(Write::Transaction(transaction))
-                | LogCommand::Identified(_, Write::Transaction(transaction)),
-            ) if transaction.check_depth(self.feature_level).is_err() => {
-                self.await_level(transaction.feature_level(), &status())?;
-                // Not `LevelMissing`, which a client would retry until its timeout.
-                return transaction.check_depth(self.feature_level).map(|()| None);
-            }
-            Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
-            Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
-                // Values are checked here and not when they are applied, because entries that are
-                // in the log must keep their effect.
-                change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
-                self.raise_level_for(&change, &status())?;
-                Feature::Settings
-            }
-            Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) if self.feature_level < AUTH_LEVEL => {
-                Feature::Users
-            }
-            Ok(LogCommand::Cluster(ClusterCommand::Alarm(AlarmCommand::Raise {
-                kind: Alarm::Corrupt,
-                ..
-            }))) => {
-                self.require_leadership(&status())?;
-                self.corrupt_alarm.note_accepted();
-                Feature::Other
-            }
-            Ok(LogCommand::Cluster(
-                ClusterCommand::Auth(_)
-                | ClusterCommand::Describe(..)
-                | ClusterCommand::Alarm(_)
-                | ClusterCommand::LimitMemory { .. },
-            )) => Feature::Other,
-            Ok(LogCommand::Cluster(ClusterCommand::Standby(command))) => {
-                self.prepare_standby_step(&command.step, status);
-                Feature::Other
-            }
-            Ok(LogCommand::Cluster(ClusterCommand::Quota(command))) => {
-                if let QuotaCommand::Set(_) = *command {
-                    self.request_level(QUOTA_LEVEL, &status().raft);
-                }
-                Feature::Other
-            }
-            Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
-            _ => Feature::Transactions,
+            Ok(LogCommand::Write(Write::Lease(lease))) => (lease, None),
+            Ok(LogCommand::Identified(id, Write::Lease(lease))) => (lease, Some(id)),
+            _ => return Ok(None),
         };
 
-        let needed_level = LogCommand::feature_level(command);
-        if self.feature_level < needed_level {
-            self.await_level(needed_level, &status())?;
-
-            // The level rises for good, so it must not do so later for a command that has failed.
-            if let Some(commands) = &mut self.commands {
-                commands.end_request(needed_level);
-            }
-            return Err(RpcError::LevelMissing(feature));
-        }
-
-        if let Some(change) = members {
-            return self.admit_member_change(&change, &status());
-        }
-        if let Some(lease) = lease {
-            let (origin, _) = Origin::split(command);
-            *command = self.complete_lease_command(lease, origin, write_id)?;
-        }
+        let (origin, _) = Origin::split(command);
+        *command = self.complete_lease_command(lease, origin, write_id)?;
         Ok(None)
     }
 
-    fn prepare_standby_step(&mut self, step: &Step, status: &dyn Fn() -> NodeStatus) {
-        match step {
-            Step::Attach(_) => self.request_level(STANDBY_LEVEL, &status().raft),
+    /// As [`check_enveloped`](Self::check_enveloped), for the command of an operator.
+    fn check_cluster_command(
+        &mut self,
+        command: ClusterCommand,
+        status: &dyn Fn() -> NodeStatus,
+    ) -> Result<Option<Call>, RpcError> {
+        match command {
+            ClusterCommand::Members(change) => return self.admit_member_change(&change, &status()),
+            // Values are checked here and not when they are applied, because entries that are in
+            // the log must keep their effect.
+            ClusterCommand::Settings(change) => {
+                change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
+            }
+            ClusterCommand::Alarm(AlarmCommand::Raise { kind: Alarm::Corrupt, .. }) => {
+                self.require_leadership(&status())?;
+                self.corrupt_alarm.note_accepted();
+            }
             // The opening renews all leases, so the time before it must not count against them.
-            Step::Open | Step::Promote { .. } => self.ticks.note_lease(),
+            ClusterCommand::Standby(command)
+                if matches!(command.step, Step::Open | Step::Promote { .. }) =>
+            {
+                self.ticks.note_lease();
+            }
             _ => {}
         }
-    }
-
-    fn request_level(&mut self, level: u32, raft: &raft_core::Status) {
-        // A follower must not redirect yet: its leader may be too old for the command.
-        if raft.role == RoleKind::Leader
-            && let Some(commands) = &mut self.commands
-        {
-            commands.request_level(level, &raft.cluster);
-        }
+        Ok(None)
     }
 
     /// Checks a membership change. Returns a leadership transfer in its place if the change would
@@ -569,9 +458,6 @@ impl Application for KvApplication {
     }
 
     fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
-        if let Call::Local(Query::RaiseLevel(cause)) = call {
-            *call = self.permit_level(cause, &status())?;
-        }
         self.divergence.check(call)?;
         if let Call::Write(command) | Call::Trace(command, _) = call
             && !self.may_remove_data()
@@ -581,12 +467,12 @@ impl Application for KvApplication {
 
         match call {
             Call::Write(command) => {
+                let envelope = LogCommand::feature_level(command);
+                self.check_level(envelope, status)?;
                 self.ticks.note_write();
-                let needed_level = LogCommand::feature_level(command);
+
                 // Nearly all writes are puts and deletes, with or without a write ID.
-                if needed_level == 0
-                    || needed_level <= self.feature_level && LogCommand::is_plain(command)
-                {
+                if envelope == 0 || LogCommand::is_plain(command) {
                     return Ok(());
                 }
                 if let Some(other) = self.check_enveloped(command, status)? {
@@ -594,15 +480,16 @@ impl Application for KvApplication {
                 }
                 Ok(())
             }
+            Call::Trace(command, _) => self.check_level(LogCommand::feature_level(command), status),
             Call::TransferLeadership(..) => {
                 self.transfers_to_leave = false;
                 Ok(())
             }
-            // A new cluster supports write IDs in a moment, and clients must not write without one.
+            // This state has no clock yet, and clients must not write without an ID. They need not
+            // wait for the floor, because the leader may be of a release that stays below it.
             Call::Local(Query::Time) if self.feature_level < WRITE_ID_LEVEL => {
-                let status = status();
-                let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
-                if is_led { Ok(()) } else { self.await_level(WRITE_ID_LEVEL, &status) }
+                self.require_leadership(&status())?;
+                Err(RpcError::NoLeader)
             }
             // An incomplete state serves no stale read. As a linearizable read, the query waits
             // until the node has caught up, or goes to the leader.
@@ -654,7 +541,6 @@ impl Application for KvApplication {
             | Query::CaughtUp
             | Query::Leaderless
             | Query::Auth(..)
-            | Query::RaiseLevel(_)
             | Query::Denied(_) => {}
             Query::Status(known) => {
                 *known = Some(Box::new(responses::status(&status(), &self.addresses)));
@@ -717,11 +603,6 @@ impl Application for KvApplication {
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
             Notice::ExtraLog(bytes) => self.extra_log_bytes = bytes,
             Notice::Archived(index) => self.archived = index,
-            Notice::WantedLevel(level) => {
-                if let Some(commands) = &mut self.commands {
-                    commands.want_level(level);
-                }
-            }
         }
     }
 
@@ -774,7 +655,7 @@ impl Application for KvApplication {
     fn due_command(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
         self.commands.as_ref()?;
 
-        let mut tick = if self.may_remove_data() {
+        let mut tick = if self.may_remove_data() && !self.is_below_floor() {
             self.ticks.due(now)
         } else {
             self.ticks.skip(now);
@@ -782,7 +663,7 @@ impl Application for KvApplication {
         };
 
         // A thaw needs a current state: on an outdated one, a later freeze could pass for thawed.
-        if tick.is_none() && self.changes.is_current() {
+        if tick.is_none() && self.changes.is_current() && !self.is_below_floor() {
             tick = self.ticks.thaw(now);
         }
         self.own_command(now, members, tick)
@@ -796,8 +677,7 @@ impl Application for KvApplication {
     fn due_command_when_full(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
         // Until the freeze, renewals are rejected, so no time may pass for the leases.
         self.ticks.pause();
-        let may_freeze = self.feature_level >= FREEZE_LEVEL;
-        let freeze = if may_freeze { self.ticks.freeze(now) } else { None };
+        let freeze = if self.is_below_floor() { None } else { self.ticks.freeze(now) };
         self.own_command(now, members, freeze)
     }
 

@@ -82,17 +82,6 @@ pub enum Query {
     Denied(Denied),
     /// Send the client to the node that has just taken over. The event loop names it in the error.
     Redirect(kv_proto::RpcError),
-    /// Raise the cluster to the feature level of larger requests. The event loop handles this.
-    RaiseLevel(LevelCause),
-}
-
-/// Why a client needs the feature level of larger requests.
-#[derive(Clone, Debug)]
-pub enum LevelCause {
-    /// This log command raises a limit. It is proposed even if a member holds the level back.
-    Setting(raft_core::Command),
-    /// A request needs the raised limits. It gets this error if a member holds the level back.
-    Request(kv_proto::RpcError),
 }
 
 /// The right that a request lacked at admission.
@@ -141,7 +130,6 @@ impl Query {
             | Self::Digests(_)
             | Self::Inspect(..)
             | Self::Redirect(_)
-            | Self::RaiseLevel(_)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(
                 call,

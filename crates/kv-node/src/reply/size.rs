@@ -76,10 +76,11 @@ pub(crate) fn of_write(write: &Write<'_>, limits: &Limits) -> usize {
     let content = match write {
         Write::Command(Command::Put(put)) => max.put(put),
         Write::Command(Command::Delete(delete)) => max.delete(delete),
-        // All replies of a transaction together have the limits of one.
+        // All replies of a transaction together have the limits of one. Replicas apply it under
+        // the highest limits, whatever the settings are.
         Write::Transaction(transaction) => {
             let steps_bytes = limits.max_txn_steps() * REPLY_BYTES;
-            max.transaction(transaction).min(steps_bytes + max.whole_page())
+            max.transaction(transaction).min(steps_bytes + MaxSize(&Limits::highest()).whole_page())
         }
         Write::Lease(LeaseCommand::Renew { ids }) => size_of_val(ids.as_slice()),
         _ => 0,

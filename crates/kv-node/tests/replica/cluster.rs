@@ -1,9 +1,11 @@
 //! Replicas on one thread, with disks and connections that a test controls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_node::apply::version;
 use kv_node::members::Members;
 use kv_node::replica::{
     ApplyWork, Call, ClusterCommands, Effect, Event, KvApplication, MemberAddresses, Notice,
@@ -12,7 +14,8 @@ use kv_node::replica::{
 use kv_proto::admin::Alarm;
 use kv_proto::{
     BackupPiece, ClusterCommand, Command, Consistency, Difference, FEATURE_LEVEL, Header,
-    LeaseCommand, Limits, MemberCommand, MemberRecords, Put, Range, RpcError, RpcReply, Write,
+    LeaseCommand, Limits, MemberCommand, MemberRecords, Put, Range, Revision, RpcError, RpcReply,
+    Write,
 };
 use kv_store::{Clock, ClusterState, Position, Store};
 use raft_core::{
@@ -112,6 +115,32 @@ impl Cluster {
         let now = self.now;
         let members = members(self.nodes.len() as u64);
         self.node(id).start_again(id, &members, now);
+    }
+
+    /// Gives a node that has not run yet a release with these feature levels. Its state is at level
+    /// 0, and has no timeline.
+    pub(crate) fn install(&mut self, id: u64, levels: RangeInclusive<u32>) {
+        let members = members(self.nodes.len() as u64);
+        let own = NodeId::new(id);
+        let raft = Raft::restore(Config::new(own), Boot::new(members.to_config()), self.now);
+
+        let begin = ClusterCommand::BeginTimeline { id, revision: Revision::FRESH };
+        let commands = ClusterCommands::new(own, ClusterState::default(), begin).supporting(levels);
+        let addresses = MemberAddresses::new(&members, id, format!("node-{id}:9080"));
+        let application = KvApplication::new(own, addresses).commanding(commands);
+        self.node(id).replica =
+            Replica::new(raft.unwrap(), application, ELECTION_TIMEOUT_MAX, KEEP);
+
+        for other in self.ids() {
+            self.connect(id, other);
+        }
+    }
+
+    /// Tells all other nodes the highest feature level of a node.
+    pub(crate) fn announce(&mut self, id: u64, feature_level: u32) {
+        for other in self.ids().into_iter().filter(|other| *other != id) {
+            self.event(other, Event::Introduced { peer: NodeId::new(id), feature_level });
+        }
     }
 
     pub(crate) fn with_leader(leader: u64) -> Self {
@@ -253,6 +282,11 @@ impl Cluster {
         let others = self.ids().into_iter().filter(|id| *id != node).collect();
         let difference = Difference { index: 64, others, is_outvoted };
         self.event(node, Event::Notice(Notice::Difference(Some(difference))));
+        self.turn(node);
+    }
+
+    pub(crate) fn ask_time(&mut self, node: u64, request: u64) {
+        self.request(node, request, TIMEOUT, Query::Time.into_call());
         self.turn(node);
     }
 
@@ -502,12 +536,17 @@ impl Cluster {
                 Effect::Apply(work) => {
                     let before = node.store.clock();
                     let was_raised = node.store.alarms().has(Alarm::Corrupt);
+                    let earlier_version = version(&node.store);
                     node.apply(work);
 
+                    let version = version(&node.store);
                     let clock = node.store.clock();
                     let term = node.store.position().term;
                     let is_raised = node.store.alarms().has(Alarm::Corrupt);
                     let applied = Index::new(node.store.applied_index());
+                    if version != earlier_version {
+                        self.event(id, Event::ClusterChanged(version));
+                    }
                     if is_raised != was_raised {
                         self.event(id, Event::Notice(Notice::CorruptAlarm { is_raised, applied }));
                     }
@@ -639,6 +678,7 @@ impl Node {
             Query::Renewal(ids) => {
                 self.store.renew_frozen(&ids).map(RpcReply::Lease).ok_or(RpcError::Overwritten)
             }
+            Query::Time => Ok(RpcReply::Time(Some(self.store.clock().now))),
             Query::Redirect(error) => Err(error),
             Query::Trace(..) => return,
             Query::Transaction(_)
@@ -646,8 +686,6 @@ impl Node {
             | Query::Lease(..)
             | Query::Auth(..)
             | Query::Denied(_)
-            | Query::RaiseLevel(_)
-            | Query::Time
             | Query::Digests(_)
             | Query::Admin(_)
             | Query::Health(_)

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kv_node::replica::Event;
 use kv_proto::Consistency;
 use raft_core::{Body, Index, Message, NodeId, Term};
 
-use crate::Event;
 use crate::cluster::{Cluster, HEARTBEAT};
 
 fn heartbeat(cluster: &mut Cluster, term: u64, round: u64) -> Vec<Body> {

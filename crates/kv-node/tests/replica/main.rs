@@ -9,6 +9,7 @@ mod corrupt_alarm;
 mod disk;
 mod freeing;
 mod leases;
+mod levels;
 mod removals;
 mod slow_disk;
 mod starting;
@@ -18,12 +19,7 @@ mod write_queue;
 use std::time::Duration;
 
 use cluster::{Answer, Cluster, KEEP};
-use kv_node::replica::Event;
-use kv_proto::{
-    Consistency, LimitKind, Outcome, Put, Revision, RpcError, RpcReply, Transaction, Write, WriteId,
-};
-use raft_core::NodeId;
-use raft_node::low_level::ClusterVersion;
+use kv_proto::{Consistency, Outcome, Revision, RpcError, RpcReply};
 
 #[test]
 fn a_write_is_answered_when_it_is_applied() {
@@ -325,25 +321,4 @@ fn the_log_is_not_kept_for_a_disconnected_follower() {
 
     cluster.stored(1, 1_001);
     assert_eq!(cluster.cut(1), Some(1_001 - KEEP.entries));
-}
-
-/// An older member would skip the entry as malformed, and so diverge.
-#[test]
-fn a_deep_transaction_stays_out_of_the_log_below_feature_level_5() {
-    let mut cluster = Cluster::with_leader(1);
-    cluster.event(1, Event::Introduced { peer: NodeId::new(3), feature_level: 3 });
-    cluster.event(1, Event::ClusterChanged(ClusterVersion { feature_level: 3, timeline: None }));
-
-    let put = Transaction::new([], [Put::new(b"key", b"value").into()]);
-    let deep = (1..9).fold(put, |inner, _| Transaction::new([], [inner.into()]));
-    let write = Write::Transaction(deep);
-    let mut bytes = Vec::new();
-    let [mut plain, mut identified] = [Vec::new(), Vec::new()];
-    write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut plain)).unwrap();
-    WriteId::new(1, 1, 1, 60_000).enclose(&bytes, &mut identified).unwrap();
-
-    for (request, command) in [(1, plain), (2, identified)] {
-        cluster.write(1, request, command);
-        assert_eq!(cluster.error(1, request), LimitKind::TxnDepth.exceeded(9, 8));
-    }
 }

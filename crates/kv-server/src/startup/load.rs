@@ -151,9 +151,8 @@ fn restore_replica(
     let own = NodeId::new(settings.node_id);
     let client_address = settings.client_address.to_string();
     let addresses = MemberAddresses::new(&settings.members, settings.node_id, client_address);
-    let begin = begin_timeline(settings, store);
-    let commands = ClusterCommands::new(own, store.cluster(), begin)
-        .announcing(&settings.announcement.settings);
+    let begin = begin_timeline(settings, store, recovered.last.index.get());
+    let commands = ClusterCommands::new(own, store.cluster(), begin);
     let records = Arc::clone(store.member_records());
 
     let mut application = KvApplication::new(own, addresses)

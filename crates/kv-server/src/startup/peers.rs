@@ -45,6 +45,7 @@ pub(crate) fn network_config(
     let mut config = raft_net_tcp::Config::new(own, cluster_id, settings.raft_bind, peers);
     config.client_address = settings.client_address.to_string();
     config.directory = directory;
+    config.min_feature_level = kv_proto::levels::MIN_FEATURE_LEVEL;
     config.limits = network_limits();
     config.timing = raft_node::low_level::network_timing(settings.timing.heartbeat_interval);
     config.network_delay = settings.timing.network_delay;

@@ -136,8 +136,12 @@ fn first_revision_at(
 }
 
 /// Returns the command that names the timeline of a restored cluster, if this node is its first
-/// leader.
-pub(crate) fn begin_timeline(settings: &Settings, store: &Store) -> ClusterCommand {
+/// leader. `last_index` is the end of the node's log.
+pub(crate) fn begin_timeline(
+    settings: &Settings,
+    store: &Store,
+    last_index: u64,
+) -> ClusterCommand {
     let (revision, warning) = first_revision(Bump::read(&settings.data_dir), store.revision());
     if let Some(warning) = warning
         && matches!(store.cluster().timeline, Timeline::Awaited)
@@ -146,7 +150,8 @@ pub(crate) fn begin_timeline(settings: &Settings, store: &Store) -> ClusterComma
     }
 
     // A cluster that is older than timelines gets one in its upgrade, and keeps its member IDs.
-    let is_upgraded = store.cluster().timeline == Timeline::Original && store.applied_index() > 0;
+    // Its log tells, because the state may lack every entry.
+    let is_upgraded = store.cluster().timeline == Timeline::Original && last_index > 0;
     let random = seed(NodeId::new(settings.node_id));
     let id = if is_upgraded { random } else { MemberIds::new_timeline(random) };
     ClusterCommand::BeginTimeline { id, revision }

@@ -2,7 +2,7 @@
 
 use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
 use kv_proto::admin::{Alarm, Health};
-use kv_proto::levels::DEFAULT_LEVEL;
+use kv_proto::levels::FEATURE_LEVEL;
 use kv_testkit::grpc::Client;
 use kv_testkit::{Cluster, wait_for};
 
@@ -23,15 +23,15 @@ fn a_node_reports_feature_levels_and_alarms() {
     let mut cluster = Cluster::unstarted_in_process(3);
     cluster.restart(1);
     let alone = health(&cluster, 1);
-    assert_eq!((alone.supported_level, alone.has_complete_state), (DEFAULT_LEVEL, false));
+    assert_eq!((alone.supported_level, alone.has_complete_state), (FEATURE_LEVEL, false));
     assert_eq!(alone.member_levels, [(2, None), (3, None)].into());
 
     cluster.restart(2);
     cluster.restart(3);
-    let levels = [(2, Some(DEFAULT_LEVEL)), (3, Some(DEFAULT_LEVEL))].into();
+    let levels = [(2, Some(FEATURE_LEVEL)), (3, Some(FEATURE_LEVEL))].into();
     wait_for("the feature levels", || {
         let now = health(&cluster, 1);
-        let is_raised = now.feature_level == DEFAULT_LEVEL && now.member_levels == levels;
+        let is_raised = now.feature_level == FEATURE_LEVEL && now.member_levels == levels;
         (is_raised && now.has_complete_state).then_some(())
     });
     raise_alarm(&cluster, 1);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use kv_proto::auth::{AuthCommand, AuthError, Secret};
 use kv_proto::keyring::Keyring;
-use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::standby::SourceAuth;
 use kv_proto::{
     KeyValue, LogCommand, OperationReply, Principal, RpcError, RpcReply, TransactionReply, WriteId,
@@ -44,7 +43,7 @@ impl Store {
         if let AuthCommand::Keyring(change) = command {
             return self.change_keyring(change);
         }
-        if self.replicated.cluster.feature_level >= PROOF_LEVEL {
+        if self.rules().rejects_ineffective_auth_changes() {
             self.replicated.auth.check_effect(command)?;
         }
 

@@ -2,10 +2,10 @@
 //!
 //! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
-use kv_proto::levels::HISTORY_LEVEL;
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, MemberProfile, MemberProfiles, RpcError};
 
 use crate::error::{Failure, StoreError};
+use crate::old_data::Rules;
 use crate::store::Store;
 use crate::tables::PROFILES;
 use crate::tables::cluster::{ClusterState, Timeline};
@@ -23,7 +23,7 @@ impl Store {
             ClusterCommand::RaiseFeatureLevel(level) => {
                 let feature_level = before.feature_level.max(level);
                 let reaches_history_level =
-                    before.feature_level < HISTORY_LEVEL && level >= HISTORY_LEVEL;
+                    !self.rules().compacts_by_log() && Rules::at(level).compacts_by_log();
                 let history_since = if reaches_history_level {
                     self.replicated.revision
                 } else {

@@ -8,7 +8,6 @@
 //! An outcome enters the digest as it is encoded. So the error of an admitted write must be a typed
 //! one, without prose. Below feature level 5 it is stored as the frozen sentence of the releases.
 
-use kv_proto::log_command::TYPED_OUTCOMES_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
     HEADER_BYTES, Header, OperationReply, Principal, PutReply, Revision, RpcError, RpcReply,
@@ -198,7 +197,7 @@ impl Store {
     ) -> Box<[u8]> {
         let header = Header { revision, ..Header::default() };
         let mut stored = result.clone().map(|reply| (header, reply));
-        if self.replicated.cluster.feature_level < TYPED_OUTCOMES_LEVEL {
+        if !self.rules().has_typed_outcomes() {
             stored = old_data::untyped_outcome(stored);
         }
 

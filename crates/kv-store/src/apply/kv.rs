@@ -98,7 +98,7 @@ impl Store {
         let limits = &self.replicated.limits;
 
         // Without `counts_deletions`, the size is checked first: the error is part of the digest.
-        if self.counts_deletions()
+        if self.rules().counts_deletions()
             && let count = self.index.count(span) as u64
             && count > limits.max_reply_pairs.max(1).into()
         {

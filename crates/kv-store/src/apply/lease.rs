@@ -8,7 +8,6 @@
 //! only a linearizable read.
 
 use kv_proto::LimitKind;
-use kv_proto::levels::OWN_REVISION_LEVEL;
 use kv_proto::{
     Bytes, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, RpcError, Setting,
 };
@@ -26,7 +25,7 @@ use crate::value_log::Record;
 /// tick ends the remaining leases.
 const MAX_ENDED: usize = 10_000;
 
-/// Replaces [`MAX_ENDED`] from [`OWN_REVISION_LEVEL`] on, so that a tick takes a few milliseconds.
+/// Replaces [`MAX_ENDED`] from feature level 5 on, so that a tick takes a few milliseconds.
 const MAX_ENDED_BRIEFLY: usize = 2_000;
 
 /// The batch size of lease lookups: small enough that all stay cached until they are changed.
@@ -207,7 +206,7 @@ impl Store {
             return;
         }
 
-        let has_own_revisions = self.replicated.cluster.feature_level >= OWN_REVISION_LEVEL;
+        let has_own_revisions = self.rules().expires_leases_separately();
         let max_ended = if has_own_revisions { MAX_ENDED_BRIEFLY } else { MAX_ENDED };
         let mut ended: Vec<_> = self.replicated.timed.leases.ended(now).take(max_ended).collect();
 
@@ -235,7 +234,7 @@ impl Store {
                 self.end_leases(&[id]);
             }
         } else {
-            // Releases before 0.1.2 end all these leases in one revision, and replicas must agree.
+            // An entry from below feature level 5 ends all these leases in one revision.
             self.end_leases(&ended);
         }
 

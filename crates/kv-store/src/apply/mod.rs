@@ -23,7 +23,6 @@ mod quota;
 mod standby;
 mod transaction;
 
-use kv_proto::levels::{LARGE_REQUESTS_LEVEL, PROOF_LEVEL};
 use kv_proto::{
     Command, LeaseCommand, Limits, LogCommand, LogCommandError, Part, Principal, RpcError,
     RpcReply, Write, WriteId,
@@ -38,16 +37,9 @@ pub use lease::LeaseCounts;
 pub(crate) use transaction::first_key_of_transaction;
 
 impl Store {
-    /// Returns the limits of a command at the current feature level. `max-request-bytes` plays no
-    /// part, so lowering that setting affects neither an admitted write nor a stored value.
     #[inline]
     fn command_limits(&self) -> Limits {
-        if self.replicated.cluster.feature_level < LARGE_REQUESTS_LEVEL {
-            return self.replicated.limits;
-        }
-
-        let Limits { max_value_bytes, max_request_bytes, .. } = Limits::highest();
-        Limits { max_value_bytes, max_request_bytes, ..self.replicated.limits }
+        self.rules().command_limits(self.replicated.limits)
     }
 
     /// Executes a command, or changes nothing and returns the reason. `admitted` gets the identity
@@ -69,7 +61,7 @@ impl Store {
         if let Ok(command) = &command
             && (self.replicated.auth.is_enabled()
                 || matches!(command, LogCommand::Cluster(_))
-                    && self.replicated.cluster.feature_level >= PROOF_LEVEL)
+                    && self.rules().always_authorizes_cluster_commands())
         {
             self.authorize_command(principal, command)?;
         }

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::{iter, vec};
 
 use kv_proto::LimitKind;
+use kv_proto::levels::MIN_FEATURE_LEVEL;
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Compare, Delete, DeleteReply, Direction, LeaseId, Limits, LogCommand, Operation,
@@ -34,6 +35,7 @@ use crate::mvcc::keys::KeyHint;
 use crate::mvcc::live_key::{KeyAt, LiveKey, key_value};
 use crate::mvcc::sweeps::DeletionTarget;
 use crate::mvcc::version::LiveVersion;
+use crate::old_data::Rules;
 use crate::read::pending::{PageLimits, directed, first_of};
 use crate::read::{MAX_SORT_BYTES, rank};
 use crate::store::{AHEAD, Store};
@@ -55,9 +57,11 @@ impl Store {
         &self,
         transaction: &Transaction<'_>,
     ) -> Result<TransactionReply, RpcError> {
-        transaction.validate(&self.command_limits())?;
+        // A read enters no log, so it need not wait until the cluster has reached its level.
+        let limits = Rules::at(MIN_FEATURE_LEVEL).command_limits(self.replicated.limits);
+        transaction.validate(&limits)?;
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
-        Plan::new(self, None).run(transaction).map_err(Failure::of_read)
+        Plan::new(self, None, &limits).run(transaction).map_err(Failure::of_read)
     }
 
     pub(super) fn transaction(
@@ -66,7 +70,7 @@ impl Store {
         hint: Option<KeyHint>,
     ) -> Result<TransactionReply, Failure> {
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
-        let mut plan = Plan::new(self, hint);
+        let mut plan = Plan::new(self, hint, &self.command_limits());
         let reply = plan.run(transaction)?;
 
         if self.replicated.quotas.has_closed() {
@@ -162,7 +166,7 @@ struct PlannedPut<'t> {
 }
 
 impl<'s, 't> Plan<'s, 't> {
-    fn new(store: &'s Store, hint: Option<KeyHint>) -> Self {
+    fn new(store: &'s Store, hint: Option<KeyHint>, limits: &Limits) -> Self {
         Self {
             store,
             modified: store.replicated.revision.next(),
@@ -171,7 +175,7 @@ impl<'s, 't> Plan<'s, 't> {
             large: Vec::new(),
             next_sub: 0,
             hint,
-            budget: Budget::of(&store.command_limits()),
+            budget: Budget::of(limits),
         }
     }
 

@@ -9,6 +9,7 @@
 //! `read` has the tables. `storage` connects the database to a file.
 
 mod read;
+mod rules;
 mod storage;
 
 use std::path::Path;
@@ -17,6 +18,7 @@ use raft_storage::{Access, FileDisk};
 use redb::TableDefinition;
 
 use self::read::Database;
+pub(crate) use self::rules::Rules;
 use crate::error::StoreError;
 use crate::value_log::{
     Draft, FRAMES_PER_LIST, Files, MANIFEST_FILE, Position, directory, frame_bytes, lock,

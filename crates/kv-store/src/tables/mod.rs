@@ -50,9 +50,10 @@ pub(crate) mod outcomes;
 pub(crate) mod revision_time;
 pub(crate) mod timed;
 
-/// The minimum feature level of a restored or recovered cluster: the first whose nodes know the
-/// entry that names a timeline.
-pub const RESTORED_FEATURE_LEVEL: u32 = kv_proto::levels::ENVELOPE_LEVEL;
+/// The minimum feature level of a restored or recovered state: the first that has the entry which
+/// names a timeline. Members may restore the same backup with different releases, and must get the
+/// same state, so only the first leader raises the level further.
+const RESTORED_FEATURE_LEVEL: u32 = kv_proto::levels::ENVELOPE_LEVEL;
 
 /// Identifies a table. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Waits until the running nodes know that the cluster has raised its feature level. Until
-    /// then, a new cluster rejects transactions and leases.
+    /// then, a new cluster rejects writes.
     #[track_caller]
     pub fn wait_for_features(&self) {
         for address in self.running_endpoints() {

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use kv_proto::Setting;
-use kv_proto::levels::{DEFAULT_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL};
 use kv_proto::write_id::MAX_VALID_MILLIS;
 
 use super::clients::Fate;
@@ -38,10 +37,8 @@ impl World {
 
     /// Waits for the maintenance that a leader does without a request.
     fn check_upkeep(&mut self) -> Checked {
-        let level = if self.plan.standby.is_some() { STANDBY_LEVEL } else { DEFAULT_LEVEL };
         self.wait_for("the feature level rises after an upgrade", MINUTE, |world| {
-            let reached = world.ledger.copy().cluster().feature_level;
-            reached == level || reached == QUOTA_LEVEL && world.plan.has_quotas
+            world.ledger.copy().cluster().feature_level >= world.plan.floor
         })?;
         self.wait_for("a prefix is closed at its quota, and only there", MINUTE, |world| {
             let mut serving = world.nodes.iter().filter(|it| it.is_used).filter_map(Node::serving);

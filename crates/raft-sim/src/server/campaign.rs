@@ -11,7 +11,7 @@ use crate::violation::Violation;
 pub const ENOUGH_SEEDS: u64 = 150;
 
 /// The code paths that a campaign must reach. Its checks say nothing about a path that it misses.
-pub const PATHS: [&str; 82] = [
+pub const PATHS: [&str; 81] = [
     "alarms cleared",
     "alarms raised",
     "answers not waited for",
@@ -89,7 +89,6 @@ pub const PATHS: [&str; 82] = [
     "writes overwritten",
     "writes refused for room",
     "writes rejected by an alarm",
-    "writes rejected for their feature level",
     "writes with a revoked certificate in the log",
     "writes settled unapplied",
     "writes too late",

@@ -52,8 +52,8 @@
 //! one exception. Once all nodes have space, they must store the same log within 90 simulated
 //! seconds.
 //!
-//! An older release is simulated only by the feature level that it announces. A forwarded request
-//! passes through the admission of both nodes, but their connection has no delay and loses nothing.
+//! An older release is simulated only by its feature levels. A forwarded request passes through the
+//! admission of both nodes, but their connection has no delay and loses nothing.
 //!
 //! # The way through the code
 //!

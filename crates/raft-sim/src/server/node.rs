@@ -61,7 +61,7 @@ pub(super) struct Node {
     pub(super) is_used: bool,
     /// How often its process has started.
     pub(super) starts: u64,
-    /// The feature level of its release.
+    /// The feature level at which its release stops.
     pub(super) level: u32,
     is_catching_up: Arc<AtomicBool>,
     /// How long a sync takes while the disk is slow.
@@ -349,7 +349,7 @@ impl Node {
             let application = KvApplication::new(self.id, addresses)
                 .with_state(Arc::clone(store.member_records()), store.cluster().feature_level)
                 .with_timing(&config, config.seed)
-                .commanding(commands.supporting(self.level));
+                .commanding(commands.supporting(plan.floor.min(self.level)..=self.level));
             Replica::new(raft, application, config.election_timeout_max, plan.sizes.keep)
                 // Far shorter than the server's delay, so that these writes meet every fault.
                 .recording_commits_after(config.heartbeat_interval)

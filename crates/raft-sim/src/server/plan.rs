@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_node::apply::Thresholds;
 use kv_node::maintenance::Policy;
 use kv_node::reads::ReadLimits;
-use kv_proto::levels::{QUOTA_LEVEL, STANDBY_LEVEL};
+use kv_proto::levels::{MIN_FEATURE_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL};
 use kv_proto::{ClusterSettings, FEATURE_LEVEL, Setting};
 use raft_core::Limits;
 use raft_node::replica::{FullDiskBudget, LogRetention};
@@ -46,8 +46,10 @@ pub struct Plan {
     /// Whether an operator keeps changing quotas by prefix.
     pub has_quotas: bool,
     pub policy: Policy,
-    /// The feature level of the release that each initial member begins with.
+    /// The feature level at which the first release of each initial member stops: see `upgrade`.
     pub levels: Vec<u32>,
+    /// The level to which a leader of the current release raises its cluster by itself.
+    pub floor: u32,
     /// The mean time of a slice of background work. Long ones let sweeps and reads meet faults.
     pub slice_time: Duration,
     /// Set if the cluster begins as a standby.
@@ -143,8 +145,8 @@ impl Plan {
         };
 
         let spares = rng.pick(&[0, 0, 1, 2]);
-        // These are the feature levels of 0.1.0, 0.1.1 and 0.1.2.
-        let older = rng.chance(250).then(|| rng.pick(&[0, 3, 5]));
+        // These are the levels below the floor at which a cluster of 0.5.0 runs.
+        let older = rng.chance(250).then(|| rng.pick(&[6, 7, 8]));
         let levels = (0..nodes).map(|_| older.filter(|_| rng.chance(700)).unwrap_or(FEATURE_LEVEL));
         let levels: Vec<_> = levels.collect();
 
@@ -164,6 +166,7 @@ impl Plan {
             has_long_silence: rng.chance(40),
             has_users: rng.chance(400),
             levels,
+            floor: MIN_FEATURE_LEVEL,
             slice_time: Duration::from_micros(rng.pick(&[300, 5_000, 40_000])),
             changes_settings: rng.chance(300),
             has_quotas: seed >= FIRST_SPECIAL_SEED && seed % 5 == 1,
@@ -185,22 +188,23 @@ impl Plan {
                 loses_changes: false,
             });
             plan.has_long_silence = false;
-            for level in &mut plan.levels {
-                *level = (*level).max(STANDBY_LEVEL - 1);
-            }
         }
 
-        if plan.has_quotas {
-            for level in &mut plan.levels {
-                *level = (*level).max(QUOTA_LEVEL - 1);
-            }
-        }
-
-        // At level 0, each replica compacts by number at its own pace, so none is like the ledger.
-        if plan.levels.contains(&0) {
-            plan.sizes.revisions = 10_000;
+        if older.is_some() && plan.standby.is_some() {
+            plan.treat_as_next_level(STANDBY_LEVEL);
+        } else if older.is_some() && plan.has_quotas {
+            plan.treat_as_next_level(QUOTA_LEVEL);
         }
         plan
+    }
+
+    /// Lowers the floor, so that this level is one that the older members lack, and that only its
+    /// commands request.
+    fn treat_as_next_level(&mut self, next: u32) {
+        self.floor = next - 1;
+        for level in self.levels.iter_mut().filter(|level| **level < FEATURE_LEVEL) {
+            *level = self.floor;
+        }
     }
 
     pub(super) fn has(&self, mutation: DriverMutation) -> bool {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use kv_proto::auth::{AuthCommand, Permission, ROOT, Right, Secret};
-use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::{Caller, Principal, Revision};
 use raft_core::Time;
 
@@ -167,14 +166,11 @@ impl World {
             _ if !rights.is_enabled => UserChange::Enable(true),
             0 => UserChange::Enable(false),
             1..4 => UserChange::SetPassword(rng.pick(&[0, 1, 2]), *last_password),
-            // Below `PROOF_LEVEL`, a node that lags does not know of a revocation.
-            4..14 if self.ledger.copy().cluster().feature_level >= PROOF_LEVEL => {
-                UserChange::Keyring(match (certificate, rng.below(5)) {
-                    (Some(it), 0) => KeyringChange::Revoke { serial: it.serial },
-                    (Some(_), 1) => KeyringChange::RevokeUser(user),
-                    _ => KeyringChange::next_step(auth.keyring()),
-                })
-            }
+            4..14 => UserChange::Keyring(match (certificate, rng.below(5)) {
+                (Some(it), 0) => KeyringChange::Revoke { serial: it.serial },
+                (Some(_), 1) => KeyringChange::RevokeUser(user),
+                _ => KeyringChange::next_step(auth.keyring()),
+            }),
             _ => {
                 let all = [Right::Read, Right::Write, Right::ReadWrite, Right::ReadWrite];
                 let right = rng.chance(750).then(|| rng.pick(&all));

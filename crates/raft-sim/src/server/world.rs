@@ -277,7 +277,8 @@ impl World {
         let others: Vec<usize> = (0..self.nodes.len()).filter(running).collect();
         for other in others {
             for (node, peer) in [(node_index, other), (other, node_index)] {
-                let Node { id: peer, level: feature_level, .. } = self.nodes[peer];
+                let feature_level = self.announced_level(&self.nodes[peer]);
+                let peer = self.nodes[peer].id;
                 let client_address = Some(client_address(peer));
                 let introduced = Event::Introduced { peer, feature_level };
                 self.turn(node, vec![introduced, Event::Connected { peer, client_address }])?;

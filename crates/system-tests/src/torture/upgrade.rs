@@ -8,7 +8,8 @@
 //! 1. `--check-config` must name what the operator has to change before the upgrade.
 //! 2. The followers are upgraded, so that a released leader has to work with them. One of them
 //!    loses its data, and must wait for the operator before it rejoins.
-//! 3. The leader is upgraded, and a fourth node joins. In production, that takes `member add`.
+//! 3. The leader is upgraded. The cluster must then be at the floor of the feature levels, and not
+//!    above it. A fourth node joins, which in production takes `member add`.
 //! 4. Every node returns to the release, including the one that the release has never run on.
 //!
 //! All of this runs for each [`Setup`], in a network namespace. There, a node can listen beyond
@@ -18,6 +19,7 @@ use std::path::Path;
 use std::process::{self, Command};
 use std::{env, fs};
 
+use kv_client::kv_proto::levels::MIN_FEATURE_LEVEL;
 use kv_testkit::{Cluster, Need, TIMEOUT, rejected, require, wait_until};
 use xtask::failure::{Context, Failure};
 use xtask::releases::LATEST;
@@ -164,6 +166,7 @@ impl Upgrade<'_> {
         })?;
 
         self.upgrade(leader)?;
+        self.check_level()?;
         self.while_writing("a fourth node has joined", Self::grow)?;
 
         for node in self.torture.cluster.numbers() {
@@ -214,6 +217,21 @@ impl Upgrade<'_> {
             upgrade.restart(node, upgrade.new, &[]);
             check_log_names(&upgrade.torture.cluster.data_dir(node))
         })
+    }
+
+    /// Checks the feature level of every node. They have equal states, with an upgraded leader.
+    fn check_level(&self) -> Result<(), Failure> {
+        let cluster = &*self.torture.cluster;
+        for node in cluster.numbers() {
+            let health = cluster.client().health(&cluster.client_address(node));
+            let health = health.context(|| format!("cannot read the health of n{node}"))?.reply;
+
+            let level = health.feature_level;
+            if level != MIN_FEATURE_LEVEL {
+                return Err(Failure::new(format!("n{node} has feature level {level}")));
+            }
+        }
+        Ok(())
     }
 
     /// Empties an upgraded member.

@@ -18,8 +18,7 @@ use kv_node::members::Members;
 use kv_node::snapshots::write_members;
 use kv_proto::auth::AuthCommand;
 use kv_proto::lease::MAX_TTL_MILLIS;
-use kv_proto::levels::{LARGE_REQUESTS_LEVEL, wanted_level};
-use kv_proto::limits::DEFAULT_REQUEST_BYTES;
+use kv_proto::levels::MIN_FEATURE_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId,
     Limits, MemberCommand, MemberProfile, NewMember, Range, Revision, RpcError, SettingsChange,
@@ -108,14 +107,14 @@ impl Conversion<'_> {
             }
         });
 
-        let mut state = StateBuilder { store, has_large_values: false };
+        let mut state = StateBuilder { store };
+        state.cluster(&ClusterCommand::RaiseFeatureLevel(MIN_FEATURE_LEVEL))?;
+
         // The node announces its settings only once it serves, which is too late for the clients
         // that are waiting to reconnect.
         if settings.values().next().is_some() {
             state.cluster(&ClusterCommand::Settings(settings.clone()))?;
         }
-        let level = wanted_level(&state.store.settings());
-        state.cluster(&ClusterCommand::RaiseFeatureLevel(level))?;
 
         // Unlike a bootstrap, this leaves the cluster id that clients see as it was.
         state.cluster(&ClusterCommand::NameTimeline { id: timeline, is_founding: false })?;
@@ -131,9 +130,6 @@ impl Conversion<'_> {
         };
 
         state.copy_keys(database, compacted)?;
-        if state.has_large_values {
-            state.cluster(&ClusterCommand::RaiseFeatureLevel(LARGE_REQUESTS_LEVEL))?;
-        }
         state.copy_leases(database)?;
         state.copy_members(members, &listed)?;
         // Alarms follow the leases, because an alarm would reject the grants.
@@ -175,8 +171,6 @@ impl From<ReadError> for OfflineError {
 /// Builds the node's state, by applying commands to an empty store.
 struct StateBuilder {
     store: Store,
-    /// Whether a value exceeds the default limit. etcd may have had a higher limit in the past.
-    has_large_values: bool,
 }
 
 /// The changes of one revision, by their keys: the place of each within it, and its value.
@@ -264,8 +258,6 @@ impl StateBuilder {
                 ))
             })?;
 
-            self.has_large_values |=
-                put.is_some_and(|it| it.value.len() > DEFAULT_REQUEST_BYTES as usize);
             import.changes.push(change);
         }
 

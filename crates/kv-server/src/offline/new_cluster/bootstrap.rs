@@ -6,7 +6,7 @@
 
 use kv_node::members::Members;
 use kv_proto::Revision;
-use kv_store::{Position as StorePosition, RESTORED_FEATURE_LEVEL};
+use kv_store::Position as StorePosition;
 use log::warn;
 use raft_core::{Entries, HardState, Index, NodeId, PersistId, Position, Term, Write};
 use raft_storage::{Log, Options, Tree};
@@ -29,12 +29,9 @@ impl ClusterOrigin {
     /// cluster with the same state and members.
     pub(crate) fn cluster_id(&self, members: &Members, token: &str) -> u64 {
         let Self { at, state_digest, .. } = self;
-        // The initial feature level is part of the id. Version 0.1.0 may restore other nodes
-        // from the same backup, and those could not decode the first entry of this cluster.
-        let origin = format!(
-            "{members} after {}/{} {state_digest:x} {token} at level {RESTORED_FEATURE_LEVEL}",
-            at.term, at.index
-        );
+        // This text is frozen: members may restore the same backup with different releases.
+        let origin =
+            format!("{members} after {}/{} {state_digest:x} {token} at level 1", at.term, at.index);
         kv_node::members::cluster_id_of(&origin)
     }
 

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use kv_node::replica::Call;
 use kv_node::snapshots::{read_members, write_members};
-use kv_proto::levels::{OWN_REVISION_LEVEL, PROOF_LEVEL};
 use kv_proto::standby::Step;
 use kv_proto::{
     ClusterSettings, Compact, LeaseId, Limits, LogCommand, MemberRecord, MemberRecords, Principal,
@@ -42,7 +41,7 @@ use super::plan::Plan;
 use super::read::Selection;
 use super::request::ClientRequest;
 use super::source::{self, Source};
-use super::users::{Credential, Sender};
+use super::users::Sender;
 use crate::violation::{Checked, Violation, check};
 
 #[derive(Debug)]
@@ -180,8 +179,7 @@ impl Ledger {
             let created = Revision::new(created);
             let all = self.copy.range(&Selection::All.range(Some(created))).map_err(broken)?;
             self.history.push(created, all.kvs, now);
-            // Lower levels end all leases of a tick in one revision.
-            if origin.is_none() && level >= OWN_REVISION_LEVEL {
+            if origin.is_none() {
                 Leases::check_expiry(self.history.events_from(created))?;
             }
         }
@@ -387,16 +385,6 @@ impl Ledger {
         now: Time,
     ) {
         let origin = Origin { what, sent: self.leases.real_time(now) };
-
-        // Below `PROOF_LEVEL`, only the node that receives a write checks the key of its token.
-        let sender = match sender {
-            Some((user, Credential::Token(password, _)))
-                if self.copy.cluster().feature_level < PROOF_LEVEL =>
-            {
-                Some((user, Credential::Password(password)))
-            }
-            sender => sender,
-        };
         self.requests.open(number, origin, call, sender, &self.copy);
     }
 

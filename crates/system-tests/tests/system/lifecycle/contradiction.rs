@@ -2,9 +2,10 @@
 
 use crossbeam_channel::unbounded;
 use kv_node::members::Members;
+use kv_proto::FEATURE_LEVEL;
 use kv_testkit::{Cluster, wait_for};
 use raft_core::{Body, Entries, Entry, Index, Message, NodeId, Payload, Position, Term};
-use raft_net_tcp::{Config, NetEvent, Network};
+use raft_net_tcp::{Config, Introduction, NetEvent, Network};
 
 use crate::lifecycle::fixtures::bootstrap_only;
 
@@ -22,7 +23,10 @@ fn a_node_stops_immediately_if_its_leader_contradicts_committed_entries() {
     let listen = cluster.raft_address(2).parse().unwrap();
     let config = Config::new(leader, cluster_id, listen, vec![(node, cluster.raft_address(1))]);
     let (heard, messages) = unbounded();
-    let network = Network::start(config, move |event| drop(heard.send(event))).unwrap();
+    let listener = std::net::TcpListener::bind(listen).unwrap();
+    let introduction = Introduction::new(FEATURE_LEVEL);
+    let on_event = move |event| drop(heard.send(event));
+    let network = Network::start_introduced(listener, config, introduction, on_event).unwrap();
 
     // Messages are lost until the connection is established.
     wait_for("the entry of term 1 to be committed", || {

@@ -11,11 +11,13 @@ use base64::prelude::BASE64_STANDARD;
 use kv_client::{Client, Config, Credentials};
 use kv_proto::audit::AuditFilter;
 use kv_proto::auth::{Permission, ROOT, Right};
+use kv_proto::levels::MIN_FEATURE_LEVEL;
 use kv_proto::standby::Phase;
 use kv_proto::{
     KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Role, RpcError, Setting,
 };
 use kv_store::snapshot;
+use kv_testkit::http::post;
 use kv_testkit::programs::{self, server};
 use kv_testkit::users::PASSWORD;
 use kv_testkit::workload::sized;
@@ -137,6 +139,34 @@ fn directories_and_a_backup_of_the_first_release_open_completely() {
     let restored = everything(&mut new.client());
     assert_eq!(restored.count, 255);
     assert_eq!(restored, old.client().range(&then).unwrap().reply);
+}
+
+#[test]
+fn an_unapplied_log_of_level_0_reaches_the_floor_without_a_member_and_keeps_the_member_ids() {
+    let _ports = reserve_ports();
+    let mut old = Cluster::unstarted(3);
+    unpack(FORMAT_1, old.directory());
+    for id in 1..=3 {
+        fs::remove_file(old.data_dir(id).join("state.redb")).unwrap();
+        old.set_raft_port(id, PORTS[id - 1]);
+    }
+    old.spawn(1);
+    old.spawn(2);
+    old.wait_until_ready(1);
+    old.wait_until_ready(2);
+
+    let mut client = old.client();
+    assert_eq!(everything(&mut client).count, 275);
+    client.put(b"key", b"value").unwrap();
+    let health = client.health(&old.client_address(old.leader())).unwrap().reply;
+    assert_eq!(health.feature_level, MIN_FEATURE_LEVEL);
+
+    // A node derives the IDs once in each run, so only a restart would show other ones.
+    old.wait_until_equal();
+    old.stop(1);
+    old.restart(1);
+    let (_, status) = post(&old.client_address(1), "/v3/maintenance/status", "{}");
+    assert!(status.contains(r#""member_id":"1""#), "{status}");
 }
 
 /// Pairs as etcd's JSON has them: bytes in base64, numbers as strings, and no empty fields.

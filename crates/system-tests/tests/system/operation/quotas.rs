@@ -3,7 +3,6 @@
 use std::fs;
 
 use kv_client::{Client, Error};
-use kv_proto::levels::{DEFAULT_LEVEL, QUOTA_LEVEL};
 use kv_proto::quota::{QuotaCommand, QuotaRule, QuotaUnit};
 use kv_proto::{RpcError, Setting};
 use kv_testkit::http::{console_call, get, post};
@@ -13,10 +12,6 @@ use serde_json::{Value, json};
 /// Runs `kv-cli` with words that are separated by spaces.
 fn cli(cluster: &Cluster, words: &str) -> (Option<i32>, String, String) {
     run(programs::cli(&cluster.running_endpoints()).args(words.split(' ')))
-}
-
-fn level(client: &Client, cluster: &Cluster) -> u32 {
-    client.health(&cluster.client_address(1)).unwrap().reply.feature_level
 }
 
 /// Limits `full/` to two keys, and fills it.
@@ -65,19 +60,14 @@ fn a_full_prefix_is_explained_everywhere_and_stops_nobody_else() {
     cluster.wait_for_features();
     cluster.set(Setting::Quota, 1 << 20);
 
-    // Nothing but a valid rule raises the level.
     assert_eq!(cli(&cluster, "quota list"), (Some(0), String::new(), String::new()));
     assert_eq!(cli(&cluster, "quota remove /").0, Some(1));
     client.change_quota(QuotaCommand::Set(QuotaRule::new("/", Some(0), None))).unwrap_err();
     client.put(b"/a/1", &[0; 972]).unwrap();
-    assert_eq!(level(&client, &cluster), DEFAULT_LEVEL);
 
     let (_, out, said) = cli(&cluster, "quota set / --each-child --size 2KiB --keys 10");
     assert_eq!(out, "each child of / is limited to 2.0 KiB and 10 keys\n");
-    for consequence in ["feature level 9", "snapshot save", "history may be discarded"] {
-        assert!(said.contains(consequence), "{said}");
-    }
-    assert_eq!(level(&client, &cluster), QUOTA_LEVEL);
+    assert!(said.contains("history may be discarded"), "{said}");
 
     client.put(b"/a/2", &[0; 972]).unwrap();
     let row = "/a/\t2.0 KiB of 2.0 KiB (100%)\t2 of 10 (20%)\tfull\teach child of /\n";
@@ -141,22 +131,14 @@ fn a_rule_that_probably_misses_its_purpose_is_pointed_out() {
 }
 
 #[test]
-fn a_rejected_rule_does_not_raise_the_level_later() {
+fn the_first_quota_can_be_set_while_a_member_is_down() {
     let mut cluster = Cluster::start(3);
-    let mut client = cluster.client();
-    cluster.wait_for_features();
     let follower = if cluster.leader() == 2 { 3 } else { 2 };
-
-    // The leader does not know yet that the follower is down.
     cluster.kill(follower);
-    assert_eq!(cli(&cluster, "quota set /a/ --keys 2").0, Some(4));
+    assert_eq!(cli(&cluster, "quota set /a/ --keys 2").0, Some(0));
 
     cluster.restart(follower);
-    for key in [b"1", b"2"] {
-        wait_for("a write", || client.put(key, b"").ok());
-        cluster.wait_until_equal();
-    }
-    assert_eq!(level(&client, &cluster), DEFAULT_LEVEL);
+    cluster.wait_until_equal();
 }
 
 #[test]
@@ -188,7 +170,6 @@ fn only_root_changes_rules_and_a_user_sees_only_its_own_prefix() {
 
     let denial = |result: Result<_, Error>| result.map(drop).unwrap_err().rpc_error();
     assert_eq!(denial(ann.change_quota(rule.clone())), Some(RpcError::NotPermitted));
-    assert_eq!(level(&root, &cluster), DEFAULT_LEVEL);
 
     root.change_quota(rule).unwrap();
     root.put(b"bob/key", b"").unwrap();
