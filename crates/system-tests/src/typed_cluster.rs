@@ -17,6 +17,9 @@ const CURRENT: u64 = 2;
 const WIDE: u64 = 3;
 const NODES: [u64; 3] = [RELEASED, CURRENT, WIDE];
 
+/// The load during a stop or a start. The requests and their responses each fit into a pipe.
+const QUEUED_COMMANDS: usize = 200;
+
 /// Runs the test with these two builds of the program, and panics if it fails.
 pub(crate) fn run(released: &Path, current: &Path) {
     a_released_cluster_upgrades_without_a_failed_call(released, current);
@@ -53,12 +56,12 @@ fn a_released_cluster_upgrades_without_a_failed_call(released: &Path, current: &
     // A released node leads while the first one is down, and a current node from then on.
     for (node, leader) in [(1, 2), (2, 1), (3, 1)] {
         cluster.elect(leader);
-        cluster.nodes.remove(&node);
+        cluster.while_executing(leader, |cluster| _ = cluster.nodes.remove(&node));
         for other in NODES.into_iter().filter(|other| *other != node) {
             cluster.assert_applied(other, &format!("once at {other} without {node}"));
         }
 
-        cluster.start(node, current, "narrow-1");
+        cluster.while_executing(leader, |cluster| cluster.start(node, current, "narrow-1"));
     }
     cluster.assert_agreement();
 }
@@ -156,14 +159,28 @@ impl Cluster {
         self.nodes.insert(id, Node { process, responses });
     }
 
-    fn ask(&mut self, id: u64, request: &str) -> String {
-        let node = self.nodes.get_mut(&id).expect("the node was started");
-        let requests = node.process.stdin.as_mut().expect("the input is piped");
-        writeln!(requests, "{request}").expect("the node is running");
+    fn node(&mut self, id: u64) -> &mut Node {
+        self.nodes.get_mut(&id).expect("the node was started")
+    }
 
-        let mut response = String::new();
-        node.responses.read_line(&mut response).expect("the node responds");
-        response.trim_end().to_owned()
+    fn ask(&mut self, id: u64, request: &str) -> String {
+        self.node(id).send(request);
+        self.node(id).receive()
+    }
+
+    /// Runs a step while a node works through a queue of commands. Each must be applied once.
+    #[track_caller]
+    fn while_executing(&mut self, id: u64, step: impl FnOnce(&mut Self)) {
+        for _ in 0..QUEUED_COMMANDS {
+            self.node(id).send("execute");
+        }
+
+        step(self);
+
+        for _ in 0..QUEUED_COMMANDS {
+            self.count += 1;
+            assert_eq!(self.node(id).receive(), self.count.to_string(), "at node {id}");
+        }
     }
 
     fn elect(&mut self, leader: u64) {
@@ -194,6 +211,19 @@ impl Cluster {
 struct Node {
     process: Child,
     responses: BufReader<ChildStdout>,
+}
+
+impl Node {
+    fn send(&mut self, request: &str) {
+        let requests = self.process.stdin.as_mut().expect("the input is piped");
+        writeln!(requests, "{request}").expect("the node is running");
+    }
+
+    fn receive(&mut self) -> String {
+        let mut response = String::new();
+        self.responses.read_line(&mut response).expect("the node responds");
+        response.trim_end().to_owned()
+    }
 }
 
 impl Drop for Node {

@@ -120,6 +120,9 @@ fn directories_and_a_backup_of_the_first_release_open_completely() {
         assert_eq!(code, Some(0), "{out}{err}");
         old.set_raft_port(id, PORTS[id - 1]);
     }
+
+    // Node 3 has to apply the release's whole log, and must arrive at the digest of the others.
+    fs::remove_file(old.data_dir(3).join(kv_store::old_data::FILE)).unwrap();
     old.start_all();
     old.wait_until_equal();
 
