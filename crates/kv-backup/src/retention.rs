@@ -89,8 +89,7 @@ impl fmt::Display for Keep {
     }
 }
 
-/// The empty objects `retention/TIMELINE/KEEP-WATCHED`. They are outside `series/`, where `verify`
-/// of 0.2.0 would report them as foreign.
+/// The empty objects `retention/TIMELINE/KEEP-WATCHED`. Each counts for all series of a cluster.
 pub(crate) struct Confirmations {
     storage: Storage,
     dir: String,
