@@ -80,6 +80,10 @@ pub use typed::{Typed, TypedState};
 /// Such a state machine, like that of `kv-server`, implements [`Backend`], and [`Application`] for
 /// its part in the event loop. [`Engine`] runs both. [`replica::Replica`] holds all decision logic
 /// and does no I/O, so it can be simulated.
+///
+/// [`Backend`]: low_level::Backend
+/// [`Application`]: low_level::Application
+/// [`Engine`]: low_level::Engine
 pub mod low_level {
     pub use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
     pub use crate::engine::clock::Clock;
