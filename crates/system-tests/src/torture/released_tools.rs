@@ -86,17 +86,19 @@ fn while_writing(
     thread::scope(|scope| {
         // A panic of the steps drops the sender too, so the scope cannot hang.
         let (is_wanted, receiver) = mpsc::channel();
-        let writer = scope.spawn(move || write_until_dropped(cli, writes, &receiver));
+        let writing = scope.spawn(move || write_until_dropped(cli, writes, &receiver));
 
         let wait_for_writes = || {
             let goal = writes.load(Ordering::Relaxed) + WRITES_BETWEEN_STEPS;
-            wait_until("writes", || writes.load(Ordering::Relaxed) >= goal || writer.is_finished());
+            wait_until("writes", || {
+                writes.load(Ordering::Relaxed) >= goal || writing.is_finished()
+            });
         };
         steps(&wait_for_writes);
         wait_for_writes();
 
         drop(is_wanted);
-        writer.join().expect("the writer does not panic")
+        writing.join().expect("the writer does not panic")
     })
 }
 
