@@ -199,6 +199,8 @@ mod tests {
 
         assert!(max_of_transaction(vec![Put::new(b"key", b"value").into()]) < 1 << 10);
         let deletes = vec![delete.into(); 100];
-        assert!((page..page + (2 << 20)).contains(&max_of_transaction(deletes)));
+        let largest = MaxSize(&Limits::highest()).whole_page();
+        assert!(largest > 10 << 20);
+        assert!((largest..largest + (2 << 20)).contains(&max_of_transaction(deletes)));
     }
 }
