@@ -212,8 +212,19 @@ impl AsyncKv {
 
     /// Returns the current revision of the store, or a later one.
     pub async fn revision(&self) -> Result<Revision, Error> {
-        // Unlike a range, an empty transaction needs no permission for any key.
-        self.transaction(&Transaction::default()).await.map(|response| response.header.revision)
+        // The key is arbitrary: only the header of the response matters.
+        let mut range = Range::key(*b"\0");
+        range.options.count_only = true;
+
+        match self.range(&range).await {
+            // Every user may run an empty transaction. It is only the second choice, because the
+            // metrics would count a transaction for each new watch.
+            Err(Error::Server(RpcError::NotPermitted)) => self
+                .transaction(&Transaction::default())
+                .await
+                .map(|response| response.header.revision),
+            result => result.map(|response| response.header.revision),
+        }
     }
 
     /// Returns the oldest revision that can still be read.
