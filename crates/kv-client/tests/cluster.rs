@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_client::{Client, Connection, ConnectionError, Deadline, Error, Options};
+use kv_client::{Client, Connection, ConnectionError, Deadline, Error, NodeRow, Options};
 use kv_proto::{Command, Put, Role, Rpc, RpcResponse, ServerHello};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
@@ -86,6 +86,18 @@ fn a_node_of_another_cluster_is_left_out() -> Result<(), Error> {
     let addresses = [ours.address.clone(), theirs.address.clone()];
     let status = Client::new(addresses, Options::default())?.cluster_status()?;
     assert_eq!(status.nodes.len(), 1);
+    Ok(())
+}
+
+#[test]
+fn a_row_tells_a_node_of_another_cluster_from_a_dead_one() -> Result<(), Error> {
+    let theirs = Fake::start_with(2, Greeting::Welcome { cluster_id: 8 }, |_| Play::Hang);
+    let members = vec![(1, None), (2, Some(theirs.address.clone())), (3, Some(nobody()))];
+    let ours = node(1, Role::Leader, members);
+
+    let status = Client::new([ours.address.clone()], Options::default())?.cluster_status()?;
+    let is_foreign: Vec<_> = status.nodes.iter().map(NodeRow::is_of_other_cluster).collect();
+    assert_eq!(is_foreign, [false, true, false]);
     Ok(())
 }
 

@@ -37,9 +37,9 @@ fn send(connection: &mut Connection, call: Rpc<'_>) {
     connection.flush(&deadline()).unwrap();
 }
 
-fn is_rejected(connection: &mut Connection, call: Rpc<'_>) -> bool {
+fn rejection(connection: &mut Connection, call: Rpc<'_>) -> Option<RpcError> {
     let result = connection.call(call, &deadline());
-    matches!(result, Err(ConnectionError::Refused(RpcError::InvalidArgument { .. })))
+    if let Err(ConnectionError::Refused(error)) = result { Some(error) } else { None }
 }
 
 fn encoded(command: MemberCommand) -> Vec<u8> {
@@ -99,7 +99,7 @@ fn a_joining_node_may_only_ask_about_the_members_and_add_itself() {
         Rpc::Admin(AdminCall::TransferLeadership { to: None }),
         Rpc::Forward(Forward::new(&wrapped)),
     ] {
-        assert!(is_rejected(&mut joining, call.clone()), "{call:?}");
+        assert_eq!(rejection(&mut joining, call.clone()), Some(RpcError::NotPermitted), "{call:?}");
     }
 
     let raft_address = "a:1".to_owned();
@@ -132,7 +132,8 @@ fn a_member_forwards_requests_until_it_is_removed() {
     send(&mut member, Rpc::Forward(Forward::on_behalf_of(&user.to_bytes(), &request)));
     assert_eq!(next_requests(&events)[0].waiter.principal, user);
     let nested = body(Rpc::Forward(forward));
-    assert!(is_rejected(&mut member, Rpc::Forward(Forward::new(&nested))));
+    let error = rejection(&mut member, Rpc::Forward(Forward::new(&nested)));
+    assert!(matches!(error, Some(RpcError::InvalidArgument { .. })), "{error:?}");
 
     is_member.store(false, Ordering::SeqCst);
     let result = member.call(Rpc::Forward(forward), &deadline());

@@ -10,7 +10,7 @@ use std::{fs, thread};
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 use kv_client::{Client, Config, Connection, Credentials, Deadline, Kv};
 use kv_proto::auth::{AuthCall, AuthCommand, ROOT};
-use kv_proto::{Range, Role, Rpc, RpcError, RpcReply};
+use kv_proto::{ExitCode, Range, Role, Rpc, RpcError, RpcReply};
 use kv_testkit::http::get;
 use kv_testkit::programs::{server, single_node};
 use kv_testkit::{
@@ -305,6 +305,29 @@ fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
     let metrics = wait_for("four rejections", || Some(get(&probes, "/metrics").1).filter(has_all));
     assert!(metrics.contains("kv_tls_expiry_timestamp_seconds{port=\"raft\"}"), "{metrics}");
     assert_eq!([get(&probes, "/livez").0, get(&probes, "/v3/kv/range").0], [200, 404]);
+}
+
+#[test]
+fn only_a_rejected_certificate_counts_as_a_denial() {
+    let files = Files::new();
+    let cluster = files.start(1, &[]);
+    let address = cluster.client_address(1);
+    let exit_code = |options| {
+        let mut config = Config::default().with_timeout(TIMEOUT);
+        config.tls = Some(ClientTls::load(options).unwrap());
+        Client::with_config([&address], config).unwrap().status(&address).unwrap_err().exit_code()
+    };
+
+    assert_eq!(exit_code(files.options("peer")), ExitCode::NotPermitted);
+
+    let mut anonymous = files.options("alice");
+    anonymous.identity = None;
+    assert_eq!(exit_code(anonymous), ExitCode::NotPermitted);
+
+    // Here it is the client that rejects the server.
+    let mut distrustful = files.options("alice");
+    distrustful.trusted_ca_file = Some(files.pki.path("peer-ca.crt"));
+    assert_eq!(exit_code(distrustful), ExitCode::Unavailable);
 }
 
 #[test]
