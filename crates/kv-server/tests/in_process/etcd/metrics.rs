@@ -53,7 +53,6 @@ fn every_series_of_the_dashboards_and_alerts_exists() {
     }
     // The system tests of limits, quotas, certificates, archives, rejoins and standbys show these.
     let optional = "kv_limit_near kv_backup_stale kv_backup_age_seconds \
-        kv_authority_expiry_timestamp_seconds kv_user_certificate_expiry_timestamp_seconds \
         kv_rejoin_timestamp_seconds kv_standby_phase kv_standby_lag_seconds kv_standby_problem \
         kv_standby_comparison_differences kv_standby_comparison_age_seconds kv_foreign_node \
         kv_standby_more_open kv_quota_full_prefixes";
