@@ -62,8 +62,8 @@ pub(crate) struct Record {
     pub(crate) config_file: Option<String>,
     /// The [`real_path`] of that file.
     pub(crate) real_config_file: Option<String>,
-    /// The parent's variables of `etcdctl`.
-    pub(crate) etcdctl: Fingerprints,
+    /// The parent's variables of `etcdctl`, or `None` without a parent.
+    pub(crate) etcdctl: Option<Fingerprints>,
 }
 
 impl Record {
@@ -140,7 +140,7 @@ impl Environment {
             beside_credentials: args.beside_credentials.iter().map(|it| it.name().into()).collect(),
             real_config_file: config_file.as_ref().and_then(|file| real_path(file.as_ref())),
             config_file,
-            etcdctl: etcdctl::fingerprints(),
+            etcdctl: Some(etcdctl::fingerprints()),
             ..Record::default()
         };
 

@@ -173,7 +173,7 @@ impl Inherited {
         found: &Configuration,
         fallbacks: Fallbacks,
     ) -> Option<context::Context> {
-        let changes = Changes::since(&self.record.etcdctl);
+        let changes = Changes::since(self.record.etcdctl.as_ref()?);
         let is_named =
             own.context.is_some() || own.cluster.is_some() || own.tls.credentials.is_some();
         if is_named || !fallbacks.etcdctl {
@@ -205,7 +205,7 @@ impl Inherited {
         kept: &[ConnectOption],
         fallbacks: Fallbacks,
     ) -> Result<(), ConfigurationError> {
-        let changes = Changes::since(&self.record.etcdctl);
+        let Some(changes) = self.record.etcdctl.as_ref().map(Changes::since) else { return Ok(()) };
         let has_identity = own.login.user.is_some()
             || own.context.is_some()
             || own.tls.credentials.is_some()
