@@ -58,7 +58,7 @@ fn check_native_writes(kv: &Kv) -> Attempt {
     let loads = Compare::new(LARGE, Operator::Less, Target::Value(b"w"));
     exceeds(writing(vec![loads; 129], vec![]), LimitKind::TxnComparisons)?;
     exceeds(writing(vec![loads; 128], vec![]), LimitKind::TxnLoadedBytes)?;
-    exceeds(writing(vec![], vec![Range::key(LARGE).into(); 8]), LimitKind::TxnReplyBytes)?;
+    exceeds(writing(vec![], vec![Range::key(LARGE).into(); 20]), LimitKind::TxnReplyBytes)?;
 
     let mut future = Range::key(LARGE);
     future.options.revision = Some(Revision::new(1 << 60));
