@@ -21,7 +21,7 @@ pub struct Endpoint {
     pub address: String,
     pub cluster_id: u64,
     pub status: NodeStatus,
-    /// `None` if the node's release lacks the health request.
+    /// `None` if the node has rejected that request.
     pub health: Option<Health>,
 }
 

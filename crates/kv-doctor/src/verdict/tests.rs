@@ -65,7 +65,7 @@ impl Cluster {
     }
 
     fn health(&mut self, id: usize) -> &mut Health {
-        self.nodes[id - 1].health.as_mut().expect("it runs this release")
+        self.nodes[id - 1].health.as_mut().expect("it has reported its health")
     }
 
     fn metrics(&mut self, id: u64, text: &str) {

@@ -179,7 +179,7 @@ fn a_keep_that_may_mean_months_or_minutes_begins_no_archive() {
 
     let mut rejected = start("3m");
     assert_eq!(rejected.wait_for_exit().code(), Some(2), "{}", rejected.log());
-    assert!(archive.series().is_empty());
+    assert_eq!(archive.series().len(), 0);
 
     start("3months").wait_for_log("starting series");
 }
