@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::admin::Health;
+use kv_client::kv_proto::levels::MIN_FEATURE_LEVEL;
 use kv_client::kv_proto::{NodeStatus, Role};
 
 use crate::finding::{Availability, Finding};
@@ -168,7 +169,8 @@ impl Survey {
     /// Reports the members that keep the feature level below what another member supports.
     fn held_back_level(&self) -> Option<Finding> {
         let reference = self.reference()?;
-        let level = reference.feature_level;
+        // Every member supports the floor, even while a leader of 0.5.0 stays below it.
+        let level = reference.feature_level.max(MIN_FEATURE_LEVEL);
 
         // A node's own report overrides what the reference node knows about it.
         let reports = self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?)));

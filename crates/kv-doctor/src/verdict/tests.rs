@@ -39,8 +39,8 @@ impl Cluster {
 
             let mut health = Health::default();
             health.timeline = Some(10);
-            health.feature_level = 4;
-            health.supported_level = 4;
+            health.feature_level = 10;
+            health.supported_level = 10;
             health.member_levels =
                 (1..=size).filter(|it| *it != id).map(|it| (it, Some(4))).collect();
             health.has_complete_state = true;
@@ -195,14 +195,25 @@ fn a_split_is_found_by_ids_timelines_or_leaders() {
 
 #[test]
 fn the_members_that_hold_the_feature_level_back_are_named() {
-    let text = "held back at 3 of 4, so newer features are rejected: node 2 runs an earlier \
+    let text = "held back at 9 of 10, so newer features are rejected: node 2 runs an earlier \
                 release, node 3 has not connected";
     expect(Availability::Degraded, text, |it| {
         it.nodes.truncate(2);
         it.nodes[1].health = None;
-        it.health(1).feature_level = 3;
-        it.health(1).member_levels = [(2, Some(3)), (3, None)].into();
+        it.health(1).feature_level = 9;
+        it.health(1).member_levels = [(2, Some(9)), (3, None)].into();
     });
+}
+
+#[test]
+fn an_upgraded_follower_of_a_leader_below_the_floor_is_no_problem() {
+    let mut cluster = Cluster::healthy(3);
+    for (id, supported_level) in [(1, 6), (2, 6), (3, 9)] {
+        cluster.health(id).feature_level = 6;
+        cluster.health(id).supported_level = supported_level;
+    }
+
+    assert_eq!(Verdict::of(&cluster.observe()).state, Availability::Available);
 }
 
 #[test]
