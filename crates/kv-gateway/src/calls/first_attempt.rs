@@ -10,7 +10,7 @@ use std::time::Duration;
 use kv_proto::{Header, Range, Rpc, RpcError, RpcRequest, RpcResult, Write, WriteId};
 use tokio::time::Instant;
 
-use super::{Calls, MAX_DIRECT_WRITE_BYTES, raise};
+use super::{Calls, raise};
 use crate::lane::Lane;
 use crate::leader::{Callback, Waiter, timed_out};
 use crate::node::Node;
@@ -101,10 +101,8 @@ impl<N: Node> Calls<N> {
         let timeout = self.shared.timeout.min(max_timeout.unwrap_or(Duration::MAX));
         let mut bytes = Vec::with_capacity(size_bytes + STRUCTURE_BYTES);
         let begun = write.encode(&mut bytes).ok().and_then(|()| match leader {
-            Some(leader) if bytes.len() <= MAX_DIRECT_WRITE_BYTES => {
-                self.begin_forward(leader, id, &bytes, now, timeout, callback)
-            }
-            _ => self.begin(Rpc::WriteOnce(id, &bytes), now, timeout, callback),
+            Some(leader) => self.begin_forward(leader, id, &bytes, now, timeout, callback),
+            None => self.begin(Rpc::WriteOnce(id, &bytes), now, timeout, callback),
         });
 
         if begun.is_none() {

@@ -56,10 +56,6 @@ const CAN_FAIL_OVER: bool = false;
 /// Most writes fit in this size, so encoding them takes one allocation.
 const USUAL_WRITE_BYTES: usize = 512;
 
-/// The maximum size of a write that goes to a cached leader without passing this node's event loop.
-/// Only the loop knows whether the leader's release can receive a much larger one.
-const MAX_DIRECT_WRITE_BYTES: usize = 1 << 20;
-
 /// The interval for polling the node while it catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -483,8 +479,7 @@ impl<N: Node> Calls<N> {
         abandon: Abandon,
     ) -> RpcResult {
         let deadline = Instant::now() + timeout;
-        let is_direct =
-            matches!(call, Rpc::WriteOnce(_, bytes) if bytes.len() <= MAX_DIRECT_WRITE_BYTES);
+        let is_direct = matches!(call, Rpc::WriteOnce(..));
         let first = self.take_first_attempt();
 
         // Under load, this saves most writes at a follower the trip through its own event loop.
