@@ -176,7 +176,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns an [`Error`] if a request fails, or if the node's release has no standbys.
+    /// Returns an [`Error`] if a request fails.
     pub fn standby(&mut self) -> Result<Answer<StandbyStatus>, Error> {
         self.call(&Rpc::Admin(AdminCall::Standby), |reply| match admin(reply)? {
             AdminReply::Standby(status) => Some(*status),
@@ -199,7 +199,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns an [`Error`] if a request fails, or if the node's release has no quotas by prefix.
+    /// Returns an [`Error`] if a request fails.
     pub fn quotas(&mut self) -> Result<Answer<QuotaReport>, Error> {
         self.call(&Rpc::Admin(AdminCall::Quotas), |reply| match admin(reply)? {
             AdminReply::Quotas(report) => Some(report),

@@ -35,7 +35,7 @@ pub(crate) fn ask_all<T: Send>(
     })
 }
 
-/// Returns a member's clock and its report, or `None` if its release has no reports.
+/// Returns a member's clock and its report, or `None` for a response of another kind.
 pub(crate) fn report(
     peer: &mut dyn Peer,
     topic: ReportTopic,

@@ -227,8 +227,7 @@ impl Origin {
         Self { principal, source, unix_millis }
     }
 
-    /// Appends the origin to `out` for a log entry or a forwarded request. The proof comes last,
-    /// where releases below feature level 6 ignore it in a request.
+    /// Appends the origin to `out` for a log entry or a forwarded request. The proof comes last.
     #[inline]
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_bytes());

@@ -18,7 +18,8 @@ use crate::error::RpcError;
 /// How long a known logical time is used for new IDs.
 const TIME_LIFETIME: Duration = Duration::from_millis(MAX_VALID_MILLIS / 2);
 
-/// How long to assume that the cluster still lacks write IDs. An upgrade may change that soon.
+/// How long to wait after a response without a time. A follower of 0.5.0 sends one until it has
+/// applied the first entries of its log.
 const ABSENCE_LIFETIME: Duration = Duration::from_secs(1);
 
 /// How far a client's write numbers may run ahead of its lowest pending one.

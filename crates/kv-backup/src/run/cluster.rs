@@ -66,7 +66,6 @@ impl Cluster {
             *self.known() = Known { timeline: Some(timeline), ..Known::default() };
         }
 
-        // A node whose release lacks continuous backup can still name the other members.
         self.first(|address| self.learn_members(address, &mut self.connect(address)?))?;
         self.check_service()?;
         Ok(timeline)

@@ -14,8 +14,7 @@
 //! would stop writes. Local files may have gaps instead, which the other nodes fill. A hash chain
 //! would prove nothing, because the owner of the disk can recompute it.
 //!
-//! A cluster without users has no audit log. Its entries carry no origin, which older members could
-//! not read.
+//! A cluster without users has no audit log. Its entries carry no origin.
 
 mod entries;
 mod line;

@@ -95,7 +95,7 @@ pub trait Application: Debug + Send + 'static {
     /// if it sent one.
     fn connected(&mut self, _peer: NodeId, _address: Option<String>) {}
 
-    /// Called when a peer reports its highest feature level, or 0 if it predates feature levels.
+    /// Called when a peer reports its highest feature level, or 0 if its program has none.
     fn introduced(&mut self, _peer: NodeId, _feature_level: u32) {}
 
     /// Called for every Raft message from a peer, which shows that the peer is running.
