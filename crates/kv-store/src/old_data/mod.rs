@@ -105,8 +105,8 @@ pub fn position(dir: &Path) -> Result<Position, StoreError> {
     Ok(Database::open(&Files::new(directory(dir)?))?.state.checkpoint.position)
 }
 
-/// Converts the database in `dir`, if there is one. [`Store::open`] does the same without reporting
-/// `progress`, which gets a percentage now and then.
+/// Converts the database in `dir`, if there is one. [`Store::open`](crate::Store::open) does the
+/// same without reporting `progress`, which gets a percentage now and then.
 ///
 /// # Errors
 ///
