@@ -164,6 +164,27 @@ fn many_uploads_of_one_connection_all_succeed_with_the_smallest_budget() {
 }
 
 #[test]
+fn a_burst_succeeds_behind_a_proxy_in_which_one_waiting_upload_blocks_all() {
+    const UPLOADS: usize = 20;
+    const FRAME_BYTES: usize = 16 << 10;
+    let cluster = capped_node(256);
+    cluster.set(Setting::MaxRequestMemory, 4 << 20);
+    let request = grpc::encode(&PutRequest { value: vec![7; 300_000].into(), ..put("key", "") });
+
+    let mut proxy = connect(&cluster, 1);
+    let mut calls = proxy.open_many_with(PUT, &[("grpc-timeout", "30S")], UPLOADS).unwrap();
+    for frame in request.chunks(FRAME_BYTES) {
+        for call in &mut calls {
+            call.forward(request.slice_ref(frame));
+        }
+    }
+    for call in &mut calls {
+        call.receive::<PutResponse>().unwrap();
+    }
+    assert_eq!(version(&cluster, b"key"), UPLOADS as u64);
+}
+
+#[test]
 fn a_quiet_connection_returns_its_window_and_can_upload_again() {
     let cluster = capped_node(256);
     let address = cluster.client_address(1);
