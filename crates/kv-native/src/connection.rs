@@ -71,6 +71,8 @@ pub(crate) struct Connection {
     was_certified: bool,
     /// `None` for another node.
     pub(crate) permit: Option<Permit>,
+    /// The connection is in the [reserve](crate::reserve), and closes after its calls in flight.
+    pub(crate) is_leaving: bool,
     joins: Option<Arc<dyn JoinCheck>>,
     unix_millis: fn() -> u64,
 
@@ -162,6 +164,7 @@ impl Connection {
             joins: services.joins.clone(),
             unix_millis: services.unix_millis,
             permit,
+            is_leaving: false,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
@@ -191,6 +194,19 @@ impl Connection {
 
     pub(crate) fn is_new(&self) -> bool {
         self.stage == Stage::New
+    }
+
+    /// Returns how long the connection may be idle, if it began in the reserve.
+    pub(crate) fn stay(&self) -> Option<Duration> {
+        self.permit.as_ref()?.stay
+    }
+
+    /// Returns whether the connection is open, and between two calls.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_new()
+            && self.in_flight == 0
+            && !self.has_unsent()
+            && !self.uploads.is_in_progress()
     }
 
     /// Reads the input. Adds valid requests to `incoming`, and rejects invalid ones immediately.
@@ -389,6 +405,14 @@ impl Connection {
                 && auth.is_enabled()
             {
                 admitted = admitted.map(denied_after_catching_up);
+            }
+
+            // A new connection may get an ordinary place, so the client must not retry on this one.
+            if matches!(admitted, Ok(Admitted::Watch(WatchCall::Create(..))))
+                && self.stay().is_some()
+            {
+                self.is_leaving = true;
+                admitted = Err(RpcError::Busy);
             }
 
             let is_in_flight = matches!(admitted, Ok(Admitted::Request(_) | Admitted::Forward(_)));

@@ -112,6 +112,8 @@ pub(crate) const NO_LEADER: Status = Status::new(Code::Unavailable, "etcdserver:
 pub(crate) const LEADER_CHANGED: Status =
     Status::new(Code::Unavailable, "etcdserver: leader changed");
 pub(crate) const STOPPED: Status = Status::new(Code::Unavailable, "etcdserver: server stopped");
+pub(crate) const AT_CONNECTION_LIMIT: Status =
+    Status::new(Code::Unavailable, "the node is at its connection limit");
 pub(crate) const CORRUPT: Status = Status::new(Code::Unavailable, "etcdserver: corrupt cluster");
 pub(crate) const TIMED_OUT: Status =
     Status::new(Code::Unavailable, "etcdserver: request timed out");
