@@ -5,7 +5,9 @@ use std::time::Duration;
 use std::time::SystemTime;
 
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{
+    ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::{Method, Request, Response, StatusCode};
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
@@ -355,5 +357,11 @@ pub(crate) fn response(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     // A browser must not guess another type.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
+    // `doctor` reads the node's clock here. hyper's own date is cached, and never goes back, so it
+    // would show a clock that was ahead long after its correction.
+    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+        headers.insert(DATE, date);
+    }
     response
 }
