@@ -68,7 +68,8 @@ impl Connector {
     ) -> Result<T, ConnectionError> {
         let Err(mismatch) = self.pin.check(connection.welcome.cluster_id, connection.timeline)
         else {
-            connection.log_in(&self.config, deadline)?;
+            // The node has just responded, and the check of a password is slow on purpose.
+            connection.log_in(&self.config, &deadline.with_max_silence(deadline.allowed()))?;
             return call(&mut connection, deadline);
         };
 

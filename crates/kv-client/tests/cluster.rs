@@ -4,8 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_client::{Client, Connection, ConnectionError, Deadline, Error, NodeRow, Options};
-use kv_proto::{Command, Put, Role, Rpc, RpcResponse, ServerHello};
+use kv_client::{
+    Client, Config, Connection, ConnectionError, Credentials, Deadline, Error, NodeRow, Options,
+};
+use kv_proto::auth::AuthError;
+use kv_proto::{Command, Put, Role, Rpc, RpcError, RpcResponse, ServerHello};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
 
@@ -154,5 +157,24 @@ fn a_wait_that_timed_out_can_continue() -> Result<(), ConnectionError> {
     connection.queue(Rpc::Status, &generous())?;
     connection.flush(&generous())?;
     connection.next_response(&generous())?;
+    Ok(())
+}
+
+#[test]
+fn a_node_that_is_slow_to_check_a_password_has_a_status() -> Result<(), Error> {
+    let server = Fake::single(|call| match call {
+        Rpc::Auth(_) => {
+            // The pause is the fault: it is longer than the silence of a node that is down.
+            std::thread::sleep(Duration::from_secs(2));
+            Play::Fail(RpcError::Auth(AuthError::NotEnabled))
+        }
+        _ => Play::Reply(status(1, Role::Leader, &[(1, None)])),
+    });
+
+    let mut config = Config::default().with_timeout(Duration::from_mins(1));
+    config.credentials = Some(Credentials::password("root", "secret"));
+    let cluster = Client::with_config([&server.address], config)?.cluster_status()?;
+
+    assert!(cluster.nodes[0].status.is_ok());
     Ok(())
 }
