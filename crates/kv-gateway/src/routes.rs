@@ -9,6 +9,7 @@ use hyper::header::{
     ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode};
+use kv_node::memory::Buffers;
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
@@ -125,6 +126,7 @@ impl<N: Node> Routes<N> {
     pub(crate) fn for_connection(&self, caller: Caller, accepted: &Accepted) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = accepted.stream.is_encrypted();
+        etcd.buffers = Buffers::beside(accepted.others, etcd.calls().request_memory().node_bytes());
         etcd.is_in_reserve = accepted.stay.is_some();
         let origins = Arc::clone(&self.origins);
         let certified = accepted.certified.clone();

@@ -14,6 +14,7 @@ use std::time::Duration;
 use kv_gateway::HttpVersion;
 use kv_node::admission::{Admitted, Forwarded, admit_request};
 use kv_node::known_timeline::KnownTimeline;
+use kv_node::memory::Buffers;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
 use kv_node::request_memory::Login;
@@ -80,6 +81,7 @@ pub(crate) struct Connection {
     peer: SocketAddr,
     reader: FrameReader,
     pub(crate) uploads: Uploads,
+    buffers: Buffers,
 
     /// The encoded output.
     unsent: Vec<u8>,
@@ -156,6 +158,10 @@ impl Connection {
         services: &Services,
         waker: Waker,
     ) -> Self {
+        // Other nodes have no permit, and are few.
+        let others = permit.as_ref().map_or(0, |permit| permit.others);
+        let buffers = Buffers::beside(others, services.request_memory.node_bytes());
+
         Self {
             id,
             caller,
@@ -168,7 +174,8 @@ impl Connection {
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
-            uploads: Uploads::new(services.request_memory.clone(), waker),
+            uploads: Uploads::new(services.request_memory.clone(), buffers, waker),
+            buffers,
             unsent: Vec::new(),
             sent: 0,
             waiting: VecDeque::new(),
@@ -177,7 +184,7 @@ impl Connection {
             all_sent: 0,
             promised_bytes: 0,
             max_owed_bytes,
-            unread: Share::default(),
+            unread: Share::new(buffers),
             in_flight: 0,
             max_in_flight: 0,
             stage: Stage::New,
@@ -570,7 +577,9 @@ impl Connection {
             && let Some(response) =
                 self.watch_responses.as_mut().and_then(|responses| responses.next())
         {
-            let WatchUpdate { id, header, reply, unfetched, .. } = response;
+            let WatchUpdate { id, header, reply, mut unfetched, .. } = response;
+            // From here on, the output counts as unread.
+            drop(unfetched.take_charge());
             let is_written = match &reply {
                 SharedReply::Events { events, continues } => {
                     self.write_events(id, header, events, *continues)
@@ -636,8 +645,14 @@ impl Connection {
     fn encode_waiting(&mut self) {
         // The rest is moved only after more than half was sent, so that the cost of moving stays
         // proportional to the bytes sent.
-        if self.sent >= KEPT_BUFFER_BYTES && self.sent >= self.unsent_bytes() {
-            self.unsent.drain(..self.sent);
+        let kept_bytes = self.buffers.limit(KEPT_BUFFER_BYTES);
+        if self.sent >= kept_bytes && self.sent >= self.unsent_bytes() {
+            if self.waiting.is_empty() {
+                // Only the unsent bytes are counted, so a stalled client must not keep the rest.
+                self.unsent = self.unsent[self.sent..].to_vec();
+            } else {
+                self.unsent.drain(..self.sent);
+            }
             self.sent = 0;
         }
 
@@ -736,7 +751,7 @@ impl Connection {
         }
 
         self.sent = 0;
-        if self.unsent.capacity() > KEPT_BUFFER_BYTES {
+        if self.unsent.capacity() > self.buffers.limit(KEPT_BUFFER_BYTES) {
             self.unsent = Vec::new();
         } else {
             self.unsent.clear();

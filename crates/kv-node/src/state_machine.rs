@@ -71,13 +71,13 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies these entries, and adds the replies for `waiters`, which are in the order of the
-    /// indexes.
+    /// Applies these entries. Calls `respond` immediately after each entry of one of the `waiters`,
+    /// which are in the order of the indexes.
     pub(crate) fn apply(
         &mut self,
         entries: &Entries,
         waiters: &[(Index, RequestId)],
-        replies: &mut Vec<Reply>,
+        mut respond: impl FnMut(Reply, &Self),
     ) -> Result<(), StoreError> {
         let mut waiters = waiters.iter().peekable();
         for entries in entries.chunks(AHEAD) {
@@ -87,7 +87,9 @@ impl StateMachine {
             for entry in entries {
                 let waiter = waiters.next_if(|(index, _)| *index == entry.at.index);
                 let waiter = waiter.map(|(_, request_id)| *request_id);
-                replies.extend(self.apply_one(entry, waiter)?);
+                if let Some(reply) = self.apply_one(entry, waiter)? {
+                    respond(reply, self);
+                }
 
                 let (_, digest) = self.store.digest();
                 self.digest_history.note(digest);

@@ -153,7 +153,7 @@ impl<N: Node> Etcd<N> {
         let limits = limits(headers);
         let timeout = limits.as_ref().ok().and_then(|limits| limits.timeout);
 
-        let upload = upload::read(&self.calls, body, timeout).await;
+        let upload = upload::read(&self.calls, body, self.buffers, timeout).await;
         if upload::needs_login_first(&upload) && method.path != LOGIN {
             self.require_login().await?;
         }

@@ -5,12 +5,16 @@
 //! clients know neither limit. But a write makes at most one revision, so each pair of its response
 //! can be read at that revision or at the one before it.
 //!
+//! The same happens to a large response from the leader while this node lacks the memory for it.
+//!
 //! What this does not do: it cannot tell the branches of nested transactions whose first response
 //! was lost. The client then learns that the outcome is unknown.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kv_node::memory::SMALL_RESPONSE_BYTES;
+use kv_node::reply::reply_bytes;
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Command, Delete, DeleteReply, Filters, Header, KeyValue, Operation, OperationReply,
@@ -36,6 +40,7 @@ impl<N: Node> Etcd<N> {
         let result = self.calls.write(write).await;
 
         let lacks_pairs = match (write, &result) {
+            _ if self.lacks_memory_for(&result) => true,
             (Write::Transaction(asked), Ok((_, RpcReply::Transaction(reply)))) => {
                 is_cut_short(asked, reply)
             }
@@ -54,6 +59,13 @@ impl<N: Node> Etcd<N> {
         let is_small = pin.is_none() && matches!(result, Ok((_, RpcReply::Outcome(_))));
         let assembly = (!is_small).then_some(&self.shared.assembly);
         Box::pin(complete(&self.calls, write, result, assembly)).await
+    }
+
+    /// Returns whether the pairs of a response must be dropped, and read when there is memory.
+    /// This node's own responses have waited for it, but the leader cannot know.
+    pub(super) fn lacks_memory_for(&self, result: &RpcResult) -> bool {
+        let memory = &self.shared.memory;
+        reply_bytes(result) > SMALL_RESPONSE_BYTES && memory.used_bytes() >= memory.limit_bytes()
     }
 }
 
@@ -121,6 +133,11 @@ async fn complete<N: Node>(
             let is_change = has_changed(&outline);
             (outline, is_change)
         }
+        RpcReply::Put(put) => {
+            drop(put);
+            (TransactionReply::new(true, Vec::new()), true)
+        }
+        RpcReply::Delete(delete) => (TransactionReply::new(true, Vec::new()), delete.deleted > 0),
         RpcReply::Outcome(WriteOutcome::WithoutPairs { succeeded, deleted }) => {
             let puts = branch(&asked, succeeded).iter().any(|it| matches!(it, Operation::Put(_)));
             (TransactionReply::new(succeeded, Vec::new()), puts || deleted > 0)
@@ -136,11 +153,9 @@ async fn complete<N: Node>(
     let mut history = Replay::new(calls, before, header.revision, count_writes(&asked, &outline));
     let mut reply = history.transaction(&asked, &outline).await.map_err(|error| match error {
         // The response is too large. After a change, no failure may read as a rejection.
-        RpcError::InvalidArgument { .. } if !is_change => error.into(),
-        RpcError::InvalidArgument { reason } => {
-            let applied = format!("the write was applied at revision {}", header.revision);
-            Status::with_text(Code::Unknown, format!("etcdserver: {applied}, but {reason}"))
-        }
+        RpcError::InvalidArgument { .. } | RpcError::Busy if !is_change => error.into(),
+        RpcError::InvalidArgument { reason } => applied_but(&header, &reason),
+        RpcError::Busy => applied_but(&header, "the node lacks the memory for its response"),
         _ => LEADER_LOST,
     })?;
 
@@ -156,6 +171,11 @@ async fn complete<N: Node>(
         Some(OperationReply::Delete(delete)) => Ok((header, RpcReply::Delete(delete))),
         _ => Err(unexpected().into()),
     }
+}
+
+fn applied_but(header: &Header, reason: &str) -> Status {
+    let applied = format!("the write was applied at revision {}", header.revision);
+    Status::with_text(Code::Unknown, format!("etcdserver: {applied}, but {reason}"))
 }
 
 fn leave_out_pairs(transaction: &mut Transaction<'_>) {
@@ -447,7 +467,9 @@ impl<'a, N: Node> Replay<'a, N> {
         query.range.options.consistency = kv_proto::Consistency::Stale;
         match read(self.calls, query.clone()).await {
             Ok((_, reply)) => return Ok(reply),
-            Err(too_large @ RpcError::InvalidArgument { .. }) => return Err(too_large),
+            Err(too_large @ (RpcError::InvalidArgument { .. } | RpcError::Busy)) => {
+                return Err(too_large);
+            }
             Err(_) => {}
         }
 

@@ -19,11 +19,12 @@
 //! Outside the budget, a connection therefore holds at most [`MAX_UNCOVERED_BYTES`], one free
 //! window, and a small request for each stream.
 //!
-//! The initial window is not always narrow, because every larger request would then take another
-//! round trip.
+//! A narrow initial window makes every larger request take another round trip. So it is permanent
+//! only on a connection with narrow [`Buffers`], of which a node has too many for that allowance.
 
 use std::task::{Poll, Waker};
 
+use kv_node::memory::{Buffers, NARROW_BUFFER_BYTES};
 use kv_node::request_memory::{
     Exhausted, Login, Overflow, RequestMemory, Reservation, SMALL_REQUEST_BYTES,
     UNRESERVED_UPLOAD_BYTES, Window,
@@ -51,6 +52,7 @@ const MODEST_REQUEST_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct Inflow {
     budget: RequestMemory,
+    buffers: Buffers,
     /// The bytes that the client may still send on all streams together.
     window_bytes: usize,
     /// Covers what that window has beyond the default.
@@ -109,10 +111,11 @@ pub(super) struct WindowExceeded;
 
 // The connection as a whole.
 impl Inflow {
-    pub(super) fn new(budget: RequestMemory) -> Self {
+    pub(super) fn new(budget: RequestMemory, buffers: Buffers) -> Self {
         Self {
             extra_window: budget.window(),
             budget,
+            buffers,
             window_bytes: DEFAULT_WINDOW_BYTES,
             is_narrow: false,
             bytes_per_round: 0,
@@ -196,7 +199,7 @@ impl Inflow {
         let extra_bytes = if self.is_resting { 0 } else { self.extra_window.bytes() };
         let is_window_covered = self.window_bytes <= DEFAULT_WINDOW_BYTES + extra_bytes;
 
-        let must_be_narrow = has_backlog || !is_window_covered;
+        let must_be_narrow = has_backlog || !is_window_covered || self.buffers == Buffers::Narrow;
         if must_be_narrow == self.is_narrow {
             return None;
         }
@@ -232,7 +235,8 @@ impl Inflow {
             wanted_bytes = needed_bytes.clamp(DEFAULT_WINDOW_BYTES, MAX_CONNECTION_WINDOW_BYTES);
 
             // While the initial window is narrow, uncovered content stands in for the used window.
-            let kept_bytes = if self.is_narrow { self.extra_window.bytes() } else { 0 };
+            let is_kept = self.is_narrow && self.buffers == Buffers::Wide;
+            let kept_bytes = if is_kept { self.extra_window.bytes() } else { 0 };
             let extra_bytes = wanted_bytes.max(self.window_bytes) - DEFAULT_WINDOW_BYTES;
             self.extra_window.resize(extra_bytes.max(kept_bytes));
         }
@@ -351,6 +355,15 @@ impl Inflow {
         }
 
         self.usage.add(upload.usage());
+
+        // A new client may send a default window before it has the settings. Thousands of those
+        // cannot wait.
+        let is_unaffordable =
+            self.buffers == Buffers::Narrow && upload.usage().uncovered_bytes > NARROW_BUFFER_BYTES;
+        if polled.is_pending() && is_unaffordable {
+            self.release(upload, 0, false);
+            return Poll::Ready(Err(Exhausted));
+        }
         polled
     }
 

@@ -207,7 +207,7 @@ impl Session {
             is_stop_announced: false,
             is_going_away: false,
             early_resets: 0,
-            inflow: Inflow::new(memory.requests().clone()),
+            inflow: Inflow::new(memory.requests().clone(), memory.buffers),
             sent_settings: 1,
             acknowledged_settings: 0,
             memory,
@@ -258,7 +258,11 @@ impl Session {
 
     /// Returns whether the output is full, although the socket may take more.
     pub(super) fn needs_flush(&self) -> bool {
-        !self.is_socket_full && self.output.len() >= FULL_OUTPUT_BYTES
+        !self.is_socket_full && self.output.len() >= self.full_output_bytes()
+    }
+
+    fn full_output_bytes(&self) -> usize {
+        self.memory.buffers.limit(FULL_OUTPUT_BYTES)
     }
 
     pub(super) fn takes_input(&self) -> bool {
@@ -939,7 +943,7 @@ impl Session {
         let frames_bytes =
             content.len() + content.len().div_ceil(MAX_PAYLOAD_BYTES) * frame::HEADER_BYTES;
         if available_bytes > 0 {
-            self.output.reserve(frames_bytes.min(FULL_OUTPUT_BYTES));
+            self.output.reserve(frames_bytes.min(self.memory.buffers.limit(FULL_OUTPUT_BYTES)));
         }
 
         stream.response_bytes = content.len();
@@ -976,10 +980,10 @@ impl Session {
 
     /// Returns how much content the next frame may have, as far as the connection decides.
     fn available_bytes(&self) -> usize {
-        if self.is_socket_full || self.output.len() >= FULL_OUTPUT_BYTES {
+        if self.is_socket_full || self.output.len() >= self.full_output_bytes() {
             return 0;
         }
-        usable(self.window_bytes).min(MAX_PAYLOAD_BYTES)
+        usable(self.window_bytes).min(self.memory.buffers.limit(MAX_PAYLOAD_BYTES))
     }
 
     /// Moves content to the output: one frame of each stream in turn, so that none starves.

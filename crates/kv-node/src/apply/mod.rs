@@ -204,7 +204,8 @@ impl<H: Host> Applier<H> {
         self.sample_writes(entries, waiters);
 
         let started = self.shared.clock.now();
-        self.state.apply(entries, waiters, &mut self.batch)?;
+        let Self { state, reads, batch, .. } = self;
+        state.apply(entries, waiters, |reply, state| reads.add_written(reply, state, batch))?;
         let took = self.shared.clock.now().since(started);
         self.state.operations.note_apply(took);
 

@@ -179,6 +179,11 @@ impl RequestMemory {
         used.into_iter().fold(node_bytes, u64::saturating_sub).max(MIN_FREE_BYTES)
     }
 
+    /// Returns the memory of the whole node, if that is known.
+    pub fn node_bytes(&self) -> Option<u64> {
+        self.0.settings.memory_bytes()
+    }
+
     /// Returns what callers with a login have taken of the budget.
     pub fn used_bytes(&self) -> u64 {
         self.pool(Login::Valid).used_bytes as u64
