@@ -4,7 +4,8 @@
 //! succeed, and leave a mix of their files. A transaction has too few comparisons for every key, so
 //! one comparison covers the whole range. That also fails for keys that the file does not govern,
 //! such as a lock. The write is then retried. If that keeps failing, only the written keys are
-//! guarded, and the others are compared again at the end.
+//! guarded, and the others are compared again at the end. The same happens after the first few
+//! transactions of a large change, because the node visits every key of the range for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,10 @@ use crate::transfer::import::Content;
 /// Each further attempt reads the range twice.
 const MAX_ATTEMPTS: usize = 4;
 
+/// The number of transactions that compare the whole range. If all did, the work would grow with
+/// the square of the keys.
+const MAX_COVERING_WRITES: usize = 8;
+
 pub(super) struct Guard {
     range: Range,
     /// The keys of the file, with and without a value.
@@ -31,8 +36,9 @@ pub(super) struct Guard {
     prunes: bool,
     /// No other client has changed a governed key between the comparison and this revision.
     checked: Revision,
-    /// False once the range has proven impossible to guard.
+    /// False once the range has proven impossible or too expensive to guard.
     covers_range: bool,
+    writes: usize,
 }
 
 impl Guard {
@@ -46,6 +52,7 @@ impl Guard {
             prunes: args.prune,
             checked: kv.revision()?,
             covers_range: true,
+            writes: 0,
         }))
     }
 
@@ -61,6 +68,9 @@ impl Guard {
         kv: &Kv,
         client: &mut Client,
     ) -> Result<Revision, Failure> {
+        self.writes += 1;
+        self.covers_range &= self.writes <= MAX_COVERING_WRITES;
+
         if self.covers_range {
             if let Some(revision) = self.write_within_range(batch, kv, client)? {
                 self.checked = revision;
