@@ -162,7 +162,7 @@ impl StateMachine {
                 write = Write::Lease(LeaseCommand::Renew { ids: ids.clone() });
                 Need::Write(&write)
             }
-            Q::Denied(Denied::Command(bytes)) => {
+            Q::Denied(Denied::Command(bytes)) | Q::Screen(bytes) | Q::Screened(bytes) => {
                 command =
                     LogCommand::decode(bytes).map_err(|it| RpcError::malformed(it.to_string()))?;
                 Need::Command(&command)
