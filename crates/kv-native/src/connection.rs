@@ -416,7 +416,7 @@ impl Connection {
 
             // A new connection may get an ordinary place, so the client must not retry on this one.
             if matches!(admitted, Ok(Admitted::Watch(WatchCall::Create(..))))
-                && self.stay().is_some()
+                && self.permit.as_ref().is_some_and(|permit| !permit.may_watch)
             {
                 self.is_leaving = true;
                 admitted = Err(RpcError::Busy);

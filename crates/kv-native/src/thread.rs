@@ -433,8 +433,10 @@ impl ClientThread {
     fn close_idle_in_reserve(&mut self) {
         let is_due = |(at, ..): &mut (Instant, usize, u64)| *at <= Instant::now();
         while let Some((_, id, sent_before)) = self.stays.pop_front_if(is_due) {
-            let Some(connection) = self.connections.get(&id) else { continue };
-            if connection.is_idle() && connection.all_sent == sent_before {
+            let Some(connection) = self.connections.get_mut(&id) else { continue };
+            connection.is_leaving |= connection.has_watches();
+            let is_unused = connection.all_sent == sent_before;
+            if connection.is_idle() && (is_unused || connection.is_leaving) {
                 self.dismiss(id);
             } else {
                 self.stays.push_back((Instant::now() + reserve::STAY, id, connection.all_sent));
@@ -505,7 +507,9 @@ impl ClientThread {
         }
 
         self.warn(&format_args!("client {peer} uses the reserve for operators: {why}"));
-        Some(permits.take(peer.ip(), Some(reserve::STAY)))
+        let mut permit = permits.take(peer.ip(), Some(reserve::STAY));
+        permit.may_watch = excess < self.bounds.reserved_connections / 2;
+        Some(permit)
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {

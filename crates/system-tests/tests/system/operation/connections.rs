@@ -160,19 +160,34 @@ fn the_reserve_rejects_the_endless_calls_of_json_and_serves_the_others() {
 }
 
 #[test]
-fn the_reserve_closes_a_native_connection_that_wants_a_watch_or_is_idle() {
+fn the_reserve_closes_a_native_connection_that_watches_or_is_idle() {
     let (cluster, _held) = start_at_the_limit();
     let address = cluster.client_address(1);
     let receive = |client: &mut RawClient| RpcResponse::decode(&client.receive().unwrap()).unwrap();
     let goodbye = RpcResponse::Closing { error: RpcError::ShuttingDown };
 
-    let mut watcher = RawClient::greeted(&address);
     let mut frame = Vec::new();
     RpcRequest::new(1, 30_000, Rpc::Watch(Watch::key("a"))).write(&mut frame).unwrap();
-    watcher.send(&frame);
-    assert_eq!(receive(&mut watcher), RpcResponse::Failed { id: 1, error: RpcError::Busy });
-    assert_eq!(receive(&mut watcher), goodbye);
-    watcher.assert_closed("after the watch");
+    let watch = || {
+        let mut watcher = RawClient::greeted(&address);
+        watcher.send(&frame);
+        (receive(&mut watcher), watcher)
+    };
+
+    // A watch is served, but its connection is closed however active it is.
+    let (created, mut watcher) = watch();
+    assert!(matches!(created, RpcResponse::Done { .. }), "{created:?}");
+    wait_until("the end of the stay", || watcher.put(2, b"b", b"") == goodbye);
+
+    let mut served = Vec::new();
+    let mut rejected = loop {
+        match watch() {
+            (RpcResponse::Failed { error: RpcError::Busy, .. }, watcher) => break watcher,
+            (_, watcher) => served.push(watcher),
+        }
+    };
+    assert_eq!(receive(&mut rejected), goodbye);
+    rejected.assert_closed("after the watch");
 
     let mut idle = RawClient::greeted(&address);
     assert!(matches!(idle.put(1, b"a", b""), RpcResponse::Done { .. }));
