@@ -386,12 +386,20 @@ fn only_the_first_transactions_of_a_large_change_compare_the_whole_prefix() {
     assert!(run.code == 0 && run.err.contains("need 30 transactions"), "{run:?}");
     assert_eq!(requests.into_inner(), 8 + 3);
 
-    // A late edit of a key that is written already is still noticed.
+    // A late edit of a key that is written already is still noticed, before any deletion.
+    desk.sh("kv put app/zz kept");
     save(&desk, &json!(file).to_string().replace("value", "other"));
     let run = race_with(&desk, "--prune", "app/59", |other| {
         other.put("app/00", "theirs").unwrap();
     });
     assert!(run.code == 3 && run.err.contains("just changed app/00"), "{run:?}");
+    desk.expect("kv get app/zz", "kept\n");
+
+    // Without a race, the deletion may share its transaction with the last put.
+    let shorter: BTreeMap<_, _> = file.into_iter().take(59).collect();
+    save(&desk, &json!(shorter).to_string());
+    assert_eq!(race_with(&desk, "--prune", "app/59", |_| {}).code, 0);
+    desk.expect("kv list app/ --count-only", "59\n");
 }
 
 #[test]
