@@ -428,7 +428,8 @@ impl Connection {
             }
 
             match admitted {
-                Ok(Admitted::Request(request)) => {
+                Ok(Admitted::Request(mut request)) => {
+                    request.waiter.is_forwarded = !self.is_client();
                     self.in_flight += 1;
                     self.promised_bytes += request.waiter.max_reply_bytes;
                     incoming.requests.push(request);

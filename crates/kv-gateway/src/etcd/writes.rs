@@ -5,7 +5,7 @@
 //! clients know neither limit. But a write makes at most one revision, so each pair of its response
 //! can be read at that revision or at the one before it.
 //!
-//! The same happens to a large response from the leader while this node lacks the memory for it.
+//! The same happens to a large response from the leader while either node lacks the memory for it.
 //!
 //! What this does not do: it cannot tell the branches of nested transactions whose first response
 //! was lost. The client then learns that the outcome is unknown.
@@ -55,8 +55,8 @@ impl<N: Node> Etcd<N> {
             return Ok(result?);
         }
 
-        // The node has built the first response to a retried write of single keys, so it is small.
-        let is_small = pin.is_none() && matches!(result, Ok((_, RpcReply::Outcome(_))));
+        // A single pair waits for memory like any read, and holds none meanwhile.
+        let is_small = pin.is_none() && result.is_ok() && !returns_several(write);
         let assembly = (!is_small).then_some(&self.shared.assembly);
         Box::pin(complete(&self.calls, write, result, assembly)).await
     }
@@ -102,6 +102,22 @@ pub(super) fn returns_ranges(write: &Write<'_>) -> bool {
     }
 }
 
+/// Returns whether more than one operation of a write may return pairs.
+fn returns_several(write: &Write<'_>) -> bool {
+    fn count(transaction: &Transaction<'_>) -> usize {
+        let of_operation = |operation: &Operation<'_>| match operation {
+            Operation::Put(put) => put.prev.into(),
+            Operation::Delete(delete) => delete.prev.into(),
+            Operation::Transaction(nested) => count(nested),
+            _ => 1,
+        };
+        let then: usize = transaction.then.iter().map(of_operation).sum();
+        then.max(transaction.otherwise.iter().map(of_operation).sum())
+    }
+
+    matches!(write, Write::Transaction(transaction) if count(transaction) > 1)
+}
+
 /// Completes a response without pairs, or a rejection that the pairs may have caused. Reads the
 /// pairs only with a permit of `assembly`, if that is given.
 async fn complete<N: Node>(
@@ -118,6 +134,10 @@ async fn complete<N: Node>(
         Write::Command(Command::Delete(delete)) => Transaction::new([], [(*delete).into()]),
         _ => return Ok(result?),
     };
+
+    // The caller had the rights for an applied write. It may lack those for the reads of a replay,
+    // or have lost them since. After a rejection, only those reads check the right to the pairs.
+    let reader = if result.is_ok() { &calls.as_node() } else { calls };
 
     // The outline is a reply without pairs, which shows the branches that were taken.
     let mut short = asked.clone();
@@ -150,7 +170,7 @@ async fn complete<N: Node>(
         None => None,
     };
     let before = revision_before(&header, is_change);
-    let mut history = Replay::new(calls, before, header.revision, count_writes(&asked, &outline));
+    let mut history = Replay::new(reader, before, header.revision, count_writes(&asked, &outline));
     let mut reply = history.transaction(&asked, &outline).await.map_err(|error| match error {
         // The response is too large. After a change, no failure may read as a rejection.
         RpcError::InvalidArgument { .. } | RpcError::Busy if !is_change => error.into(),

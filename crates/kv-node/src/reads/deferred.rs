@@ -48,6 +48,17 @@ impl Deferred {
         reply_bytes(&self.reply.result)
     }
 
+    /// Returns whether the node that has forwarded the write can read the pairs itself.
+    pub(super) fn can_wait_at_follower(&self) -> bool {
+        // A response without pairs does not show the branches of nested transactions.
+        let is_nested = |reply: &OperationReply| matches!(reply, OperationReply::Transaction(_));
+        self.reply.request_id.is_forwarded
+            && !matches!(
+                &self.reply.result,
+                Ok((_, RpcReply::Transaction(outer))) if outer.replies.iter().any(is_nested)
+            )
+    }
+
     /// Reads the values again. Like the write itself, this may wait for the disk.
     pub(super) fn complete(mut self, store: &Store) -> Result<Reply, StoreError> {
         let pairs = pairs_of(&mut self.reply).into_iter().zip(&self.is_dropped);

@@ -56,6 +56,9 @@ const TINY_RESPONSE_BYTES: usize = 4 << 10;
 /// The memory of deferred responses, without their values, is a quarter of the limit, or this.
 const MIN_DEFERRED_BYTES: usize = 4 << 20;
 
+/// The queue of the large responses that a follower can complete.
+const FORWARDED: usize = 2;
+
 /// The time between two checks while a long read waits for a reader thread.
 const LOAD_INTERVAL: Duration = Duration::from_micros(500);
 
@@ -153,8 +156,8 @@ pub(crate) struct Reads {
     /// By [`Size`], and then [`LONG`]. They need no bound: connections and their requests in flight
     /// have one.
     waiting: [VecDeque<ReadRequest>; 3],
-    /// The responses to writes that wait, by [`Size`].
-    deferred: [VecDeque<Deferred>; 2],
+    /// The responses to writes that wait, by [`Size`], and then [`FORWARDED`].
+    deferred: [VecDeque<Deferred>; 3],
     deferred_bytes: usize,
     /// Whether those got the last free memory. They take turns with the reads.
     were_deferred_last: bool,
@@ -252,7 +255,34 @@ impl Reads {
             return batch.push(deferred.without_pairs());
         }
         self.deferred_bytes = deferred_bytes;
-        self.deferred[size as usize].push_back(deferred);
+
+        let is_forwarded = matches!(size, Size::Large) && deferred.can_wait_at_follower();
+        self.deferred[if is_forwarded { FORWARDED } else { size as usize }].push_back(deferred);
+    }
+
+    /// Adds the responses to forwarded writes to `batch`, unless they only wait for responses in
+    /// transit. A wait for this node's clients would outlast the follower's timeout, and block the
+    /// other writes on its connection. So the follower reads the pairs itself.
+    fn complete_forwarded(
+        &mut self,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        while !self.deferred[FORWARDED].is_empty() {
+            let has_space = self.has_space(Size::Large);
+            let is_due = has_space || !self.memory.is_plentiful();
+            let Some(deferred) = self.deferred[FORWARDED].pop_front_if(|_| is_due) else { break };
+
+            self.deferred_bytes -= deferred.size_bytes();
+            let reply = if has_space {
+                deferred.complete(state.store())?
+            } else {
+                deferred.without_pairs()
+            };
+            self.batch_bytes += reply_bytes(&reply.result);
+            batch.push(reply);
+        }
+        Ok(())
     }
 
     /// Adds the deferred responses of this size that have memory now to `batch`.
@@ -293,6 +323,7 @@ impl Reads {
             self.execute(request, Turn::Now, state, &mut batch)?;
         }
 
+        self.complete_forwarded(state, &mut batch)?;
         for size in [Size::Small, Size::Large] {
             if !self.were_deferred_last {
                 self.complete_deferred(size, state, &mut batch)?;

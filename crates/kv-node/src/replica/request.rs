@@ -33,6 +33,8 @@ pub struct RequestId {
     /// Whose rights it runs with.
     pub principal: Principal,
     pub source: Source,
+    /// Another node has forwarded it.
+    pub is_forwarded: bool,
 }
 
 impl RequestId {

@@ -13,17 +13,19 @@ use std::time::Duration;
 
 use kv_gateway::etcd::messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
+    RequestOp, RequestOpRequest, ResponseOpResponse, TxnRequest, TxnResponse,
 };
+use kv_proto::auth::Right;
 use kv_proto::{Operation, Put, Range, Setting, Transaction};
 use kv_testkit::etcd::watch::{create, keys, next};
-use kv_testkit::etcd::{PUT, connect, put};
-use kv_testkit::{Cluster, Need, require};
+use kv_testkit::etcd::{PUT, connect, put, range};
+use kv_testkit::{Cluster, Need, require, users};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Barrier;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::crowd::{Crowd, Data, Habit, Outcome, Reader, key};
-use super::protocols::Protocol;
+use super::protocols::{Protocol, TXN};
 use super::{MIB, capped_node, peak_mib};
 
 const NODE_MIB: u64 = 256;
@@ -280,5 +282,42 @@ fn a_response_that_has_waited_has_the_value_that_its_write_replaced() {
             let replaced = call.receive::<PutResponse>().unwrap().unwrap().prev_kv.unwrap();
             assert!(replaced.value == vec![key; MIB / 2], "node {id}, key {key}");
         }
+    }
+}
+
+/// The follower reads the value itself, although its user may not read all keys of the write.
+#[test]
+fn a_write_through_a_follower_does_not_wait_for_the_leaders_slow_clients() {
+    let cluster = Cluster::start(3);
+    cluster.wait_for_features();
+    cluster.set(Setting::MaxAnswerMemory, 4 << 20);
+    let leader = cluster.leader();
+    let value = vec![7; MIB];
+    cluster.client().put(b"ann/large", &value).unwrap();
+    users::grant_to_ann(&mut users::enable_auth(&cluster), Right::Write, "log/");
+
+    let operations = [
+        RequestOpRequest::RequestPut(put("log/last", "ann")),
+        RequestOpRequest::RequestRange(range("ann/large", "")),
+    ];
+    let success = operations.map(|request| RequestOp { request: Some(request) }).into();
+    let write = TxnRequest { success, ..TxnRequest::default() };
+
+    // The leader's client reads only the first of its responses.
+    let mut clients = [leader, leader % 3 + 1].map(|id| connect(&cluster, id));
+    let mut unread = Vec::new();
+    for (client, count) in clients.iter_mut().zip([100, 1]) {
+        let token = users::token(client, "ann");
+        let mut calls = client.open_many_with(TXN, &[("token", &token)], count).unwrap();
+        for call in &mut calls {
+            call.send(&write);
+            call.finish();
+        }
+
+        let mut response = calls[0].receive::<TxnResponse>().unwrap().unwrap();
+        let last = response.responses.pop().unwrap().response;
+        let Some(ResponseOpResponse::ResponseRange(read)) = last else { panic!("{last:?}") };
+        assert!(read.kvs[0].value == value);
+        unread.push(calls);
     }
 }
