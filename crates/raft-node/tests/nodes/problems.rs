@@ -38,8 +38,10 @@ fn two_removed_nodes_that_are_connected_to_each_other_halt() {
     let (handler, _problems) = without_exit();
     let mut cluster = Cluster::start(5);
     cluster.write_everywhere();
+
+    // Both stop first, or one could tell the other of its removal.
+    (4..=5).for_each(|id| cluster.stop(id));
     for id in [4, 5] {
-        cluster.stop(id);
         cluster.change(|leader| leader.remove(NodeId::new(id)));
     }
     cluster.write_everywhere();
