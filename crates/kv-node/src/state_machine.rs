@@ -71,13 +71,13 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies these entries. Calls `respond` immediately after each entry of one of the `waiters`,
-    /// which are in the order of the indexes.
+    /// Applies these entries, and adds the replies for `waiters`, which are in the order of the
+    /// indexes.
     pub(crate) fn apply(
         &mut self,
         entries: &Entries,
         waiters: &[(Index, RequestId)],
-        mut respond: impl FnMut(Reply, &Self),
+        replies: &mut Vec<Reply>,
     ) -> Result<(), StoreError> {
         let mut waiters = waiters.iter().peekable();
         for entries in entries.chunks(AHEAD) {
@@ -87,9 +87,7 @@ impl StateMachine {
             for entry in entries {
                 let waiter = waiters.next_if(|(index, _)| *index == entry.at.index);
                 let waiter = waiter.map(|(_, request_id)| *request_id);
-                if let Some(reply) = self.apply_one(entry, waiter)? {
-                    respond(reply, self);
-                }
+                replies.extend(self.apply_one(entry, waiter)?);
 
                 let (_, digest) = self.store.digest();
                 self.digest_history.note(digest);
@@ -162,7 +160,7 @@ impl StateMachine {
                 write = Write::Lease(LeaseCommand::Renew { ids: ids.clone() });
                 Need::Write(&write)
             }
-            Q::Denied(Denied::Command(bytes)) | Q::Screen(bytes) | Q::Screened(bytes) => {
+            Q::Denied(Denied::Command(bytes)) => {
                 command =
                     LogCommand::decode(bytes).map_err(|it| RpcError::malformed(it.to_string()))?;
                 Need::Command(&command)

@@ -8,17 +8,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kv_node::memory::Buffers;
 use kv_node::request_memory::{Login, RequestMemory};
 
-/// All connections together may exceed the limit by this much, each with a quarter of what is left.
-/// So the first may hold a thousand streams, and there is always some left for the next one.
-const EXCESS_BYTES: usize = 16 << 20;
+/// A connection may hold this much whatever the others do: enough for a thousand streams.
+const OWN_BYTES: usize = 4 << 20;
 
-/// A connection may hold this much whatever the others do: enough for a few streams.
-const OWN_BYTES: usize = 32 << 10;
-
-/// What it may hold before any request with a login: enough for a few logins and probes.
+/// The same before any request with a login: enough for a few logins and probes.
 const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
 
 /// Counts the bytes of one connection, and those of all connections together. Connections without a
@@ -29,7 +24,6 @@ pub(crate) struct Memory {
     login: Login,
     sums: Arc<Sums>,
     requests: RequestMemory,
-    pub(crate) buffers: Buffers,
 }
 
 #[derive(Debug, Default)]
@@ -46,19 +40,12 @@ impl Default for Memory {
 
 impl Memory {
     pub(crate) fn new(requests: RequestMemory) -> Self {
-        Self {
-            own_bytes: 0,
-            login: Login::Valid,
-            sums: Arc::default(),
-            requests,
-            buffers: Buffers::Wide,
-        }
+        Self { own_bytes: 0, login: Login::Valid, sums: Arc::default(), requests }
     }
 
     pub(crate) fn for_connection(&self) -> Self {
         let requests = self.requests.clone();
-        let sums = Arc::clone(&self.sums);
-        Self { own_bytes: 0, login: Login::Valid, sums, requests, buffers: Buffers::Wide }
+        Self { own_bytes: 0, login: Login::Valid, sums: Arc::clone(&self.sums), requests }
     }
 
     /// Returns the budget for the content of requests.
@@ -82,11 +69,7 @@ impl Memory {
     /// make the requests of modest ones fail.
     pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
         let (own_bytes, max_bytes) = match self.login {
-            Login::Valid => {
-                let left_bytes =
-                    max_bytes.saturating_add(EXCESS_BYTES).saturating_sub(self.all_bytes());
-                (OWN_BYTES.max(left_bytes / 4), max_bytes)
-            }
+            Login::Valid => (OWN_BYTES, max_bytes),
             Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),
         };
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes

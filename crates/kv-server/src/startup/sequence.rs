@@ -27,9 +27,7 @@ use super::suspension::{explain_conflict, explain_recovery};
 use super::takeover::{self, TakeoverOutcome};
 use super::waiting::{Waiting, explain};
 use super::{EarlyPorts, LocalOnly, StartError, force_flag, placement, rejoin, restored_alone};
-use crate::config::{
-    NodeOptions, RecoverOptions, RevisionOptions, Settings, SettingsError, address_to_bind,
-};
+use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings, SettingsError};
 use crate::offline::{new_cluster, recover};
 use crate::output::halt::{Halt, restart};
 use crate::output::service_manager;
@@ -181,7 +179,7 @@ fn probe_addresses(options: &NodeOptions) -> Vec<SocketAddr> {
         .metrics_bind
         .iter()
         .filter_map(|address| addresses::resolve(&address.to_string(), LOOK_UP_TIMEOUT).ok())
-        .map(|resolved| address_to_bind(&resolved))
+        .map(|resolved| resolved[0])
         .collect()
 }
 

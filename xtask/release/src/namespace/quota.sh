@@ -65,7 +65,7 @@ delete_reports() {
     kubectl delete reports --all --wait=false
     held=$(kubectl get reports --output json | jq '.items | map(.metadata.deletionTimestamp)')
     jq --exit-status 'length > 50 and all' <<< "$held"
-    has_state full
+    has_state sealed
 
     kubectl get reports --output name |
         xargs kubectl patch --type merge --patch '{"metadata": {"finalizers": null}}'
@@ -80,8 +80,8 @@ check_quota() {
 
     # Objects must be deletable even far above the limit.
     kv-cli quota set "$reports" --size 256KiB
-    has_state full
-    check_other_writes lowered
+    eventually has_state sealed
+    check_other_writes sealed
     delete_reports
 
     eventually has_state open

@@ -2,8 +2,6 @@
 
 mod bounds;
 mod budget;
-mod crowd;
-mod mixes;
 mod protocols;
 mod responses;
 mod waiting;
