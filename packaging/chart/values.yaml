@@ -1,7 +1,7 @@
 image:
   # Where you have pushed the image of 'cargo xtask dist'.
   repository: quorate
-  # The default is the chart's appVersion. Quote a tag that looks like a number.
+  # The default is the chart's appVersion. Quote a tag such as 1.0 or 0123, which YAML would change.
   tag: ""
   pullPolicy: IfNotPresent
   # Names, or entries with a name as in a pod.
@@ -36,8 +36,8 @@ tls:
 # Further flags for kv-server, such as --keep-time=1h.
 extraArgs: []
 
-# Use "[::]" where pods have IPv6 addresses.
-listenAddress: 0.0.0.0
+# This covers IPv4 and IPv6. 0.0.0.0 is only IPv4.
+listenAddress: "[::]"
 clusterDomain: cluster.local
 
 # Create a PodMonitor for the Prometheus Operator, with the labels that your Prometheus selects.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,14 +15,40 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/client/v3/leasing"
+	"google.golang.org/grpc/codes"
 	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
 func TestTheRustClientCallsEveryService(t *testing.T) {
-	run(t, tool("debug/rust-client"), startCluster(t, 1)[0].address)
+	node := startCluster(t, 1)[0]
+	run(t, tool("debug/rust-client"), node.address)
+
+	fillPrefix(t, node)
+	run(t, tool("debug/rust-client"), node.address, "quota")
+}
+
+// fillPrefix makes a quota reject every new key under "full/".
+func fillPrefix(t *testing.T, node *node) {
+	run(t, kvCli, "--endpoints", node.address, "quota", "set", "full/", "--keys", "1", "--yes")
+	must(node.Put(t.Context(), "full/only", ""))
+	waitFor(t, "the prefix to close", func() bool {
+		quotas := run(t, kvCli, "--endpoints", node.address, "quota", "list")
+		return strings.Contains(quotas, "\tfull\t")
+	})
+}
+
+func TestGoReturnsTheRejectionOfAQuota(t *testing.T) {
+	node := startCluster(t, 1)[0]
+	fillPrefix(t, node)
+
+	_, err := node.Put(t.Context(), "full/new", "")
+	require.ErrorContains(t, err, "has reached its quota")
+	require.Equal(t, codes.InvalidArgument, status.Code(err))
+	must(node.Put(t.Context(), "full/only", "updated"))
 }
 
 func TestTheMutexOfGoAndOurLocksExcludeEachOther(t *testing.T) {

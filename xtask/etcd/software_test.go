@@ -197,6 +197,7 @@ func TestSoftwareEtcd3OfNpm(t *testing.T) {
 // testLibrary runs a client that does its own checks, and then prints each value of the key "signal".
 func testLibrary(t *testing.T, command ...string) {
 	nodes := startCluster(t, 3)
+	fillPrefix(t, nodes[0])
 	client := startSoftware(t, append(command, addressesOf(nodes, "http://")...)...)
 	client.waitToSay(t, "watching")
 

@@ -374,6 +374,35 @@ fn a_busy_neighbour_does_not_let_a_mix_with_another_edit_pass() {
 }
 
 #[test]
+fn only_the_first_transactions_of_a_large_change_compare_the_whole_prefix() {
+    let desk = Desk::new();
+    desk.sh("kv config set max-txn-ops 2");
+    let file: BTreeMap<_, _> = (0..60).map(|number| (format!("{number:02}"), "value")).collect();
+    save(&desk, &json!(file).to_string());
+
+    // Each comparison of the whole prefix names its end. So do three reads.
+    let requests = AtomicUsize::new(0);
+    let run = race_with(&desk, "--prune", "app0", |_| _ = requests.fetch_add(1, Ordering::SeqCst));
+    assert!(run.code == 0 && run.err.contains("need 30 transactions"), "{run:?}");
+    assert_eq!(requests.into_inner(), 8 + 3);
+
+    // A late edit of a key that is written already is still noticed, before any deletion.
+    desk.sh("kv put app/zz kept");
+    save(&desk, &json!(file).to_string().replace("value", "other"));
+    let run = race_with(&desk, "--prune", "app/59", |other| {
+        other.put("app/00", "theirs").unwrap();
+    });
+    assert!(run.code == 3 && run.err.contains("just changed app/00"), "{run:?}");
+    desk.expect("kv get app/zz", "kept\n");
+
+    // Without a race, the deletion may share its transaction with the last put.
+    let shorter: BTreeMap<_, _> = file.into_iter().take(59).collect();
+    save(&desk, &json!(shorter).to_string());
+    assert_eq!(race_with(&desk, "--prune", "app/59", |_| {}).code, 0);
+    desk.expect("kv list app/ --count-only", "59\n");
+}
+
+#[test]
 fn a_change_that_stops_halfway_was_announced_and_names_the_way_back() {
     let desk = desk();
     desk.sh("kv config set max-txn-ops 2");

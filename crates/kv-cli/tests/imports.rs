@@ -210,6 +210,19 @@ fn yaml_aliases_and_merges_are_resolved() {
 }
 
 #[test]
+fn a_long_name_is_not_copied_into_any_number_of_keys() {
+    let name = "k".repeat(4000);
+    let items = vec!["0"; 20_000].join(",");
+    for (format, text) in [
+        ("json", format!("{{\"{name}\": [{items}]}}")),
+        ("yaml", format!("? {name}\n: [{items}]\n")),
+        ("toml", format!("{name} = [{items}]\n")),
+    ] {
+        assert_rejected(&dry(&["-", "--format", format], text), "the keys expand to 76 MiB");
+    }
+}
+
+#[test]
 fn an_ambiguous_file_names_the_flag_that_resolves_it() {
     let consul = r#"{"key":"a","flags":0,"value":"MQ=="}"#;
     let etcd = r#"{"key":"YQ==","mod_revision":2,"value":"MQ=="}"#;

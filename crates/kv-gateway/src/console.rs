@@ -105,7 +105,7 @@ async fn read_call<N: Node>(
         _ => (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
     };
 
-    let upload = upload::read(etcd.calls(), body, None).await;
+    let upload = upload::read(etcd.calls(), body, etcd.buffers, None).await;
     if upload::needs_login_first(&upload)
         && let Err(error) = etcd.require_login().await
     {

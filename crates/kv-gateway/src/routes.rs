@@ -5,8 +5,11 @@ use std::time::Duration;
 use std::time::SystemTime;
 
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{
+    ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::{Method, Request, Response, StatusCode};
+use kv_node::memory::Buffers;
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
@@ -123,6 +126,7 @@ impl<N: Node> Routes<N> {
     pub(crate) fn for_connection(&self, caller: Caller, accepted: &Accepted) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = accepted.stream.is_encrypted();
+        etcd.buffers = Buffers::beside(accepted.others, etcd.calls().request_memory().node_bytes());
         etcd.is_in_reserve = accepted.stay.is_some();
         let origins = Arc::clone(&self.origins);
         let certified = accepted.certified.clone();
@@ -355,5 +359,11 @@ pub(crate) fn response(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     // A browser must not guess another type.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
+    // `doctor` reads the node's clock here. hyper's own date is cached, and never goes back, so it
+    // would show a clock that was ahead long after its correction.
+    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+        headers.insert(DATE, date);
+    }
     response
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use kv_node::memory::Buffers;
 use kv_node::request_memory::{
     Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL, UNRESERVED_UPLOAD_BYTES,
 };
@@ -118,6 +119,7 @@ pub(crate) fn needs_login_first(upload: &Upload) -> bool {
 pub(crate) async fn read<N: Node>(
     calls: &Calls<N>,
     body: Incoming,
+    buffers: Buffers,
     timeout: Option<Duration>,
 ) -> Upload {
     let max_bytes = calls.message_limit().json_bytes();
@@ -130,7 +132,7 @@ pub(crate) async fn read<N: Node>(
         }
         Incoming::Http1(mut body) => {
             let reservation = calls.request_memory().reserve(calls.login());
-            let upload = read_http1(&mut body, max_bytes, reservation, wait_limit).await;
+            let upload = read_http1(&mut body, max_bytes, buffers, reservation, wait_limit).await;
             if upload.is_err() {
                 Box::pin(skip_rest(body)).await;
             }
@@ -162,6 +164,7 @@ async fn read_http2(stream: StreamHandle, max_bytes: usize, wait_limit: WaitLimi
 async fn read_http1(
     body: &mut hyper::body::Incoming,
     max_bytes: usize,
+    buffers: Buffers,
     mut reservation: Reservation,
     mut wait_limit: WaitLimit,
 ) -> Upload {
@@ -183,7 +186,7 @@ async fn read_http1(
         // The socket is not read during this wait, so TCP holds the client back.
         let arrived_bytes = content.len() + data.len();
         let expected_bytes = size.expected_bytes(arrived_bytes)?;
-        if arrived_bytes >= UNRESERVED_UPLOAD_BYTES {
+        if arrived_bytes >= buffers.limit(UNRESERVED_UPLOAD_BYTES) {
             reserve(&mut reservation, arrived_bytes, expected_bytes, &mut wait_limit).await?;
         }
         content.extend_from_slice(&data);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use kv_gateway::HttpVersion;
 use kv_node::admission::{Admitted, Forwarded, admit_request};
 use kv_node::known_timeline::KnownTimeline;
+use kv_node::memory::Buffers;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
 use kv_node::request_memory::Login;
@@ -71,6 +72,8 @@ pub(crate) struct Connection {
     was_certified: bool,
     /// `None` for another node.
     pub(crate) permit: Option<Permit>,
+    /// The connection is in the [reserve](crate::reserve), and closes after its calls in flight.
+    pub(crate) is_leaving: bool,
     joins: Option<Arc<dyn JoinCheck>>,
     unix_millis: fn() -> u64,
 
@@ -78,6 +81,7 @@ pub(crate) struct Connection {
     peer: SocketAddr,
     reader: FrameReader,
     pub(crate) uploads: Uploads,
+    buffers: Buffers,
 
     /// The encoded output.
     unsent: Vec<u8>,
@@ -154,6 +158,10 @@ impl Connection {
         services: &Services,
         waker: Waker,
     ) -> Self {
+        // Other nodes have no permit, and are few.
+        let others = permit.as_ref().map_or(0, |permit| permit.others);
+        let buffers = Buffers::beside(others, services.request_memory.node_bytes());
+
         Self {
             id,
             caller,
@@ -162,10 +170,12 @@ impl Connection {
             joins: services.joins.clone(),
             unix_millis: services.unix_millis,
             permit,
+            is_leaving: false,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
-            uploads: Uploads::new(services.request_memory.clone(), waker),
+            uploads: Uploads::new(services.request_memory.clone(), buffers, waker),
+            buffers,
             unsent: Vec::new(),
             sent: 0,
             waiting: VecDeque::new(),
@@ -174,7 +184,7 @@ impl Connection {
             all_sent: 0,
             promised_bytes: 0,
             max_owed_bytes,
-            unread: Share::default(),
+            unread: Share::new(buffers),
             in_flight: 0,
             max_in_flight: 0,
             stage: Stage::New,
@@ -191,6 +201,19 @@ impl Connection {
 
     pub(crate) fn is_new(&self) -> bool {
         self.stage == Stage::New
+    }
+
+    /// Returns how long the connection may be idle, if it began in the reserve.
+    pub(crate) fn stay(&self) -> Option<Duration> {
+        self.permit.as_ref()?.stay
+    }
+
+    /// Returns whether the connection is open, and between two calls.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_new()
+            && self.in_flight == 0
+            && !self.has_unsent()
+            && !self.uploads.is_in_progress()
     }
 
     /// Reads the input. Adds valid requests to `incoming`, and rejects invalid ones immediately.
@@ -391,13 +414,22 @@ impl Connection {
                 admitted = admitted.map(denied_after_catching_up);
             }
 
+            // A new connection may get an ordinary place, so the client must not retry on this one.
+            if matches!(admitted, Ok(Admitted::Watch(WatchCall::Create(..))))
+                && self.permit.as_ref().is_some_and(|permit| !permit.may_watch)
+            {
+                self.is_leaving = true;
+                admitted = Err(RpcError::Busy);
+            }
+
             let is_in_flight = matches!(admitted, Ok(Admitted::Request(_) | Admitted::Forward(_)));
             if let Some(upload) = upload.filter(|_| is_in_flight) {
                 self.uploads.keep(upload);
             }
 
             match admitted {
-                Ok(Admitted::Request(request)) => {
+                Ok(Admitted::Request(mut request)) => {
+                    request.waiter.is_forwarded = !self.is_client();
                     self.in_flight += 1;
                     self.promised_bytes += request.waiter.max_reply_bytes;
                     incoming.requests.push(request);
@@ -546,7 +578,9 @@ impl Connection {
             && let Some(response) =
                 self.watch_responses.as_mut().and_then(|responses| responses.next())
         {
-            let WatchUpdate { id, header, reply, unfetched, .. } = response;
+            let WatchUpdate { id, header, reply, mut unfetched, .. } = response;
+            // From here on, the output counts as unread.
+            drop(unfetched.take_charge());
             let is_written = match &reply {
                 SharedReply::Events { events, continues } => {
                     self.write_events(id, header, events, *continues)
@@ -612,8 +646,14 @@ impl Connection {
     fn encode_waiting(&mut self) {
         // The rest is moved only after more than half was sent, so that the cost of moving stays
         // proportional to the bytes sent.
-        if self.sent >= KEPT_BUFFER_BYTES && self.sent >= self.unsent_bytes() {
-            self.unsent.drain(..self.sent);
+        let kept_bytes = self.buffers.limit(KEPT_BUFFER_BYTES);
+        if self.sent >= kept_bytes && self.sent >= self.unsent_bytes() {
+            if self.waiting.is_empty() {
+                // Only the unsent bytes are counted, so a stalled client must not keep the rest.
+                self.unsent = self.unsent[self.sent..].to_vec();
+            } else {
+                self.unsent.drain(..self.sent);
+            }
             self.sent = 0;
         }
 
@@ -712,7 +752,7 @@ impl Connection {
         }
 
         self.sent = 0;
-        if self.unsent.capacity() > KEPT_BUFFER_BYTES {
+        if self.unsent.capacity() > self.buffers.limit(KEPT_BUFFER_BYTES) {
             self.unsent = Vec::new();
         } else {
             self.unsent.clear();

@@ -5,9 +5,12 @@
 //!
 //! 1. No connection is closed for a newcomer. Instead, a host may fill only a [`share`] of the
 //!    reserve, which leaves places for the hosts that are more likely an operator's.
-//! 2. A client of HTTP is asked to leave after [`STAY`]. Its calls in progress are completed, so
-//!    the gateway refuses the gRPC streams that have no end.
-//! 3. The reserve is only a count, so any connection that closes frees a place in it.
+//! 2. No call is interrupted, so the gateway rejects the calls that have no end.
+//! 3. A client of HTTP is asked to leave after [`STAY`]. The native protocol cannot ask, so its
+//!    connection is closed between two calls: after that long, if it is idle or has a watch.
+//! 4. Half of the reserve serves native watches, which their client resumes. An operator needs them
+//!    to read history, and a contender for a lock would otherwise block its queue for good.
+//! 5. The reserve is only a count, so any connection that closes frees a place in it.
 
 use std::net::IpAddr;
 use std::time::Duration;

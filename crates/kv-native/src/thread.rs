@@ -157,6 +157,9 @@ pub(crate) struct ClientThread {
     drain_by: Option<Instant>,
     /// The time until which each new connection must have sent its hello, in order.
     hellos: VecDeque<(Instant, usize)>,
+    /// When to check whether a connection of the reserve has been idle, in order. Each has the
+    /// number of bytes that it had sent before.
+    stays: VecDeque<(Instant, usize, u64)>,
 }
 
 impl ClientThread {
@@ -204,6 +207,7 @@ impl ClientThread {
             accept_at: None,
             drain_by: None,
             hellos: VecDeque::new(),
+            stays: VecDeque::new(),
         })
     }
 
@@ -378,6 +382,7 @@ impl ClientThread {
         let timeouts = [
             is_stopping.then_some(Duration::from_millis(10)),
             self.hellos.front().map(|(by, _)| until(*by)),
+            self.stays.front().map(|(at, ..)| until(*at)),
             self.delayed.front().map(|(at, _)| until(*at)),
             self.accept_at.map(until),
             self.drain_by.map(|_| FIRST_BYTES_POLL_INTERVAL),
@@ -409,6 +414,7 @@ impl ClientThread {
             self.accept_all();
         }
         self.close_silent();
+        self.close_idle_in_reserve();
     }
 
     fn close_silent(&mut self) {
@@ -422,6 +428,27 @@ impl ClientThread {
                 self.close(id);
             }
         }
+    }
+
+    fn close_idle_in_reserve(&mut self) {
+        let is_due = |(at, ..): &mut (Instant, usize, u64)| *at <= Instant::now();
+        while let Some((_, id, sent_before)) = self.stays.pop_front_if(is_due) {
+            let Some(connection) = self.connections.get_mut(&id) else { continue };
+            connection.is_leaving |= connection.has_watches();
+            let is_unused = connection.all_sent == sent_before;
+            if connection.is_idle() && (is_unused || connection.is_leaving) {
+                self.dismiss(id);
+            } else {
+                self.stays.push_back((Instant::now() + reserve::STAY, id, connection.all_sent));
+            }
+        }
+    }
+
+    /// Closes an idle connection, and tells its client that a request on the way is safe to retry.
+    fn dismiss(&mut self, id: usize) {
+        let Some(mut connection) = self.remove(id) else { return };
+        connection.finish();
+        connection.send();
     }
 
     fn accept_all(&mut self) {
@@ -480,7 +507,9 @@ impl ClientThread {
         }
 
         self.warn(&format_args!("client {peer} uses the reserve for operators: {why}"));
-        Some(permits.take(peer.ip(), Some(reserve::STAY)))
+        let mut permit = permits.take(peer.ip(), Some(reserve::STAY));
+        permit.may_watch = excess < self.bounds.reserved_connections / 2;
+        Some(permit)
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {
@@ -544,6 +573,9 @@ impl ClientThread {
         let waker = self.mailboxes.waker_for(id);
         let connection =
             Connection::new(id, caller, opened, max_owed_bytes, counters, &self.services, waker);
+        if let Some(stay) = connection.stay() {
+            self.stays.push_back((Instant::now() + stay, id, 0));
+        }
         self.connections.insert(id, connection);
 
         if matches!(caller, Caller::Client(..)) {
@@ -777,6 +809,8 @@ impl ClientThread {
                 self.close(id);
             } else if !has_space {
                 self.close_for_responses(id);
+            } else if connection.is_leaving && connection.is_idle() {
+                self.dismiss(id);
             } else if connection.can_resume() {
                 self.readable.push(id);
             }

@@ -1,13 +1,14 @@
 //! [`Unread`]: the native connections' part of the memory of unread responses.
 //!
-//! Only connections with more than [`FREE_HELD_BYTES`] count. Large reads wait while the memory is
-//! used up, so these connections must keep reading, or be closed.
+//! Only connections with more than [`FREE_HELD_BYTES`] count, or fewer with narrow [`Buffers`].
+//! Large responses wait while the memory is used up, so these connections must keep reading, or be
+//! closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_node::memory::{Charge, ResponseMemory};
+use kv_node::memory::{Buffers, Charge, ResponseMemory};
 use kv_node::settings::SettingsInForce;
 use kv_proto::{LimitKind, RpcError, Setting};
 
@@ -32,11 +33,18 @@ pub(crate) struct Unread {
 }
 
 /// One connection's part of the sum.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Share {
+    free_bytes: usize,
     bytes: usize,
     /// The bytes that the connection had sent at the last check, if it has counted since.
     sent_at_check: Option<u64>,
+}
+
+impl Share {
+    pub(crate) fn new(buffers: Buffers) -> Self {
+        Self { free_bytes: buffers.limit(FREE_HELD_BYTES), bytes: 0, sent_at_check: None }
+    }
 }
 
 impl Unread {
@@ -56,7 +64,7 @@ impl Unread {
 
     /// Notes how much a connection has not read. Returns false if it must be closed immediately.
     pub(crate) fn update(&mut self, share: &mut Share, unread_bytes: usize) -> bool {
-        let after = if unread_bytes > FREE_HELD_BYTES { unread_bytes } else { 0 };
+        let after = if unread_bytes > share.free_bytes { unread_bytes } else { 0 };
         let before = std::mem::replace(&mut share.bytes, after);
         if after == before {
             return true;
@@ -73,8 +81,8 @@ impl Unread {
         }
         self.check_at.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
 
-        // Large reads alone stay below this. But writes that return pairs, and piles of small
-        // responses, have not waited for memory.
+        // Large responses alone stay below this. But piles of small ones, and those from the
+        // leader, have not waited for memory.
         let max_bytes = self.limit_bytes().saturating_mul(2).saturating_add(OVERSHOOT_BYTES);
         after < before || all_bytes as u64 <= max_bytes
     }

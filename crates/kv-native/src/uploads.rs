@@ -1,12 +1,14 @@
 //! [`Uploads`]: one native connection's part of the [`RequestMemory`].
 //!
-//! The first [`FREE_HELD_BYTES`] of a frame are free. The connection is read further only as far
-//! as the frame has memory, so TCP holds the client back while a request waits.
+//! The first [`FREE_HELD_BYTES`] of a frame are free, or fewer with narrow [`Buffers`]. The
+//! connection is read further only as far as the frame has memory, so TCP holds the client back
+//! while a request waits.
 
 use std::io::{self, Read};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
+use kv_node::memory::Buffers;
 use kv_node::request_memory::{Exhausted, Login, RequestMemory, Reservation, max_wait};
 use kv_proto::{HEADER_BYTES, RpcError};
 use wire::codec;
@@ -17,6 +19,7 @@ use crate::bounds::FREE_HELD_BYTES;
 #[derive(Debug)]
 pub(crate) struct Uploads {
     memory: RequestMemory,
+    buffers: Buffers,
     /// Makes the thread read this connection again.
     waker: Waker,
     /// The large request that is arriving.
@@ -48,9 +51,10 @@ pub(crate) enum Permission {
 }
 
 impl Uploads {
-    pub(crate) fn new(memory: RequestMemory, waker: Waker) -> Self {
+    pub(crate) fn new(memory: RequestMemory, buffers: Buffers, waker: Waker) -> Self {
         Self {
             memory,
+            buffers,
             waker,
             arriving: None,
             in_flight: Vec::new(),
@@ -67,7 +71,7 @@ impl Uploads {
         login: impl FnOnce() -> Login,
     ) -> Result<Permission, RpcError> {
         let reserved_bytes = self.arriving.as_ref().map_or(0, |it| it.reservation.bytes());
-        let is_full = reader.unread().len() >= FREE_HELD_BYTES.max(HEADER_BYTES + reserved_bytes);
+        let is_full = reader.unread().len() >= self.free_bytes().max(HEADER_BYTES + reserved_bytes);
         let Some((body_bytes, arrived)) = reader.partial_body().filter(|_| is_full) else {
             return Ok(Permission::Granted);
         };
@@ -113,9 +117,19 @@ impl Uploads {
             return self.skip(stream);
         }
 
-        let count = reader.fill(stream)?;
+        // The reader enlarges a buffer that a read has filled.
+        let count = if self.buffers == Buffers::Narrow && self.arriving.is_none() {
+            let space = self.free_bytes().saturating_sub(reader.unread().len()).max(1);
+            reader.fill(&mut stream.take(space as u64))?
+        } else {
+            reader.fill(stream)?
+        };
         self.received_bytes += count as u64;
         Ok(count)
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.buffers.limit(FREE_HELD_BYTES)
     }
 
     #[cold]
@@ -136,8 +150,8 @@ impl Uploads {
     /// Frees the buffer of a large frame that `reader` has returned.
     pub(crate) fn trim(&self, reader: &mut FrameReader) {
         let is_idle = self.arriving.is_none() && !reader.has_partial();
-        if is_idle && reader.held_bytes() > FREE_HELD_BYTES {
-            reader.resize_buffer(FREE_HELD_BYTES);
+        if is_idle && reader.held_bytes() > self.free_bytes() {
+            reader.resize_buffer(self.free_bytes());
         }
     }
 

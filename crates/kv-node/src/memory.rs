@@ -1,30 +1,58 @@
 //! [`ResponseMemory`]: the memory of responses in transit, and of large ones that are unread.
 //!
-//! This only counts. The node enforces the limit where it knows the size of a response before it
-//! loads the values: a large read waits there until memory is free. To end the wait, code that
-//! holds memory for a client that does not read gives it up while the memory is
+//! Whatever a client makes a node hold is charged to a budget that follows the node's memory, or
+//! fits the [`Buffers`] of its connection, whose number follows that memory too.
+//! `docs/internals/design/budgets.md` lists the budgets. This one is `max-answer-memory`.
+//!
+//! This only counts. Whoever is about to create a large response waits until there is
+//! [space](ResponseMemory::has_space): a read, the response to a write, or an event. To end the
+//! wait, code that holds memory for a client that does not read gives it up while the memory is
 //! [contended](ResponseMemory::is_contended).
 //!
 //! A list needs the memory of one page, which is at most 4 MiB or one value. A revision of any size
 //! needs 1 MiB and one event for each watch that receives it.
-//!
-//! # What `max-answer-memory` does not cover
-//!
-//! - Unread watch events take up to 16 MiB for all clients together, plus 4 KiB and one response
-//!   for each client.
-//! - Each connection or stream has about 64 KiB of buffers.
-//! - Open HTTP/2 streams and their send buffers have a separate budget of the same size. Above it,
-//!   calls and watches fail if their connection holds more than 4 MiB. Connections without a login
-//!   share another quarter of that budget, and each may always hold 64 KiB.
-//! - A response that is built as a whole counts only once it is complete.
-//! - Writes that return previous values do not wait. Native connections are closed if their unread
-//!   responses exceed twice the limit.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 /// A response of up to this size is small: it never waits for other clients to read theirs.
 pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
+
+/// The time between two checks for free memory during a wait.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A node affords one connection with wide buffers for this much of its memory.
+const MEMORY_PER_WIDE_CONNECTION_BYTES: u64 = 1 << 20;
+
+/// How much a connection may buffer in each direction without asking a budget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Buffers {
+    /// 64 to 128 KiB, so that ordinary requests and responses never wait.
+    #[default]
+    Wide,
+    /// [`NARROW_BUFFER_BYTES`]. Larger messages take more round trips and system calls.
+    Narrow,
+}
+
+pub const NARROW_BUFFER_BYTES: usize = 8 << 10;
+
+impl Buffers {
+    /// Returns the buffers of a new connection beside this number of others. It keeps them, because
+    /// a window that a client has been granted cannot be taken back.
+    pub fn beside(connections: usize, node_bytes: Option<u64>) -> Self {
+        let affordable = node_bytes.unwrap_or(u64::MAX) / MEMORY_PER_WIDE_CONNECTION_BYTES;
+        if (connections as u64) < affordable { Self::Wide } else { Self::Narrow }
+    }
+
+    /// Returns the size of a buffer that has `wide_bytes` if the node can afford that.
+    pub fn limit(self, wide_bytes: usize) -> usize {
+        match self {
+            Self::Wide => wide_bytes,
+            Self::Narrow => wide_bytes.min(NARROW_BUFFER_BYTES),
+        }
+    }
+}
 
 /// The count and its limit. Clones share them, on any thread.
 #[derive(Clone, Debug)]
@@ -35,7 +63,7 @@ struct Counts {
     used_bytes: AtomicUsize,
     transit_bytes: AtomicUsize,
     limit_bytes: AtomicUsize,
-    has_waiting_reads: AtomicBool,
+    waiting_queues: AtomicUsize,
 }
 
 /// Bytes that count as used until this is dropped.
@@ -54,13 +82,18 @@ pub struct InTransit {
     bytes: usize,
 }
 
+/// Shows that somebody waits for memory, until this is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct Waiting(ResponseMemory);
+
 impl Default for ResponseMemory {
     fn default() -> Self {
         Self(Arc::new(Counts {
             used_bytes: AtomicUsize::new(0),
             transit_bytes: AtomicUsize::new(0),
             limit_bytes: AtomicUsize::new(usize::MAX),
-            has_waiting_reads: AtomicBool::new(false),
+            waiting_queues: AtomicUsize::new(0),
         }))
     }
 }
@@ -94,8 +127,23 @@ impl ResponseMemory {
         self.0.limit_bytes.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
-    pub(crate) fn set_waiting(&self, has_waiting_reads: bool) {
-        self.0.has_waiting_reads.store(has_waiting_reads, Ordering::Relaxed);
+    /// Returns whether another large response may be created. So the limit is exceeded by at most
+    /// one response of each kind.
+    pub fn has_space(&self) -> bool {
+        // A response counts as unread before it stops counting as in transit.
+        self.transit_bytes() + self.used_bytes() < self.limit_bytes().max(1)
+    }
+
+    pub fn wait(&self) -> Waiting {
+        self.0.waiting_queues.fetch_add(1, Ordering::Relaxed);
+        Waiting(self.clone())
+    }
+
+    /// Begins or ends the wait of a queue.
+    pub(crate) fn set_waiting(&self, waiting: &mut Option<Waiting>, is_waiting: bool) {
+        if waiting.is_some() != is_waiting {
+            *waiting = is_waiting.then(|| self.wait());
+        }
     }
 
     /// Returns whether more than half of the memory is free.
@@ -108,9 +156,9 @@ impl ResponseMemory {
         self.used_bytes().saturating_add(bytes) < self.limit_bytes() / 2
     }
 
-    /// Returns whether reads are waiting because of unread responses, and not merely for the disk.
+    /// Returns whether anybody waits because of unread responses, and not merely for the disk.
     pub fn is_contended(&self) -> bool {
-        self.0.has_waiting_reads.load(Ordering::Relaxed) && !self.is_plentiful()
+        self.0.waiting_queues.load(Ordering::Relaxed) > 0 && !self.is_plentiful()
     }
 }
 
@@ -129,6 +177,12 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.0.waiting_queues.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -71,13 +71,13 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies these entries, and adds the replies for `waiters`, which are in the order of the
-    /// indexes.
+    /// Applies these entries. Calls `respond` immediately after each entry of one of the `waiters`,
+    /// which are in the order of the indexes.
     pub(crate) fn apply(
         &mut self,
         entries: &Entries,
         waiters: &[(Index, RequestId)],
-        replies: &mut Vec<Reply>,
+        mut respond: impl FnMut(Reply, &Self),
     ) -> Result<(), StoreError> {
         let mut waiters = waiters.iter().peekable();
         for entries in entries.chunks(AHEAD) {
@@ -87,7 +87,9 @@ impl StateMachine {
             for entry in entries {
                 let waiter = waiters.next_if(|(index, _)| *index == entry.at.index);
                 let waiter = waiter.map(|(_, request_id)| *request_id);
-                replies.extend(self.apply_one(entry, waiter)?);
+                if let Some(reply) = self.apply_one(entry, waiter)? {
+                    respond(reply, self);
+                }
 
                 let (_, digest) = self.store.digest();
                 self.digest_history.note(digest);
@@ -160,7 +162,7 @@ impl StateMachine {
                 write = Write::Lease(LeaseCommand::Renew { ids: ids.clone() });
                 Need::Write(&write)
             }
-            Q::Denied(Denied::Command(bytes)) => {
+            Q::Denied(Denied::Command(bytes)) | Q::Screen(bytes) | Q::Screened(bytes) => {
                 command =
                     LogCommand::decode(bytes).map_err(|it| RpcError::malformed(it.to_string()))?;
                 Need::Command(&command)

@@ -44,6 +44,7 @@ impl Node {
             settings: [(Setting::CacheSize, 32 << 20)].into_iter().collect(),
             searcher: Box::new(move |search| _ = sender.send(search)),
             history_readers: 2,
+            memory: kv_node::memory::ResponseMemory::default(),
         };
         let (hub, reader) = WatchRunner::new(&store, options, &Parker::new(), Time::ZERO).unwrap();
         hub.exhaust_shared_memory();

@@ -2,7 +2,7 @@
 //!
 //! An operator sets [rules](QuotaRule). Every node counts the usage of the prefixes that they
 //! limit, and the leader replicates the [state](PrefixState) of each prefix that reaches a limit.
-//! Only that state decides whether a write is rejected.
+//! Only that state decides the result of an entry in the log.
 
 use std::fmt;
 
@@ -89,9 +89,9 @@ pub enum Fullness {
     Open,
     /// At the limit: new keys are rejected.
     Full,
-    /// At 1.25 times the limit: a value may grow only in small steps.
+    /// A quarter beyond that: the growth of each value is limited.
     Overfull,
-    /// At 1.5 times the limit: a value may take only one more small step.
+    /// A half beyond that: small steps of a value are limited too.
     Sealed,
 }
 

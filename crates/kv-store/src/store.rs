@@ -98,7 +98,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) alarms: Alarms,
     pub(crate) member_records: Arc<MemberRecords>,
     pub(crate) standby: Option<Standby>,
-    pub(crate) quotas: QuotaTable,
+    pub(crate) quotas: Arc<QuotaTable>,
 }
 
 impl ReplicatedState {
@@ -115,7 +115,7 @@ impl ReplicatedState {
             alarms: Alarms::default(),
             member_records: Arc::default(),
             standby: None,
-            quotas: QuotaTable::default(),
+            quotas: Arc::default(),
         }
     }
 }
@@ -416,7 +416,7 @@ impl Store {
             return Err(file.damaged("its standby table is invalid"));
         }
 
-        let quotas = QuotaTable::decode(self.tables.get(QUOTAS));
+        let quotas = QuotaTable::decode(self.tables.get(QUOTAS)).map(Arc::new);
         self.replicated.quotas = quotas.ok_or_else(|| file.damaged("its quotas are invalid"))?;
         self.local.usage.follow_rules(&self.replicated.quotas);
 

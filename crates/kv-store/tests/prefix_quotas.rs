@@ -37,6 +37,7 @@ fn change(fed: &mut Fed, command: QuotaCommand) {
 
 /// Does the work of a leader, and returns the number of commands that it took.
 fn settle(fed: &mut Fed) -> usize {
+    fed.store.count_usage(0);
     while fed.store.is_deleting() || fed.store.is_counting_usage() {
         fed.store.sweep(usize::MAX).unwrap();
         fed.store.count_usage(usize::MAX);
@@ -55,6 +56,19 @@ fn settle(fed: &mut Fed) -> usize {
 fn put(fed: &mut Fed, key: &str, size_bytes: usize) -> Result<(), RpcError> {
     let value = vec![0; size_bytes - key.len() - OVERHEAD_BYTES];
     fed.try_put(Put::new(key.as_bytes(), &value)).map(drop)
+}
+
+/// As [`put`], through a leader.
+fn propose(fed: &mut Fed, key: &str, size_bytes: usize) -> Result<(), RpcError> {
+    let value = vec![0; size_bytes - key.len() - OVERHEAD_BYTES];
+    let command = enclose(&Write::Command(Command::Put(Put::new(key.as_bytes(), &value))), None);
+    if fed.store.quotas().may_reject(&command) {
+        fed.store.screen(&command)?;
+    }
+
+    fed.apply_bytes(&command).result.expect("no other write is in flight");
+    settle(fed);
+    Ok(())
 }
 
 fn write(fed: &mut Fed, write: &Write<'_>, id: Option<WriteId>) -> Result<(), RpcError> {
@@ -78,29 +92,142 @@ fn a_prefix_closes_in_steps_and_affects_no_other() {
     assert_eq!(settle(&mut fed), 1);
     assert_eq!(put(&mut fed, "/a/new", 100), full);
     assert_eq!(fed.store.stats().live_keys, 3, "the rejected key is not in the index");
-    put(&mut fed, "/a/large", 9200).unwrap();
+    propose(&mut fed, "/a/large", 9200).unwrap();
 
-    settle(&mut fed);
+    // A pair may double, or grow in small steps.
     assert_eq!(state(&fed, "/a/").fullness, Fullness::Overfull);
-    assert_eq!(put(&mut fed, "/a/large", 9713), full);
+    assert_eq!(propose(&mut fed, "/a/medium", 6001), full);
+    assert_eq!(propose(&mut fed, "/a/small", 813), full);
     for step in 1..=5 {
-        put(&mut fed, "/a/large", 9200 + 512 * step).unwrap();
+        propose(&mut fed, "/a/small", 300 + 512 * step).unwrap();
     }
 
-    // Each pair may take one last step, which is at most a third of its size.
-    settle(&mut fed);
+    // One pair has used up its allowance, and that costs the others nothing.
     assert_eq!(state(&fed, "/a/").fullness, Fullness::Sealed);
-    assert_eq!(put(&mut fed, "/a/medium", 3513), full);
-    assert_eq!(put(&mut fed, "/a/small", 401), full);
-    put(&mut fed, "/a/small", 400).unwrap();
-    assert_eq!(put(&mut fed, "/a/small", 401), full);
-    put(&mut fed, "/a/small", 400).unwrap();
-    put(&mut fed, "/a/small", 399).unwrap();
+    assert_eq!(propose(&mut fed, "/a/small", 2861), full);
+    propose(&mut fed, "/a/small", 2860).unwrap();
+    for size_bytes in [3001, 3000, 3002, 5000, 6000] {
+        propose(&mut fed, "/a/medium", size_bytes).unwrap();
+    }
+    assert_eq!(propose(&mut fed, "/a/medium", 6001), full);
 
     for key in ["/b/new", "/new", "new"] {
-        put(&mut fed, key, 100).unwrap();
+        propose(&mut fed, key, 100).unwrap();
     }
     assert!(fed.store.alarms().is_empty());
+}
+
+#[test]
+fn growth_is_measured_from_the_usage_that_a_limit_has_found() {
+    let mut fed = limited([]);
+    put(&mut fed, "a", 8000).unwrap();
+    put(&mut fed, "b", 8000).unwrap();
+
+    for (limit, size_bytes) in [(1000, 12_000), (900, 17_000)] {
+        change(&mut fed, QuotaCommand::Set(QuotaRule::new("", Some(limit), None)));
+        settle(&mut fed);
+        propose(&mut fed, "a", size_bytes - 1).unwrap();
+        assert_eq!(state(&fed, "").fullness, Fullness::Full);
+        propose(&mut fed, "a", size_bytes).unwrap();
+        assert_eq!(state(&fed, "").fullness, Fullness::Overfull);
+    }
+
+    // What was deleted does not come back as growth.
+    fed.delete("a", "");
+    assert_eq!(state(&fed, "").fullness, Fullness::Full);
+    propose(&mut fed, "b", 10_000).unwrap();
+    assert_eq!(state(&fed, "").fullness, Fullness::Overfull);
+}
+
+#[test]
+fn the_log_stops_writes_that_evade_the_leader() {
+    let mut fed = limited([QuotaRule::new("", Some(1000), None)]);
+    let full = Err(QuotaUnit::Bytes.reached(b"", 1000));
+    propose(&mut fed, "a", 1000).unwrap();
+
+    // One burst, however large, takes only one step.
+    for size_bytes in [2000, 6000, 20_000] {
+        put(&mut fed, "a", size_bytes).unwrap();
+    }
+    assert_eq!(settle(&mut fed), 1);
+    assert_eq!(put(&mut fed, "a", 20_513), full);
+
+    let last = (20_500..100_000).step_by(500).find(|size_bytes| {
+        settle(&mut fed);
+        put(&mut fed, "a", *size_bytes).is_err()
+    });
+    assert_eq!(last, Some(61_000));
+}
+
+/// Every release has logged this step, so its rule must never change.
+#[test]
+fn a_prefix_that_the_log_has_sealed_allows_one_step_until_a_leader_lifts_that() {
+    let mut fed = limited([]);
+    let full = Err(QuotaUnit::Bytes.reached(b"", 100));
+    put(&mut fed, "small", 300).unwrap();
+    put(&mut fed, "medium", 3000).unwrap();
+    change(&mut fed, QuotaCommand::Set(QuotaRule::new("", Some(100), None)));
+    let sealed = PrefixState::new(Fullness::Sealed, false, false);
+    issue(&mut fed, &ClusterCommand::PrefixStates(vec![(Vec::new(), sealed)]));
+
+    assert_eq!(put(&mut fed, "medium", 3513), full);
+    assert_eq!(put(&mut fed, "small", 401), full);
+    put(&mut fed, "small", 400).unwrap();
+    assert_eq!(put(&mut fed, "small", 401), full);
+    put(&mut fed, "small", 400).unwrap();
+    put(&mut fed, "small", 399).unwrap();
+
+    assert_eq!(settle(&mut fed), 1);
+    put(&mut fed, "small", 1000).unwrap();
+}
+
+#[test]
+fn the_leader_rejects_only_what_the_log_would() {
+    let mut fed = limited([QuotaRule::new("a/", None, Some(1))]);
+    let creates = |key, guard| {
+        let nested = Transaction::new([Compare::missing(guard)], [Put::new(key, b"").into()]);
+        Write::Transaction(Transaction::new([], [nested.into()]))
+    };
+    let id = Some(WriteId::new(1, 1, 1, 1000));
+    let duplicate = enclose(&Write::Command(Command::Put(Put::new(b"a/1", b""))), id);
+    fed.apply_bytes(&duplicate).result.unwrap();
+    fed.put("a/2", "");
+    settle(&mut fed);
+    fed.delete("a/1", "");
+
+    let rejected = enclose(&creates(b"a/3", b"a/3"), None);
+    assert!(fed.store.quotas().may_reject(&rejected));
+    assert_eq!(fed.store.screen(&rejected), Err(QuotaUnit::Keys.reached(b"a/", 1)));
+
+    assert_eq!(fed.store.screen(&enclose(&creates(b"a/3", b"a/2"), None)), Ok(()));
+    assert_eq!(fed.store.screen(&duplicate), Ok(()), "it was applied");
+    assert!(!fed.store.quotas().may_reject(&enclose(&creates(b"b", b"b"), None)));
+}
+
+#[test]
+fn prefixes_with_small_keys_close_before_the_memory_runs_out() {
+    const MEMORY_BYTES: u64 = 200_000;
+    let by_size = QuotaRule::new("/", Some(1 << 20), None).per_child();
+    let mut fed = limited([by_size, QuotaRule::new("/b/", None, Some(1 << 20))]);
+    fed.store.limit_memory(1, MEMORY_BYTES);
+
+    let created = ["/a/", "/b/"].map(|prefix| {
+        let create =
+            |number| Some((number, propose(&mut fed, &format!("{prefix}{number}"), 60).err()?));
+        let (created, error) = (0..2000).find_map(create).expect("a rejection");
+        assert!(error.to_string().contains("its quota of the memory"), "{error}");
+        created
+    });
+    // A key takes 120 bytes, and each prefix gets four fifths of what is left.
+    assert!((1320..1350).contains(&created[0]) && (250..290).contains(&created[1]), "{created:?}");
+
+    propose(&mut fed, "/a/0", 100).unwrap();
+    propose(&mut fed, "/small/key", 100).unwrap();
+    assert_eq!(fed.store.due_alarm(u64::MAX, 1, AlarmClearing::Manual), None);
+
+    fed.delete("/a/", "/a0");
+    settle(&mut fed);
+    propose(&mut fed, "/b/new", 100).unwrap();
 }
 
 #[test]

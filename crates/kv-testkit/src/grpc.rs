@@ -1,5 +1,6 @@
 //! [`Client`]: a blocking client of etcd's gRPC API. It has one connection, and never retries.
 
+use std::future::poll_fn;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -178,6 +179,17 @@ impl Stream<'_> {
     pub fn send_bytes(&mut self, bytes: Bytes) {
         // If the server has ended the stream, its status says why.
         let _ = self.sender.send_data(bytes, false);
+    }
+
+    /// Sends bytes as a proxy without a buffer does: it returns only when the stream's window has
+    /// taken them, or the server has ended the stream.
+    pub fn forward(&mut self, mut bytes: Bytes) {
+        while !bytes.is_empty() {
+            self.sender.reserve_capacity(bytes.len());
+            let capacity = poll_fn(|context| self.sender.poll_capacity(context));
+            let Some(Ok(count)) = self.runtime.block_on(capacity) else { return };
+            self.send_bytes(bytes.split_to(count.min(bytes.len())));
+        }
     }
 
     /// Tells the server that there are no more requests.

@@ -95,8 +95,11 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
+{{/* A number from a file is a float, which would be printed with an exponent. */}}
 {{- define "quorate.image" -}}
-{{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $tag := .Values.image.tag -}}
+{{- if or (kindIs "float64" $tag) (kindIs "int64" $tag) }}{{ $tag = int64 $tag | toString }}{{ end -}}
+{{ printf "%s:%s" .Values.image.repository ($tag | default .Chart.AppVersion) | quote }}
 {{- end -}}
 
 {{/* The fields that all pods share, indented for a pod template. */}}

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { argv, stdout } from "node:process";
 
-import { Etcd3, EtcdLockFailedError } from "etcd3";
+import { Etcd3, EtcdLockFailedError, isRecoverableError } from "etcd3";
 
 const client = new Etcd3({ hosts: argv.slice(2) });
 
@@ -49,6 +49,15 @@ async function checkElections() {
   }
 }
 
+// The client would retry a recoverable error, and then open its circuit breaker for the host.
+async function checkQuota() {
+  await assert.rejects(client.put("full/new").value("").exec(), (error) => {
+    assert.match(error.message, /has reached its quota/);
+    return !isRecoverableError(error);
+  });
+  await client.put("full/only").value("updated");
+}
+
 async function printEvents() {
   const watcher = await client.watch().key("signal").create();
   watcher.on("put", (pair) => stdout.write(`event: ${pair.value}\n`));
@@ -59,4 +68,5 @@ await checkTransactions();
 await checkLeases();
 await checkLocks();
 await checkElections();
+await checkQuota();
 await printEvents();

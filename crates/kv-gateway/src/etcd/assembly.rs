@@ -1,17 +1,26 @@
 //! [`Assembly`]: stops a response that is built as a whole before it outgrows the node.
 //!
-//! etcd does not limit such a response, so the only limit is the memory that the node has free.
+//! etcd does not limit such a response, so the only limit is the memory that the node has free. It
+//! is the one thing that may take the unused parts of the other budgets, and therefore yields when
+//! other clients use them.
 
 use kv_proto::{KeyValue, RpcError};
 
 use crate::calls::Calls;
 use crate::node::Node;
 
+/// A response of up to this size is always built. It exceeds the largest value.
+const MODEST_BYTES: u64 = 18 << 20;
+
+/// The memory for the responses of other clients, and for what the allocator keeps of them.
+const MARGIN_BYTES: u64 = 64 << 20;
+
 /// The size of a response so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assembly {
     bytes: u64,
     max_bytes: u64,
+    node_bytes: u64,
 }
 
 impl Assembly {
@@ -19,8 +28,10 @@ impl Assembly {
         // The response has two forms: the pairs and their protobuf. With the pages in transit, the
         // peak is about 2.5 times the size. A third form would not fit even after the pairs are
         // freed, because the allocator may keep their memory for seconds.
-        let max_bytes = calls.request_memory().free_bytes() / 8 * 3;
-        Self { bytes: 0, max_bytes }
+        let free_bytes = calls.request_memory().free_bytes().saturating_sub(MARGIN_BYTES);
+        let max_bytes = MODEST_BYTES.max(free_bytes / 8 * 3);
+        let node_bytes = calls.request_memory().node_bytes().unwrap_or(u64::MAX);
+        Self { bytes: 0, max_bytes, node_bytes }
     }
 
     pub(super) fn add_pairs(&mut self, pairs: &[KeyValue]) -> Result<(), RpcError> {
@@ -28,11 +39,15 @@ impl Assembly {
         self.add(size_of_val(pairs) + content_bytes)
     }
 
-    /// Fails with [`RpcError::InvalidArgument`] beyond the limit.
+    /// Fails with [`RpcError::InvalidArgument`] beyond the limit, and with [`RpcError::Busy`] if
+    /// other clients hold the memory for now.
     pub(super) fn add(&mut self, bytes: usize) -> Result<(), RpcError> {
         self.bytes += bytes as u64;
         if self.bytes <= self.max_bytes {
-            return Ok(());
+            // The heap has the first form already.
+            let peak_bytes = allocator::live_bytes().unwrap_or(0) + self.bytes + MARGIN_BYTES;
+            let fits = self.bytes <= MODEST_BYTES || peak_bytes <= self.node_bytes;
+            return if fits { Ok(()) } else { Err(RpcError::Busy) };
         }
 
         Err(RpcError::invalid(format!(

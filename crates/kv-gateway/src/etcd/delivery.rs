@@ -6,20 +6,20 @@
 use std::time::Duration;
 
 use hyper::body::Bytes;
-use kv_node::memory::{Charge, ResponseMemory};
+use kv_node::memory::{Charge, POLL_INTERVAL, ResponseMemory};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::format::Format;
 use super::grpc::PREFIX_BYTES;
+use super::server::Etcd;
 use super::status::{Code, Result, Status};
 use super::stream::Responder;
 use super::to_json::Conversion;
+use crate::node::Node;
 
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;
-
-/// The maximum size of a piece of a list that is sent in place of a slice.
-const MAX_UNCOPIED_BYTES: usize = 2 * SLICE_BYTES;
 
 /// A longer message is freed on another thread: this one serves other clients.
 const HUGE_BYTES: usize = 1 << 20;
@@ -43,9 +43,33 @@ const STALLED: Status = Status::new(
 pub(super) struct PacedSender<'a> {
     pub(super) responder: &'a Responder,
     pub(super) memory: &'a ResponseMemory,
+    memory_queue: &'a Mutex<()>,
+    slice_bytes: usize,
+}
+
+impl<N: Node> Etcd<N> {
+    pub(super) fn paced<'a>(&'a self, responder: &'a Responder) -> PacedSender<'a> {
+        PacedSender {
+            responder,
+            memory: &self.shared.memory,
+            memory_queue: &self.shared.memory_queue,
+            slice_bytes: self.buffers.limit(SLICE_BYTES),
+        }
+    }
 }
 
 impl PacedSender<'_> {
+    /// Waits for memory, in order of arrival. The caller must hold none meanwhile.
+    pub(super) async fn acquire(self, bytes: usize) -> Charge {
+        let _turn = self.memory_queue.lock().await;
+        let mut waiting = None;
+        while !self.memory.has_space() {
+            waiting.get_or_insert_with(|| self.memory.wait());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.memory.charge(bytes)
+    }
+
     /// Sends encoded messages, which `charge` counts.
     pub(super) async fn message(self, message: Bytes, mut charge: Charge) -> Result<()> {
         let mut contended = Duration::ZERO;
@@ -113,14 +137,14 @@ impl PacedSender<'_> {
 
     /// Sends the first slice of `bytes`, and returns its length.
     pub(super) async fn slice(self, bytes: &[u8]) -> Result<usize> {
-        let slice = &bytes[..bytes.len().min(SLICE_BYTES)];
+        let slice = &bytes[..bytes.len().min(self.slice_bytes)];
         self.responder.send_encoded(Bytes::copy_from_slice(slice)).await?;
         Ok(slice.len())
     }
 
     /// Like [`slice`](Self::slice), from `offset`. A short piece is sent as it is.
     pub(super) async fn send_piece(self, piece: &Bytes, offset: usize) -> Result<usize> {
-        if piece.len() > MAX_UNCOPIED_BYTES {
+        if piece.len() > 2 * self.slice_bytes {
             return self.slice(&piece[offset..]).await;
         }
         self.responder.send_encoded(piece.slice(offset..)).await?;

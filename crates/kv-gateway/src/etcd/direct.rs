@@ -105,6 +105,10 @@ impl<N: Node> Continuation for Pending<N> {
 
     fn finish(self, mut first: FirstAttempt) {
         let etcd = &self.etcd;
+        if etcd.lacks_memory_for(&first.result) {
+            return self.start_over(first);
+        }
+
         let (header, message): (_, Bytes) = match first.result {
             Ok((header, RpcReply::Put(reply))) => {
                 (header, grpc::encode(&etcd.put_response(&header, reply)))

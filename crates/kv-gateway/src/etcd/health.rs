@@ -18,10 +18,10 @@ impl<N: Node> Etcd<N> {
             return Err(Status::new(Code::NotFound, "unknown service"));
         }
 
-        // A node without a leader serves no requests, and one without its state no watches.
-        let serves = self.calls.has_leader().await
-            && self.node.report().await.is_ok_and(|report| !report.store.is_incomplete);
-        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+        // As in etcd, this is the check of `/livez`, and needs no quorum. A liveness probe would
+        // otherwise restart the last member, which still serves serializable reads.
+        let is_live = self.node.report().await.is_ok();
+        let status = if is_live { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(HealthCheckResponse { status: status as i32 })
     }
 

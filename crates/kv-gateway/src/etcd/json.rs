@@ -19,7 +19,7 @@ use super::grpc::{self, CallLimits, PREFIX_BYTES};
 use super::paths::{LOGIN, is_stream};
 use super::schema::{Method, SCHEMA};
 use super::server::Etcd;
-use super::status::{Code, DEADLINE_EXCEEDED, Result, Status};
+use super::status::{AT_CONNECTION_LIMIT, Code, DEADLINE_EXCEEDED, Result, Status};
 use super::stream::{Requests, Responder};
 use super::to_json::{http_status, object};
 use super::unary::Unary;
@@ -145,7 +145,7 @@ impl<N: Node> Etcd<N> {
     /// Reads a request, and converts it into protobuf.
     async fn admit_json(
         &self,
-        method: &Method,
+        method: &'static Method,
         headers: &HeaderMap,
         body: Incoming,
     ) -> Result<(CallLimits, Converted, Held)> {
@@ -153,12 +153,16 @@ impl<N: Node> Etcd<N> {
         let limits = limits(headers);
         let timeout = limits.as_ref().ok().and_then(|limits| limits.timeout);
 
-        let upload = upload::read(&self.calls, body, timeout).await;
+        let upload = upload::read(&self.calls, body, self.buffers, timeout).await;
         if upload::needs_login_first(&upload) && method.path != LOGIN {
             self.require_login().await?;
         }
 
         let (json, held) = upload?;
+        if self.is_in_reserve && Format::Json(method).keeps_connection(&method.path) {
+            return Err(AT_CONNECTION_LIMIT);
+        }
+
         // The wait for memory is a part of the call's one deadline.
         let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
         let limits = CallLimits { timeout, ..limits? };

@@ -11,7 +11,6 @@ use prost::Message;
 
 use super::blocking::run_blocking;
 use super::convert::{asked_revision, key_value, key_values, lease, signed};
-use super::delivery::PacedSender;
 use super::grpc;
 use super::lists::{self, List};
 use super::messages::{
@@ -121,15 +120,16 @@ impl<N: Node> Etcd<N> {
         let (header, first) = pages.read(&self.calls).await?;
         let memory = &self.shared.memory;
         let list = List::new(self.header(&header), pages, first, memory);
-        list.send_stream(&self.calls, PacedSender { responder, memory }).await
+        list.send_stream(&self.calls, self.paced(responder)).await
     }
 
     /// Streams a range with a sort target. Its first pair is known only when all were read.
     async fn sorted_stream(&self, request: RangeRequest, responder: &Responder) -> Result<()> {
         let (mut header, mut reply, pages) = self.begin_range(&request).await?;
+        let mut permit = None;
         if pages.needs_sorting(&reply) {
             drop(reply);
-            let _permit = self.shared.assembly.acquire().await;
+            permit = Some(self.shared.assembly.acquire().await);
             (header, reply) = Box::pin(ranges::read_sorted(&self.calls, query(&request)?)).await?;
         }
         drop(pages);
@@ -155,9 +155,9 @@ impl<N: Node> Etcd<N> {
         }
         add(last);
 
-        let memory = &self.shared.memory;
-        let charge = memory.charge(messages.len());
-        PacedSender { responder, memory }.message(messages.into(), charge).await
+        let charge = self.shared.memory.charge(messages.len());
+        drop(permit);
+        self.paced(responder).message(messages.into(), charge).await
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse> {

@@ -7,6 +7,8 @@
 //!
 //! Neither many watchers nor a paused one can therefore exhaust memory, and no watch has to be
 //! cancelled for it. The cost is that watches do not share the second reading.
+//!
+//! A revision that the node has *paced* takes the same way, because its watchers lack memory.
 
 use std::time::Duration;
 
@@ -28,6 +30,9 @@ const MAX_KEPT_BYTES: usize = 1 << 20;
 /// The size of the events that are read at a time.
 const PIECE_BYTES: usize = 128 << 10;
 
+/// While a piece is read, it exists as a record, as events, and twice encoded.
+const COPIES: usize = 4;
+
 /// How long a piece may wait for its client while memory is short. It is read again later.
 const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 
@@ -47,6 +52,7 @@ pub(super) struct LargeRevision {
     size: Size,
     /// The length of the events in the client's format.
     encoded_bytes: usize,
+    largest_event_bytes: usize,
 }
 
 /// The number and size of events. Equal sizes show that both readings have found the same events.
@@ -67,7 +73,15 @@ impl LargeRevision {
     pub(super) fn new(excerpt: Excerpt, format: Option<Format>, memory: &ResponseMemory) -> Self {
         let kept = Some(Vec::new());
         let charge = memory.charge(0);
-        Self { excerpt, format, kept, charge, size: Size::default(), encoded_bytes: 0 }
+        Self {
+            excerpt,
+            format,
+            kept,
+            charge,
+            size: Size::default(),
+            encoded_bytes: 0,
+            largest_event_bytes: 0,
+        }
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -78,6 +92,8 @@ impl LargeRevision {
     pub(super) fn add(&mut self, events: Vec<SharedEvent>, memory: &ResponseMemory) {
         self.excerpt.renew();
         self.size.add(&events);
+        let sizes = events.iter().map(SharedEvent::size_bytes);
+        self.largest_event_bytes = sizes.fold(self.largest_event_bytes, usize::max);
         if let Some(format) = self.format {
             self.encoded_bytes += watch_events::encoded_bytes(format, &events);
         }
@@ -91,6 +107,14 @@ impl LargeRevision {
         self.charge.set(self.kept.as_ref().map_or(0, |_| bytes));
         if let Some(kept) = &mut self.kept {
             kept.extend(events);
+        }
+    }
+
+    /// Drops the events, so that they are read again at the pace of the client.
+    pub(super) fn drop_events(&mut self) {
+        if self.size.events > 0 {
+            self.kept = None;
+            self.charge.set(0);
         }
     }
 
@@ -111,7 +135,9 @@ impl LargeRevision {
 
     /// Reads the events again, and sends them with the other fields of `response`.
     pub(super) async fn send(self, response: WatchResponse, sender: PacedSender<'_>) -> Result<()> {
-        let Self { excerpt, format, mut charge, size, encoded_bytes, .. } = self;
+        let Self { excerpt, format, mut charge, size, encoded_bytes, largest_event_bytes, .. } =
+            self;
+        let max_piece_bytes = size.bytes.min(PIECE_BYTES + largest_event_bytes);
         let pieces = format.and_then(|it| Pieces::new(it, &response, encoded_bytes));
         let mut rest = Unsent { excerpt, pieces, read: Size::default() };
 
@@ -132,6 +158,7 @@ impl LargeRevision {
         let mut begun = None;
         while rest.read != size {
             sender.responder.drained().await?;
+            let mut charge = sender.acquire(COPIES * max_piece_bytes).await;
             let mut after = rest.clone();
             let piece = after.next_piece(size, &response, sender.responder.format()).await?;
             let (length, mut sent_bytes) = begun.take().unwrap_or((piece.len(), 0));
@@ -140,8 +167,8 @@ impl LargeRevision {
             }
 
             let is_line = is_json && format.is_none() && sent_bytes == 0;
-            let stays_whole = is_line && sender.memory.is_plentiful_with(length);
-            let charge = sender.memory.charge(length);
+            charge.set(length);
+            let stays_whole = is_line && sender.memory.is_plentiful();
             if stays_whole {
                 sender.responder.send_counted(piece.into(), Some(Box::new(charge))).await?;
             } else if !send_slices(&piece, &mut sent_bytes, &after.excerpt, sender).await? {

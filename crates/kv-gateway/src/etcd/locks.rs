@@ -21,7 +21,7 @@ use super::messages::{
     UnlockResponse,
 };
 use super::server::Etcd;
-use super::status::{Code, Result, STOPPED, Status};
+use super::status::{AT_CONNECTION_LIMIT, Code, Result, STOPPED, Status};
 use super::stream::{Requests, Responder};
 use super::watch_stream::WatchStream;
 use crate::drain::Hold;
@@ -226,19 +226,16 @@ impl<N: Node> Etcd<N> {
             let RangeResponse { header, kvs, .. } = self.range(predecessor).await?;
             let Some(predecessor) = kvs.first() else { break };
             has_waited = true;
+            if self.is_in_reserve {
+                return Err(self.give_up(contender, AT_CONNECTION_LIMIT).await);
+            }
 
             let predecessor = Watch::key(predecessor.key.to_vec());
             let mut changes = Changes::new(self, predecessor, read_at(header.as_ref()))?;
             tokio::select! {
-                            deleted = changes.next_delete() => deleted?,
-                            () = self.drain.begun() => {
-            // The key is deleted before the client gets the error: a retry at another node
-            // would take the key for its own, and then lose it.
-                                let _ = self.leave(contender.key.clone(), contender.created).await;
-                                contender.is_settled = true;
-                                return Err(STOPPED);
-                            }
-                        }
+                deleted = changes.next_delete() => deleted?,
+                () = self.drain.begun() => return Err(self.give_up(contender, STOPPED).await),
+            }
         }
         if !has_waited {
             return Ok(None);
@@ -250,6 +247,14 @@ impl<N: Node> Etcd<N> {
         let is_there =
             own.kvs.first().is_some_and(|pair| pair.create_revision == contender.created);
         if is_there { Ok(own.header) } else { Err(EXPIRED) }
+    }
+
+    /// Deletes a waiting key before its client gets `status`. A retry at another node would
+    /// otherwise take the key for its own, and then lose it.
+    async fn give_up(&self, contender: &mut Contender<N>, status: Status) -> Status {
+        let _ = self.leave(contender.key.clone(), contender.created).await;
+        contender.is_settled = true;
+        status
     }
 
     /// Returns the oldest key of a queue.

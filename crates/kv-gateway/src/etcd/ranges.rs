@@ -13,6 +13,7 @@ use super::blocking::run_blocking;
 use super::convert::key_value;
 use super::grpc;
 use super::messages::RangeResponse;
+use super::pair_fields::encoded_bytes;
 use super::status::{RESPONSE_TOO_LONG, Status};
 use crate::calls::Calls;
 use crate::node::{Node, Pin};
@@ -116,6 +117,9 @@ impl Encoded {
         assembly.add(all.locations.capacity() * size_of::<PairLocation>())?;
 
         loop {
+            // Unused capacity would count as memory in use.
+            all.fields.reserve_exact(encoded_bytes(&page.kvs));
+
             let mut field = RangeResponse::default();
             for pair in page.kvs {
                 let rank = if is_descending { !rank(sort_by, &pair) } else { rank(sort_by, &pair) };

@@ -22,15 +22,14 @@ use super::paths::{
 };
 use super::schema::SCHEMA;
 use super::server::Etcd;
-use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, STOPPED, Status};
+use super::status::{
+    AT_CONNECTION_LIMIT, Code, DEADLINE_EXCEEDED, NO_LEADER, Result, STOPPED, Status,
+};
 use super::stream::{Requests, Responder};
 use super::unary::Unary;
 use super::{elements, nested};
 use crate::body::Body;
 use crate::node::Node;
-
-const AT_CONNECTION_LIMIT: Status =
-    Status::new(Code::Unavailable, "the node is at its connection limit");
 
 impl<N: Node> Etcd<N> {
     /// Serves a gRPC call.
@@ -54,9 +53,7 @@ impl<N: Node> Etcd<N> {
             Err(status) => return grpc::unary_response(metered.finish(Err(status))),
         };
 
-        // Such a stream would outlast the request to leave. Its client would keep its locks and its
-        // place in the reserve, but get no connection for any other call.
-        if self.is_in_reserve && (is_endless(path) || path == KEEP_ALIVE) {
+        if self.is_in_reserve && Format::Grpc.keeps_connection(path) {
             return grpc::unary_response(metered.finish(Err(AT_CONNECTION_LIMIT)));
         }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv_node::memory::ResponseMemory;
+use kv_node::memory::{Buffers, ResponseMemory};
 use kv_proto::{Caller, Header};
 use tokio::sync::Semaphore;
 
@@ -45,6 +45,8 @@ pub(crate) struct Etcd<N: Node> {
     pub(super) node_id: u64,
     /// The client's connection uses TLS.
     pub(crate) is_encrypted: bool,
+    /// Those of the client's connection.
+    pub(crate) buffers: Buffers,
     /// The client's connection is beyond the limit, and will soon be asked to leave.
     pub(crate) is_in_reserve: bool,
     /// Shared by the callers of one thread, like `renewals`.
@@ -68,6 +70,8 @@ pub(super) struct GlobalState {
     /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
     pub(super) first_compaction: AtomicI64,
     pub(super) memory: ResponseMemory,
+    /// Its holder is the next to get `memory` for events that are read again.
+    pub(super) memory_queue: tokio::sync::Mutex<()>,
     /// One permit, for the response that is being assembled as a whole. It may take all free
     /// memory. It counts against `memory` only when it is complete, or it could wait for itself.
     pub(super) assembly: Arc<Semaphore>,
@@ -87,6 +91,7 @@ impl<N: Node> Etcd<N> {
             drain: Drain::default(),
             renewals: Arc::default(),
             is_encrypted: false,
+            buffers: Buffers::Wide,
             is_in_reserve: false,
             token: None,
             last_sender: Mutex::default(),
@@ -96,6 +101,7 @@ impl<N: Node> Etcd<N> {
                 term: AtomicU64::new(0),
                 first_compaction: AtomicI64::new(-1),
                 memory,
+                memory_queue: tokio::sync::Mutex::default(),
                 assembly: Arc::new(Semaphore::new(1)),
                 decoding: Decoding::new(),
                 snapshots: Semaphore::new(MAX_SNAPSHOTS),
@@ -117,6 +123,7 @@ impl<N: Node> Etcd<N> {
             node: self.node.for_caller(caller),
             node_id: self.node_id,
             is_encrypted: self.is_encrypted,
+            buffers: self.buffers,
             is_in_reserve: self.is_in_reserve,
             drain: self.drain.clone(),
             renewals: Arc::clone(&self.renewals),

@@ -112,6 +112,8 @@ pub(crate) const NO_LEADER: Status = Status::new(Code::Unavailable, "etcdserver:
 pub(crate) const LEADER_CHANGED: Status =
     Status::new(Code::Unavailable, "etcdserver: leader changed");
 pub(crate) const STOPPED: Status = Status::new(Code::Unavailable, "etcdserver: server stopped");
+pub(crate) const AT_CONNECTION_LIMIT: Status =
+    Status::new(Code::Unavailable, "the node is at its connection limit");
 pub(crate) const CORRUPT: Status = Status::new(Code::Unavailable, "etcdserver: corrupt cluster");
 pub(crate) const TIMED_OUT: Status =
     Status::new(Code::Unavailable, "etcdserver: request timed out");
@@ -223,11 +225,10 @@ impl From<RpcError> for Status {
             RpcError::Auth(error) => error.into(),
             // With this code, a client keeps its lease, and retries.
             RpcError::Standby => Self::with_text(Code::Unavailable, format!("etcdserver: {error}")),
-            // No client retries this code. The text of `NO_SPACE` would blame the whole cluster.
-            RpcError::QuotaExceeded(_) => {
-                Self::with_text(Code::ResourceExhausted, format!("etcdserver: {error}"))
-            }
-            RpcError::InvalidArgument { .. }
+            // A full prefix is no fault of the node. npm's `etcd3` would retry `ResourceExhausted`,
+            // and then avoid the node. etcd's alerts count that code, and `FailedPrecondition` too.
+            RpcError::QuotaExceeded(_)
+            | RpcError::InvalidArgument { .. }
             | RpcError::LimitExceeded { .. }
             | RpcError::Importing
             | RpcError::StandbyMoved

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use hyper::body::Bytes;
 use kv_node::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 
-use super::delivery::PacedSender;
 use super::format::Format;
 use super::lists::List;
 use super::meters::Metered;
@@ -50,7 +49,7 @@ impl<N: Node> Etcd<N> {
         let (responder, body) = Responder::new(format, self.meters(), &metered);
 
         tokio::spawn(async move {
-            let sender = PacedSender { responder: &responder, memory: &etcd.shared.memory };
+            let sender = etcd.paced(&responder);
             let sent = async {
                 match response {
                     Large::Message(message, charge) => sender.message(message, charge).await,

@@ -5,12 +5,16 @@
 //! clients know neither limit. But a write makes at most one revision, so each pair of its response
 //! can be read at that revision or at the one before it.
 //!
+//! The same happens to a large response from the leader while either node lacks the memory for it.
+//!
 //! What this does not do: it cannot tell the branches of nested transactions whose first response
 //! was lost. The client then learns that the outcome is unknown.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kv_node::memory::SMALL_RESPONSE_BYTES;
+use kv_node::reply::reply_bytes;
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Command, Delete, DeleteReply, Filters, Header, KeyValue, Operation, OperationReply,
@@ -36,6 +40,7 @@ impl<N: Node> Etcd<N> {
         let result = self.calls.write(write).await;
 
         let lacks_pairs = match (write, &result) {
+            _ if self.lacks_memory_for(&result) => true,
             (Write::Transaction(asked), Ok((_, RpcReply::Transaction(reply)))) => {
                 is_cut_short(asked, reply)
             }
@@ -50,10 +55,17 @@ impl<N: Node> Etcd<N> {
             return Ok(result?);
         }
 
-        // The node has built the first response to a retried write of single keys, so it is small.
-        let is_small = pin.is_none() && matches!(result, Ok((_, RpcReply::Outcome(_))));
+        // A single pair waits for memory like any read, and holds none meanwhile.
+        let is_small = pin.is_none() && result.is_ok() && !returns_several(write);
         let assembly = (!is_small).then_some(&self.shared.assembly);
         Box::pin(complete(&self.calls, write, result, assembly)).await
+    }
+
+    /// Returns whether the pairs of a response must be dropped, and read when there is memory.
+    /// This node's own responses have waited for it, but the leader cannot know.
+    pub(super) fn lacks_memory_for(&self, result: &RpcResult) -> bool {
+        let memory = &self.shared.memory;
+        reply_bytes(result) > SMALL_RESPONSE_BYTES && memory.used_bytes() >= memory.limit_bytes()
     }
 }
 
@@ -90,6 +102,22 @@ pub(super) fn returns_ranges(write: &Write<'_>) -> bool {
     }
 }
 
+/// Returns whether more than one operation of a write may return pairs.
+fn returns_several(write: &Write<'_>) -> bool {
+    fn count(transaction: &Transaction<'_>) -> usize {
+        let of_operation = |operation: &Operation<'_>| match operation {
+            Operation::Put(put) => put.prev.into(),
+            Operation::Delete(delete) => delete.prev.into(),
+            Operation::Transaction(nested) => count(nested),
+            _ => 1,
+        };
+        let then: usize = transaction.then.iter().map(of_operation).sum();
+        then.max(transaction.otherwise.iter().map(of_operation).sum())
+    }
+
+    matches!(write, Write::Transaction(transaction) if count(transaction) > 1)
+}
+
 /// Completes a response without pairs, or a rejection that the pairs may have caused. Reads the
 /// pairs only with a permit of `assembly`, if that is given.
 async fn complete<N: Node>(
@@ -107,6 +135,10 @@ async fn complete<N: Node>(
         _ => return Ok(result?),
     };
 
+    // The caller had the rights for an applied write. It may lack those for the reads of a replay,
+    // or have lost them since. After a rejection, only those reads check the right to the pairs.
+    let reader = if result.is_ok() { &calls.as_node() } else { calls };
+
     // The outline is a reply without pairs, which shows the branches that were taken.
     let mut short = asked.clone();
     leave_out_pairs(&mut short);
@@ -121,6 +153,11 @@ async fn complete<N: Node>(
             let is_change = has_changed(&outline);
             (outline, is_change)
         }
+        RpcReply::Put(put) => {
+            drop(put);
+            (TransactionReply::new(true, Vec::new()), true)
+        }
+        RpcReply::Delete(delete) => (TransactionReply::new(true, Vec::new()), delete.deleted > 0),
         RpcReply::Outcome(WriteOutcome::WithoutPairs { succeeded, deleted }) => {
             let puts = branch(&asked, succeeded).iter().any(|it| matches!(it, Operation::Put(_)));
             (TransactionReply::new(succeeded, Vec::new()), puts || deleted > 0)
@@ -133,14 +170,12 @@ async fn complete<N: Node>(
         None => None,
     };
     let before = revision_before(&header, is_change);
-    let mut history = Replay::new(calls, before, header.revision, count_writes(&asked, &outline));
+    let mut history = Replay::new(reader, before, header.revision, count_writes(&asked, &outline));
     let mut reply = history.transaction(&asked, &outline).await.map_err(|error| match error {
         // The response is too large. After a change, no failure may read as a rejection.
-        RpcError::InvalidArgument { .. } if !is_change => error.into(),
-        RpcError::InvalidArgument { reason } => {
-            let applied = format!("the write was applied at revision {}", header.revision);
-            Status::with_text(Code::Unknown, format!("etcdserver: {applied}, but {reason}"))
-        }
+        RpcError::InvalidArgument { .. } | RpcError::Busy if !is_change => error.into(),
+        RpcError::InvalidArgument { reason } => applied_but(&header, &reason),
+        RpcError::Busy => applied_but(&header, "the node lacks the memory for its response"),
         _ => LEADER_LOST,
     })?;
 
@@ -156,6 +191,11 @@ async fn complete<N: Node>(
         Some(OperationReply::Delete(delete)) => Ok((header, RpcReply::Delete(delete))),
         _ => Err(unexpected().into()),
     }
+}
+
+fn applied_but(header: &Header, reason: &str) -> Status {
+    let applied = format!("the write was applied at revision {}", header.revision);
+    Status::with_text(Code::Unknown, format!("etcdserver: {applied}, but {reason}"))
 }
 
 fn leave_out_pairs(transaction: &mut Transaction<'_>) {
@@ -447,7 +487,9 @@ impl<'a, N: Node> Replay<'a, N> {
         query.range.options.consistency = kv_proto::Consistency::Stale;
         match read(self.calls, query.clone()).await {
             Ok((_, reply)) => return Ok(reply),
-            Err(too_large @ RpcError::InvalidArgument { .. }) => return Err(too_large),
+            Err(too_large @ (RpcError::InvalidArgument { .. } | RpcError::Busy)) => {
+                return Err(too_large);
+            }
             Err(_) => {}
         }
 

@@ -141,6 +141,7 @@ async fn serve<N: Node>(
                 let hold = drain.hold();
                 let mut memory = memory.for_connection();
                 memory.set_login(routes.login_without_token());
+                memory.buffers = routes.etcd().buffers;
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(accepted, routes, memory, head_timeout).await
                     {
@@ -238,6 +239,7 @@ async fn serve_http1<N: Node>(
     // The bytes that were read already come first.
     let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
 
+    let buffer_bytes = routes.etcd().buffers.limit(MAX_HEAD_BYTES);
     let service = service_fn(move |request: Request<_>| {
         let routes = Arc::clone(&routes);
         async move {
@@ -252,7 +254,7 @@ async fn serve_http1<N: Node>(
     let connection = http1::Builder::new()
         .timer(timer)
         .header_read_timeout(head_timeout)
-        .max_buf_size(MAX_HEAD_BYTES)
+        .max_buf_size(buffer_bytes)
         .serve_connection(stream, service);
     let mut connection = pin!(connection);
 

@@ -13,20 +13,24 @@
 //!   window is renewed again.
 //! * A window cannot be taken back, but a large one is harmless while the initial window is narrow.
 //!   So a connection that *rests* becomes narrow too, and returns its part of the budget.
+//! * Once its waiting uploads have [blocked](super::blockage) a connection, they also get a window
+//!   for what fits into the node's overflow.
 //!
 //! Outside the budget, a connection therefore holds at most [`MAX_UNCOVERED_BYTES`], one free
 //! window, and a small request for each stream.
 //!
-//! The initial window is not always narrow, because every larger request would then take another
-//! round trip.
+//! A narrow initial window makes every larger request take another round trip. So it is permanent
+//! only on a connection with narrow [`Buffers`], of which a node has too many for that allowance.
 
 use std::task::{Poll, Waker};
 
+use kv_node::memory::{Buffers, NARROW_BUFFER_BYTES};
 use kv_node::request_memory::{
-    Exhausted, Login, RequestMemory, Reservation, SMALL_REQUEST_BYTES, UNRESERVED_UPLOAD_BYTES,
-    Window,
+    Exhausted, Login, Overflow, RequestMemory, Reservation, SMALL_REQUEST_BYTES,
+    UNRESERVED_UPLOAD_BYTES, Window,
 };
 
+use super::blockage::{Blockage, Remedy};
 use super::frame::MAX_PAYLOAD_BYTES;
 
 /// Every window has this size until its receiver says otherwise.
@@ -48,6 +52,7 @@ const MODEST_REQUEST_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct Inflow {
     budget: RequestMemory,
+    buffers: Buffers,
     /// The bytes that the client may still send on all streams together.
     window_bytes: usize,
     /// Covers what that window has beyond the default.
@@ -65,6 +70,11 @@ pub(super) struct Inflow {
     /// The bytes that have arrived of large requests. Streams take turns, so only their sum shows
     /// whether the client has stalled.
     uploaded_bytes: u64,
+    /// The part of those that belongs to requests beyond the modest size.
+    uploaded_large_bytes: u64,
+    blockage: Blockage,
+    /// The connection was blocked once. A proxy stays one, so its later bursts need not pause.
+    may_overflow: bool,
 }
 
 /// The request of one stream.
@@ -75,8 +85,12 @@ pub(super) struct Upload {
     content_bytes: usize,
     /// The size that the task expects its current message to have.
     wanted_bytes: usize,
+    /// The same, but 0 between two messages.
+    arriving_bytes: usize,
     /// Created on demand: most requests are small.
     reservation: Option<Reservation>,
+    /// Covers what the reservation lacks while it waits.
+    overflow: Option<Overflow>,
     /// The stream's window minus the initial one.
     window_offset: isize,
 }
@@ -97,10 +111,11 @@ pub(super) struct WindowExceeded;
 
 // The connection as a whole.
 impl Inflow {
-    pub(super) fn new(budget: RequestMemory) -> Self {
+    pub(super) fn new(budget: RequestMemory, buffers: Buffers) -> Self {
         Self {
             extra_window: budget.window(),
             budget,
+            buffers,
             window_bytes: DEFAULT_WINDOW_BYTES,
             is_narrow: false,
             bytes_per_round: 0,
@@ -109,6 +124,9 @@ impl Inflow {
             tolerated_bytes: 0,
             usage: Usage::default(),
             uploaded_bytes: 0,
+            uploaded_large_bytes: 0,
+            blockage: Blockage::default(),
+            may_overflow: false,
         }
     }
 
@@ -116,6 +134,45 @@ impl Inflow {
     pub(super) fn may_hold_memory(&self) -> bool {
         let Usage { modest_bytes, large_bytes, .. } = self.usage;
         modest_bytes + large_bytes > SMALL_REQUEST_BYTES || self.extra_window.bytes() > 0
+    }
+
+    pub(super) fn has_waiting_uploads(&self) -> bool {
+        self.usage.waiting_streams > 0
+    }
+
+    pub(super) fn may_overflow(&self) -> bool {
+        self.may_overflow
+    }
+
+    /// Must be called at [intervals](super::blockage::CHECK_INTERVAL) while uploads wait, with
+    /// those whose task waits for content.
+    pub(super) fn check_blockage<'u>(
+        &mut self,
+        uploads: impl Iterator<Item = &'u Upload>,
+    ) -> Option<Remedy> {
+        let mut stopped_bytes = 0;
+        let mut owed_bytes = 0;
+        for upload in uploads {
+            let largest_bytes =
+                if upload.is_stopped() { &mut stopped_bytes } else { &mut owed_bytes };
+            *largest_bytes = upload.arriving_bytes.max(*largest_bytes);
+        }
+
+        // A blockage takes an upload that is stopped, and another one that could arrive.
+        let smaller_bytes = stopped_bytes.min(owed_bytes);
+
+        // The modest requests of a proxy's other clients overtake large ones, and prove nothing.
+        let are_both_large = smaller_bytes > MODEST_REQUEST_BYTES;
+        let received_bytes =
+            if are_both_large { self.uploaded_large_bytes } else { self.uploaded_bytes };
+
+        let remedy = self.blockage.check(received_bytes, smaller_bytes > SMALL_REQUEST_BYTES);
+        self.may_overflow |= remedy == Some(Remedy::Overflow);
+        remedy
+    }
+
+    pub(super) fn on_ping_acknowledged(&mut self) {
+        self.blockage.on_ping_acknowledged();
     }
 
     /// Counts a frame against the connection's window.
@@ -142,7 +199,7 @@ impl Inflow {
         let extra_bytes = if self.is_resting { 0 } else { self.extra_window.bytes() };
         let is_window_covered = self.window_bytes <= DEFAULT_WINDOW_BYTES + extra_bytes;
 
-        let must_be_narrow = has_backlog || !is_window_covered;
+        let must_be_narrow = has_backlog || !is_window_covered || self.buffers == Buffers::Narrow;
         if must_be_narrow == self.is_narrow {
             return None;
         }
@@ -178,7 +235,8 @@ impl Inflow {
             wanted_bytes = needed_bytes.clamp(DEFAULT_WINDOW_BYTES, MAX_CONNECTION_WINDOW_BYTES);
 
             // While the initial window is narrow, uncovered content stands in for the used window.
-            let kept_bytes = if self.is_narrow { self.extra_window.bytes() } else { 0 };
+            let is_kept = self.is_narrow && self.buffers == Buffers::Wide;
+            let kept_bytes = if is_kept { self.extra_window.bytes() } else { 0 };
             let extra_bytes = wanted_bytes.max(self.window_bytes) - DEFAULT_WINDOW_BYTES;
             self.extra_window.resize(extra_bytes.max(kept_bytes));
         }
@@ -217,6 +275,9 @@ impl Inflow {
         if upload.wanted_bytes > SMALL_REQUEST_BYTES || payload_bytes == MAX_PAYLOAD_BYTES {
             self.uploaded_bytes += payload_bytes as u64;
         }
+        if upload.arriving_bytes > MODEST_REQUEST_BYTES {
+            self.uploaded_large_bytes += payload_bytes as u64;
+        }
         Ok(())
     }
 
@@ -245,6 +306,8 @@ impl Inflow {
         bytes: usize,
         waker: &Waker,
     ) -> Poll<Result<(), Exhausted>> {
+        upload.arriving_bytes = bytes;
+
         // An announced length costs nothing, until the client has sent enough or cannot send more.
         let is_due = self.usage.uncovered_bytes >= UNRESERVED_UPLOAD_BYTES
             || self.is_narrow
@@ -284,7 +347,23 @@ impl Inflow {
             upload.reservation.get_or_insert_with(|| self.budget.reserve(upload.login));
         let polled = reservation.poll_upload(arrived_bytes, bytes, similar_bytes + bytes, waker);
 
+        let missing_bytes = upload.arriving_bytes.saturating_sub(reservation.bytes());
+        if polled.is_pending() && self.may_overflow {
+            upload.overflow.get_or_insert_with(|| self.budget.overflow()).try_grow(missing_bytes);
+        } else if let Some(overflow) = &mut upload.overflow {
+            overflow.shrink(missing_bytes);
+        }
+
         self.usage.add(upload.usage());
+
+        // A new client may send a default window before it has the settings. Thousands of those
+        // cannot wait.
+        let is_unaffordable =
+            self.buffers == Buffers::Narrow && upload.usage().uncovered_bytes > NARROW_BUFFER_BYTES;
+        if polled.is_pending() && is_unaffordable {
+            self.release(upload, 0, false);
+            return Poll::Ready(Err(Exhausted));
+        }
         polled
     }
 
@@ -300,8 +379,12 @@ impl Inflow {
 
         self.change(upload, |upload| {
             upload.content_bytes -= bytes;
+            let kept_bytes = upload.content_bytes + granted_bytes.cast_unsigned();
             if let Some(reservation) = &mut upload.reservation {
-                reservation.shrink(upload.content_bytes + granted_bytes.cast_unsigned());
+                reservation.shrink(kept_bytes);
+                if let Some(overflow) = &mut upload.overflow {
+                    overflow.shrink(kept_bytes.saturating_sub(reservation.bytes()));
+                }
             }
             upload.wanted_bytes = upload.reserved_bytes();
         });
@@ -336,13 +419,22 @@ impl Upload {
         self.reservation.as_ref().is_some_and(Reservation::is_waiting)
     }
 
+    /// Returns whether the rest of the message gets no window for lack of memory.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_waiting() && self.arriving_bytes > self.receivable_bytes()
+    }
+
     fn reserved_bytes(&self) -> usize {
         self.reservation.as_ref().map_or(0, Reservation::bytes)
     }
 
+    fn receivable_bytes(&self) -> usize {
+        self.reserved_bytes() + self.overflow.as_ref().map_or(0, Overflow::bytes)
+    }
+
     /// Includes the free allowance, so that a client can always send what follows a message.
     fn covered_bytes(&self) -> usize {
-        self.reserved_bytes() + SMALL_REQUEST_BYTES
+        self.receivable_bytes() + SMALL_REQUEST_BYTES
     }
 
     fn usage(&self) -> Usage {
@@ -350,7 +442,7 @@ impl Upload {
         let is_modest = size_bytes <= MODEST_REQUEST_BYTES;
         Usage {
             uncovered_bytes: self.content_bytes.saturating_sub(self.covered_bytes()),
-            expected_bytes: self.reserved_bytes().saturating_sub(self.content_bytes),
+            expected_bytes: self.receivable_bytes().saturating_sub(self.content_bytes),
             modest_bytes: if is_modest { size_bytes } else { 0 },
             large_bytes: if is_modest { 0 } else { size_bytes },
             waiting_streams: self.is_waiting().into(),

@@ -8,12 +8,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kv_node::memory::Buffers;
 use kv_node::request_memory::{Login, RequestMemory};
 
-/// A connection may hold this much whatever the others do: enough for a thousand streams.
-const OWN_BYTES: usize = 4 << 20;
+/// All connections together may exceed the limit by this much, each with a quarter of what is left.
+/// So the first may hold a thousand streams, and there is always some left for the next one.
+const EXCESS_BYTES: usize = 16 << 20;
 
-/// The same before any request with a login: enough for a few logins and probes.
+/// A connection may hold this much whatever the others do: enough for a few streams.
+const OWN_BYTES: usize = 32 << 10;
+
+/// What it may hold before any request with a login: enough for a few logins and probes.
 const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
 
 /// Counts the bytes of one connection, and those of all connections together. Connections without a
@@ -24,6 +29,7 @@ pub(crate) struct Memory {
     login: Login,
     sums: Arc<Sums>,
     requests: RequestMemory,
+    pub(crate) buffers: Buffers,
 }
 
 #[derive(Debug, Default)]
@@ -40,12 +46,19 @@ impl Default for Memory {
 
 impl Memory {
     pub(crate) fn new(requests: RequestMemory) -> Self {
-        Self { own_bytes: 0, login: Login::Valid, sums: Arc::default(), requests }
+        Self {
+            own_bytes: 0,
+            login: Login::Valid,
+            sums: Arc::default(),
+            requests,
+            buffers: Buffers::Wide,
+        }
     }
 
     pub(crate) fn for_connection(&self) -> Self {
         let requests = self.requests.clone();
-        Self { own_bytes: 0, login: Login::Valid, sums: Arc::clone(&self.sums), requests }
+        let sums = Arc::clone(&self.sums);
+        Self { own_bytes: 0, login: Login::Valid, sums, requests, buffers: Buffers::Wide }
     }
 
     /// Returns the budget for the content of requests.
@@ -69,7 +82,11 @@ impl Memory {
     /// make the requests of modest ones fail.
     pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
         let (own_bytes, max_bytes) = match self.login {
-            Login::Valid => (OWN_BYTES, max_bytes),
+            Login::Valid => {
+                let left_bytes =
+                    max_bytes.saturating_add(EXCESS_BYTES).saturating_sub(self.all_bytes());
+                (OWN_BYTES.max(left_bytes / 4), max_bytes)
+            }
             Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),
         };
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes

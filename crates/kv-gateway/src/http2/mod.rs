@@ -10,7 +10,8 @@
 //! * A task with more content than the output holds writes to the socket itself. If it waited for
 //!   another turn, a busy thread would accept writes faster than it sends their events.
 //! * [`Memory`] limits the bytes that open streams and unsent responses hold. `inflow` grants a
-//!   client only the windows for which the node has memory.
+//!   client only the windows for which the node has memory, and `blockage` keeps that from
+//!   stopping a proxy.
 //!
 //! A connection is closed if it floods the server with stream resets, sends endless headers, or
 //! stalls in the handshake. Headers that are merely too large fail only their request. Responses
@@ -19,6 +20,7 @@
 //! Not here: server push, a client's priorities, `CONNECT`, and the upgrade from HTTP/1.1.
 //! Trailers of requests are dropped.
 
+mod blockage;
 mod frame;
 mod head;
 mod hpack;
@@ -113,6 +115,7 @@ pub(crate) async fn serve(
         head_timeout,
         head_timer: None,
         upload_timer: None,
+        blockage_timer: None,
         throughput: Throughput::new(Instant::now()),
     };
 
@@ -204,6 +207,8 @@ struct Connection<S> {
     head_timer: Option<(StreamId, Pin<Box<Sleep>>)>,
     /// Runs while the connection may hold a part of the budget.
     upload_timer: Option<Pin<Box<Sleep>>>,
+    /// Runs while uploads that wait for memory could block other streams.
+    blockage_timer: Option<Pin<Box<Sleep>>>,
     throughput: Throughput,
 }
 
@@ -213,6 +218,7 @@ impl<S: Service> Connection<S> {
         self.session.lock().grant_windows(self.throughput.bytes_per_round());
         let _ = self.session.poll_flush(context)?;
         self.poll_upload_timer(context);
+        self.poll_blockage_timer(context);
 
         let mut session = self.session.lock();
         if session.is_finished() {
@@ -263,6 +269,21 @@ impl<S: Service> Connection<S> {
             session.drop_stalled_uploads();
             session.check_rest();
             // The windows are adapted in the next turn.
+            context.waker().wake_by_ref();
+        }
+    }
+
+    fn poll_blockage_timer(&mut self, context: &mut Context<'_>) {
+        let mut session = self.session.lock();
+        while session.may_be_blocked() {
+            let start = || Box::pin(sleep(blockage::CHECK_INTERVAL));
+            if self.blockage_timer.get_or_insert_with(start).as_mut().poll(context).is_pending() {
+                return;
+            }
+
+            self.blockage_timer = None;
+            session.check_blockage();
+            // A ping is sent in the next turn.
             context.waker().wake_by_ref();
         }
     }

@@ -31,6 +31,7 @@ use hyper::{HeaderMap, StatusCode};
 use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES};
 use tokio::task::AbortHandle;
 
+use super::blockage::Remedy;
 use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
 use super::head::{Fields, Head, MAX_HEAD_BYTES, PartialHead};
 use super::hpack::{Decoder, Encoder, GRPC_OK, GRPC_TYPE, Plain, plain};
@@ -65,6 +66,7 @@ pub(super) const STOPPING: &str =
 /// The payloads of pings, which tell their acknowledgements apart.
 const STOP_PING: [u8; 8] = [0; 8];
 const KEEPALIVE_PING: [u8; 8] = [1; 8];
+const BLOCKAGE_PING: [u8; 8] = [2; 8];
 
 /// The payload by which Go's gRPC recognizes its window probe.
 pub(super) const WINDOW_PROBE: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
@@ -205,7 +207,7 @@ impl Session {
             is_stop_announced: false,
             is_going_away: false,
             early_resets: 0,
-            inflow: Inflow::new(memory.requests().clone()),
+            inflow: Inflow::new(memory.requests().clone(), memory.buffers),
             sent_settings: 1,
             acknowledged_settings: 0,
             memory,
@@ -256,7 +258,11 @@ impl Session {
 
     /// Returns whether the output is full, although the socket may take more.
     pub(super) fn needs_flush(&self) -> bool {
-        !self.is_socket_full && self.output.len() >= FULL_OUTPUT_BYTES
+        !self.is_socket_full && self.output.len() >= self.full_output_bytes()
+    }
+
+    fn full_output_bytes(&self) -> usize {
+        self.memory.buffers.limit(FULL_OUTPUT_BYTES)
     }
 
     pub(super) fn takes_input(&self) -> bool {
@@ -421,6 +427,7 @@ impl Session {
             frame::PING if self.is_stop_announced && frame.payload == STOP_PING => {
                 self.go_away(Code::NoError, STOPPING);
             }
+            frame::PING if frame.payload == BLOCKAGE_PING => self.inflow.on_ping_acknowledged(),
             // After its GOAWAY, a client closes the connection when it has its responses. Unknown
             // frame types must be ignored (section 5.5).
             _ => {}
@@ -731,6 +738,34 @@ impl Session {
         self.inflow.check_rest();
     }
 
+    /// Returns whether a waiting upload has other streams that it could block.
+    pub(super) fn may_be_blocked(&self) -> bool {
+        self.inflow.has_waiting_uploads() && self.streams.len() > 1
+    }
+
+    /// Ends a [blockage](super::blockage) step by step, if there is one.
+    pub(super) fn check_blockage(&mut self) {
+        let reading = self.streams.values().filter(|stream| stream.reader.is_some());
+        let remedy = self.inflow.check_blockage(reading.map(|stream| &stream.upload));
+        if remedy == Some(Remedy::Ping) {
+            self.put(frame::PING, 0, 0, &BLOCKAGE_PING);
+        }
+        if !self.inflow.may_overflow() {
+            return;
+        }
+
+        let is_stopped = |stream: &Stream| stream.reader.is_some() && stream.upload.is_stopped();
+        let stopped = self.streams.iter().filter(|(_, stream)| is_stopped(stream));
+        for id in stopped.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if remedy == Some(Remedy::Reject) {
+                self.drop_content(id);
+            } else if let Some(stream) = self.streams.get_mut(&id) {
+                // The overflow has no queue, so the task asks again.
+                wake(&mut stream.reader);
+            }
+        }
+    }
+
     /// Fails the requests whose client has stopped sending, if others need their memory.
     pub(super) fn drop_stalled_uploads(&mut self) {
         let stalled = self.streams.iter_mut().filter_map(|(id, stream)| {
@@ -785,6 +820,10 @@ impl Session {
         }
 
         stream.reader = Some(context.waker().clone());
+        if reserved.is_pending() {
+            // The connection starts its checks for a blockage, although no input may follow.
+            wake(&mut self.connection);
+        }
         if let Some(bytes) = self.inflow.extend_stream(&mut stream.upload) {
             self.put(frame::WINDOW_UPDATE, 0, id, &number(bytes).to_be_bytes());
         }
@@ -904,7 +943,7 @@ impl Session {
         let frames_bytes =
             content.len() + content.len().div_ceil(MAX_PAYLOAD_BYTES) * frame::HEADER_BYTES;
         if available_bytes > 0 {
-            self.output.reserve(frames_bytes.min(FULL_OUTPUT_BYTES));
+            self.output.reserve(frames_bytes.min(self.memory.buffers.limit(FULL_OUTPUT_BYTES)));
         }
 
         stream.response_bytes = content.len();
@@ -941,10 +980,10 @@ impl Session {
 
     /// Returns how much content the next frame may have, as far as the connection decides.
     fn available_bytes(&self) -> usize {
-        if self.is_socket_full || self.output.len() >= FULL_OUTPUT_BYTES {
+        if self.is_socket_full || self.output.len() >= self.full_output_bytes() {
             return 0;
         }
-        usable(self.window_bytes).min(MAX_PAYLOAD_BYTES)
+        usable(self.window_bytes).min(self.memory.buffers.limit(MAX_PAYLOAD_BYTES))
     }
 
     /// Moves content to the output: one frame of each stream in turn, so that none starves.

@@ -1,5 +1,5 @@
 //! A seeded property test of uploads: a correct client, whose frames take any time in either
-//! direction, sends far more than the budget.
+//! direction, sends far more than the budget. It may be behind a proxy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::frame::{
-    self, DATA, END_HEADERS, END_STREAM, Frame, HEADERS, MAX_PAYLOAD_BYTES, RST_STREAM, SETTINGS,
-    StreamId, WINDOW_UPDATE,
+    self, DATA, END_HEADERS, END_STREAM, Frame, HEADERS, MAX_PAYLOAD_BYTES, PING, RST_STREAM,
+    SETTINGS, StreamId, WINDOW_UPDATE,
 };
 use super::tests::{LIMITS, POST, frames};
 use super::{EndStream, Memory, Session};
@@ -26,6 +26,9 @@ const MAX_REQUEST_BYTES: usize = 200_000;
 
 /// The budget, its overdraft, and what a connection may hold besides.
 const MAX_HELD_BYTES: usize = BUDGET_BYTES + MAX_REQUEST_BYTES + (128 << 10);
+
+/// What a proxy takes from its client before it has forwarded anything.
+const PROXY_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -42,6 +45,8 @@ enum Step {
     Respond,
     /// The interval between two checks of the client's progress has passed.
     Check,
+    /// The same for the shorter interval of the checks for a blockage.
+    CheckBlockage,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -68,6 +73,8 @@ impl Wake for Woken {
 
 struct Request {
     size_bytes: usize,
+    /// What has reached the proxy. Without one, that is everything.
+    ready_bytes: usize,
     sent_bytes: usize,
     /// The stream's window as the client knows it.
     window_bytes: isize,
@@ -85,10 +92,14 @@ struct Model {
     to_server: VecDeque<Vec<u8>>,
     /// What the server has read since it last granted windows.
     received_bytes: usize,
+    has_proxy: bool,
+    /// The stream of which the proxy got the latest frame.
+    latest_turn: StreamId,
+    rejections: usize,
 }
 
 impl Model {
-    fn new(memory: &RequestMemory) -> Self {
+    fn new(memory: &RequestMemory, has_proxy: bool) -> Self {
         let mut session = Session::new(Memory::new(memory.clone()), LIMITS);
         session.receive(&frames([]), &mut Vec::new()).unwrap();
         Self {
@@ -99,6 +110,9 @@ impl Model {
             initial_bytes: 65_535,
             to_server: VecDeque::new(),
             received_bytes: 0,
+            has_proxy,
+            latest_turn: 0,
+            rejections: 0,
         }
     }
 
@@ -117,12 +131,14 @@ impl Model {
             Step::Fetch(count) => self.fetch(count),
             Step::Respond => self.respond(),
             Step::Check => self.session.check_rest(),
+            Step::CheckBlockage => self.session.check_blockage(),
         }
 
         // Whatever the client has sent will arrive, however long the requests wait.
         let beyond_small = |it: &Request| it.sent_bytes.saturating_sub(2 * SMALL_REQUEST_BYTES);
         let held_bytes: usize = self.requests.values().map(beyond_small).sum();
-        assert!(held_bytes <= MAX_HELD_BYTES, "{held_bytes} bytes");
+        let overflow_bytes = if self.has_proxy { BUDGET_BYTES } else { 0 };
+        assert!(held_bytes <= MAX_HELD_BYTES + overflow_bytes, "{held_bytes} bytes");
     }
 
     fn open(&mut self, size_bytes: usize) {
@@ -130,17 +146,43 @@ impl Model {
         frame::put(&mut bytes, HEADERS, END_HEADERS, self.next_stream, POST);
         self.to_server.push_back(bytes);
 
-        let window_bytes = self.initial_bytes;
-        let request =
-            Request { size_bytes, sent_bytes: 0, window_bytes, task: None, is_at_node: false };
+        let request = Request {
+            size_bytes,
+            ready_bytes: if self.has_proxy { 0 } else { size_bytes },
+            sent_bytes: 0,
+            window_bytes: self.initial_bytes,
+            task: None,
+            is_at_node: false,
+        };
         self.requests.insert(self.next_stream, request);
         self.next_stream += 2;
     }
 
+    /// The client sends a frame of each stream in turn, until the proxy's buffer is full.
+    fn fill_proxy(&mut self) {
+        loop {
+            let buffered = self.requests.values().map(|it| it.ready_bytes - it.sent_bytes);
+            let free_bytes = PROXY_BUFFER_BYTES - buffered.sum::<usize>();
+
+            let unfinished =
+                self.requests.iter_mut().filter(|it| it.1.ready_bytes < it.1.size_bytes);
+            let next = unfinished.min_by_key(|(id, _)| **id <= self.latest_turn);
+            let Some((id, request)) = next.filter(|_| free_bytes > 0) else { return };
+
+            let missing_bytes = request.size_bytes - request.ready_bytes;
+            request.ready_bytes += missing_bytes.min(free_bytes).min(MAX_PAYLOAD_BYTES);
+            self.latest_turn = *id;
+        }
+    }
+
     fn send(&mut self, max_bytes: usize) {
+        if self.has_proxy {
+            self.fill_proxy();
+        }
+
         for (id, request) in &mut self.requests {
             let window_bytes = self.window_bytes.min(request.window_bytes).max(0).cast_unsigned();
-            let count = max_bytes.min(window_bytes).min(request.size_bytes - request.sent_bytes);
+            let count = max_bytes.min(window_bytes).min(request.ready_bytes - request.sent_bytes);
             if count == 0 {
                 continue;
             }
@@ -169,6 +211,7 @@ impl Model {
     }
 
     fn run_tasks(&mut self) {
+        let mut rejected = Vec::new();
         for (id, request) in &mut self.requests {
             let is_woken = |task: &Arc<Woken>| task.0.swap(false, Ordering::Relaxed);
             let Some(task) = request.task.clone().filter(is_woken) else { continue };
@@ -177,13 +220,24 @@ impl Model {
 
             let is_complete = loop {
                 match self.session.poll_data(*id, request.size_bytes, &context) {
-                    Poll::Ready(Some(data)) => _ = data.unwrap(),
+                    Poll::Ready(Some(Ok(_))) => {}
+                    Poll::Ready(Some(Err(_))) => {
+                        rejected.push(*id);
+                        break false;
+                    }
                     Poll::Ready(None) => break true,
                     Poll::Pending => break false,
                 }
             };
             request.is_at_node = is_complete
                 && self.session.poll_reserve(*id, request.size_bytes, &context).is_ready();
+        }
+
+        for id in rejected {
+            assert!(self.has_proxy, "a direct client was rejected");
+            self.session.send_fields(id, Some(StatusCode::TOO_MANY_REQUESTS), [], EndStream::Yes);
+            self.requests.remove(&id);
+            self.rejections += 1;
         }
     }
 
@@ -192,8 +246,14 @@ impl Model {
 
         let mut output = self.session.output();
         for frame in std::iter::from_fn(|| Frame::take(&mut output).unwrap()).take(count) {
-            assert_ne!(frame.kind, RST_STREAM, "a correct client was reset");
+            let is_reset = frame.kind == RST_STREAM && self.requests.contains_key(&frame.stream);
+            assert!(!is_reset, "a correct client was reset");
 
+            if frame.kind == PING {
+                let mut bytes = Vec::new();
+                frame::put(&mut bytes, PING, frame::ACK, 0, frame.payload);
+                self.to_server.push_back(bytes);
+            }
             if frame.kind == SETTINGS && !frame.has(frame::ACK) {
                 let mut bytes = Vec::new();
                 frame::put(&mut bytes, SETTINGS, frame::ACK, 0, &[]);
@@ -242,6 +302,53 @@ impl Model {
             quiet_rounds = if sent_bytes(self) == before { quiet_rounds + 1 } else { 0 };
         }
     }
+
+    /// Runs until all requests have their response.
+    fn finish(&mut self) {
+        let mut idle_checks = 0;
+        while !self.requests.is_empty() {
+            let before = self.requests.len();
+            self.respond();
+            self.take(&Step::CheckBlockage);
+            self.settle();
+
+            // After 20 of these checks, the uploads that have memory would count as stalled.
+            idle_checks = if self.requests.len() == before { idle_checks + 1 } else { 0 };
+            assert!(idle_checks < 20, "the uploads are stuck");
+        }
+    }
+}
+
+fn budget() -> RequestMemory {
+    let budget = [(Setting::MaxRequestMemory, BUDGET_BYTES as u64)].into_iter().collect();
+    RequestMemory::new(SettingsInForce::new(&budget))
+}
+
+#[test]
+fn a_burst_behind_a_proxy_loses_only_what_exceeds_the_budget_and_its_overflow() {
+    // The budget takes four of these, and the overflow five.
+    for (uploads, max_rejections) in [(9, 0), (30, 21)] {
+        let mut model = Model::new(&budget(), true);
+        model.take(&Step::Open(uploads, 100_000));
+        model.finish();
+        assert!(model.rejections <= max_rejections, "{} of {uploads}", model.rejections);
+    }
+}
+
+#[test]
+fn a_frozen_client_is_not_taken_for_a_proxy() {
+    let mut model = Model::new(&budget(), false);
+    model.take(&Step::Open(30, MAX_REQUEST_BYTES));
+    for _ in 0..3 {
+        model.take_all(&[Step::Fetch(usize::MAX), Step::Send(2048), Step::Receive(usize::MAX)]);
+        model.take(&Step::RunTasks);
+    }
+    assert!(model.session.may_be_blocked());
+
+    for _ in 0..100 {
+        model.take_all(&[Step::CheckBlockage, Step::RunTasks]);
+    }
+    model.finish();
 }
 
 proptest! {
@@ -251,9 +358,8 @@ proptest! {
     fn uploads_stay_within_the_budget_hold_up_no_small_request_and_all_finish(
         steps in vec(step(), 0..60),
     ) {
-        let budget = [(Setting::MaxRequestMemory, BUDGET_BYTES as u64)].into_iter().collect();
-        let memory = RequestMemory::new(SettingsInForce::new(&budget));
-        let mut model = Model::new(&memory);
+        let memory = budget();
+        let mut model = Model::new(&memory, false);
         model.take_all(&steps);
 
         model.open(SMALL_REQUEST_BYTES);
@@ -271,5 +377,19 @@ proptest! {
         model.take_all(&[Step::Check, Step::Check]);
         model.settle();
         prop_assert_eq!([memory.used_bytes(), memory.waiting_requests()], [0, 0]);
+    }
+
+    #[test]
+    fn uploads_behind_a_proxy_never_stay_blocked_and_leave_no_overflow(
+        steps in vec(prop_oneof![4 => step(), 1 => Just(Step::CheckBlockage)], 0..60),
+    ) {
+        let memory = budget();
+        let mut model = Model::new(&memory, true);
+        model.take_all(&steps);
+        model.finish();
+
+        let mut overflow = memory.overflow();
+        overflow.try_grow(BUDGET_BYTES);
+        prop_assert_eq!(overflow.bytes(), BUDGET_BYTES);
     }
 }

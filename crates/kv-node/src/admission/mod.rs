@@ -396,6 +396,7 @@ fn route(
         arrived_nanos: 0,
         principal,
         source,
+        is_forwarded: false,
     };
     let timeout = Duration::from_millis(timeout_millis.into());
     Ok(Admitted::Request(Request { waiter, timeout, call }))

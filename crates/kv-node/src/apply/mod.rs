@@ -3,8 +3,9 @@
 //!
 //! `queries` executes the queries, `notices` keeps the event loop informed, `completeness` knows
 //! whether the state may be shown, `removals` delays the response to a removal until it is final,
-//! `archive` serves continuous backups, `extra_log` sizes the log for absent members,
-//! `replay_limit` requests commits of the state, and `host` is the way to everything slow.
+//! `archive` serves continuous backups, `extra_log` sizes the log for absent members, `log_space`
+//! fits it to the disk, `replay_limit` requests commits of the state, and `host` is the way to
+//! everything slow.
 //!
 //! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
@@ -13,6 +14,7 @@ mod change_log;
 mod completeness;
 mod extra_log;
 mod host;
+mod log_space;
 mod notices;
 mod queries;
 mod removals;
@@ -204,7 +206,8 @@ impl<H: Host> Applier<H> {
         self.sample_writes(entries, waiters);
 
         let started = self.shared.clock.now();
-        self.state.apply(entries, waiters, &mut self.batch)?;
+        let Self { state, reads, batch, .. } = self;
+        state.apply(entries, waiters, |reply, state| reads.add_written(reply, state, batch))?;
         let took = self.shared.clock.now().since(started);
         self.state.operations.note_apply(took);
 
@@ -365,6 +368,7 @@ impl<H: Host> Applier<H> {
         let store = self.state.store();
         self.shared.timeline.follow(store.cluster(), store.revision());
         self.notices.report_alarm(store);
+        self.notices.report_quotas(store);
 
         if !Arc::ptr_eq(&self.published_records, store.member_records()) {
             self.published_records = Arc::clone(store.member_records());
@@ -450,9 +454,8 @@ impl<H: Host> Applier<H> {
         let entries = value(Setting::LogKeepEntries);
         let bytes = value(Setting::LogKeepSize);
         self.archive.configure(self.shared.clock.now(), value(Setting::BackupMaxAge));
-        self.retain_for_archive(self.shared.clock.now());
         self.replay_limit.retention = LogRetention { entries, bytes };
-        self.notices.send(Notice::LogRetention(self.replay_limit.retention));
+        self.retain_log(self.shared.clock.now());
 
         let is_count_set = stored.get(Setting::LogKeepEntries).is_some();
         let is_alone = self.membership().is_ok_and(|it| it.voters.len() + it.learners.len() == 1);
@@ -474,8 +477,13 @@ impl<H: Host> Applier<H> {
         }
     }
 
-    fn retain_for_archive(&mut self, now: Time) {
-        let after = self.archive.retained_after(now, self.state.store().free_bytes());
+    /// Retains the log that the settings and a continuous backup ask for, if the disk has space.
+    fn retain_log(&mut self, now: Time) {
+        let free_bytes = self.store().free_bytes();
+        let retention = log_space::retention_within(self.replay_limit.retention, free_bytes);
+        self.notices.report_log_retention(retention);
+
+        let after = self.archive.retained_after(now, free_bytes);
         if std::mem::replace(&mut self.retained_after, after) != after {
             self.notices.send(Notice::Archived(after));
         }
@@ -582,7 +590,7 @@ impl<H: Host> Applier<H> {
         if now >= self.period_ends_at {
             self.period_ends_at = self.shared.activity.begin_period(now);
         }
-        self.retain_for_archive(now);
+        self.retain_log(now);
 
         if self.upkeep.starts_round(now) {
             self.follow_node_memory();

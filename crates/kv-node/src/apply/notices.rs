@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use handoff::Sender;
+use kv_proto::RpcError;
 use kv_proto::admin::Alarm;
-use kv_store::{Clock, Store};
+use kv_store::{Clock, QuotaTable, Store};
 use raft_core::Index;
+use raft_node::replica::LogRetention;
 
-use crate::replica::{Event, Notice};
+use crate::replica::{Event, Notice, Request};
 
 /// The channel to the event loop, and the values that were last reported on it.
 #[derive(Debug)]
@@ -18,6 +20,8 @@ pub(super) struct Notices {
     term: u64,
     clock: Clock,
     has_corrupt_alarm: bool,
+    quotas: Arc<QuotaTable>,
+    log_retention: Option<LogRetention>,
 }
 
 impl Notices {
@@ -28,12 +32,19 @@ impl Notices {
             term: 0,
             clock: Clock::default(),
             has_corrupt_alarm: false,
+            quotas: Arc::default(),
+            log_retention: None,
         }
     }
 
     pub(super) fn send(&self, notice: Notice) {
         // An error means that the loop has stopped; then the notice is not needed.
         let _ = self.events.send(Event::Notice(notice));
+    }
+
+    /// Returns a client's request to the event loop.
+    pub(super) fn submit(&self, request: Request) -> Result<(), RpcError> {
+        self.events.send(Event::Requests(vec![request])).map_err(|_| RpcError::ShuttingDown)
     }
 
     /// Follows a store that was just opened. It reports by itself when its disk is full.
@@ -60,6 +71,19 @@ impl Notices {
             self.has_corrupt_alarm = is_raised;
             let applied = Index::new(store.applied_index());
             self.send(Notice::CorruptAlarm { is_raised, applied });
+        }
+    }
+
+    pub(super) fn report_quotas(&mut self, store: &Store) {
+        if !Arc::ptr_eq(&self.quotas, store.quotas()) {
+            self.quotas = Arc::clone(store.quotas());
+            self.send(Notice::Quotas(Arc::clone(store.quotas())));
+        }
+    }
+
+    pub(super) fn report_log_retention(&mut self, retention: LogRetention) {
+        if self.log_retention.replace(retention) != Some(retention) {
+            self.send(Notice::LogRetention(retention));
         }
     }
 

@@ -15,7 +15,7 @@ use kv_proto::{
     AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
 };
 use kv_store::{Need, StoreError};
-use raft_core::Index;
+use raft_core::{Command, Index};
 use raft_node::replica::{Stage, StageEvent};
 
 use super::archive::LogTask;
@@ -26,7 +26,8 @@ use crate::audit::Client;
 use crate::auth::{PasswordJob, PasswordWork};
 use crate::reads::{Keys, ReadRequest};
 use crate::replica::{
-    Deadline, Inspection, Inspector, PendingQuery, Query, ReplicaState, RequestId,
+    Deadline, Inspection, Inspector, PendingQuery, Query, ReplicaState, Request, RequestId,
+    read_error,
 };
 use crate::reply::Reply;
 
@@ -97,6 +98,7 @@ impl<H: Host> Applier<H> {
             Query::Range(_)
             | Query::Transaction(_)
             | Query::Status(None)
+            | Query::Screened(_)
             | Query::CaughtUp
             | Query::Leaderless => {
                 return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });
@@ -139,8 +141,25 @@ impl<H: Host> Applier<H> {
             // The current state permits what admission denied. Every client retries this error
             // immediately.
             Query::Denied(_) => return Err(RpcError::Overwritten),
+            Query::Screen(command) => return self.screen(request_id, deadline, command),
             Query::Redirect(error) => return Err(error),
         }))
+    }
+
+    /// Rejects a write that a quota by prefix forbids, or returns it to the event loop.
+    fn screen(&mut self, waiter: RequestId, deadline: Deadline, command: Command) -> Response {
+        let now = self.shared.clock.now();
+        deadline.check(now).map_err(|why| read_error(&why))?;
+
+        if let Err(rejection) = self.store().screen(&command) {
+            // An operator looks for the client that keeps retrying.
+            self.shared.activity.write(self.requests, &waiter, &command);
+            return Err(rejection);
+        }
+
+        let timeout = deadline.expires_at.since(now);
+        let call = Query::Screened(command).into_call();
+        self.notices.submit(Request { waiter, timeout, call }).map(|()| None)
     }
 
     /// Records an archiver's report, and starts the read of the entries that it requests.
@@ -155,7 +174,7 @@ impl<H: Host> Applier<H> {
         self.archive.note_problem(now, call);
         if let Some(report) = call.archived {
             self.archive.note(now, report);
-            self.retain_for_archive(now);
+            self.retain_log(now);
         }
 
         let (reply, range) = self.archive.plan_read(&self.state, call);

@@ -148,7 +148,9 @@ impl AuditLog {
             }
             Query::Range(query) => ("get", Some(&*query.range.key)),
             Query::Transaction(_) => ("transaction", None),
-            Query::Denied(Denied::Command(command)) => entries::operation(command),
+            Query::Denied(Denied::Command(command)) | Query::Screen(command) => {
+                entries::operation(command)
+            }
             Query::Denied(Denied::Read(key, _)) => ("watch", Some(&**key)),
             Query::Denied(Denied::AnyUser) | Query::Time => ("write", None),
             Query::Lease(..) | Query::Renewal(_) => ("lease", None),

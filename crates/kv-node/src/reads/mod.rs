@@ -1,7 +1,7 @@
 //! `Reads`: executes the reads of keys for all protocols, as memory for their responses permits.
 //!
 //! The keys are in memory, so the size of a response is known before its values are loaded. That
-//! makes this the one place that enforces `max-answer-memory`. A response takes memory first *in
+//! makes this the place where reads wait for `max-answer-memory`. A response takes memory first *in
 //! transit* to the thread of its protocol, which ends by itself, and then as *unread*, which ends
 //! when its client reads.
 //!
@@ -15,9 +15,10 @@
 //! Rejecting large reads would not do, because etcd's clients do not retry them.
 //!
 //! `long` runs reads in slices, `continuations` pins the revisions of long lists, and `jobs` loads
-//! values from disk.
+//! values from disk. With `deferred`, the responses to writes wait by the same rules as reads.
 
 mod continuations;
+mod deferred;
 mod jobs;
 mod long;
 
@@ -30,11 +31,12 @@ use kv_store::{PendingRange, Pin, Pinning, StartedRead, StoreError};
 use raft_core::Time;
 
 use self::continuations::{Continuations, EndedBy};
+use self::deferred::Deferred;
 use self::jobs::Job;
 pub use self::jobs::{ReadJob, Readers};
 use self::long::{LongRead, LongReads};
 use crate::clock::SharedClock;
-use crate::memory::{ResponseMemory, SMALL_RESPONSE_BYTES};
+use crate::memory::{POLL_INTERVAL, ResponseMemory, SMALL_RESPONSE_BYTES, Waiting};
 use crate::replica::{self, Deadline, RequestId, read_error};
 use crate::reply::size::range_reply_bytes;
 use crate::reply::{Replies, Reply, reply_bytes};
@@ -48,8 +50,14 @@ const READS_TOGETHER: usize = 32;
 /// threads busier, but delay the small responses behind them.
 const MAX_TRANSIT_BYTES: usize = 32 << 20;
 
-/// The time between two checks for free memory while reads wait.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The response to a write never waits up to this size: its request may have taken as much.
+const TINY_RESPONSE_BYTES: usize = 4 << 10;
+
+/// The memory of deferred responses, without their values, is a quarter of the limit, or this.
+const MIN_DEFERRED_BYTES: usize = 4 << 20;
+
+/// The queue of the large responses that a follower can complete.
+const FORWARDED: usize = 2;
 
 /// The time between two checks while a long read waits for a reader thread.
 const LOAD_INTERVAL: Duration = Duration::from_micros(500);
@@ -148,6 +156,12 @@ pub(crate) struct Reads {
     /// By [`Size`], and then [`LONG`]. They need no bound: connections and their requests in flight
     /// have one.
     waiting: [VecDeque<ReadRequest>; 3],
+    /// The responses to writes that wait, by [`Size`], and then [`FORWARDED`].
+    deferred: [VecDeque<Deferred>; 3],
+    deferred_bytes: usize,
+    /// Whether those got the last free memory. They take turns with the reads.
+    were_deferred_last: bool,
+    contention: Option<Waiting>,
     long: LongReads,
     continuations: Continuations,
     expire_at: Time,
@@ -171,6 +185,10 @@ impl Reads {
             unloaded_bytes: 0,
             batch_bytes: 0,
             waiting: Default::default(),
+            deferred: Default::default(),
+            deferred_bytes: 0,
+            were_deferred_last: false,
+            contention: None,
             long: LongReads::new(limits.long_reads),
             continuations: Continuations::default(),
             expire_at: Time::ZERO,
@@ -211,6 +229,82 @@ impl Reads {
         Ok(())
     }
 
+    /// Adds the response to the write that `state` has just applied to `batch`, or lets it wait.
+    #[inline]
+    pub(crate) fn add_written(
+        &mut self,
+        reply: Reply,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) {
+        let bytes = reply_bytes(&reply.result);
+        if bytes <= TINY_RESPONSE_BYTES || !deferred::has_pairs(&reply) {
+            return batch.push(reply);
+        }
+
+        let size = self.size_for(bytes);
+        if self.deferred[size as usize].is_empty() && self.has_space(size) {
+            self.batch_bytes += bytes;
+            return batch.push(reply);
+        }
+
+        // The keys alone can be large too.
+        let deferred = Deferred::new(reply, state.store());
+        let deferred_bytes = self.deferred_bytes + deferred.size_bytes();
+        if deferred_bytes > MIN_DEFERRED_BYTES.max(self.memory.limit_bytes() / 4) {
+            return batch.push(deferred.without_pairs());
+        }
+        self.deferred_bytes = deferred_bytes;
+
+        let is_forwarded = matches!(size, Size::Large) && deferred.can_wait_at_follower();
+        self.deferred[if is_forwarded { FORWARDED } else { size as usize }].push_back(deferred);
+    }
+
+    /// Adds the responses to forwarded writes to `batch`, unless they only wait for responses in
+    /// transit. A wait for this node's clients would outlast the follower's timeout, and block the
+    /// other writes on its connection. So the follower reads the pairs itself.
+    fn complete_forwarded(
+        &mut self,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        while !self.deferred[FORWARDED].is_empty() {
+            let has_space = self.has_space(Size::Large);
+            let is_due = has_space || !self.memory.is_plentiful();
+            let Some(deferred) = self.deferred[FORWARDED].pop_front_if(|_| is_due) else { break };
+
+            self.deferred_bytes -= deferred.size_bytes();
+            let reply = if has_space {
+                deferred.complete(state.store())?
+            } else {
+                deferred.without_pairs()
+            };
+            self.batch_bytes += reply_bytes(&reply.result);
+            batch.push(reply);
+        }
+        Ok(())
+    }
+
+    /// Adds the deferred responses of this size that have memory now to `batch`.
+    fn complete_deferred(
+        &mut self,
+        size: Size,
+        state: &StateMachine,
+        batch: &mut Vec<Reply>,
+    ) -> Result<(), StoreError> {
+        while !self.deferred[size as usize].is_empty()
+            && self.has_space(size)
+            && let Some(deferred) = self.deferred[size as usize].pop_front()
+        {
+            self.deferred_bytes -= deferred.size_bytes();
+            let reply = deferred.complete(state.store())?;
+            self.batch_bytes += reply_bytes(&reply.result);
+            batch.push(reply);
+            self.were_deferred_last = true;
+        }
+        Ok(())
+    }
+
     /// Executes a slice of a long read, and the waiting reads that have memory now. Sends their
     /// responses.
     pub(crate) fn resume(&mut self, now: Time, state: &StateMachine) -> Result<(), StoreError> {
@@ -229,11 +323,16 @@ impl Reads {
             self.execute(request, Turn::Now, state, &mut batch)?;
         }
 
+        self.complete_forwarded(state, &mut batch)?;
         for size in [Size::Small, Size::Large] {
+            if !self.were_deferred_last {
+                self.complete_deferred(size, state, &mut batch)?;
+            }
             while !self.waiting[size as usize].is_empty()
                 && self.has_space(size)
                 && let Some(request) = self.next_waiting(size as usize, state, &mut batch)
             {
+                self.were_deferred_last = false;
                 let Some((request, read)) = self.begin(request, Turn::Now, state) else { continue };
                 match (size, self.size_of(&read)) {
                     // The response has grown while the read was waiting.
@@ -243,9 +342,12 @@ impl Reads {
                     _ => self.finish(&request, read, state, &mut batch)?,
                 }
             }
+            self.complete_deferred(size, state, &mut batch)?;
         }
 
-        self.memory.set_waiting(!self.waiting[Size::Large as usize].is_empty());
+        let large = Size::Large as usize;
+        let is_waiting = !self.waiting[large].is_empty() || !self.deferred[large].is_empty();
+        self.memory.set_waiting(&mut self.contention, is_waiting);
         self.submit_unloaded();
         if !batch.is_empty() {
             self.send(batch);
@@ -278,7 +380,8 @@ impl Reads {
         } else if self.long.are_loading() {
             Some(LOAD_INTERVAL)
         } else {
-            self.waiting.iter().any(|waiting| !waiting.is_empty()).then_some(POLL_INTERVAL)
+            let are_reads_waiting = self.waiting.iter().any(|waiting| !waiting.is_empty());
+            (are_reads_waiting || self.deferred_bytes > 0).then_some(POLL_INTERVAL)
         }
     }
 
@@ -301,13 +404,20 @@ impl Reads {
 
         let reject = |it: ReadRequest| Reply::failed(it.request_id, RpcError::ShuttingDown);
         self.replies.send(self.long.drain().map(reject).collect());
+
+        let deferred = self.deferred.iter_mut().flat_map(|queue| queue.drain(..));
+        self.replies.send(deferred.map(Deferred::without_pairs).collect());
+        self.deferred_bytes = 0;
     }
 
     fn size_of(&self, read: &Read) -> Size {
-        let bytes = match read {
+        self.size_for(match read {
             Read::Done(reply) => reply_bytes(&reply.result),
             Read::Pending(read) => read.size_bytes(),
-        };
+        })
+    }
+
+    fn size_for(&self, bytes: usize) -> Size {
         if bytes <= self.limits.small_bytes { Size::Small } else { Size::Large }
     }
 

@@ -10,7 +10,8 @@
 //! `member_addresses` knows where they are; `ticks` counts the time that ends leases,
 //! `pending_renewals` limits it, and `lease_commands` completes their grants; `full_disk` says
 //! which commands a full disk accepts, and `flows` which writes share a turn;
-//! `corrupt_alarm` keeps the keys unchanged behind that alarm.
+//! `corrupt_alarm` keeps the keys unchanged behind that alarm; `screening` keeps the writes that a
+//! quota rejects out of the log.
 
 mod cluster_commands;
 mod corrupt_alarm;
@@ -23,6 +24,7 @@ mod members;
 mod pending_renewals;
 mod request;
 mod responses;
+mod screening;
 mod ticks;
 
 use std::collections::BTreeMap;
@@ -38,7 +40,7 @@ use kv_proto::{
     LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
     WriteId,
 };
-use kv_store::Clock;
+use kv_store::{Clock, QuotaTable};
 use raft_core::{
     ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleChange, RoleKind,
     Time,
@@ -58,6 +60,7 @@ pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
 pub use request::{BackupHealth, Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
 pub use responses::read_error;
+use screening::Screening;
 use ticks::Ticks;
 
 pub type Replica = raft_node::replica::Replica<KvApplication>;
@@ -102,6 +105,7 @@ pub struct KvApplication {
     alarm: Option<AlarmCommand>,
     /// The command that opens and closes prefixes as their usage calls for.
     prefix_states: Option<ClusterCommand>,
+    screening: Screening,
     corrupt_alarm: CorruptAlarm,
     next_transfer_at: Time,
     /// The latest request for a leadership transfer was one for this node's removal.
@@ -136,6 +140,8 @@ pub enum Notice {
     Alarm(Option<AlarmCommand>),
     /// The command that the usage of limited prefixes calls for, if any. The leader proposes it.
     PrefixStates(Option<ClusterCommand>),
+    /// The quotas by prefix after the last applied entry.
+    Quotas(Arc<QuotaTable>),
     /// The `CORRUPT` alarm has changed in the state, which includes the log up to `applied`.
     CorruptAlarm { is_raised: bool, applied: Index },
     /// How much of the log stays for nodes that are behind.
@@ -165,6 +171,7 @@ impl KvApplication {
             token_key: None,
             alarm: None,
             prefix_states: None,
+            screening: Screening::default(),
             corrupt_alarm: CorruptAlarm::default(),
             next_transfer_at: Time::ZERO,
             transfers_to_leave: false,
@@ -458,6 +465,7 @@ impl Application for KvApplication {
     }
 
     fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
+        self.screening.route(call);
         self.divergence.check(call)?;
         if let Call::Write(command) | Call::Trace(command, _) = call
             && !self.may_remove_data()
@@ -541,6 +549,8 @@ impl Application for KvApplication {
             | Query::CaughtUp
             | Query::Leaderless
             | Query::Auth(..)
+            | Query::Screen(_)
+            | Query::Screened(_)
             | Query::Denied(_) => {}
             Query::Status(known) => {
                 *known = Some(Box::new(responses::status(&status(), &self.addresses)));
@@ -597,6 +607,7 @@ impl Application for KvApplication {
             Notice::TokenKey(key) => self.token_key = key,
             Notice::Alarm(command) => self.alarm = command,
             Notice::PrefixStates(command) => self.prefix_states = command,
+            Notice::Quotas(quotas) => self.screening.quotas = quotas,
             Notice::CorruptAlarm { is_raised, applied } => {
                 self.corrupt_alarm.learn(is_raised, applied);
             }
@@ -641,6 +652,7 @@ impl Application for KvApplication {
 
     fn role_changed(&mut self, change: RoleChange) {
         self.changes.learn_term(change.term);
+        self.screening.is_leader = change.role == RoleKind::Leader;
         self.corrupt_alarm.learn_role(change.role == RoleKind::Leader);
     }
 

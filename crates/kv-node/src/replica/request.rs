@@ -33,6 +33,8 @@ pub struct RequestId {
     /// Whose rights it runs with.
     pub principal: Principal,
     pub source: Source,
+    /// Another node has forwarded it.
+    pub is_forwarded: bool,
 }
 
 impl RequestId {
@@ -80,6 +82,10 @@ pub enum Query {
     Auth(Box<AuthCall>),
     /// Decide again on a request that admission has denied: this node may have lacked a change.
     Denied(Denied),
+    /// Check this log command against the quotas by prefix, before it is proposed.
+    Screen(raft_core::Command),
+    /// Propose this log command, which has passed that check. Only the event loop sees this.
+    Screened(raft_core::Command),
     /// Send the client to the node that has just taken over. The event loop names it in the error.
     Redirect(kv_proto::RpcError),
 }
@@ -130,6 +136,7 @@ impl Query {
             | Self::Digests(_)
             | Self::Inspect(..)
             | Self::Redirect(_)
+            | Self::Screened(_)
             | Self::Health(_) => true,
             Self::Admin(call) => matches!(
                 call,
@@ -153,6 +160,7 @@ impl Query {
             | Self::Trace(..)
             | Self::CaughtUp
             | Self::Leaderless
+            | Self::Screen(_)
             | Self::Denied(_) => false,
         };
         if is_local { Call::Local(self) } else { Call::Read(self) }

@@ -134,12 +134,25 @@ impl MaxSize<'_> {
         }
     }
 
+    /// Such a range is not cut into pages. It may take all that its transaction may return.
+    fn range_in_transaction(&self, range: &Range) -> usize {
+        let options = &range.options;
+        if options.count_only || range.range_end.is_empty() {
+            return self.range(range);
+        }
+
+        let pairs = options.max_pairs(self.0);
+        let all_bytes = MaxSize(&Limits::highest()).pair();
+        let asked_bytes = options.max_bytes.map_or(all_bytes, |bytes| bytes as usize);
+        self.page(pairs, asked_bytes.min(all_bytes).min(pairs.saturating_mul(self.pair())))
+    }
+
     fn transaction(&self, transaction: &Transaction<'_>) -> usize {
         let of_branch = |branch: &[Operation<'_>]| -> usize {
             let replies = branch.iter().map(|operation| match operation {
                 Operation::Put(put) => self.put(put),
                 Operation::Delete(delete) => self.delete(delete),
-                Operation::Range(query) => self.range(&query.range),
+                Operation::Range(query) => self.range_in_transaction(&query.range),
                 Operation::Transaction(nested) => self.transaction(nested),
                 _ => self.whole_page(),
             });
@@ -181,6 +194,15 @@ mod tests {
 
     fn max_of_transaction(operations: Vec<Operation<'_>>) -> usize {
         max_of(&Write::Transaction(Transaction::new([], operations)))
+    }
+
+    #[test]
+    fn one_range_reserves_all_that_a_transaction_may_return() {
+        let mut range = Range::prefix(b"key");
+        assert!(max_of_transaction(vec![range.clone().into()]) > 10 << 20);
+
+        range.options.limit = Some(1);
+        assert!(max_of_transaction(vec![range.into()]) < 2 << 20);
     }
 
     #[test]

@@ -32,6 +32,7 @@
 //! - The [windows](Window) of HTTP/2 connections take up to 1/4 of the budget.
 //! - Decoded transactions of etcd's API with more than 32 steps take up to 1/8 of the budget.
 //!   Further ones wait.
+//! - Waiting uploads that block a proxy are received into an [`Overflow`] of the budget's size.
 //!
 //! # What the budget does not do
 //!
@@ -42,20 +43,22 @@
 //! built. One that is built as a whole is limited by the node's free memory: this budget would
 //! reject responses that fit the node, and that etcd returns.
 
+mod overflow;
 mod pool;
 mod reservation;
 #[cfg(test)]
 mod tests;
 mod window;
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
 use kv_proto::{ClusterSettings, Setting};
 
+pub use self::overflow::Overflow;
 use self::pool::Pool;
 pub use self::reservation::Reservation;
 pub use self::window::Window;
@@ -100,6 +103,7 @@ struct Budget {
     settings: SettingsInForce,
     with_login: Mutex<Pool>,
     without_login: Mutex<Pool>,
+    overflow_bytes: AtomicUsize,
     state_bytes: AtomicU64,
 }
 
@@ -128,6 +132,7 @@ impl RequestMemory {
             settings,
             with_login: Mutex::default(),
             without_login: Mutex::default(),
+            overflow_bytes: AtomicUsize::new(0),
             state_bytes: AtomicU64::new(0),
         }))
     }
@@ -149,6 +154,11 @@ impl RequestMemory {
         Window::new(self.clone())
     }
 
+    /// Returns an empty overflow.
+    pub fn overflow(&self) -> Overflow {
+        Overflow::new(self.clone())
+    }
+
     /// Returns the part of the budget for the decoded forms of requests.
     pub fn decoding_bytes(&self) -> usize {
         (self.limit_bytes(Login::Valid) / 8).max(SMALL_REQUEST_BYTES)
@@ -164,8 +174,14 @@ impl RequestMemory {
             self.0.state_bytes.load(Relaxed),
             self.0.settings.get(Setting::CacheSize),
             self.used_bytes(),
+            self.0.overflow_bytes.load(Relaxed) as u64,
         ];
         used.into_iter().fold(node_bytes, u64::saturating_sub).max(MIN_FREE_BYTES)
+    }
+
+    /// Returns the memory of the whole node, if that is known.
+    pub fn node_bytes(&self) -> Option<u64> {
+        self.0.settings.memory_bytes()
     }
 
     /// Returns what callers with a login have taken of the budget.

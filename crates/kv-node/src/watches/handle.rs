@@ -39,7 +39,8 @@ pub struct WatchUpdate {
     /// Origin of the reply, and the revision up to which the watch has reported all changes.
     pub header: Header,
     pub reply: SharedReply,
-    /// For a stream: the revision that begins in this reply and continues in later ones.
+    /// For a stream: the revision that begins in this reply, if it continues in later ones or the
+    /// reply is [paced](Unfetched::take_charge).
     pub excerpt: Option<Box<Excerpt>>,
     /// Must be dropped when the client has the reply.
     pub unfetched: Unfetched,

@@ -4,8 +4,8 @@
 //!
 //! * *unplaced*: it has a position in the store's changes, and joins a scan in the next step;
 //! * in a [`Scan`], which reads the changes once for all of its watches;
-//! * *stalled*: its client's [`Window`] is full. It becomes unplaced when the client has read, and
-//!   the watches that stalled earlier have had their turn.
+//! * *stalled*: its client's [`Window`] is full, or its next event waits for memory. It becomes
+//!   unplaced when that ends, and the watches that stalled earlier have had their turn.
 //!
 //! A scan that catches up is dissolved, and its watches join a *live* scan, which follows the end
 //! of the changes. Work that needs the disk or the store's index goes to another thread, and its
@@ -28,7 +28,8 @@
 //! 2. A watch that owes a progress report, or the end of a revision, is queued for it.
 //! 3. `stalled_at` is not ahead of any stalled watch, so the history that they need is pinned.
 //! 4. A scan waits during its search, and at most [`MAX_SEARCHES`] searches are in progress.
-//! 5. The number of stalled watches and the size of the event cache equal a recount.
+//! 5. The number of stalled watches, and the sizes of all watches and of the event cache, equal a
+//!    recount.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::iter::Peekable;
@@ -57,8 +58,9 @@ use super::key_index::{Keys, WatchId, keys};
 use super::route::{MAX_SEARCHES, Route, Search, Searcher, is_worthwhile};
 use super::scan::{Batch, Scan, ScanId, before};
 use super::shared_event::{SharedEvent, SharedReply};
-use super::window::{Unfetched, Window};
+use super::window::Window;
 use crate::activity::Activity;
+use crate::memory::{Charge, ResponseMemory, Waiting};
 use crate::settings::CacheSizes;
 
 /// The changes that a scan reads at a time. Then the others have their turn.
@@ -76,6 +78,22 @@ const MAX_REVISION_BYTES: usize = 1 << 20;
 
 /// The size of a reply without events.
 const PROGRESS_BYTES: usize = 64;
+
+/// The memory of a watch in the hub and in its protocol, without its keys.
+const WATCH_BYTES: usize = 768;
+
+/// How often a node holds the key and the range end of a watch.
+const KEY_COPIES: usize = 3;
+
+/// The watches themselves may take as much memory as responses, but at least this much.
+const MIN_WATCHES_BYTES: usize = 32 << 20;
+
+/// Beyond that budget, a reserve has another quarter. A client may have one part in this many of
+/// what is left of it, so there is always some for the next one.
+const RESERVE_PARTS: usize = 512;
+
+/// The watches of a client may take this much whatever the others do: enough for two.
+const OWN_WATCHES_BYTES: usize = 2 << 10;
 
 /// The limits of a short step. They keep it below a millisecond.
 const FEW_CHANGES: u64 = 32;
@@ -112,7 +130,14 @@ pub(super) struct Hub {
     routed_changes: Arc<AtomicUsize>,
     cache: EventCache,
     unfetched_bytes: Arc<AtomicUsize>,
+    memory: ResponseMemory,
+    /// The clients that wait for the memory of a paced reply, with the size of its first event.
+    starved: VecDeque<(ClientId, usize)>,
+    contention: Option<Waiting>,
+    /// The sum of [`Client::watches_bytes`] over all clients.
+    watches_bytes: usize,
     messages: Sender<Message>,
+
     /// Why no watch is allowed now.
     rejection: Option<RpcError>,
     /// How far the store was with an import when that was last checked.
@@ -139,6 +164,12 @@ struct Client {
     watches: HashMap<u64, WatchId>,
     /// Watches that wait until the client has space, each with the size of its next event.
     stalled: VecDeque<(WatchId, usize)>,
+    /// The memory of its watches.
+    watches_bytes: usize,
+    /// It is in [`Hub::starved`].
+    is_starved: bool,
+    /// The memory for its next paced reply, after it has waited for it.
+    granted: Option<Charge>,
 }
 
 struct ActiveWatch {
@@ -187,7 +218,7 @@ impl Hub {
         Watches { messages, signal }: Watches,
         history: HistoryJobs,
         searcher: Searcher,
-        activity: Activity,
+        (activity, memory): (Activity, ResponseMemory),
     ) -> Self {
         Self {
             auth: feed.auth(),
@@ -209,6 +240,10 @@ impl Hub {
             searches: 0,
             routed_changes: Arc::default(),
             unfetched_bytes: Arc::default(),
+            memory,
+            starved: VecDeque::new(),
+            contention: None,
+            watches_bytes: 0,
             messages,
             rejection: None,
             import: ImportState::NotStarted,
@@ -277,6 +312,7 @@ impl Hub {
         self.follow_jump();
         self.follow_import();
         self.follow_auth();
+        self.grant_memory();
         self.place();
 
         let mut has_more = false;
@@ -288,6 +324,7 @@ impl Hub {
         self.follow_jump();
         self.report_asked();
         self.keep_history();
+        self.memory.set_waiting(&mut self.contention, !self.starved.is_empty());
         self.signal.publish(WatchReport {
             watches: self.watches.len() as u64,
             streams: self.clients.len() as u64,
@@ -328,6 +365,27 @@ impl Hub {
         }
     }
 
+    /// Returns whether the hub must advance soon, because no message announces free memory.
+    pub(super) fn waits_for_memory(&self) -> bool {
+        !self.starved.is_empty()
+    }
+
+    /// Resumes the clients that wait for memory, in order, as far as there is some.
+    fn grant_memory(&mut self) {
+        while !self.starved.is_empty()
+            && self.memory.has_space()
+            && let Some((id, bytes)) = self.starved.pop_front()
+        {
+            let Some(client) = self.clients.get_mut(&id) else { continue };
+            client.is_starved = false;
+            // A client that does not read would keep the memory. It queues again when it has read.
+            if client.window.is_empty() {
+                client.granted = Some(self.memory.charge(bytes));
+                self.resume(id);
+            }
+        }
+    }
+
     fn census(&self) -> Report {
         let step = self.watches.len().div_ceil(CENSUS_WATCHES).max(1);
         let rows = self.watches.values().step_by(step).filter_map(|it| {
@@ -356,6 +414,9 @@ impl Hub {
         let stalled = self.clients.values().flat_map(|client| &client.stalled).map(|(id, _)| id);
         self.stalled_at = stalled.filter_map(|id| Some(self.watches.get(id)?.at.revision)).min();
         self.kept.tick(self.feed.compacted());
+
+        // The watch for which memory was granted may have ended.
+        self.clients.values_mut().for_each(|client| client.granted = None);
         self.cache.evict_before(self.feed.oldest_changes());
 
         // Not as soon as the last watch ends: a client that pauses a watch creates it again soon.
@@ -366,7 +427,7 @@ impl Hub {
 
     /// Acts as if other clients had taken all memory for unfetched events.
     pub(super) fn exhaust_shared_memory(&self) {
-        self.unfetched_bytes.fetch_add(usize::MAX / 2, Ordering::Relaxed);
+        self.unfetched_bytes.fetch_add(usize::MAX / 4, Ordering::Relaxed);
     }
 
     /// Ends the watches that would silently miss the changes over which a standby has jumped.
@@ -441,12 +502,16 @@ impl Hub {
             window: Arc::new(Window::new(client_id, Arc::clone(all_bytes), messages.clone())),
             watches: HashMap::new(),
             stalled: VecDeque::new(),
+            watches_bytes: 0,
+            is_starved: false,
+            granted: None,
         });
 
         let admitted = match &self.rejection {
             Some(error) => Err(error.clone()),
             None if self.import == ImportState::InProgress => Err(RpcError::Importing),
-            None => may_create(client, id, self.watches.len(), &self.settings),
+            None => may_create(client, id, self.watches.len(), &self.settings)
+                .and_then(|()| may_hold(client, &watch, self.watches_bytes, &self.memory)),
         };
         // A denial takes precedence over the other errors.
         let need = Need::Read(&watch.key, &watch.range_end);
@@ -455,12 +520,12 @@ impl Hub {
             Ok(span) => span,
             Err(error) => {
                 let ended = SharedReply::Ended(WatchEnd::Failed(error));
-                return client.send(id, header, ended, 0);
+                return client.send(id, header, ended);
             }
         };
 
         // As in etcd, a watch of a compacted revision is created first, and then cancelled.
-        client.send(id, header, SharedReply::Created, 0);
+        client.send(id, header, SharedReply::Created);
         let from = watch.options.from.unwrap_or(current.next());
         let at = match watch.options.from {
             Some(from) => self.feed.after(before(from)),
@@ -470,7 +535,7 @@ impl Hub {
             Ok(at) => at,
             Err(FeedError::Compacted(compacted)) => {
                 let ended = SharedReply::Ended(WatchEnd::Compacted { compacted });
-                return client.send(id, header, ended, 0);
+                return client.send(id, header, ended);
             }
             Err(FeedError::Failed(error)) => return self.fail(error),
         };
@@ -505,6 +570,8 @@ impl Hub {
             span: (watch.key, watch.range_end),
         };
 
+        client.watches_bytes += active.size_bytes();
+        self.watches_bytes += active.size_bytes();
         client.watches.insert(id, self.next_watch);
         self.watches.insert(self.next_watch, active);
         self.unplaced.push(self.next_watch);
@@ -543,7 +610,7 @@ impl Hub {
             watch.asked = None;
             let header = Header { revision, term: self.signal.term(), ..self.identity };
             // The reply counts against the window, so a client that only asks gets backpressure.
-            client.send(watch.id, header, SharedReply::Progress, PROGRESS_BYTES);
+            client.send(watch.id, header, SharedReply::Progress);
         }
     }
 
@@ -570,7 +637,7 @@ impl Hub {
         let revision = self.remove(watch);
         let header = self.header(revision);
         if let Some(client) = self.clients.get(&client) {
-            client.send(id, header, SharedReply::Ended(why), 0);
+            client.send(id, header, SharedReply::Ended(why));
         }
     }
 
@@ -599,6 +666,10 @@ impl Hub {
     /// reported everything.
     fn remove(&mut self, id: WatchId) -> Revision {
         let Some(watch) = self.watches.remove(&id) else { return Revision::ZERO };
+        self.watches_bytes -= watch.size_bytes();
+        if let Some(client) = self.clients.get_mut(&watch.client) {
+            client.watches_bytes -= watch.size_bytes();
+        }
         if self.watches.is_empty() {
             self.signal.set_watched(false);
         }
@@ -886,7 +957,7 @@ impl Hub {
             watch.incomplete = None;
             let reply = SharedReply::Events { events: Vec::new(), continues: false };
             if let Some(client) = self.clients.get(&watch.client) {
-                client.send(watch.id, header, reply, PROGRESS_BYTES);
+                client.send(watch.id, header, reply);
             }
         }
     }
@@ -912,7 +983,26 @@ impl Hub {
         let mut found =
             found.filter(|found| found.number >= first && selection.takes(found)).peekable();
         while let Some(next) = found.peek() {
-            if !client.window.has_space() {
+            let event_bytes = selection.event_of(next).size_bytes();
+            let max_direct_bytes = client.window.max_direct_bytes(&self.memory);
+            let is_paced = event_bytes > max_direct_bytes;
+            if is_paced && watch.incomplete.take_if(|last| *last < next.revision()).is_some() {
+                // A paced reply concerns one revision, so the end of the last one goes ahead.
+                let header = Header { revision: before(next.revision()), ..header };
+                let reply = SharedReply::Events { events: Vec::new(), continues: false };
+                client.send(watch.id, header, reply);
+            }
+
+            let granted = client.granted.take();
+            let has_space =
+                if is_paced { client.window.is_empty() } else { client.window.has_space() };
+            let is_next = || self.starved.is_empty() && self.memory.has_space();
+            let is_starved = is_paced && has_space && granted.is_none() && !is_next();
+            if is_starved && !std::mem::replace(&mut client.is_starved, true) {
+                self.starved.push_back((watch.client, event_bytes));
+            }
+
+            if !has_space || is_starved {
                 // Leave the scan, so that a slow client delays nobody and buffers nothing. The
                 // watch resumes from the store when the client has caught up.
                 watch.at = next.position();
@@ -921,18 +1011,20 @@ impl Hub {
                 scan.keys.remove(&watch.keys, id);
                 self.stalled += 1;
                 self.stalled_at = self.stalled_at.into_iter().chain([watch.at.revision]).min();
-                client.stalled.push_back((id, selection.event_of(next).size_bytes()));
+                client.stalled.push_back((id, event_bytes));
                 return;
             }
             if std::mem::take(&mut watch.resumes_others) {
                 let _ = self.messages.send(Message::HasSpace(watch.client));
             }
 
-            let max_bytes = REPLY_BYTES.min(client.window.size_bytes());
             let is_stream = matches!(watch.client, ClientId::Stream(_));
-            let max_revision_bytes = if is_stream { max_bytes } else { MAX_REVISION_BYTES };
-            let (events, bytes, last_begins) =
-                next_events(&mut found, selection, max_bytes, max_revision_bytes);
+            let size = if is_paced {
+                ReplySize::paced(event_bytes)
+            } else {
+                ReplySize::direct(client.window.size_bytes(), max_direct_bytes, is_stream)
+            };
+            let (events, bytes, last_begins) = next_events(&mut found, selection, size);
             let last = events.last().map_or(end.revision, |event| event.kv.mod_revision);
 
             // A client resumes after the revision in the header, so that must be a complete one.
@@ -942,8 +1034,8 @@ impl Hub {
                 None if last > end.revision => (true, before(last)),
                 None => (false, end.revision),
             };
-            let begins_split_revision = continues && watch.incomplete != Some(last);
-            let excerpt = (is_stream && begins_split_revision).then(|| {
+            let needs_excerpt = (continues || is_paced) && watch.incomplete != Some(last);
+            let excerpt = (is_stream && needs_excerpt).then(|| {
                 Box::new(Excerpt {
                     feed: Arc::downgrade(&self.feed),
                     at: last_begins,
@@ -965,7 +1057,11 @@ impl Hub {
 
             let reply = SharedReply::Events { events, continues };
             let header = Header { revision, ..header };
-            let unfetched = client.window.add(bytes);
+            let unfetched = if is_paced {
+                client.window.add_paced(self.memory.charge(bytes))
+            } else {
+                client.window.add(bytes)
+            };
             (client.outlet)(WatchUpdate { id: watch.id, header, reply, excerpt, unfetched });
         }
 
@@ -1016,6 +1112,8 @@ impl Hub {
         rule(searching().all(|scan| scan.is_waiting), "a scan waits during its search")?;
 
         rule(self.stalled == stalled().count(), "the number of stalled watches equals a recount")?;
+        let watches_bytes = self.watches.values().map(ActiveWatch::size_bytes).sum::<usize>();
+        rule(self.watches_bytes == watches_bytes, "the size of all watches equals a recount")?;
         rule(self.cache.is_consistent(), "the size of the event cache is counted and limited")
     }
 }
@@ -1046,14 +1144,62 @@ fn may_create(
     Ok(())
 }
 
+/// Checks that there is memory for another watch. A client that leaks watches cannot take the last.
+fn may_hold(
+    client: &Client,
+    watch: &Watch,
+    all_bytes: usize,
+    memory: &ResponseMemory,
+) -> Result<(), RpcError> {
+    let limit_bytes = memory.limit_bytes().max(MIN_WATCHES_BYTES);
+    let left_bytes = limit_bytes.saturating_add(limit_bytes / 4).saturating_sub(all_bytes);
+    let own_bytes = client.watches_bytes + watch_bytes(&watch.key, &watch.range_end);
+    if all_bytes < limit_bytes || own_bytes <= OWN_WATCHES_BYTES.max(left_bytes / RESERVE_PARTS) {
+        return Ok(());
+    }
+
+    Err(RpcError::invalid(format!(
+        "the node's watches have reached their memory limit of {limit_bytes} bytes: cancel unused \
+         watches, use another node, or raise max-answer-memory"
+    )))
+}
+
+fn watch_bytes(key: &[u8], range_end: &[u8]) -> usize {
+    WATCH_BYTES + KEY_COPIES * (key.len() + range_end.len())
+}
+
+/// Where a reply ends.
+#[derive(Clone, Copy)]
+#[expect(clippy::struct_field_names, reason = "units go in names")]
+struct ReplySize {
+    /// No further revision begins at this size.
+    revisions_bytes: usize,
+    /// A revision is split at this size.
+    split_bytes: usize,
+    /// No further event is added that would exceed this size.
+    max_bytes: usize,
+}
+
+impl ReplySize {
+    fn direct(window_bytes: usize, max_bytes: usize, is_stream: bool) -> Self {
+        let revisions_bytes = REPLY_BYTES.min(window_bytes);
+        let split_bytes = if is_stream { revisions_bytes } else { MAX_REVISION_BYTES };
+        Self { revisions_bytes, split_bytes, max_bytes }
+    }
+
+    /// A paced reply has events of only one revision, so that its excerpt covers all of them.
+    fn paced(first_event_bytes: usize) -> Self {
+        let max_bytes = REPLY_BYTES.max(first_event_bytes);
+        Self { revisions_bytes: 1, split_bytes: max_bytes, max_bytes }
+    }
+}
+
 /// Takes the events of the next reply. Returns them with their size, and the position of the first
-/// one of their last revision. No further revision begins at `max_bytes`, and a revision is split
-/// at `max_revision_bytes`.
+/// one of their last revision.
 fn next_events<'a>(
     found: &mut Peekable<impl Iterator<Item = &'a Found>>,
     selection: Selection,
-    max_bytes: usize,
-    max_revision_bytes: usize,
+    size: ReplySize,
 ) -> (Vec<SharedEvent>, usize, FeedPosition) {
     let mut events = Vec::new();
     let mut bytes = 0;
@@ -1061,8 +1207,10 @@ fn next_events<'a>(
     let mut last_begins = FeedPosition::default();
 
     while let Some(found) = found.next_if(|next| {
-        let limit = if next.revision() == last { max_revision_bytes } else { max_bytes };
-        bytes < limit
+        let limit = if next.revision() == last { size.split_bytes } else { size.revisions_bytes };
+        // Another thread may have added a previous pair since the first event was measured.
+        let fits = bytes == 0 || bytes + selection.event_of(next).size_bytes() <= size.max_bytes;
+        bytes < limit && fits
     }) {
         if found.revision() != last {
             last = found.revision();
@@ -1077,6 +1225,10 @@ fn next_events<'a>(
 }
 
 impl ActiveWatch {
+    fn size_bytes(&self) -> usize {
+        watch_bytes(&self.span.0, &self.span.1)
+    }
+
     /// Returns the revision up to which the client has everything, and knows that it has.
     fn reported(&self, scan: Option<&Scan>) -> Revision {
         // After a stall, a watch may have joined a scan that is behind it.
@@ -1087,9 +1239,9 @@ impl ActiveWatch {
 }
 
 impl Client {
-    /// Sends a reply. Its events take `bytes`; replies without any are few.
-    fn send(&self, id: u64, header: Header, reply: SharedReply, bytes: usize) {
-        let unfetched = if bytes > 0 { self.window.add(bytes) } else { Unfetched::none() };
+    /// Sends a reply without events.
+    fn send(&self, id: u64, header: Header, reply: SharedReply) {
+        let unfetched = self.window.add(PROGRESS_BYTES);
         (self.outlet)(WatchUpdate { id, header, reply, excerpt: None, unfetched });
     }
 }

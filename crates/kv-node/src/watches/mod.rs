@@ -19,6 +19,7 @@
 //! * A client that does not take its events has a small `Window` of them in
 //!   memory. Beyond it the hub only remembers the position of each watch, and begins another scan
 //!   there when the client has space again.
+//! * An event that exceeds the memory of all windows waits like a large read: see `Window`.
 //! * A compaction does not take away what a watch is about to report: see `KeptHistory`.
 //! * All scans share their latest events, with previous pairs and encodings, through the
 //!   `EventCache`.

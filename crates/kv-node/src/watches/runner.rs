@@ -16,6 +16,7 @@ use super::history::{HistoryJobs, HistoryReader};
 use super::hub::Hub;
 use super::route::Searcher;
 use crate::activity::Activity;
+use crate::memory::{POLL_INTERVAL, ResponseMemory};
 
 /// The maximum number of messages that are handled before the next changes are reported.
 const MESSAGES_TOGETHER: usize = 1024;
@@ -40,6 +41,7 @@ pub struct WatchOptions {
     /// The number of [`HistoryReader`]s that run concurrently.
     pub history_readers: usize,
     pub activity: Activity,
+    pub memory: ResponseMemory,
 }
 
 /// The watches of a node. They advance only in [`step`](Self::step).
@@ -65,8 +67,15 @@ impl WatchRunner {
         parker: &Parker,
         now: Time,
     ) -> Option<(Self, HistoryReader)> {
-        let WatchOptions { identity, is_complete, settings, searcher, history_readers, activity } =
-            options;
+        let WatchOptions {
+            identity,
+            is_complete,
+            settings,
+            searcher,
+            history_readers,
+            activity,
+            memory,
+        } = options;
 
         let (messages, inbox) = parker.unbounded();
         let signal = Arc::new(Signal::default());
@@ -82,7 +91,7 @@ impl WatchRunner {
                 watches.clone(),
                 history,
                 searcher,
-                activity,
+                (activity, memory),
             ),
             gate: Gate::new(is_complete),
             watches,
@@ -123,7 +132,8 @@ impl WatchRunner {
         }
 
         let progress_at = self.progress_at.min(self.stream_progress_at);
-        self.gate.deadline().map_or(progress_at, |at| at.min(progress_at)).since(now)
+        let due_in = self.gate.deadline().map_or(progress_at, |at| at.min(progress_at)).since(now);
+        if self.hub.waits_for_memory() { due_in.min(POLL_INTERVAL) } else { due_in }
     }
 
     /// Returns whether the next step has so little to do that the apply thread can afford it.

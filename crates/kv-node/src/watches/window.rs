@@ -1,4 +1,10 @@
 //! [`Window`]: backpressure for watches. It limits the events that a client has not fetched yet.
+//!
+//! A reply is *direct* if it fits the memory that all windows share. Its client may leave it unread
+//! for ever, because nobody waits for that memory.
+//!
+//! Any other reply is *paced*. Like a large read, it waits for the [`ResponseMemory`], and its
+//! protocol takes that memory back from a client that does not read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use handoff::Sender;
 
 use super::handle::{ClientId, Message};
+use crate::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
 
 /// The memory of unfetched events that all clients share.
 const SHARED_BYTES: usize = 16 << 20;
@@ -30,7 +37,14 @@ pub(super) struct Window {
 
 /// Counts as unfetched until it is dropped.
 #[derive(Debug)]
-pub struct Unfetched(Option<(Arc<Window>, usize)>);
+pub struct Unfetched {
+    window: Option<Arc<Window>>,
+    bytes: usize,
+    /// The part of `bytes` that counts towards the sum of all windows.
+    shared_bytes: usize,
+    /// The memory of a paced reply.
+    charge: Option<Charge>,
+}
 
 impl Window {
     pub(super) fn new(
@@ -53,9 +67,28 @@ impl Window {
         MIN_WINDOW_BYTES.max(free_bytes / PARTS)
     }
 
+    /// Returns the maximum size of a direct reply. Large events leave memory for small ones.
+    pub(super) fn max_direct_bytes(&self, memory: &ResponseMemory) -> usize {
+        let all_bytes = self.all_bytes.load(Ordering::Relaxed);
+        let limit_bytes = memory.limit_bytes() / 2;
+        let large_bytes = limit_bytes.saturating_sub(all_bytes);
+        let small_bytes = (limit_bytes + SHARED_BYTES).saturating_sub(all_bytes);
+        large_bytes.max(small_bytes.clamp(MIN_WINDOW_BYTES, SMALL_RESPONSE_BYTES))
+    }
+
     /// Returns whether another reply may be sent. If not, [`Message::HasSpace`] comes later.
     pub(super) fn has_space(&self) -> bool {
-        let has_space = || self.unfetched_bytes.load(Ordering::SeqCst) < self.size_bytes();
+        self.is_below(|| self.size_bytes())
+    }
+
+    /// Like [`has_space`](Self::has_space), for a paced reply. Behind an unread one, it would hold
+    /// its memory where the protocol cannot take it back.
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_below(|| 1)
+    }
+
+    fn is_below(&self, limit_bytes: impl Fn() -> usize) -> bool {
+        let has_space = || self.unfetched_bytes.load(Ordering::SeqCst) < limit_bytes();
         if has_space() {
             return true;
         }
@@ -68,21 +101,33 @@ impl Window {
     pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Unfetched {
         self.unfetched_bytes.fetch_add(bytes, Ordering::SeqCst);
         self.all_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Unfetched(Some((Arc::clone(self), bytes)))
+        Unfetched { window: Some(Arc::clone(self)), bytes, shared_bytes: bytes, charge: None }
+    }
+
+    pub(super) fn add_paced(self: &Arc<Self>, charge: Charge) -> Unfetched {
+        let bytes = charge.bytes();
+        self.unfetched_bytes.fetch_add(bytes, Ordering::SeqCst);
+        Unfetched { window: Some(Arc::clone(self)), bytes, shared_bytes: 0, charge: Some(charge) }
     }
 }
 
 impl Unfetched {
     pub fn none() -> Self {
-        Self(None)
+        Self { window: None, bytes: 0, shared_bytes: 0, charge: None }
+    }
+
+    /// Returns the memory of a paced reply. The protocol drops it when it has counted the events
+    /// itself, or has dropped them.
+    pub fn take_charge(&mut self) -> Option<Charge> {
+        self.charge.take()
     }
 }
 
 impl Drop for Unfetched {
     fn drop(&mut self) {
-        let Some((window, bytes)) = &self.0 else { return };
-        window.all_bytes.fetch_sub(*bytes, Ordering::Relaxed);
-        let left = window.unfetched_bytes.fetch_sub(*bytes, Ordering::SeqCst) - bytes;
+        let Some(window) = &self.window else { return };
+        window.all_bytes.fetch_sub(self.shared_bytes, Ordering::Relaxed);
+        let left = window.unfetched_bytes.fetch_sub(self.bytes, Ordering::SeqCst) - self.bytes;
 
         // Waking the hub only when half of the window is free costs fewer messages and scans.
         if left <= window.size_bytes() / 2 && window.is_awaited.swap(false, Ordering::SeqCst) {

@@ -686,6 +686,8 @@ impl Node {
             | Query::Lease(..)
             | Query::Auth(..)
             | Query::Denied(_)
+            | Query::Screen(_)
+            | Query::Screened(_)
             | Query::Digests(_)
             | Query::Admin(_)
             | Query::Health(_)

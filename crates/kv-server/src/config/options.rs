@@ -85,7 +85,8 @@ pub struct NodeOptions {
     pub client_threads: Option<usize>,
 
     /// Maximum number of client connections, as far as the open file limit allows. Operators and
-    /// probes have a reserve beyond it [default: one for each 512KiB of memory, and at least 16384]
+    /// probes have a reserve beyond it [default: one for each 64KiB of memory up to 16384, or one
+    /// for each 512KiB if that is more]
     #[arg(long, value_name = "N", value_parser = whole(kv_native::MIN_CLIENTS..=100_000_000))]
     pub max_connections: Option<usize>,
 

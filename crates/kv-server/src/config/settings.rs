@@ -1,6 +1,6 @@
 //! [`Settings`]: the checked values of the flags.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -532,7 +532,25 @@ fn resolve(flag: &str, address: &Address) -> Result<SocketAddr, SettingsError> {
     let found = addresses::resolve(&address.to_string(), LOOK_UP_TIMEOUT).map_err(|error| {
         SettingsError(format!("{flag} {address} cannot be resolved ({error}): check the host name"))
     })?;
-    Ok(found[0])
+    Ok(address_to_bind(&found))
+}
+
+/// Chooses the address of a listener among those to which its flag has resolved.
+pub(crate) fn address_to_bind(resolved: &[SocketAddr]) -> SocketAddr {
+    wildcard_for(resolved[0], kernel_has_ipv6)
+}
+
+/// `[::]` means all addresses of both families, so it must also work where there is only IPv4.
+fn wildcard_for(address: SocketAddr, has_ipv6: impl Fn() -> bool) -> SocketAddr {
+    if address.ip() == Ipv6Addr::UNSPECIFIED && !has_ipv6() {
+        return (Ipv4Addr::UNSPECIFIED, address.port()).into();
+    }
+    address
+}
+
+fn kernel_has_ipv6() -> bool {
+    let unsupported = Some(rustix::io::Errno::AFNOSUPPORT.raw_os_error());
+    !UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_err_and(|it| it.raw_os_error() == unsupported)
 }
 
 /// Returns the number of cores within the affinity mask and the CPU quota of the control group.
@@ -607,6 +625,17 @@ mod tests {
         let node = settings(everywhere).unwrap();
         assert_eq!(node.client_binds[0].to_string(), "0.0.0.0:9080");
         assert_eq!(node.client_address.to_string(), "10.0.0.1:9080");
+    }
+
+    #[test]
+    fn only_the_wildcard_of_ipv6_falls_back_to_ipv4() {
+        for (given, has_ipv6, bound) in [
+            ("[::]:2379", true, "[::]:2379"),
+            ("[::]:2379", false, "0.0.0.0:2379"),
+            ("[::1]:2379", false, "[::1]:2379"),
+        ] {
+            assert_eq!(wildcard_for(given.parse().unwrap(), || has_ipv6).to_string(), bound);
+        }
     }
 
     #[test]

@@ -38,12 +38,14 @@ const AMPLE_SEGMENTS: usize = 1024;
 /// The number of highest descriptors that no ordinary client gets.
 const HEADROOM: usize = 64;
 
-/// By default, a node accepts one connection for this much memory. An idle one takes a few KiB, but
-/// one that waits holds up to 128 KiB outside every budget: at worst, a quarter of the memory.
+/// By default, a large node accepts one connection for this much memory.
 const MEMORY_PER_CLIENT_BYTES: u64 = 512 << 10;
 
-/// The default is never lower, however small the node is.
-const MIN_DEFAULT_CLIENTS: usize = 16 << 10;
+/// A smaller node accepts this many, as far as each has [`MIN_MEMORY_PER_CLIENT_BYTES`].
+const USUAL_CLIENTS: u64 = 16 << 10;
+
+/// An idle connection takes a few KiB. With full narrow buffers, it takes about half of this.
+const MIN_MEMORY_PER_CLIENT_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Shares {
@@ -99,8 +101,11 @@ impl Shares {
 
 /// Returns the default number of connections for a node with this much memory.
 fn affordable(memory_bytes: Option<u64>) -> usize {
-    let clients = memory_bytes.unwrap_or(0) / MEMORY_PER_CLIENT_BYTES;
-    usize::try_from(clients).unwrap_or(usize::MAX).max(MIN_DEFAULT_CLIENTS)
+    let clients = memory_bytes.map_or(USUAL_CLIENTS, |bytes| {
+        let usual = USUAL_CLIENTS.min(bytes / MIN_MEMORY_PER_CLIENT_BYTES);
+        usual.max(bytes / MEMORY_PER_CLIENT_BYTES)
+    });
+    usize::try_from(clients).unwrap_or(usize::MAX)
 }
 
 /// Raises the limit as far as the system allows, and returns it. `None` means no limit.
@@ -143,5 +148,6 @@ mod tests {
             let shares = Shares::of(limit, 4, affordable(Some(gibibytes << 30)));
             assert_eq!((shares.clients, shares.operators), (clients, 16), "{limit}, {gibibytes}");
         }
+        assert_eq!(affordable(Some(256 << 20)), 4096);
     }
 }

@@ -27,7 +27,9 @@ use super::suspension::{explain_conflict, explain_recovery};
 use super::takeover::{self, TakeoverOutcome};
 use super::waiting::{Waiting, explain};
 use super::{EarlyPorts, LocalOnly, StartError, force_flag, placement, rejoin, restored_alone};
-use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings, SettingsError};
+use crate::config::{
+    NodeOptions, RecoverOptions, RevisionOptions, Settings, SettingsError, address_to_bind,
+};
 use crate::offline::{new_cluster, recover};
 use crate::output::halt::{Halt, restart};
 use crate::output::service_manager;
@@ -179,7 +181,7 @@ fn probe_addresses(options: &NodeOptions) -> Vec<SocketAddr> {
         .metrics_bind
         .iter()
         .filter_map(|address| addresses::resolve(&address.to_string(), LOOK_UP_TIMEOUT).ok())
-        .map(|resolved| resolved[0])
+        .map(|resolved| address_to_bind(&resolved))
         .collect()
 }
 

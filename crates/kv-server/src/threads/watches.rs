@@ -48,8 +48,16 @@ impl WatchThread {
 
         let settings = shared.settings.values(&store.settings());
         let activity = shared.activity.clone();
-        let options =
-            WatchOptions { identity, is_complete, settings, searcher, history_readers, activity };
+        let memory = shared.memory.clone();
+        let options = WatchOptions {
+            identity,
+            is_complete,
+            settings,
+            searcher,
+            history_readers,
+            activity,
+            memory,
+        };
 
         let clock = Arc::clone(&shared.clock);
         let parker = Parker::new();

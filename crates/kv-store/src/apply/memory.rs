@@ -21,7 +21,7 @@ impl Store {
         self.current_memory_bytes() + self.links.memory_bytes()
     }
 
-    pub(super) fn current_memory_bytes(&self) -> u64 {
+    pub(crate) fn current_memory_bytes(&self) -> u64 {
         self.index.memory_bytes() + LEASE_BYTES * self.replicated.timed.leases.len() as u64
     }
 

@@ -1,23 +1,21 @@
 //! The commands of [quotas by prefix](crate::quotas), and what a full prefix rejects.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaCommand, QuotaUnit};
 use kv_proto::span::Span;
-use kv_proto::{RpcError, prefix_end};
+use kv_proto::{Command, LogCommand, RpcError, Write, prefix_end};
 
 use crate::mvcc::index::pair_size_bytes;
 use crate::mvcc::live_key::LiveKey;
-use crate::quotas::{MAX_CLOSED, Scope};
+use crate::quotas::{MAX_CLOSED, SMALL_STEP_BYTES, Scope};
 use crate::store::Store;
 use crate::tables::QUOTAS;
+use crate::tables::outcomes::Known;
 
-/// How much one put may enlarge a value in an overfull prefix. Kubernetes adds about a hundred
-/// bytes to an object when it begins to delete it.
-const SMALL_STEP_BYTES: u64 = 512;
-
-/// The last step of a pair in a sealed prefix is at most this fraction of its size. So the prefix
-/// stays within twice its limit, however small its pairs are.
+/// The last step of a pair in a prefix that the log has sealed is at most this fraction of its
+/// size, so that small pairs cannot multiply the size of the prefix.
 const LAST_STEP_DIVISOR: u64 = 3;
 
 /// How a transaction changes the usage of the limited prefixes.
@@ -68,8 +66,64 @@ impl<'s> Growth<'s> {
 }
 
 impl Store {
+    /// Checks a log command against the quotas by prefix before it is proposed. Changes nothing,
+    /// and leaves every other fault of the command to [`apply`](Self::apply).
+    ///
+    /// # Errors
+    ///
+    /// If a quota would reject the command now, or a pair would exceed its allowance.
+    pub fn screen(&self, command: &[u8]) -> Result<(), RpcError> {
+        let timed = &self.replicated.timed;
+        let write = match LogCommand::decode(command) {
+            // Its clients must get the error that they retry.
+            _ if self.is_closed_standby() => return Ok(()),
+            Ok(LogCommand::Write(write)) => write,
+            // A duplicate gets the outcome of its write.
+            Ok(LogCommand::Identified(id, write))
+                if id.validate().is_ok() && timed.outcomes.find(&id, timed.now) == Known::New =>
+            {
+                write
+            }
+            _ => return Ok(()),
+        };
+
+        match write {
+            Write::Command(Command::Put(put)) => {
+                put.value.map_or(Ok(()), |value| self.screen_put(put.key, value.len()))
+            }
+            Write::Transaction(transaction) => self.screen_transaction(&transaction),
+            _ => Ok(()),
+        }
+    }
+
+    /// As [`check_quota`](Self::check_quota), with what only this replica knows.
+    pub(super) fn screen_put(&self, key: &[u8], value_bytes: usize) -> Result<(), RpcError> {
+        let Some(scope) = self.replicated.quotas.scope(key) else { return Ok(()) };
+        let usage = &self.local.usage;
+        let checked = self.check_quota(key, value_bytes);
+
+        let Some(old) = self.index.find_near(key, &mut None) else {
+            if checked.is_err() && usage.lacks_memory(scope) {
+                return Err(RpcError::invalid(format!(
+                    "the prefix \"{}\" has reached its quota of the memory, which is running \
+                     out: delete keys, or give the nodes more memory",
+                    scope.prefix.escape_ascii()
+                )));
+            }
+            return checked;
+        };
+
+        let old_bytes = pair_size_bytes(key, old.live.value_bytes as usize);
+        match usage.allowance(scope, key, old_bytes).zip(scope.rule.max_bytes) {
+            Some((allowed_bytes, limit)) if pair_size_bytes(key, value_bytes) > allowed_bytes => {
+                Err(QuotaUnit::Bytes.reached(scope.prefix, limit))
+            }
+            _ => checked,
+        }
+    }
+
     pub(super) fn change_quota(&mut self, command: &QuotaCommand) -> Result<(), RpcError> {
-        self.replicated.quotas.change_rule(command)?;
+        Arc::make_mut(&mut self.replicated.quotas).change_rule(command)?;
         self.save_quotas();
         self.local.usage.follow_rules(&self.replicated.quotas);
         Ok(())
@@ -77,8 +131,9 @@ impl Store {
 
     pub(super) fn change_prefix_states(&mut self, states: &[(Vec<u8>, PrefixState)]) {
         let had_space = self.replicated.quotas.has_space();
+        let table = Arc::make_mut(&mut self.replicated.quotas);
         for (prefix, state) in states {
-            self.replicated.quotas.set_state(prefix, *state, self.replicated.revision);
+            table.set_state(prefix, *state, self.replicated.revision);
         }
         self.save_quotas();
 
@@ -158,7 +213,6 @@ impl Store {
         let allowed_bytes = match table.state(scope.prefix).fullness {
             Fullness::Open | Fullness::Full => return Ok(()),
             Fullness::Overfull => SMALL_STEP_BYTES,
-            // A limit that is set far below the usage must not keep Kubernetes from deleting.
             Fullness::Sealed if Some(old.modified) <= table.since(scope.prefix) => {
                 SMALL_STEP_BYTES.min(pair_size_bytes(old.key, old_bytes) / LAST_STEP_DIVISOR)
             }

@@ -64,6 +64,12 @@ impl Store {
         Plan::new(self, None, &limits).run(transaction).map_err(Failure::of_read)
     }
 
+    /// As [`screen`](Self::screen), for a transaction.
+    pub(super) fn screen_transaction(&self, transaction: &Transaction<'_>) -> Result<(), RpcError> {
+        let mut plan = Plan::new(self, None, &self.command_limits());
+        if plan.run(transaction).is_ok() { plan.check_quotas(Self::screen_put) } else { Ok(()) }
+    }
+
     pub(super) fn transaction(
         &mut self,
         transaction: &Transaction<'_>,
@@ -74,7 +80,7 @@ impl Store {
         let reply = plan.run(transaction)?;
 
         if self.replicated.quotas.has_closed() {
-            plan.check_quotas()?;
+            plan.check_quotas(Self::check_quota)?;
         }
 
         let Plan { changes, large, next_sub, .. } = plan;
@@ -212,11 +218,14 @@ impl<'s, 't> Plan<'s, 't> {
 
     /// Rejects a put that its prefix forbids, unless the transaction makes room for it there.
     /// Otherwise, nobody could undo the change that has filled the prefix.
-    fn check_quotas(&self) -> Result<(), RpcError> {
+    fn check_quotas(
+        &self,
+        check_put: fn(&Store, &[u8], usize) -> Result<(), RpcError>,
+    ) -> Result<(), RpcError> {
         let growth = LazyCell::new(|| self.growth());
         for (key, change) in &self.changes {
             if let Some(put) = &change.put
-                && let Err(rejection) = self.store.check_quota(key.as_slice(), put.value.len())
+                && let Err(rejection) = check_put(self.store, key.as_slice(), put.value.len())
                 && growth.enlarges_prefix_of(key.as_slice())
             {
                 return Err(rejection);

@@ -125,6 +125,7 @@ impl Store {
         usage.keys = row.count.keys;
         usage.children = row.children;
         usage.state = self.replicated.quotas.state(row.scope.prefix);
+        usage.state.fullness = usage.state.fullness.max(self.local.usage.step(row.scope));
         usage
     }
 

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use kv_proto::quota::{
     Fullness, MAX_PREFIX_BYTES, MAX_RULES, PrefixState, QuotaCommand, QuotaRule,
 };
-use kv_proto::{Revision, RpcError};
+use kv_proto::{Command, LogCommand, Operation, Put, Revision, RpcError, Transaction, Write};
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
@@ -18,8 +18,9 @@ pub(crate) const MAX_CLOSED: usize = 40_000;
 const FULLNESS: [Fullness; 4] =
     [Fullness::Open, Fullness::Full, Fullness::Overfull, Fullness::Sealed];
 
+/// The quotas by prefix of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct QuotaTable {
+pub struct QuotaTable {
     rules: BTreeMap<Vec<u8>, QuotaRule>,
     /// Invariant: each key is a limited prefix under `rules`, and no state is open.
     closed: BTreeMap<Vec<u8>, Closed>,
@@ -56,6 +57,44 @@ impl QuotaTable {
     #[inline]
     pub(crate) fn has_closed(&self) -> bool {
         !self.closed.is_empty()
+    }
+
+    /// Returns false if no quota rejects this log command, whichever keys exist.
+    #[inline]
+    pub fn may_reject(&self, command: &[u8]) -> bool {
+        self.has_closed() && self.may_reject_command(command)
+    }
+
+    #[inline(never)]
+    fn may_reject_command(&self, command: &[u8]) -> bool {
+        let Ok(LogCommand::Write(write) | LogCommand::Identified(_, write)) =
+            LogCommand::decode(command)
+        else {
+            return false;
+        };
+
+        match write {
+            Write::Command(Command::Put(put)) => self.may_reject_put(&put),
+            Write::Transaction(transaction) => self.may_reject_transaction(&transaction),
+            _ => false,
+        }
+    }
+
+    fn may_reject_transaction(&self, transaction: &Transaction<'_>) -> bool {
+        let mut operations = transaction.then.iter().chain(transaction.otherwise.iter());
+        operations.any(|operation| match operation {
+            Operation::Put(put) => self.may_reject_put(put),
+            Operation::Transaction(nested) => self.may_reject_transaction(nested),
+            _ => false,
+        })
+    }
+
+    fn may_reject_put(&self, put: &Put<'_>) -> bool {
+        self.scope(put.key).is_some_and(|scope| {
+            self.closed.contains_key(scope.prefix)
+                || self.state(&scope.rule.prefix).has_max_children
+                || !self.can_close(scope)
+        })
     }
 
     /// Returns false if no further child can close.

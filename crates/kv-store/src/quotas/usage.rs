@@ -5,12 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaRule};
 use kv_proto::span::Span;
 
+use super::marks::Marks;
 use super::table::{QuotaTable, Scope};
 use crate::apply::less_margin;
 use crate::mvcc::index::{Index, pair_size_bytes};
+use crate::mvcc::key::Key;
 
 /// The maximum number of states in one command.
 const MAX_DUE: usize = 256;
+
+/// A prefix is also full once its keys take this multiple of the memory that is left. So one prefix
+/// can take four fifths of the memory, and several together still leave some to the small ones.
+const MEMORY_SHARE_FACTOR: u64 = 4;
+
+/// The memory that is left counts in steps of this fraction of the limit, because each change costs
+/// a review of all prefixes.
+const MEMORY_STEP_DIVISOR: u64 = 128;
 
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
@@ -20,6 +30,10 @@ pub(crate) struct Usage {
     cursors: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The prefixes that call for another state than the table has, each with that state.
     due: BTreeMap<Vec<u8>, PrefixState>,
+    /// One for each prefix that the table has as full by its size, once it is counted.
+    marks: BTreeMap<Vec<u8>, Marks>,
+    /// The memory that the keys leave, and at least one step.
+    free_memory_bytes: Option<u64>,
 }
 
 /// The keys of one rule.
@@ -36,27 +50,31 @@ pub(super) struct Tally {
 pub(super) struct Count {
     pub(super) bytes: u64,
     pub(super) keys: u64,
+    /// The memory of the keys in the index.
+    memory_bytes: u64,
 }
 
 impl Count {
     /// Replaces a pair of the size `old` with one of the size `new`. `None` is a missing key.
-    fn replace(&mut self, old: Option<u64>, new: Option<u64>) {
+    fn replace(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
+        let memory = |pair: Option<u64>| pair.map_or(0, |_| Key::memory_bytes(key));
+        self.memory_bytes = self.memory_bytes + memory(new) - memory(old);
         self.bytes = self.bytes + new.unwrap_or(0) - old.unwrap_or(0);
         self.keys = self.keys + u64::from(new.is_some()) - u64::from(old.is_some());
     }
 }
 
 impl Tally {
-    fn replace(&mut self, scope: Scope<'_>, old: Option<u64>, new: Option<u64>) {
+    fn replace(&mut self, scope: Scope<'_>, key: &[u8], old: Option<u64>, new: Option<u64>) {
         if !scope.is_child() {
-            self.own.replace(old, new);
+            self.own.replace(key, old, new);
         } else if let Some(count) = self.children.get_mut(scope.prefix) {
-            count.replace(old, new);
+            count.replace(key, old, new);
             if count.keys == 0 {
                 self.children.remove(scope.prefix);
             }
         } else {
-            self.children.entry(scope.prefix.to_vec()).or_default().replace(old, new);
+            self.children.entry(scope.prefix.to_vec()).or_default().replace(key, old, new);
         }
     }
 
@@ -101,7 +119,38 @@ impl Usage {
                 self.recount(rule);
             }
         }
+        self.marks.retain(|prefix, _| table.state(prefix).fullness > Fullness::Open);
         self.review_all(table);
+    }
+
+    /// Notes how much memory the current keys and leases leave of their limit.
+    pub(super) fn follow_memory(&mut self, table: &QuotaTable, free_bytes: u64, limit_bytes: u64) {
+        let step_bytes = (limit_bytes / MEMORY_STEP_DIVISOR).max(1);
+        let free_bytes = free_bytes.max(step_bytes);
+        if self.free_memory_bytes.is_none_or(|noted| noted.abs_diff(free_bytes) >= step_bytes) {
+            self.free_memory_bytes = Some(free_bytes);
+            self.review_all(table);
+        }
+    }
+
+    fn memory_share_bytes(&self) -> Option<u64> {
+        Some(self.free_memory_bytes?.saturating_mul(MEMORY_SHARE_FACTOR))
+    }
+
+    /// Returns whether the memory keeps a prefix closed, so that a higher limit would not help.
+    pub(crate) fn lacks_memory(&self, scope: Scope<'_>) -> bool {
+        let used = self.tally(scope.rule).map(|tally| tally.of(scope).0.memory_bytes);
+        used.zip(self.memory_share_bytes()).is_some_and(|(used, share)| used >= less_margin(share))
+    }
+
+    /// Returns the step that this replica would enforce as the leader, beyond that of the log.
+    pub(super) fn step(&self, scope: Scope<'_>) -> Fullness {
+        self.marks.get(scope.prefix).map_or_default(|marks| marks.step)
+    }
+
+    /// Returns the size up to which a put may enlarge a pair of this size, if that is limited.
+    pub(crate) fn allowance(&self, scope: Scope<'_>, key: &[u8], bytes: u64) -> Option<u64> {
+        self.marks.get(scope.prefix)?.allowance(key, bytes)
     }
 
     fn recount(&mut self, rule: &QuotaRule) {
@@ -128,8 +177,14 @@ impl Usage {
 
         let Some(tally) = self.tallies.get_mut(&rule.prefix) else { return };
         let size = |value_bytes: u32| pair_size_bytes(key, value_bytes as usize);
+        let old = old_bytes.map(size);
+        let new = new_bytes.map(size);
+        if let Some(marks) = self.marks.get_mut(scope.prefix) {
+            marks.note(key, old, new);
+        }
+
         let children = tally.child_count();
-        tally.replace(scope, old_bytes.map(size), new_bytes.map(size));
+        tally.replace(scope, key, old, new);
 
         if tally.child_count() != children {
             self.review(table, Scope { prefix: &rule.prefix, rule });
@@ -150,7 +205,7 @@ impl Usage {
                 // The key may belong to a rule with a longer prefix.
                 if let Some(scope) = table.scope(found.key).filter(|it| it.rule.prefix == prefix) {
                     let size = pair_size_bytes(found.key, found.live.value_bytes as usize);
-                    tally.replace(scope, None, Some(size));
+                    tally.replace(scope, found.key, None, Some(size));
                 }
             }
 
@@ -197,7 +252,12 @@ impl Usage {
     }
 
     /// Returns the state that the count of a prefix calls for.
-    fn wanted(&self, table: &QuotaTable, scope: Scope<'_>, current: PrefixState) -> PrefixState {
+    fn wanted(
+        &mut self,
+        table: &QuotaTable,
+        scope: Scope<'_>,
+        current: PrefixState,
+    ) -> PrefixState {
         let Some((count, children)) = self.tally(scope.rule).map(|it| it.of(scope)) else {
             return current;
         };
@@ -214,15 +274,47 @@ impl Usage {
             })
         };
 
-        let steps = [(Fullness::Sealed, 2), (Fullness::Overfull, 1), (Fullness::Full, 0)];
-        let step = steps.into_iter().find(|(step, extra_quarters)| {
-            let extended = |limit: u64| limit.saturating_add(limit / 4 * extra_quarters);
-            reaches(count.bytes, scope.rule.max_bytes.map(extended), current.fullness >= *step)
-        });
-        PrefixState::new(
-            step.map_or(Fullness::Open, |(step, _)| step),
-            reaches(count.keys, scope.rule.max_keys, current.has_max_keys),
-            reaches(children, Some(MAX_CHILDREN), current.has_max_children),
-        )
+        let QuotaRule { max_bytes, max_keys, .. } = *scope.rule;
+        let was_full = current.fullness > Fullness::Open;
+        let mut is_full = reaches(count.bytes, max_bytes, was_full);
+        let mut has_max_keys = reaches(count.keys, max_keys, current.has_max_keys);
+
+        // Values are not in memory, so either state stops its growth. But each needs its limit.
+        let share_bytes = self.memory_share_bytes();
+        if max_keys.is_some() {
+            has_max_keys |= reaches(count.memory_bytes, share_bytes, current.has_max_keys);
+        } else {
+            is_full |= reaches(count.memory_bytes, share_bytes, was_full);
+        }
+
+        let fullness = if let Some(limit_bytes) = max_bytes
+            && (is_full && was_full && is_complete)
+        {
+            self.follow_growth(scope.prefix, current.fullness, limit_bytes, count.bytes)
+        } else {
+            self.marks.remove(scope.prefix);
+            if is_full { current.fullness.max(Fullness::Full) } else { Fullness::Open }
+        };
+        let has_max_children = reaches(children, Some(MAX_CHILDREN), current.has_max_children);
+        PrefixState::new(fullness, has_max_keys, has_max_children)
+    }
+
+    /// Returns the step that the log should give a full prefix of this size.
+    fn follow_growth(
+        &mut self,
+        prefix: &[u8],
+        logged: Fullness,
+        limit_bytes: u64,
+        bytes: u64,
+    ) -> Fullness {
+        if let Some(marks) = self.marks.get_mut(prefix)
+            && marks.limit_bytes == limit_bytes
+        {
+            return marks.follow(bytes, logged);
+        }
+
+        // A new limit begins with the first step, and so does a restart.
+        self.marks.insert(prefix.to_vec(), Marks::new(limit_bytes, bytes));
+        Fullness::Full
     }
 }

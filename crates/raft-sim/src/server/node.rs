@@ -386,6 +386,8 @@ impl Node {
             settings: shared.settings.values(&store.settings()),
             searcher: searcher(&to_loop),
             history_readers: 2,
+            // The simulated watchers never give memory back, as the protocols do.
+            memory: ResponseMemory::default(),
         };
         let (hub, history) =
             WatchRunner::new(&store, options, &handoff::Parker::new(), now).expect("it has a file");

@@ -1,11 +1,12 @@
 //! Uses the node at `ADDRESS` through the crate `etcd-client`, and fails at the first wrong answer.
 //!
 //! `rust-client ADDRESS` calls every service. `rust-client ADDRESS SECONDS` writes for that long.
+//! `rust-client ADDRESS quota` expects a quota to reject new keys under `full/`.
 
 use std::time::{Duration, Instant};
 
 use etcd_client::{
-    AlarmAction, AlarmType, Client, Compare, CompareOp, EventType, GetOptions, LockOptions,
+    AlarmAction, AlarmType, Client, Compare, CompareOp, Error, EventType, GetOptions, LockOptions,
     MemberAddOptions, ProclaimOptions, PutOptions, ResignOptions, Txn, TxnOp,
 };
 
@@ -15,8 +16,12 @@ type Result = std::result::Result<(), Box<dyn std::error::Error>>;
 async fn main() -> Result {
     let mut arguments = std::env::args().skip(1);
     let mut client = Client::connect([arguments.next().ok_or("no address")?], None).await?;
-    if let Some(seconds) = arguments.next() {
-        return write_for(Duration::from_secs(seconds.parse()?), &mut client).await;
+    match arguments.next().as_deref() {
+        Some("quota") => return quota(&mut client).await,
+        Some(seconds) => {
+            return write_for(Duration::from_secs(seconds.parse()?), &mut client).await;
+        }
+        None => {}
     }
     keys(&mut client).await?;
     leases(&mut client).await?;
@@ -32,6 +37,17 @@ async fn write_for(time: Duration, client: &mut Client) -> Result {
         writes += 1;
     }
     println!("{writes} writes");
+    Ok(())
+}
+
+async fn quota(client: &mut Client) -> Result {
+    let Err(Error::GRpcStatus(status)) = client.put("full/new", "", None).await else {
+        return Err("no rejection".into());
+    };
+    assert_eq!(format!("{:?}", status.code()), "InvalidArgument");
+    assert!(status.message().contains("has reached its quota"), "{status}");
+
+    client.put("full/only", "updated", None).await?;
     Ok(())
 }
 

@@ -39,8 +39,10 @@ const CASES: &[(&[&str], Expected)] = &[
     (&["tls.enabled=true"], Renders("immutable: true")),
     (&["tls.enabled=true"], Lacks("kind: Job")),
     (&["tls.enabled=true"], Lacks("helm.sh/hook")),
-    // Helm turns a number in a file into a float, which loses digits.
-    (&["image.tag=20270108"], Rejects("string")),
+    (&["image.tag=20270108"], Renders("quorate:20270108\"")),
+    (&["image.tag=0"], Renders("quorate:0\"")),
+    // The kubelet probes a pod at an address of either family.
+    (&["tls.enabled=false"], Renders("--metrics-bind=[::]:2381")),
     (&["image.pullSecrets={registry}"], Renders("- name: \"registry\"")),
     (&["image.pullSecrets[0].name=registry"], Renders("- name: \"registry\"")),
     // Unlike a list, a map is merged from several files of values.
@@ -79,15 +81,25 @@ const CASES: &[(&[&str], Expected)] = &[
     (&["mirror.enabled=true"], Rejects("mirror.source must be")),
 ];
 
+/// In a file of values, and after `--reuse-values`, every number is a float.
+const FLOAT_CASES: &[(&str, Expected)] = &[
+    ("image.tag=20270108", Renders("quorate:20270108\"")),
+    // These have lost digits.
+    ("image.tag=1.10", Rejects("string")),
+    ("image.tag=20270108123456789", Rejects("tag")),
+];
+
 pub(super) fn check() -> Result<(), Failure> {
     let all = ["tls.enabled=true,podMonitor.enabled=true", S3, S3_SECRET, MIRROR].join(",");
     let mut lint = Command::new("helm");
     succeed(lint.args(["lint", "--strict", "--set", &all]).arg(source_path(CHART)))?;
 
-    for (values, expected) in CASES {
-        let values = values.join(",");
+    let cases = CASES.iter().map(|(values, expected)| ("--set", values.join(","), expected));
+    let floats =
+        FLOAT_CASES.iter().map(|(it, expected)| ("--set-json", (*it).to_owned(), expected));
+    for (flag, values, expected) in cases.chain(floats) {
         let mut helm = template(&source_path(CHART));
-        let result = output_of(helm.args(["--set", "tls.enabled=false", "--set", &values]));
+        let result = output_of(helm.args(["--set", "tls.enabled=false", flag, &values]));
         let is_right = match (&result, *expected) {
             (Ok(output), Renders(part)) => output.contains(part),
             (Ok(output), Lacks(part)) => !output.contains(part),
@@ -98,7 +110,8 @@ pub(super) fn check() -> Result<(), Failure> {
             return Err(Failure::new(format!("expected {expected:?} with {values}: {result:?}")));
         }
     }
-    println!("the chart renders or rejects {} sets of values as expected", CASES.len());
+    let count = CASES.len() + FLOAT_CASES.len();
+    println!("the chart renders or rejects {count} sets of values as expected");
 
     check_released_values()
 }

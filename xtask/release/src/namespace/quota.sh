@@ -65,7 +65,7 @@ delete_reports() {
     kubectl delete reports --all --wait=false
     held=$(kubectl get reports --output json | jq '.items | map(.metadata.deletionTimestamp)')
     jq --exit-status 'length > 50 and all' <<< "$held"
-    has_state sealed
+    has_state full
 
     kubectl get reports --output name |
         xargs kubectl patch --type merge --patch '{"metadata": {"finalizers": null}}'
@@ -80,8 +80,8 @@ check_quota() {
 
     # Objects must be deletable even far above the limit.
     kv-cli quota set "$reports" --size 256KiB
-    eventually has_state sealed
-    check_other_writes sealed
+    has_state full
+    check_other_writes lowered
     delete_reports
 
     eventually has_state open

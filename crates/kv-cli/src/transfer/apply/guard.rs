@@ -4,7 +4,8 @@
 //! succeed, and leave a mix of their files. A transaction has too few comparisons for every key, so
 //! one comparison covers the whole range. That also fails for keys that the file does not govern,
 //! such as a lock. The write is then retried. If that keeps failing, only the written keys are
-//! guarded, and the others are compared again at the end.
+//! guarded, and the others are compared again before the deletions and at the end. The same happens
+//! after the first few transactions of a large change, because each visits every key of the range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,10 @@ use crate::transfer::import::Content;
 /// Each further attempt reads the range twice.
 const MAX_ATTEMPTS: usize = 4;
 
+/// The number of transactions that compare the whole range. If all did, the work would grow with
+/// the square of the keys.
+const MAX_COVERING_WRITES: usize = 8;
+
 pub(super) struct Guard {
     range: Range,
     /// The keys of the file, with and without a value.
@@ -31,8 +36,11 @@ pub(super) struct Guard {
     prunes: bool,
     /// No other client has changed a governed key between the comparison and this revision.
     checked: Revision,
-    /// False once the range has proven impossible to guard.
+    /// False once the range has proven impossible or too expensive to guard.
     covers_range: bool,
+    writes: usize,
+    /// True once the keys were compared again for the deletions.
+    may_delete: bool,
 }
 
 impl Guard {
@@ -46,6 +54,8 @@ impl Guard {
             prunes: args.prune,
             checked: kv.revision()?,
             covers_range: true,
+            writes: 0,
+            may_delete: false,
         }))
     }
 
@@ -61,6 +71,9 @@ impl Guard {
         kv: &Kv,
         client: &mut Client,
     ) -> Result<Revision, Failure> {
+        self.writes += 1;
+        self.covers_range &= self.writes <= MAX_COVERING_WRITES;
+
         if self.covers_range {
             if let Some(revision) = self.write_within_range(batch, kv, client)? {
                 self.checked = revision;
@@ -69,6 +82,11 @@ impl Guard {
 
             // A busy neighbour must not block a deployment for ever.
             self.covers_range = false;
+        }
+
+        if !self.may_delete && batch.iter().any(|step| step.before.is_none()) {
+            self.confirm_before_deletions(batch, kv)?;
+            self.may_delete = true;
         }
 
         let revision = restore::write(batch, client).map_err(Failure::Write)?;
@@ -81,6 +99,18 @@ impl Guard {
             return Ok(());
         }
 
+        self.expect_file(|_| true, kv)
+    }
+
+    /// Fails if another run has overwritten this one, because that run may need the keys. `batch`
+    /// has the first deletion, and therefore the last of the puts.
+    fn confirm_before_deletions(&self, batch: &[Difference], kv: &Kv) -> Result<(), Failure> {
+        let pending: BTreeSet<_> = batch.iter().map(Difference::key).collect();
+        self.expect_file(|key| self.wanted.contains_key(key) && !pending.contains(key), kv)
+    }
+
+    /// Fails if a governed key for which `counts` is true differs from the file.
+    fn expect_file(&self, counts: impl Fn(&[u8]) -> bool, kv: &Kv) -> Result<(), Failure> {
         let stored = self.read(kv.revision()?, kv)?;
         let differs = |pair: &&KeyValue| {
             self.wanted.get(&*pair.key).is_none_or(|value| **value != *pair.value)
@@ -88,7 +118,7 @@ impl Guard {
         let edited = stored.values().filter(differs).map(|pair| &*pair.key);
         let deleted = self.wanted.keys().map(Vec::as_slice).filter(|it| !stored.contains_key(*it));
 
-        let changed: Vec<_> = edited.chain(deleted).collect();
+        let changed: Vec<_> = edited.chain(deleted).filter(|key| counts(key)).collect();
         if changed.is_empty() { Ok(()) } else { Err(conflict(&changed)) }
     }
 

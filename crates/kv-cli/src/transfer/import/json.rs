@@ -217,7 +217,7 @@ pub(super) fn read(
                     values.len()
                 ));
             }
-            None => return tree::flatten(file.element(value, 0)?, "json", args, shape),
+            None => return tree::flatten(file.element(value, 0)?, text, "json", args, shape),
         };
 
         let Listing { records: listed, origin, count } = listing;

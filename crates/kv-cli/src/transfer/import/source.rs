@@ -287,8 +287,8 @@ fn parse_as(
     let entries = match format {
         FileFormat::Env => env::read(text, args)?,
         FileFormat::Properties => properties::read(text, args, warnings, shape)?,
-        FileFormat::Toml => tree::flatten(toml::parse(text)?, "toml", args, shape)?,
-        FileFormat::Yaml => tree::flatten(yaml::parse(text, args)?, "yaml", args, shape)?,
+        FileFormat::Toml => tree::flatten(toml::parse(text)?, text, "toml", args, shape)?,
+        FileFormat::Yaml => tree::flatten(yaml::parse(text, args)?, text, "yaml", args, shape)?,
         _ => json::read(text, args, warnings, shape)?,
     };
 

@@ -9,6 +9,11 @@ use crate::escape;
 /// The maximum nesting of a document, which bounds the recursion over it.
 pub(super) const MAX_DEPTH: usize = 64;
 
+/// The names of a document's keys may take this much, plus a multiple of the document's size. Each
+/// key repeats the names of its sections, so a small document could otherwise fill any memory.
+const MAX_NAMES_BYTES: usize = 64 << 20;
+const MAX_NAMES_FACTOR: usize = 16;
+
 /// The maximum number of keys that a message names.
 const MAX_NAMED: usize = 10;
 
@@ -77,9 +82,11 @@ pub(crate) struct Shape {
     pub(super) lists: BTreeSet<Vec<u8>>,
 }
 
-/// Returns the entries of a document. `format` is the value of `--format` that stands for it.
+/// Returns the entries of the document in `text`. `format` is the value of `--format` that stands
+/// for it.
 pub(super) fn flatten(
     root: Element,
+    text: &str,
     format: &str,
     args: &ImportArgs,
     shape: &mut Shape,
@@ -106,6 +113,17 @@ pub(super) fn flatten(
         }
     };
 
+    let names_bytes = names_bytes(&children, 0, args.separator.len());
+    let max_bytes = MAX_NAMES_BYTES + MAX_NAMES_FACTOR * text.len();
+    if names_bytes > max_bytes {
+        return Err(format!(
+            "the names of the keys expand to {} MiB, which is more than {} MiB: shorten the names \
+             of the large sections, or split the file",
+            names_bytes >> 20,
+            max_bytes >> 20
+        ));
+    }
+
     let mut entries = Vec::new();
     add(children, &[], args, &mut entries, shape)?;
 
@@ -119,6 +137,16 @@ pub(super) fn flatten(
         ));
     }
     Ok(entries)
+}
+
+/// Returns the size of the paths to all elements under `children`, whose own path has this size.
+fn names_bytes(children: &[Child], path_bytes: usize, separator_bytes: usize) -> usize {
+    let of_child = |Child { name, element, .. }: &Child| {
+        let key_bytes = path_bytes + name.len();
+        let (Element::List(below) | Element::Map(below)) = element else { return key_bytes };
+        key_bytes.saturating_add(names_bytes(below, key_bytes + separator_bytes, separator_bytes))
+    };
+    children.iter().map(of_child).fold(0, usize::saturating_add)
 }
 
 /// Returns the first keys for a message, and the number of the others.

@@ -16,13 +16,14 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::ready;
 
+use hyper::body::Bytes;
+use kv_node::memory::Charge;
 use kv_node::watches::{Excerpt, SharedEvent, SharedReply};
 use kv_proto::{Event, EventKind, Header, Revision, RpcError, Watch, WatchEnd};
 use prost::Message;
 use tokio::sync::Notify;
 
 use super::convert::{asked_revision, signed};
-use super::delivery::PacedSender;
 use super::format::Format;
 use super::large_revision::LargeRevision;
 use super::messages::{
@@ -45,6 +46,9 @@ const MAX_RESPONSE_BYTES: usize = 3 << 19;
 
 /// No further request joins a batch at this size.
 const MAX_BATCH_BYTES: usize = 16 << 10;
+
+/// No further request is read while the node has not responded to this many create requests.
+const MAX_UNCREATED: usize = 256;
 
 const TOO_LONG: &str = "etcdserver: the events of one revision exceed the 2 GiB of a gRPC message: \
                         set the watch option 'fragment'";
@@ -134,7 +138,7 @@ impl<N: Node> Etcd<N> {
         // The watches continue after their client has closed its side of the stream.
         while is_open || !session.watches.is_empty() {
             tokio::select! {
-                first = requests.next(), if is_open => {
+                first = requests.next(), if is_open && session.uncreated < MAX_UNCREATED => {
                     let batch = read_batch(first, &mut requests).await;
                     is_open = session.on_requests(batch).await?;
                 }
@@ -283,6 +287,16 @@ impl<'a, N: Node> WatchSession<'a, N> {
         }
 
         self.numbers.insert(id, number);
+
+        // The keys share the buffer of their request, which may be much larger.
+        let mut filters = options.filters;
+        filters.retain(|filter| FilterType::try_from(*filter).is_ok());
+        filters.sort_unstable();
+        filters.dedup();
+        filters.shrink_to_fit();
+        let options =
+            WatchCreateRequest { key: Bytes::new(), range_end: Bytes::new(), filters, ..options };
+
         let active = ActiveWatch {
             id,
             options,
@@ -335,7 +349,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
     }
 
     /// Passes on a response of the node. As long as this runs, its events count as not fetched.
-    async fn on_update(&mut self, update: WatchUpdate) -> Result<()> {
+    async fn on_update(&mut self, mut update: WatchUpdate) -> Result<()> {
         let number = update.id;
         let header = update.header;
         let Some(watch) = self.watches.get_mut(&number) else { return Ok(()) };
@@ -361,6 +375,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
             SharedReply::Events { .. } if watch.is_cancelled => Ok(()),
             SharedReply::Events { mut events, .. } => {
                 events.retain(|event| watch.wants(event));
+                let paced = update.unfetched.take_charge();
                 let mut unfetched: Unfetched = Some(Box::new(update.unfetched));
                 if watch.partial.is_some() || update.excerpt.is_some() {
                     Box::pin(self.join_parts(
@@ -369,6 +384,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
                         &mut events,
                         &mut unfetched,
                         update.excerpt,
+                        paced,
                     ))
                     .await?;
                 }
@@ -394,7 +410,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
     }
 
     /// Leaves only complete revisions in `events`, which are for `response`. The earlier events of
-    /// the first revision are added, unless it is so large that it is sent here.
+    /// the first revision are added, unless it is large or `paced`, and therefore sent here.
     async fn join_parts(
         &mut self,
         number: u64,
@@ -402,6 +418,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
         events: &mut Vec<SharedEvent>,
         unfetched: &mut Unfetched,
         excerpt: Option<Box<Excerpt>>,
+        paced: Option<Charge>,
     ) -> Result<()> {
         let Some(watch) = self.watches.get_mut(&number) else { return Ok(()) };
         let memory = &self.etcd.shared.memory;
@@ -412,8 +429,8 @@ impl<'a, N: Node> WatchSession<'a, N> {
             let count = events.partition_point(|it| it.kv.mod_revision <= partial.revision());
             partial.add(events.drain(..count).collect(), memory);
         }
-        let complete =
-            watch.partial.take_if(|partial| signed(partial.revision().get()) <= reported);
+        let is_complete = |it: &mut Box<LargeRevision>| signed(it.revision().get()) <= reported;
+        let mut complete = watch.partial.take_if(is_complete);
 
         // With an excerpt, the last events begin another partial revision.
         if let Some(excerpt) = excerpt {
@@ -421,6 +438,12 @@ impl<'a, N: Node> WatchSession<'a, N> {
             let format = (!watch.options.fragment).then_some(self.responder.format());
             let partial = Box::new(LargeRevision::new(*excerpt, format, memory));
             watch.partial.insert(partial).add(events.split_off(count), memory);
+        }
+
+        // A paced reply concerns only one revision, which it may both begin and complete.
+        if let Some(_charge) = paced {
+            complete = complete.or_else(|| watch.partial.take_if(is_complete));
+            complete.iter_mut().chain(&mut watch.partial).for_each(|it| it.drop_events());
         }
 
         let Some(mut complete) = complete else { return Ok(()) };
@@ -437,9 +460,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
             header.revision = revision;
         }
         if complete.fits(&response) {
-            return complete
-                .send(response, PacedSender { responder: self.responder, memory })
-                .await;
+            return complete.send(response, self.etcd.paced(self.responder)).await;
         }
 
         // No gRPC message can hold the revision, so the watch is cancelled just before it.

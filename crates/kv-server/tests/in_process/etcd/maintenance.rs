@@ -15,9 +15,9 @@ use kv_gateway::etcd::messages::{
     SnapshotResponse, StatusRequest, StatusResponse,
 };
 use kv_testkit::etcd::{PUT, Served, connect, failure, keys, member_id, put, range};
-use kv_testkit::http::metrics;
+use kv_testkit::http::{get, metrics};
 use kv_testkit::users::{enable_auth, token};
-use kv_testkit::{Cluster, TIMEOUT, wait_for};
+use kv_testkit::{Cluster, TIMEOUT, wait_for, wait_until};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
@@ -268,6 +268,22 @@ fn what_has_no_meaning_here_succeeds() {
     let health: HealthCheckResponse =
         client.call("/grpc.health.v1.Health/Check", &HealthCheckRequest::default()).unwrap();
     assert_eq!(health.status, ServingStatus::Serving as i32);
+}
+
+#[test]
+fn the_health_service_reports_serving_without_a_quorum() {
+    let mut served = Served::in_process(2);
+    let address = served.cluster.client_address(1);
+    served.cluster.stop(2);
+    wait_until("the loss of the leader", || get(&address, "/health").1.contains("NO LEADER"));
+
+    let request = HealthCheckRequest::default();
+    let serving = HealthCheckResponse { status: ServingStatus::Serving as i32 };
+    assert_eq!(served.client.call("/grpc.health.v1.Health/Check", &request), Ok(serving.clone()));
+
+    let mut watch = served.client.open("/grpc.health.v1.Health/Watch", &[]).unwrap();
+    watch.send(&request);
+    assert_eq!(watch.receive(), Ok(Some(serving)));
 }
 
 #[test]

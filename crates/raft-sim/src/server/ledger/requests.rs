@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kv_node::replica::{Call, Query};
 use kv_proto::levels::STANDBY_LEVEL;
+use kv_proto::quota::{Fullness, QuotaUnit};
 use kv_proto::standby::StandbyCommand;
 use kv_proto::{ClusterCommand, LeaseCommand, LogCommand, Principal, RpcReply, Transaction, Write};
 use kv_store::{Applied, Store};
@@ -71,7 +72,7 @@ impl Requests {
                 let sent = self.commands.entry(bare(command).to_vec()).or_insert_with(first);
                 sent.copies += 1;
                 sent.senders.push(sender);
-                renew_frozen(copy, &call).into_iter().collect()
+                renew_frozen(copy, &call).into_iter().chain(screen(copy, &call)).collect()
             }
             // A node responds to the other calls from its own state, however old that is.
             _ => return,
@@ -97,6 +98,7 @@ impl Requests {
     pub(super) fn observe(&mut self, command: &[u8], response: &Applied, copy: &Store) -> Checked {
         for OpenRequest { call, responses, .. } in self.open.values_mut() {
             responses.extend(renew_frozen(copy, call));
+            responses.extend(screen(copy, call));
             match call {
                 Call::Read(query) => responses.push(read(copy, query)),
                 Call::Write(own) if bare(own) == bare(command) => responses.push(response.clone()),
@@ -131,6 +133,23 @@ impl Requests {
         *copies -= 1;
         Ok(())
     }
+}
+
+/// Returns the errors with which a leader may now reject a write that is not in its log.
+fn screen(copy: &Store, call: &Call) -> Vec<Applied> {
+    let Call::Write(command) = call else { return Vec::new() };
+    if !copy.quotas().may_reject(command) {
+        return Vec::new();
+    }
+
+    // The allowances of the pairs in a full prefix depend on when the leader has started.
+    let prefixes = copy.quota_report(Principal::Node).prefixes;
+    let full = prefixes.iter().filter(|it| it.state.fullness > Fullness::Open);
+    let exceeded =
+        full.filter_map(|it| Some(QuotaUnit::Bytes.reached(&it.prefix, it.rule.max_bytes?)));
+
+    let errors = exceeded.chain(copy.screen(command).err());
+    errors.map(|error| Applied { revision: copy.revision(), result: Err(error) }).collect()
 }
 
 /// Compares a response of the single copy with the one that a client has received.

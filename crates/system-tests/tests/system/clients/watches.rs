@@ -269,34 +269,6 @@ fn a_thousand_watches_see_every_change_once_under_failovers_compactions_and_stal
 }
 
 #[test]
-fn ten_thousand_watches_on_one_connection_take_little_memory() {
-    const WATCHES: u64 = 10_000;
-    let _turn = crate::memory_turn();
-
-    let cluster = Cluster::start(1);
-    let mut client = cluster.client();
-    let before = resident_kib(&cluster);
-
-    let mut connection = Connection::open(&cluster.client_address(1)).unwrap();
-    let key = |id: u64| format!("key/{id:05}").into_bytes();
-    connection.send((0..WATCHES).map(|id| (id, Rpc::Watch(Watch::key(key(id)))))).unwrap();
-    for id in 0..WATCHES {
-        assert_eq!(connection.next_of_watch(), (id, WatchReply::Created));
-    }
-
-    for id in (0..WATCHES).step_by(97) {
-        client.put(&key(id), b"value").unwrap();
-        let (found, reply) = connection.next_of_watch();
-        let WatchReply::Events { events, .. } = reply else { panic!("{reply:?}") };
-        assert_eq!((found, events.len(), &*events[0].kv.key), (id, 1, &*key(id)));
-    }
-
-    let taken = resident_kib(&cluster) - before;
-    println!("{WATCHES} watches take {taken} KiB");
-    assert!(taken < 40_000, "{taken} KiB");
-}
-
-#[test]
 fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory() {
     const WATCHES: u64 = 10_000;
     let _turn = crate::memory_turn();

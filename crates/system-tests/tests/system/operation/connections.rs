@@ -6,8 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use kv_gateway::etcd::messages::PutResponse;
+use kv_proto::{Rpc, RpcError, RpcRequest, RpcResponse, Watch};
 use kv_testkit::etcd::{PUT, put};
-use kv_testkit::http::get;
+use kv_testkit::http::{begin_post, get, post};
+use kv_testkit::native::RawClient;
 use kv_testkit::{Cluster, TIMEOUT, grpc, programs, run, wait_for, wait_until};
 
 const LIMIT: &str = "kv_client_connections_limit";
@@ -119,6 +121,78 @@ fn the_reserve_refuses_the_streams_with_which_an_application_would_stay() {
             failure.code == UNAVAILABLE && failure.message.contains("connection limit")
         });
     }
+}
+
+/// Starts a node, and takes all of its ordinary connections.
+fn start_at_the_limit() -> (Cluster, Vec<TcpStream>) {
+    let cluster = start_with_open_files(300, &["--max-connections=16"]);
+    let address = cluster.client_address(1);
+
+    // An earlier connection may still be open. One in the reserve serves no second request.
+    let mut held = Vec::new();
+    wait_until("the limit", || {
+        held.extend(connect(&address, "/version").filter(|it| is_served(it, "/version")));
+        held.len() == 16
+    });
+    (cluster, held)
+}
+
+#[test]
+fn the_reserve_rejects_the_endless_calls_of_json_and_serves_the_others() {
+    let (cluster, _held) = start_at_the_limit();
+    let address = cluster.client_address(1);
+    let status = |path: &str, body: &str| {
+        let mut line = [0; 12];
+        begin_post(&address, path, "", body).read_exact(&mut line).unwrap();
+        String::from_utf8_lossy(&line[9..]).into_owned()
+    };
+
+    let name = r#"{"name":"YQ=="}"#;
+    assert_eq!(status("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#), "503");
+    assert_eq!(status("/v3/election/observe", name), "503");
+    assert_eq!(status("/v3/lease/keepalive", r#"{"ID":"1"}"#), "200");
+
+    // Only the second contender would wait, and it leaves no key behind.
+    assert_eq!(status("/v3/lock/lock", name), "200");
+    assert_eq!(status("/v3/lock/lock", name), "503");
+    let (_, keys) = post(&address, "/v3/kv/range", r#"{"key":"YQ==","range_end":"Yg=="}"#);
+    assert!(keys.contains(r#""count":"1""#), "{keys}");
+}
+
+#[test]
+fn the_reserve_closes_a_native_connection_that_watches_or_is_idle() {
+    let (cluster, _held) = start_at_the_limit();
+    let address = cluster.client_address(1);
+    let receive = |client: &mut RawClient| RpcResponse::decode(&client.receive().unwrap()).unwrap();
+    let goodbye = RpcResponse::Closing { error: RpcError::ShuttingDown };
+
+    let mut frame = Vec::new();
+    RpcRequest::new(1, 30_000, Rpc::Watch(Watch::key("a"))).write(&mut frame).unwrap();
+    let watch = || {
+        let mut watcher = RawClient::greeted(&address);
+        watcher.send(&frame);
+        (receive(&mut watcher), watcher)
+    };
+
+    // A watch is served, but its connection is closed however active it is.
+    let (created, mut watcher) = watch();
+    assert!(matches!(created, RpcResponse::Done { .. }), "{created:?}");
+    wait_until("the end of the stay", || watcher.put(2, b"b", b"") == goodbye);
+
+    let mut served = Vec::new();
+    let mut rejected = loop {
+        match watch() {
+            (RpcResponse::Failed { error: RpcError::Busy, .. }, watcher) => break watcher,
+            (_, watcher) => served.push(watcher),
+        }
+    };
+    assert_eq!(receive(&mut rejected), goodbye);
+    rejected.assert_closed("after the watch");
+
+    let mut idle = RawClient::greeted(&address);
+    assert!(matches!(idle.put(1, b"a", b""), RpcResponse::Done { .. }));
+    assert_eq!(receive(&mut idle), goodbye);
+    idle.assert_closed("after the pause");
 }
 
 #[test]

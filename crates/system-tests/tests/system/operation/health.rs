@@ -1,10 +1,12 @@
 //! How `kv-cli` and the console report an unhealthy cluster.
 
+use std::fs;
+
 use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
 use kv_proto::{Import, Revision};
 use kv_testkit::grpc::Client;
 use kv_testkit::http::{console_call, get};
-use kv_testkit::{Cluster, programs, run, wait_until};
+use kv_testkit::{Cluster, faketime, programs, run, wait_until};
 
 fn raise_alarm(cluster: &Cluster, id: usize) {
     let action = AlarmAction::Activate as i32;
@@ -68,4 +70,26 @@ fn the_doctor_reports_a_member_without_the_safety_options_of_the_others() {
     cluster.kill(1);
     cluster.restart_with(1, &["--auto-rejoin"]);
     wait_until("the warning", || warned(&cluster) == [1]);
+}
+
+#[test]
+fn the_doctor_forgets_a_clock_that_was_corrected() {
+    let mut cluster = Cluster::unstarted(1).with_flags(&["--client-threads", "1"]);
+    let clock = cluster.directory().join("clock");
+    let set_clock = |offset: &str| {
+        fs::write(clock.with_extension("new"), offset).unwrap();
+        fs::rename(clock.with_extension("new"), &clock).unwrap();
+    };
+    set_clock("+2h");
+
+    let mut command = cluster.command(1);
+    command.env("LD_PRELOAD", faketime()).env("FAKETIME_TIMESTAMP_FILE", &clock);
+    command.env("FAKETIME_NO_CACHE", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    cluster.restart_as(1, command);
+    let doctor = || run(programs::cli(&cluster.endpoints()).arg("doctor")).1;
+    wait_until("the finding", || doctor().contains("ahead of this machine's"));
+
+    set_clock("+0");
+    let printed = doctor();
+    assert!(printed.contains("only one node") && !printed.contains("clock"), "{printed}");
 }

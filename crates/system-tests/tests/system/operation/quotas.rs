@@ -4,7 +4,8 @@ use std::fs;
 
 use kv_client::{Client, Error};
 use kv_proto::quota::{QuotaCommand, QuotaRule, QuotaUnit};
-use kv_proto::{RpcError, Setting};
+use kv_proto::{Compare, Put, RpcError, Setting, Transaction};
+use kv_testkit::faults::SmallDisk;
 use kv_testkit::http::{console_call, get, post};
 use kv_testkit::{Cluster, programs, run, users, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -77,10 +78,10 @@ fn a_full_prefix_is_explained_everywhere_and_stops_nobody_else() {
     let (code, _, said) = cli(&cluster, "put /a/3 value");
     assert!(code == Some(4) && said.contains(reason), "{said}");
 
-    // The key is `/a/3`. etcd's clients retry only the code 14.
+    // The key is `/a/3`. No client of etcd retries the code 3, and no alert counts it.
     let (_, body) = post(&address, "/v3/kv/put", r#"{"key":"L2EvMw=="}"#);
     let body: Value = serde_json::from_str(&body).unwrap();
-    assert!(body["code"] == 8 && body["message"].as_str().unwrap().contains(reason), "{body}");
+    assert!(body["code"] == 3 && body["message"].as_str().unwrap().contains(reason), "{body}");
 
     client.put(b"/b/1", b"").unwrap();
     assert_eq!(get(&address, "/health").0, 200);
@@ -108,6 +109,73 @@ fn a_full_prefix_is_explained_everywhere_and_stops_nobody_else() {
     assert!(cli(&cluster, "quota remove /a/").2.contains("the quota for each child of /"));
     assert_eq!(cli(&cluster, "quota remove /").0, Some(0));
     client.put(b"/a/3", b"").unwrap();
+}
+
+#[test]
+fn a_rejected_write_enters_no_log() {
+    let cluster = Cluster::start(3);
+    let mut client = cluster.client();
+    cluster.wait_for_features();
+    fill(&mut client);
+
+    let leader = cluster.leader();
+    let last_index = || cluster.status(leader).unwrap().last_index;
+    let before = last_index();
+
+    // Half of the writes go through the gateways. The key is `full/3`.
+    let full = Some(QuotaUnit::Keys.reached(b"full/", 2));
+    for node in (1..=3).cycle().take(100) {
+        assert_eq!(client.put(b"full/3", b"").unwrap_err().rpc_error(), full);
+        let body = r#"{"success":[{"request_put":{"key":"ZnVsbC8z"}}]}"#;
+        let (_, said) = post(&cluster.client_address(node), "/v3/kv/txn", body);
+        assert!(said.contains("has reached its quota"), "{said}");
+    }
+
+    // The leader's clock ticks meanwhile.
+    assert!(last_index() < before + 100, "{before} has become {}", last_index());
+    client.put(b"full/1", b"an update").unwrap();
+}
+
+#[test]
+fn writes_that_store_nothing_do_not_fill_the_disk() {
+    let mut cluster = Cluster::unstarted(1).with_flags(&["--log-segment-size=4MiB"]);
+    let _disk = SmallDisk::mount(&cluster.data_dir(1), 128);
+    cluster.start_all();
+    let mut client = cluster.client();
+    client.put(b"key", b"").unwrap();
+
+    let value = vec![7; 1_000_000];
+    let create = Transaction::new([Compare::missing(b"key")], [Put::new(b"key", &value).into()]);
+    for _ in 0..140 {
+        assert!(!client.transaction(&create).unwrap().reply.succeeded);
+
+        // A file may be deleted meanwhile.
+        let files = fs::read_dir(cluster.data_dir(1)).unwrap();
+        let used_bytes: u64 = files.filter_map(|it| Some(it.ok()?.metadata().ok()?.len())).sum();
+        assert!(used_bytes < 104 << 20, "the files take {used_bytes} bytes");
+    }
+    cluster.kill_all();
+}
+
+#[test]
+fn values_far_above_their_quota_can_still_be_deleted_as_kubernetes_does() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    cluster.wait_for_features();
+    for key in [&b"pod"[..], b"runaway"] {
+        client.put(key, &[0; 3000]).unwrap();
+    }
+
+    assert_eq!(cli(&cluster, "quota set  --size 1KiB").0, Some(0));
+    wait_until("the prefix to close", || !cli(&cluster, "quota list").1.contains("open"));
+
+    // A deletion timestamp, and the kubelet's reports, while another key grows until it is stopped.
+    client.put(b"pod", &[0; 3100]).unwrap();
+    let mut sizes = (3000..20_000).step_by(500);
+    sizes.find_map(|size| client.put(b"runaway", &vec![0; size]).err()).expect("a rejection");
+    for size in [3200, 3199, 3200, 5000] {
+        client.put(b"pod", &vec![0; size]).unwrap();
+    }
 }
 
 #[test]

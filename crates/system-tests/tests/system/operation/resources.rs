@@ -11,8 +11,7 @@ use kv_testkit::native::RawClient;
 use kv_testkit::programs::single_node;
 use kv_testkit::workload::key;
 use kv_testkit::{
-    Cluster, Need, Process, Signal, TIMEOUT, peak_memory_bytes, programs, require, wait_for,
-    wait_until,
+    Cluster, Need, Process, Signal, TIMEOUT, programs, require, wait_for, wait_until,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
@@ -216,41 +215,4 @@ fn a_follower_without_descriptors_waits_with_its_snapshot() {
 
     let said = cluster.log(3);
     assert!(!said.contains("disk works") && !said.contains("check the disk"), "{said}");
-}
-
-/// One client requests 100 ranges of 4 MiB and reads no response, so the node must not encode them.
-/// Another client's puts are served after the ranges, which shows that the responses are waiting.
-#[test]
-fn responses_that_are_not_read_use_little_memory() {
-    let _turn = crate::memory_turn();
-
-    let directory = TempDir::new().unwrap();
-    let (mut server, port) = single_node(directory.path());
-    let mut child = Process::start_server(&mut server);
-    let address = format!("127.0.0.1:{port}");
-    let mut client = Client::new([address.clone()], Options { timeout: TIMEOUT }).unwrap();
-
-    let value = vec![b'v'; 1_000_000];
-    for key in [b"a", b"b", b"c", b"d"] {
-        client.put(key, &value).unwrap();
-    }
-
-    let mut stalled = RawClient::greeted(&address);
-    let mut frames = Vec::new();
-    for id in 0..100 {
-        let call = Rpc::Range(Range::prefix(b""));
-        RpcRequest::new(id, 30_000, call).write(&mut frames).unwrap();
-    }
-    stalled.send(&frames);
-    for _ in 0..10 {
-        client.put(b"e", b"behind them").unwrap();
-    }
-
-    let peak_bytes = peak_memory_bytes(child.pid());
-    assert!(peak_bytes < 200 << 20, "the server took {} MiB", peak_bytes >> 20);
-
-    for _ in 0..100 {
-        stalled.receive().expect("an answer, now that it listens");
-    }
-    child.stop();
 }

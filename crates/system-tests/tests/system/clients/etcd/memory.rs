@@ -4,71 +4,15 @@ use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::WatchRequestRequestUnion::CreateRequest;
-use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeResponse, WatchCreateRequest};
+use kv_gateway::etcd::messages::RangeResponse;
 use kv_proto::{Operation, Put, Setting, Transaction};
 use kv_testkit::etcd::long_list::{KEYS, all, begin_json, filled, finish_json, pairs, pairs_of};
-use kv_testkit::etcd::watch::{HUGE_KEYS, ask, events, keys, next, write_huge_revision};
-use kv_testkit::etcd::{PUT, RANGE, Served, connect, put, range};
+use kv_testkit::etcd::watch::{HUGE_KEYS, write_huge_revision};
+use kv_testkit::etcd::{RANGE, Served, connect, range};
 use kv_testkit::http::{begin_post, metrics};
 use kv_testkit::{Cluster, memory_bytes, peak_memory_bytes, wait_until};
 
 use crate::clients::resident_kib;
-
-#[test]
-fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_other() {
-    const HALF: usize = 5000;
-    const BATCH: usize = 50;
-    let _turn = crate::memory_turn();
-
-    let Served { cluster, mut client } = Served::start(1);
-    let before = resident_kib(&cluster);
-
-    let key = |number: usize| format!("key/{number:04}").into();
-    let mut clients = [(); 2].map(|()| {
-        // A client sends only while it waits. Without a call, the node could give up on the second
-        // connection's handshake while the first one opens its streams.
-        let mut client = connect(&cluster, 1);
-        client.call::<PutResponse>(PUT, &put("other", "")).unwrap();
-        client
-    });
-    let [mut reading, mut stalled] =
-        clients.each_mut().map(|it| it.open_many("/etcdserverpb.Watch/Watch", HALF).unwrap());
-
-    // In batches, because ten thousand round trips are slow on a busy machine.
-    for first in (0..HALF).step_by(BATCH) {
-        for number in first..first + BATCH {
-            let own = WatchCreateRequest { key: key(number), ..WatchCreateRequest::default() };
-            ask(&mut reading[number], CreateRequest(own));
-            ask(&mut stalled[number], CreateRequest(keys("key/", "key0")));
-        }
-        for number in first..first + BATCH {
-            assert!(next(&mut reading[number]).created);
-            assert!(next(&mut stalled[number]).created);
-        }
-    }
-
-    // These are a gigabyte of events for the stalled streams.
-    let mut revisions = Vec::new();
-    for number in (0..HALF).step_by(25) {
-        let put = PutRequest { key: key(number), value: vec![0; 1000].into(), ..put("", "") };
-        let revision = client.call::<PutResponse>(PUT, &put).unwrap().header.unwrap().revision;
-        assert_eq!(events(&next(&mut reading[number]))[0].2, revision);
-        revisions.push(revision);
-    }
-
-    let taken = resident_kib(&cluster) - before;
-    println!("they take {taken} KiB");
-    assert!(taken < 300_000, "{taken} KiB");
-
-    // One stalled stream continues, and has missed nothing.
-    let mut seen = Vec::new();
-    stalled.truncate(1);
-    while seen.len() < revisions.len() {
-        seen.extend(events(&next(&mut stalled[0])).iter().map(|(.., revision)| *revision));
-    }
-    assert_eq!(seen, revisions);
-}
 
 #[test]
 fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {

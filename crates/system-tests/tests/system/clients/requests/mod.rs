@@ -2,6 +2,8 @@
 
 mod bounds;
 mod budget;
+mod crowd;
+mod mixes;
 mod protocols;
 mod responses;
 mod waiting;

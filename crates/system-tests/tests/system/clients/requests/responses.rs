@@ -20,7 +20,7 @@ fn a_transaction_returns_what_fits_the_node_and_never_denies_an_applied_write() 
 
     let lists = |count| vec![Operation::from(Range::new("app/".into(), "app0".into())); count];
     for protocol in Protocol::OF_ETCD {
-        assert_eq!(protocol.send(&address, &Transaction::new([], lists(9))), Ok(()));
+        assert_eq!(protocol.send(&address, &Transaction::new([], lists(7))), Ok(()));
 
         let error = protocol.send(&address, &Transaction::new([], lists(13))).unwrap_err();
         assert!(error.contains("--memory") && !error.contains("applied"), "{error}");

@@ -2,14 +2,16 @@
 
 use std::io::Read;
 use std::thread::{self, ScopedJoinHandle};
+use std::time::Duration;
 
-use kv_gateway::etcd::messages::{PutRequest, PutResponse};
+use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeResponse};
 use kv_proto::{Command, Put, Rpc, RpcError, RpcRequest, RpcResponse, Setting, Transaction};
-use kv_testkit::etcd::{PUT, connect, put};
+use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
 use kv_testkit::faults::Tracer;
 use kv_testkit::native::RawClient;
 use kv_testkit::{Cluster, grpc, http, wait_until};
 
+use super::mixes::small_node;
 use super::protocols::{Protocol, to_json};
 use super::{MIB, capped_node, peak_mib, waiting_requests};
 
@@ -145,6 +147,54 @@ fn waiting_uploads_hold_up_no_small_request_of_their_connection_and_take_little_
 }
 
 #[test]
+fn uploads_over_many_connections_wait_in_little_memory() {
+    const CONNECTIONS: usize = 500;
+    const SENT_BYTES: usize = 66_000;
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+    let address = cluster.client_address(1);
+
+    let mut command = Vec::new();
+    Command::Put(Put::new(b"large", &vec![7; MIB])).encode(&mut command).unwrap();
+    let mut frame = Vec::new();
+    RpcRequest::new(1, 600_000, Rpc::Write(&command)).write(&mut frame).unwrap();
+    let headers = format!("Host: {address}\r\nGrpc-Timeout: 10M\r\nContent-Length: {MIB}");
+    let post = format!("POST /v3/kv/put HTTP/1.1\r\n{headers}\r\n\r\n{}", " ".repeat(SENT_BYTES));
+    let message = grpc::encode(&large_put());
+
+    without_memory(&cluster, || {
+        let greeted = |_| {
+            let mut client = connect(&cluster, 1);
+            client.call::<RangeResponse>(RANGE, &range("small", "")).unwrap();
+            client
+        };
+        let mut clients: Vec<_> = (0..CONNECTIONS).map(greeted).collect();
+        let before_mib = peak_mib(&cluster);
+
+        let mut uploads = Vec::new();
+        for client in &mut clients {
+            let mut call = client.open(PUT, &[LONG_DEADLINE]).unwrap();
+            call.send_bytes(message.clone());
+            let mut native = RawClient::greeted(&address);
+            native.send(&frame[..SENT_BYTES]);
+            uploads.push((call, native, http::send(&address, &post)));
+        }
+        wait_until("all uploads to wait", || {
+            // A client sends only while it waits for a response.
+            for (call, ..) in &mut uploads {
+                assert!(call.receive_within::<PutResponse>(Duration::ZERO).is_none());
+            }
+            waiting_requests(&cluster) == 3 * CONNECTIONS
+        });
+
+        // With wide buffers, they would take more than 100 MiB.
+        let grown_mib = peak_mib(&cluster) - before_mib;
+        println!("they take {grown_mib} MiB");
+        assert!(grown_mib < 80, "{grown_mib} MiB");
+    });
+}
+
+#[test]
 fn many_uploads_of_one_connection_all_succeed_with_the_smallest_budget() {
     const UPLOADS: usize = 100;
     let cluster = capped_node(256);
@@ -156,6 +206,27 @@ fn many_uploads_of_one_connection_all_succeed_with_the_smallest_budget() {
     for call in &mut calls {
         call.send_bytes(request.clone());
         call.finish();
+    }
+    for call in &mut calls {
+        call.receive::<PutResponse>().unwrap();
+    }
+    assert_eq!(version(&cluster, b"key"), UPLOADS as u64);
+}
+
+#[test]
+fn a_burst_succeeds_behind_a_proxy_in_which_one_waiting_upload_blocks_all() {
+    const UPLOADS: usize = 20;
+    const FRAME_BYTES: usize = 16 << 10;
+    let cluster = capped_node(256);
+    cluster.set(Setting::MaxRequestMemory, 4 << 20);
+    let request = grpc::encode(&PutRequest { value: vec![7; 300_000].into(), ..put("key", "") });
+
+    let mut proxy = connect(&cluster, 1);
+    let mut calls = proxy.open_many_with(PUT, &[("grpc-timeout", "30S")], UPLOADS).unwrap();
+    for frame in request.chunks(FRAME_BYTES) {
+        for call in &mut calls {
+            call.forward(request.slice_ref(frame));
+        }
     }
     for call in &mut calls {
         call.receive::<PutResponse>().unwrap();

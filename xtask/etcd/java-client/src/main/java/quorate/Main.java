@@ -11,6 +11,7 @@ import io.etcd.jetcd.op.Op;
 import io.etcd.jetcd.options.GetOption;
 import io.etcd.jetcd.options.PutOption;
 import io.etcd.jetcd.options.WatchOption;
+import io.grpc.Status;
 import java.util.List;
 
 /** Uses jetcd with the endpoints in the arguments. {@code software_test.go} runs it. */
@@ -24,6 +25,7 @@ final class Main {
       checkLeases(client);
       checkLocks(client);
       checkElections(client);
+      checkQuota(client.getKVClient());
       printEvents(client);
     }
   }
@@ -70,6 +72,14 @@ final class Main {
       expect(name, elections.leader(bytes("chief")).get().getKv().getValue());
       elections.resign(won.getLeader()).get();
     }
+  }
+
+  private static void checkQuota(KV kv) throws Exception {
+    var put = kv.put(bytes("full/new"), bytes(""));
+    var status = put.handle((_, error) -> Status.fromThrowable(error)).get();
+    expect(Status.Code.INVALID_ARGUMENT, status.getCode());
+    expect(true, status.getDescription().contains("has reached its quota"));
+    kv.put(bytes("full/only"), bytes("updated")).get();
   }
 
   private static void printEvents(Client client) throws InterruptedException {
