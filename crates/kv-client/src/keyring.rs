@@ -38,9 +38,9 @@ impl Client {
 
     /// Issues a certificate for a user, which is valid for a year. The cluster records it.
     pub fn issue_certificate(&mut self, user: &str) -> Result<UserCertificate, Error> {
-        let call = KeyringCall::IssueToRecord(user.into());
+        let call = KeyringCall::Issue(user.into());
         let (certificate, record) = self.ask_keyring(call, |reply| match keyring(reply)? {
-            KeyringReply::IssuedToRecord(certificate, record) => Some((certificate, record)),
+            KeyringReply::Issued(certificate, record) => Some((certificate, record)),
             _ => None,
         })?;
 

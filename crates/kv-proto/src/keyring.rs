@@ -307,10 +307,10 @@ pub enum KeyringCall {
     Status,
     /// Creates a join token, which is valid once it was [added](KeyringCommand::AddJoinToken).
     NewJoinToken,
-    /// Issues a certificate for this user.
+    /// Keeps the numbers of the later variants.
+    Unused(Never),
+    /// Issues a certificate for this user. The client then [records](KeyringCommand::Record) it.
     Issue(String),
-    /// Like `Issue`, for a client that then [records](KeyringCommand::Record) the certificate.
-    IssueToRecord(String),
     /// Lists the recorded certificates.
     List,
 }
@@ -323,13 +323,17 @@ pub enum KeyringReply {
     Status(KeyringStatus),
     /// The token, and what the cluster stores of it.
     JoinToken(Secret, TokenHash),
-    /// A certificate for a user.
-    Issued(UserCertificate),
-    /// A certificate for a user, and its record unless the cluster cannot take one yet.
-    IssuedToRecord(UserCertificate, Option<IssuedCertificate>),
+    /// Keeps the numbers of the later variants.
+    Unused(Never),
+    /// A certificate for a user, and its record.
+    Issued(UserCertificate, Option<IssuedCertificate>),
     /// The recorded certificates.
     List(CertificateList),
 }
+
+/// Has no value, so a variant that holds it can be neither sent nor decoded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Never {}
 
 /// The public part of a keyring. The order of the fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -331,13 +331,6 @@ impl<H: Host> Applier<H> {
 
     fn keyring(&self, request_id: RequestId, call: KeyringCall) -> Result<KeyringReply, RpcError> {
         let auth = self.store().auth();
-        let issue = |user: &str| {
-            let (issued, record) = self.host.issue_certificate(auth, user)?;
-            // Audited here, because the client may never record the certificate in the Raft log.
-            self.shared.audit.issued(self.client(request_id), user, issued.serial);
-            Ok::<_, RpcError>((issued, Some(record)))
-        };
-
         Ok(match call {
             KeyringCall::Status => KeyringReply::Status(KeyringStatus {
                 stage: auth.keyring().stage,
@@ -356,10 +349,11 @@ impl<H: Host> Applier<H> {
                 let (token, hash) = self.host.join_token(auth)?;
                 KeyringReply::JoinToken(token, hash)
             }
-            KeyringCall::Issue(user) => KeyringReply::Issued(issue(&user)?.0),
-            KeyringCall::IssueToRecord(user) => {
-                let (issued, record) = issue(&user)?;
-                KeyringReply::IssuedToRecord(issued, record)
+            KeyringCall::Issue(user) => {
+                let (issued, record) = self.host.issue_certificate(auth, &user)?;
+                // Audited here, because the client may never record the certificate in the log.
+                self.shared.audit.issued(self.client(request_id), &user, issued.serial);
+                KeyringReply::Issued(issued, Some(record))
             }
         })
     }
