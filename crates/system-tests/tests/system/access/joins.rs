@@ -12,6 +12,8 @@ use super::secure;
 use crate::pki::Pki;
 
 const UNANNOUNCED: &str = "expects no member at the node's address: run 'kv-cli member add";
+/// With only the rejected name in the flag, the other members would reject each other.
+const ALLOW_ALL: &str = "list the certificate names of all members in --peer-cert-allowed-cn";
 const NEEDS_HOST: &str = "clients and nodes share a CA, so the certificate";
 const OF_ANN: &str = "belongs to the user ann";
 
@@ -312,7 +314,8 @@ fn with_a_shared_ca_a_new_node_needs_a_certificate_for_its_host() {
         wait_until("the decision", || {
             site.cluster.ready_as(node).is_some() || !site.cluster.is_running(node)
         });
-        assert!(site.cluster.latest_log(node).contains(NEEDS_HOST));
+        let log = site.cluster.latest_log(node);
+        assert!(log.contains(NEEDS_HOST) && log.contains(ALLOW_ALL), "{log}");
     }
     assert!(site.root().membership().unwrap().reply.records.0[&2].is_announced());
 
@@ -331,6 +334,7 @@ fn with_a_shared_ca_the_members_reject_a_rejoin_with_a_certificate_for_no_host_o
         site.spawn(node, name, &["--peer-cert-allowed-cn=node"]);
         site.cluster.confirm_rejoin(node);
         assert_rejected(&mut site.cluster, node, NEEDS_HOST);
+        assert!(site.cluster.latest_log(node).contains(ALLOW_ALL));
     }
     site.rejoin(node, "node");
 }
@@ -359,6 +363,18 @@ fn with_a_shared_ca_a_member_whose_certificate_lacks_its_host_stays_and_doctor_n
         site.cli(node, &["get", "--consistency=stale", "later"]).0 == Some(0)
     });
     wait_until("the finding", || is_named(&site));
+
+    // With the advice, the member can rejoin.
+    let findings = site.cli(1, &["doctor", "--output=json"]).1;
+    assert!(findings.contains(ALLOW_ALL), "{findings}");
+    let all_names = "--peer-cert-allowed-cn=node,hostless";
+    site.cluster.wipe(node);
+    site.cluster.stop(1);
+    site.spawn(1, "node", &[all_names]);
+    site.spawn(node, "node", &[&cert, &key, all_names]);
+    site.cluster.confirm_rejoin(node);
+    site.wait_for_data(node);
+    assert!(!is_named(&site));
 }
 
 #[test]
