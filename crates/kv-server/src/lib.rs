@@ -26,6 +26,7 @@
 //! * `readiness` knows what a new node waits for before it says that it is ready.
 //! * `secure` issues certificates, and admits nodes with a join token.
 //! * `cluster` calls other members, and knows what they must learn of this node.
+//! * `old_data` reads and converts what only earlier releases have stored.
 //! * `timeline` chooses the revision at which a restored or recovered cluster continues.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
 //! * `incomplete` marks the directory of a node that has to catch up.
@@ -52,6 +53,7 @@ mod incomplete;
 mod log_messages;
 mod maintenance;
 pub mod offline;
+mod old_data;
 mod output;
 mod readiness;
 mod secure;

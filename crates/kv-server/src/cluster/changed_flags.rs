@@ -5,13 +5,8 @@
 //! that is what it was must not overrule what was set since. To tell them apart, the file `flags`
 //! in the data directory has the values of the last start, one per line: `snapshot-rate 1024`.
 //!
-//! A new default is no wish of the operator. That of `keep-time` has changed, so its value is
-//! recorded with a unit: a line without one is from version 0.1.1, which had the earlier
-//! default. So an upgrade does not overwrite the cluster's setting.
-//!
-//! For the same reason, a missing `--log-keep-entries` or `--snapshot-rate` is recorded as the
-//! fixed number that was its default in earlier releases. Likewise, a missing `--keep-time`
-//! is recorded as 24 hours. An explicit
+//! A new default is no wish of the operator. So a missing flag is
+//! [recorded](crate::old_data::flags) as its default of earlier releases. An explicit
 //! `--snapshot-rate` of that number is a fixed limit, so a further line says whether it was given.
 
 use std::collections::BTreeMap;
@@ -25,6 +20,7 @@ use kv_proto::{ClusterSettings, Setting, SettingsChange};
 use log::warn;
 
 use crate::config::SettingFlags;
+use crate::old_data::flags::{is_former_keep_time, with_former_defaults};
 
 /// Stands for a flag without a value.
 const UNSET: &str = "-";
@@ -34,13 +30,6 @@ const MILLIS: &str = "ms";
 
 /// Begins the line that says whether `--snapshot-rate` was given.
 const IS_RATE_GIVEN: &str = "snapshot-rate-given";
-
-/// The default of `--keep-time` in the releases that recorded it without a unit, and with one.
-const EARLIER_KEEP_TIME_MILLIS: u64 = 5 * 60 * 1000;
-const KEEP_TIME_MILLIS: u64 = 24 * 60 * 60 * 1000;
-
-const EARLIER_LOG_KEEP_ENTRIES: u64 = 10_000;
-const EARLIER_SNAPSHOT_RATE: u64 = 32 << 20;
 
 /// Changed flags, until the cluster has taken them over.
 #[derive(Clone, Debug)]
@@ -62,13 +51,7 @@ impl ChangedFlags {
         let is_for_cluster =
             |it: &&Setting| it.default_value().is_none() && **it != Setting::CacheSize;
         let with_flags = Setting::ALL.iter().filter(is_for_cluster);
-        let missing = [
-            (Setting::LogKeepEntries, EARLIER_LOG_KEEP_ENTRIES),
-            (Setting::SnapshotRate, EARLIER_SNAPSHOT_RATE),
-        ];
-        let implied = is_keep_time_implied.then_some((Setting::KeepTime, KEEP_TIME_MILLIS));
-        let implied: ClusterSettings = implied.into_iter().collect();
-        let recorded = implied.or(flags).or(&missing.into_iter().collect());
+        let recorded = with_former_defaults(flags, *is_keep_time_implied);
         let values: Vec<_> = with_flags.map(|it| (*it, recorded.get(*it))).collect();
 
         let file = data_dir.join(names::FLAGS);
@@ -133,11 +116,8 @@ fn read(text: &str, flags: &ClusterSettings) -> BTreeMap<Setting, Option<u64>> {
     let value = |line: &str| {
         let (name, value) = line.split_once(' ')?;
         let setting = name.parse().ok()?;
-        let is_new_default = setting == Setting::KeepTime
-            && value.parse() == Ok(EARLIER_KEEP_TIME_MILLIS)
-            && flags.get(setting) == Some(KEEP_TIME_MILLIS);
         match value {
-            _ if is_new_default => None,
+            _ if is_former_keep_time(setting, value, flags) => None,
             UNSET => Some((setting, None)),
             _ => Some((setting, Some(value.trim_end_matches(MILLIS).parse().ok()?))),
         }
@@ -148,6 +128,7 @@ fn read(text: &str, flags: &ClusterSettings) -> BTreeMap<Setting, Option<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::old_data::flags::{KEEP_TIME_MILLIS, SNAPSHOT_RATE};
 
     fn explicit(values: ClusterSettings) -> SettingFlags {
         SettingFlags { values, is_keep_time_implied: false }
@@ -214,7 +195,7 @@ mod tests {
         };
 
         assert!(change(None).is_none(), "the first start");
-        for rate in [Some(EARLIER_SNAPSHOT_RATE), None] {
+        for rate in [Some(SNAPSHOT_RATE), None] {
             assert_eq!(change(rate), Some([(Setting::SnapshotRate, rate)].into_iter().collect()));
             assert!(change(rate).is_none());
         }

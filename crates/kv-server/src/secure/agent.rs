@@ -25,7 +25,6 @@ use kv_node::admission::inspect;
 use kv_node::auth::hash;
 use kv_node::replica::Event;
 use kv_proto::auth::{AuthCommand, AuthError, ROOT, Secret};
-use kv_proto::certificates::IssuedCertificate;
 use kv_proto::keyring::{Authority, Keyring, KeyringCommand, Stage};
 use kv_proto::{Caller, ClusterCommand, Consistency, Member, Rpc, RpcReply};
 use kv_store::{Auth, SharedAuth};
@@ -39,6 +38,7 @@ use super::saved::{SavedKeyring, keyring_file};
 use super::{expiry, issue, join_token, reset};
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::{Automatic, Settings, is_anywhere};
+use crate::old_data::certificates::Unrecorded;
 use crate::system::random_key;
 
 /// The pause between two checks of the keyring.
@@ -56,9 +56,6 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long rounds must fail before a warning, and the time between two warnings.
 const WARNING_PAUSE: Duration = Duration::from_secs(30);
 
-/// The maximum number of certificates that wait to be recorded.
-const MAX_UNRECORDED: usize = 1024;
-
 /// The maximum number of the machine's addresses in a certificate. Some have thousands.
 const MAX_ADDRESSES: usize = 32;
 
@@ -74,9 +71,7 @@ pub(crate) struct Agent {
     hosts: BTreeSet<String>,
     /// Clients may use any address of this machine.
     listens_everywhere: bool,
-    /// The certificates that clients have presented, and the cluster has no record of.
-    unrecorded_sender: Sender<IssuedCertificate>,
-    unrecorded: Receiver<IssuedCertificate>,
+    unrecorded: Unrecorded,
     saved: SavedKeyring,
     /// What the certificate files depend on besides the keyring: hosts, root and endpoints.
     facts: CertificateFacts,
@@ -124,7 +119,6 @@ impl Agent {
         };
 
         let hosts = configured_hosts(settings, hosts);
-        let (unrecorded_sender, unrecorded) = bounded(MAX_UNRECORDED);
         let peers = settings.tls.peers.iter().map(|it| it.server().clone());
         let mut agent = Self {
             node_id: settings.node_id,
@@ -135,8 +129,7 @@ impl Agent {
             facts: CertificateFacts::default(),
             hosts,
             listens_everywhere: settings.client_ports().any(|it| it.ip().is_unspecified()),
-            unrecorded_sender,
-            unrecorded,
+            unrecorded: Unrecorded::new(),
             files: CertificateFiles::new(&settings.data_dir),
             ports: peers.chain([enrolment_tls.clone()]).collect(),
             enrolment_tls: enrolment_tls.clone(),
@@ -163,7 +156,7 @@ impl Agent {
     /// Lets the agent reload the client port's certificate, and record those of its clients.
     pub(crate) fn manage_client_port(&mut self, port: &mut ClientPortTls) {
         self.ports.push(port.server.clone());
-        port.unrecorded = Some(self.unrecorded_sender.clone());
+        port.unrecorded = Some(self.unrecorded.sender());
     }
 
     /// Lets the Raft port serve nodes that bring a join token.
@@ -274,7 +267,7 @@ impl Agent {
         } else if let Some(command) = reset::next_step(&self.data_dir, keyring) {
             node.propose(command).map_err(|why| why.to_string())?;
         } else {
-            self.record_presented(node);
+            self.unrecorded.record(&node.auth, |command| node.propose(command));
         }
         Ok(auth)
     }
@@ -300,17 +293,6 @@ impl Agent {
         }
         self.saved = saved;
         Ok(())
-    }
-
-    /// Records certificates that version 0.1.2 has issued, so that they too are listed.
-    fn record_presented(&self, node: &Node) {
-        let all: Vec<_> = self.unrecorded.try_iter().collect();
-        let mut new = all.into_iter().filter(|it| !node.auth.get().has_record_of(it.id.serial));
-
-        // After a failure, the client's next connection retries.
-        if let Err(why) = new.try_for_each(|it| node.propose(KeyringCommand::Record(it))) {
-            debug!("cannot record a certificate: {why}");
-        }
     }
 
     /// Returns the hosts that this node knows without the others.

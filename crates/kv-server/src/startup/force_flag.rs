@@ -1,19 +1,16 @@
 //! Records whether a start had `--force-new-cluster`, so that the next one can tell a new request
 //! for a recovery from a flag that was left in a manifest.
-//!
-//! Release 0.2.0 kept no such record. Without one, the flag counts as a leftover if it may have
-//! created the data directory.
 
 use std::path::Path;
 use std::{fs, io};
 
 use kv_data_dir::names::FORCE_NEW_CLUSTER;
-use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::PreviousStart;
-use raft_storage::{FileDisk, Tree};
+use raft_storage::Tree;
 
 use crate::config::Settings;
+use crate::old_data::recovery::record_of_absence;
 
 const PRESENT: &str = "present\n";
 
@@ -52,18 +49,6 @@ fn store(dir: &Tree, record: Option<String>) -> io::Result<()> {
 
     dir.create_directory().map_err(io::Error::other)?;
     Ok(dir.replace(FORCE_NEW_CLUSTER, record)?)
-}
-
-/// Returns the record for a start without the flag. Only a directory that the flag may have made
-/// needs one: its log began alone, with the data of another cluster.
-fn record_of_absence(dir: &Path) -> Option<String> {
-    let disk = FileDisk::existing(dir).ok()?;
-    let identity = raft_storage::identity(&disk).ok().flatten()?;
-    let first: Members = identity.description.parse().ok()?;
-    let is_recovered = first.iter().count() == 1 && first.cluster_id() != identity.cluster_id;
-
-    // Version 0.2.0 leaves the file in place during a recovery, but changes the cluster id.
-    is_recovered.then(|| format!("absent {:x}\n", identity.cluster_id))
 }
 
 /// Warns that the flag is ignored, and names the ways to a second recovery.

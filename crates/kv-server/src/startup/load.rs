@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_data_dir::Unfinished;
 use kv_data_dir::names::RECOVERING_PARTIAL;
@@ -32,9 +32,6 @@ use crate::config::{Settings, is_anywhere};
 use crate::incomplete;
 use crate::offline::etcd::Conversion;
 use crate::timeline::begin_timeline;
-
-/// The time between two log lines about the progress of a conversion.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long writes may pause before the log records that the last ones are committed. An idle
 /// Kubernetes cluster writes more often than this, and so pays for no further sync.
@@ -114,7 +111,7 @@ fn open_log_and_store(
     let disk = FileDisk::existing(&settings.data_dir)?;
     remove_partial(disk.clone())?;
     if old_data::is_in(&settings.data_dir) {
-        convert(settings)?;
+        crate::old_data::state::convert(&settings.data_dir)?;
     }
 
     if let Some(unchecked) = opened.log.last_unchecked() {
@@ -325,24 +322,6 @@ fn open_store(
         opened => opened,
     }?;
     Ok(store)
-}
-
-/// Converts the state of version 0.1.1 or earlier, and logs the progress.
-fn convert(settings: &Settings) -> Result<(), StoreError> {
-    let dir = &settings.data_dir;
-    let begun = Instant::now();
-    info!("converting {} to this release's format", settings.state_file().display());
-
-    let mut logged_at = begun;
-    old_data::convert(dir, |percent| {
-        if logged_at.elapsed() >= PROGRESS_INTERVAL {
-            logged_at = Instant::now();
-            info!("converting the state: {percent} % done");
-        }
-    })?;
-
-    info!("converted the state in {:.1} s", begun.elapsed().as_secs_f64());
-    Ok(())
 }
 
 /// Returns whether the cluster has had other members, as far as that is known without the state.

@@ -148,27 +148,12 @@ impl Auth {
         certified.id.is_none_or(|id| user.user_id() == Some(id)).then_some(user)
     }
 
-    fn is_secure(&self) -> bool {
+    pub(crate) fn is_secure(&self) -> bool {
         !self.keyring.authorities.is_empty()
     }
 
-    fn is_root(&self, name: &str) -> bool {
+    pub(crate) fn is_root(&self, name: &str) -> bool {
         self.table.users.get(name).is_some_and(|user| user.roles.contains(ROOT))
-    }
-
-    /// Returns the next command that gives a secure cluster its root back, without a password.
-    /// Version 0.1.2 let anyone remove root while authentication was disabled.
-    pub fn restoration_of_root(&self) -> Option<AuthCommand> {
-        match self.table.users.get(ROOT) {
-            _ if !self.is_secure() => None,
-            None => Some(AuthCommand::AddUser { name: ROOT.into(), hash: None }),
-            Some(user) if user.roles.contains(ROOT) => None,
-            // Anyone may have chosen this password.
-            Some(user) if user.hash.is_some() => {
-                Some(AuthCommand::DeleteUser { name: ROOT.into() })
-            }
-            Some(_) => Some(AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }),
-        }
     }
 
     /// Rejects a command that would succeed without the effect that its sender expects, or leave a

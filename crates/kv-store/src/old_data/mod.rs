@@ -6,9 +6,11 @@
 //! Later releases up to 0.5.0 have left a *fence* of the same name: a database whose only row has a
 //! newer format. It has no data, and is deleted.
 //!
-//! `read` has the tables. `storage` connects the database to a file.
+//! `read` has the tables. `storage` connects the database to a file. Apart from the conversion,
+//! `rules` applies the log entries of old feature levels, and `root` repairs a table of users.
 
 mod read;
+mod root;
 mod rules;
 mod storage;
 

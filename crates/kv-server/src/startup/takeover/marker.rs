@@ -12,16 +12,15 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use durable_fs::path_error;
 use kv_data_dir::names::ETCD_INDEX;
 use raft_core::NodeId;
 use raft_storage::Tree;
 
-use crate::offline::etcd::{DATABASE, SNAP};
+use crate::offline::etcd::SNAP;
+use crate::old_data::takeover::FileTime;
 
 /// The marker is beside the database, because some procedures replace only that directory.
 pub(super) const MARKER: &str = "member/snap/quorate";
@@ -38,11 +37,7 @@ pub(super) struct Record {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Proof {
     Marker(u64),
-    /// Version 0.1.2 has written no marker, but the time of the database and the record's inode.
-    Released {
-        modified_nanos: u128,
-        inode: u64,
-    },
+    FileTime(FileTime),
 }
 
 impl Record {
@@ -57,9 +52,7 @@ impl Record {
 
         let proof = match rest {
             ["marker", marker] => Proof::Marker(number(marker)?),
-            [time, inode] => {
-                Proof::Released { modified_nanos: time.parse().ok()?, inode: inode.parse().ok()? }
-            }
+            [time, inode] => Proof::FileTime(FileTime::parse(time, inode)?),
             _ => return None,
         };
         Some(Self { applied_index: index.parse().ok()?, proof })
@@ -68,19 +61,13 @@ impl Record {
     pub(super) fn marker(self) -> Option<u64> {
         match self.proof {
             Proof::Marker(marker) => Some(marker),
-            Proof::Released { .. } => None,
+            Proof::FileTime(_) => None,
         }
     }
 
-    /// Returns true if the file of the database is another one than version 0.1.2 has seen. In a
-    /// copy of the directory, the times say nothing.
+    /// Returns true if the record has the time of the database's file, and that has changed.
     pub(super) fn has_other_time(self, dir: &Path) -> bool {
-        let Proof::Released { modified_nanos, inode } = self.proof else { return false };
-        let modified = fs::metadata(dir.join(DATABASE)).and_then(|it| it.modified()).ok();
-        let modified = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-
-        let is_original = fs::metadata(dir.join(ETCD_INDEX)).is_ok_and(|it| it.ino() == inode);
-        is_original && modified.is_none_or(|it| it.as_nanos() != modified_nanos)
+        matches!(self.proof, Proof::FileTime(time) if time.has_changed(dir))
     }
 }
 
