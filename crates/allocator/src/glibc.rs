@@ -10,8 +10,10 @@
 //! itself merge free blocks into the end of an arena. Except in the main arena, they then stay
 //! resident until the next large `free` there.
 
+use std::sync::OnceLock;
+use std::thread::{self, Thread};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use crate::live_bytes;
 
@@ -21,6 +23,9 @@ const THRESHOLD_BYTES: libc::c_int = 4 << 20;
 
 /// Within this time, a busy process reuses its freed memory without page faults.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval of a process that is short of memory.
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A trim locks each arena in turn, and makes a system call for each free range, even for one that
 /// it has returned before. So it must be likely to gain this much, and this part of the heap.
@@ -43,12 +48,21 @@ const ARENA_MAX: Parameter = Parameter {
     tunable: "malloc.arena_max",
 };
 
+static TRIM_THREAD: OnceLock<Thread> = OnceLock::new();
+
 pub(crate) fn start() {
     MMAP_THRESHOLD.set(THRESHOLD_BYTES);
     TRIM_THRESHOLD.set(THRESHOLD_BYTES);
 
-    if let Err(error) = thread::Builder::new().name("trim".into()).spawn(trim_regularly) {
-        log::warn!("cannot start the thread that returns freed memory: {error}");
+    match thread::Builder::new().name("trim".into()).spawn(trim_regularly) {
+        Ok(handle) => _ = TRIM_THREAD.set(handle.thread().clone()),
+        Err(error) => log::warn!("cannot start the thread that returns freed memory: {error}"),
+    }
+}
+
+pub(crate) fn hurry() {
+    if let Some(thread) = TRIM_THREAD.get() {
+        thread.unpark();
     }
 }
 
@@ -84,7 +98,9 @@ fn trim() {
 fn trim_regularly() {
     let mut overhead = Overhead::default();
     loop {
-        thread::sleep(INTERVAL);
+        thread::sleep(SHORT_INTERVAL);
+        thread::park_timeout(INTERVAL.saturating_sub(SHORT_INTERVAL));
+
         let Some(usage) = Usage::now() else { continue };
         // The soak reads this line from `kv-backup`, which has no metrics.
         log::trace!("live heap: {} bytes", usage.live_bytes);

@@ -22,6 +22,12 @@ pub fn return_freed_memory() {
     glibc::start();
 }
 
+/// Makes [`return_freed_memory`] act within a tenth of a second, once. This call is cheap.
+pub fn return_freed_memory_soon() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    glibc::hurry();
+}
+
 /// Lets all threads allocate from one arena. Call this before any thread starts. Does nothing
 /// without glibc.
 ///

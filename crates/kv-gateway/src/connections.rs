@@ -72,8 +72,6 @@ pub(crate) struct Accepted {
     /// When the client is asked to leave. Its calls in progress are completed.
     pub(crate) stay: Option<Duration>,
     pub(crate) counted: Counted,
-    /// The number of connections that were open before it.
-    pub(crate) others: usize,
 }
 
 /// Counts a connection as open until it is dropped.
@@ -149,10 +147,9 @@ impl Connections {
     ) {
         // A connection stays with its thread, so its requests and responses keep their order.
         let Some(thread) = self.threads.iter().min_by_key(|thread| thread.open()) else { return };
-        let others = self.open();
         thread.open.fetch_add(1, Ordering::Relaxed);
         let counted = Counted { open: Arc::clone(&thread.open), _permit: Box::new(permit) };
-        let accepted = Accepted { stream, certified, version, first_bytes, stay, counted, others };
+        let accepted = Accepted { stream, certified, version, first_bytes, stay, counted };
         thread.send(Event::Accepted(accepted));
     }
 

@@ -123,10 +123,15 @@ impl<N: Node> Routes<N> {
     }
 
     /// Returns the routes of a client's connection.
-    pub(crate) fn for_connection(&self, caller: Caller, accepted: &Accepted) -> Self {
+    pub(crate) fn for_connection(
+        &self,
+        caller: Caller,
+        accepted: &Accepted,
+        buffers: Buffers,
+    ) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = accepted.stream.is_encrypted();
-        etcd.buffers = Buffers::beside(accepted.others, etcd.calls().request_memory().node_bytes());
+        etcd.buffers = buffers;
         etcd.is_in_reserve = accepted.stay.is_some();
         let origins = Arc::clone(&self.origins);
         let certified = accepted.certified.clone();

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use kv_gateway::HttpVersion;
 use kv_node::admission::{Admitted, Forwarded, admit_request};
+use kv_node::heap_limit::Allowance;
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::memory::Buffers;
 use kv_node::replica::{Call, Denied, Query, Request};
@@ -82,6 +83,7 @@ pub(crate) struct Connection {
     reader: FrameReader,
     pub(crate) uploads: Uploads,
     buffers: Buffers,
+    _allowance: Option<Allowance>,
 
     /// The encoded output.
     unsent: Vec<u8>,
@@ -159,8 +161,8 @@ impl Connection {
         waker: Waker,
     ) -> Self {
         // Other nodes have no permit, and are few.
-        let others = permit.as_ref().map_or(0, |permit| permit.others);
-        let buffers = Buffers::beside(others, services.request_memory.node_bytes());
+        let allowance = permit.is_some().then(|| services.request_memory.heap().allow_connection());
+        let buffers = allowance.as_ref().map_or_default(Allowance::buffers);
 
         Self {
             id,
@@ -176,6 +178,7 @@ impl Connection {
             reader: FrameReader::new(MAX_HELLO_BYTES),
             uploads: Uploads::new(services.request_memory.clone(), buffers, waker),
             buffers,
+            _allowance: allowance,
             unsent: Vec::new(),
             sent: 0,
             waiting: VecDeque::new(),

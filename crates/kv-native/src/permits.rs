@@ -33,19 +33,16 @@ pub(crate) struct Permit {
     /// False in the part of the reserve that stays free of watches.
     pub(crate) may_watch: bool,
     new: Option<Arc<()>>,
-    /// The number of connections that were open before it.
-    pub(crate) others: usize,
 }
 
 impl Permits {
     pub(crate) fn take(self: &Arc<Self>, host: IpAddr, stay: Option<Duration>) -> Permit {
         let mut counts = self.counts();
-        let others = counts.all;
         counts.all += 1;
         *counts.by_host.entry(host).or_default() += 1;
 
         let new = Some(Arc::clone(&self.new));
-        Permit { permits: Arc::clone(self), host, stay, may_watch: true, new, others }
+        Permit { permits: Arc::clone(self), host, stay, may_watch: true, new }
     }
 
     pub(crate) fn taken(&self) -> usize {

@@ -30,6 +30,7 @@
 //!   leader proposes by itself.
 //! * [`joins`] decides whether a server may become a member.
 //! * [`clock`], [`known_timeline`], [`members`], [`memory`] and [`settings`] are plain values.
+//! * [`heap_limit`] shrinks the budgets while the node is short of memory.
 //!
 //! This crate is internal: its API may change in any release. It does not implement the rules of
 //! Raft (`raft-core`), the meaning of commands (`kv-store`), or any protocol.
@@ -41,6 +42,7 @@ pub mod audit;
 pub mod auth;
 mod client_source;
 pub mod clock;
+pub mod heap_limit;
 pub mod joins;
 pub mod known_timeline;
 pub mod maintenance;

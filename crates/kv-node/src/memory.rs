@@ -16,14 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::heap_limit::HeapLimit;
+
 /// A response of up to this size is small: it never waits for other clients to read theirs.
 pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 
 /// The time between two checks for free memory during a wait.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// A node affords one connection with wide buffers for this much of its memory.
-const MEMORY_PER_WIDE_CONNECTION_BYTES: u64 = 1 << 20;
 
 /// How much a connection may buffer in each direction without asking a budget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,13 +37,6 @@ pub enum Buffers {
 pub const NARROW_BUFFER_BYTES: usize = 8 << 10;
 
 impl Buffers {
-    /// Returns the buffers of a new connection beside this number of others. It keeps them, because
-    /// a window that a client has been granted cannot be taken back.
-    pub fn beside(connections: usize, node_bytes: Option<u64>) -> Self {
-        let affordable = node_bytes.unwrap_or(u64::MAX) / MEMORY_PER_WIDE_CONNECTION_BYTES;
-        if (connections as u64) < affordable { Self::Wide } else { Self::Narrow }
-    }
-
     /// Returns the size of a buffer that has `wide_bytes` if the node can afford that.
     pub fn limit(self, wide_bytes: usize) -> usize {
         match self {
@@ -63,6 +55,7 @@ struct Counts {
     used_bytes: AtomicUsize,
     transit_bytes: AtomicUsize,
     limit_bytes: AtomicUsize,
+    heap: HeapLimit,
     waiting_queues: AtomicUsize,
 }
 
@@ -93,6 +86,7 @@ impl Default for ResponseMemory {
             used_bytes: AtomicUsize::new(0),
             transit_bytes: AtomicUsize::new(0),
             limit_bytes: AtomicUsize::new(usize::MAX),
+            heap: HeapLimit::default(),
             waiting_queues: AtomicUsize::new(0),
         }))
     }
@@ -119,8 +113,19 @@ impl ResponseMemory {
         self.0.transit_bytes.load(Ordering::Acquire)
     }
 
+    /// Returns the current limit, which is below the setting while the node is short of memory.
     pub fn limit_bytes(&self) -> usize {
-        self.0.limit_bytes.load(Ordering::Relaxed)
+        self.limit_bytes_from(0)
+    }
+
+    /// Returns the limit that all budgets of the node share.
+    pub(crate) fn heap(&self) -> &HeapLimit {
+        &self.0.heap
+    }
+
+    /// Like [`limit_bytes`](Self::limit_bytes), for a budget that has at least this size.
+    pub(crate) fn limit_bytes_from(&self, min_bytes: usize) -> usize {
+        self.0.heap.share(self.0.limit_bytes.load(Ordering::Relaxed).max(min_bytes))
     }
 
     pub(crate) fn set_limit(&self, bytes: u64) {

@@ -43,7 +43,7 @@ impl SharedState {
         Self {
             activity: Activity::new(clock.now(), auth.clone()),
             audit: AuditLog::new(Arc::clone(&clock)),
-            request_memory: RequestMemory::new(settings.clone()),
+            request_memory: RequestMemory::within(memory.heap().clone(), settings.clone()),
             clock,
             settings,
             memory,

@@ -52,6 +52,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kv-node",
         &[
+            "allocator",
             "kv-activity",
             "wire",
             "handoff",

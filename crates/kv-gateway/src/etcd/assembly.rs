@@ -4,6 +4,7 @@
 //! is the one thing that may take the unused parts of the other budgets, and therefore yields when
 //! other clients use them.
 
+use kv_node::heap_limit::HeapLimit;
 use kv_proto::{KeyValue, RpcError};
 
 use crate::calls::Calls;
@@ -16,11 +17,11 @@ const MODEST_BYTES: u64 = 18 << 20;
 const MARGIN_BYTES: u64 = 64 << 20;
 
 /// The size of a response so far.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Assembly {
     bytes: u64,
     max_bytes: u64,
-    node_bytes: u64,
+    heap: HeapLimit,
 }
 
 impl Assembly {
@@ -30,8 +31,7 @@ impl Assembly {
         // freed, because the allocator may keep their memory for seconds.
         let free_bytes = calls.request_memory().free_bytes().saturating_sub(MARGIN_BYTES);
         let max_bytes = MODEST_BYTES.max(free_bytes / 8 * 3);
-        let node_bytes = calls.request_memory().node_bytes().unwrap_or(u64::MAX);
-        Self { bytes: 0, max_bytes, node_bytes }
+        Self { bytes: 0, max_bytes, heap: calls.request_memory().heap().clone() }
     }
 
     pub(super) fn add_pairs(&mut self, pairs: &[KeyValue]) -> Result<(), RpcError> {
@@ -45,8 +45,7 @@ impl Assembly {
         self.bytes += bytes as u64;
         if self.bytes <= self.max_bytes {
             // The heap has the first form already.
-            let peak_bytes = allocator::live_bytes().unwrap_or(0) + self.bytes + MARGIN_BYTES;
-            let fits = self.bytes <= MODEST_BYTES || peak_bytes <= self.node_bytes;
+            let fits = self.bytes <= MODEST_BYTES || self.heap.can_hold(self.bytes);
             return if fits { Ok(()) } else { Err(RpcError::Busy) };
         }
 

@@ -137,17 +137,19 @@ async fn serve<N: Node>(
                 // A client on a Unix socket has no address.
                 let peer = accepted.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
                 let caller = Caller::Client(peer, Principal::Anonymous);
-                let routes = Arc::new(routes.for_connection(caller, &accepted));
+                let allowance = routes.etcd().calls().request_memory().heap().allow_connection();
+                let routes =
+                    Arc::new(routes.for_connection(caller, &accepted, allowance.buffers()));
                 let hold = drain.hold();
                 let mut memory = memory.for_connection();
                 memory.set_login(routes.login_without_token());
-                memory.buffers = routes.etcd().buffers;
+                memory.buffers = allowance.buffers();
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(accepted, routes, memory, head_timeout).await
                     {
                         debug!("an HTTP connection was closed: {why}");
                     }
-                    drop(hold);
+                    drop((hold, allowance));
                 });
             }
             Some(Event::MetricsPort(listener, tls)) => {

@@ -26,6 +26,8 @@
 //!
 //! # Shares of the budget
 //!
+//! The budget and all its shares shrink while the node's heap is at its limit.
+//!
 //! - A connection that holds up to 256 KiB may use the whole budget. One that holds up to 4 MiB
 //!   waits from 7/8 of the budget on, and any other from 3/4 on.
 //! - The pool of callers without a login has 1/8 of the budget.
@@ -62,6 +64,7 @@ pub use self::overflow::Overflow;
 use self::pool::Pool;
 pub use self::reservation::Reservation;
 pub use self::window::Window;
+use crate::heap_limit::HeapLimit;
 use crate::settings::SettingsInForce;
 
 /// A request of up to this size needs no budget, and is decoded even without a login.
@@ -101,6 +104,7 @@ pub struct RequestMemory(Arc<Budget>);
 #[derive(Debug)]
 struct Budget {
     settings: SettingsInForce,
+    heap: HeapLimit,
     with_login: Mutex<Pool>,
     without_login: Mutex<Pool>,
     overflow_bytes: AtomicUsize,
@@ -128,8 +132,15 @@ impl Default for RequestMemory {
 
 impl RequestMemory {
     pub fn new(settings: SettingsInForce) -> Self {
+        Self::within(HeapLimit::default(), settings)
+    }
+
+    /// Returns a budget that shares `heap` with others. It tells them the memory of the node.
+    pub(crate) fn within(heap: HeapLimit, settings: SettingsInForce) -> Self {
+        heap.follow(settings.memory_bytes());
         Self(Arc::new(Budget {
             settings,
+            heap,
             with_login: Mutex::default(),
             without_login: Mutex::default(),
             overflow_bytes: AtomicUsize::new(0),
@@ -179,9 +190,9 @@ impl RequestMemory {
         used.into_iter().fold(node_bytes, u64::saturating_sub).max(MIN_FREE_BYTES)
     }
 
-    /// Returns the memory of the whole node, if that is known.
-    pub fn node_bytes(&self) -> Option<u64> {
-        self.0.settings.memory_bytes()
+    /// Returns the limit that all budgets of the node share.
+    pub fn heap(&self) -> &HeapLimit {
+        &self.0.heap
     }
 
     /// Returns what callers with a login have taken of the budget.
@@ -196,6 +207,7 @@ impl RequestMemory {
 
     /// Serves the waiting requests that fit the budget, which may have been raised.
     pub(crate) fn follow_settings(&self) {
+        self.0.heap.follow(self.0.settings.memory_bytes());
         self.update(Login::Valid, |_, _| ());
     }
 
@@ -226,7 +238,7 @@ impl RequestMemory {
 
     fn limit_bytes(&self, login: Login) -> usize {
         let budget_bytes = self.0.settings.get(Setting::MaxRequestMemory);
-        let budget_bytes = usize::try_from(budget_bytes).unwrap_or(usize::MAX);
+        let budget_bytes = self.0.heap.share(usize::try_from(budget_bytes).unwrap_or(usize::MAX));
         match login {
             Login::Valid => budget_bytes,
             Login::Missing => budget_bytes / 8,

@@ -1151,7 +1151,7 @@ fn may_hold(
     all_bytes: usize,
     memory: &ResponseMemory,
 ) -> Result<(), RpcError> {
-    let limit_bytes = memory.limit_bytes().max(MIN_WATCHES_BYTES);
+    let limit_bytes = memory.limit_bytes_from(MIN_WATCHES_BYTES);
     let left_bytes = limit_bytes.saturating_add(limit_bytes / 4).saturating_sub(all_bytes);
     let own_bytes = client.watches_bytes + watch_bytes(&watch.key, &watch.range_end);
     if all_bytes < limit_bytes || own_bytes <= OWN_WATCHES_BYTES.max(left_bytes / RESERVE_PARTS) {

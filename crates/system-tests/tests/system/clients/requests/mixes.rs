@@ -206,7 +206,8 @@ fn finish(cluster: &Cluster, data: &Rc<Data>, habit: Habit, connections: usize) 
 
 #[test]
 fn no_mix_of_clients_exhausts_a_small_node_or_fails_a_small_client() {
-    let seeds = std::env::var("MIXES").unwrap_or_else(|_| "0..2".into());
+    // Seed 59 fills the budgets for requests, responses and watches together.
+    let seeds = std::env::var("MIXES").unwrap_or_else(|_| "58..60".into());
     let (first, end) = seeds.split_once("..").expect("MIXES is a range, such as 0..200");
 
     for seed in first.parse().unwrap()..end.parse().unwrap() {
