@@ -35,6 +35,7 @@ use mio::unix::SourceFd;
 use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
+use crate::bounds::FREE_HELD_BYTES;
 use crate::counters::ClientCounters;
 use crate::first_bytes::{Protocol, protocol};
 use crate::handshakes::Opened;
@@ -325,7 +326,15 @@ impl Connection {
     fn is_saturated(&self) -> bool {
         let is_at_request_limit = !self.is_new() && self.in_flight >= self.max_in_flight;
         let is_at_byte_limit = self.unfetched_bytes() + self.promised_bytes >= self.max_owed_bytes;
-        is_at_request_limit || is_at_byte_limit || !self.has_space()
+
+        // A client can ask for watches faster than the node creates them.
+        let is_at_watch_limit = self.uncreated_bytes() >= self.buffers.limit(FREE_HELD_BYTES);
+
+        is_at_request_limit || is_at_byte_limit || is_at_watch_limit || !self.has_space()
+    }
+
+    fn uncreated_bytes(&self) -> usize {
+        self.watch_responses.as_ref().map_or(0, |responses| responses.uncreated_bytes())
     }
 
     /// Handles complete frames while no limit is reached. Returns false if the connection must be
@@ -443,7 +452,10 @@ impl Connection {
                     incoming.forwarded.push(*forwarded);
                 }
                 Ok(Admitted::Watch(call)) => {
-                    self.watch_responses.get_or_insert_default();
+                    let responses = self.watch_responses.get_or_insert_default();
+                    if matches!(call, WatchCall::Create(..)) {
+                        responses.expect(id, size_bytes);
+                    }
                     incoming.watch_calls.push((self.id, id, call));
                 }
                 // The request for the timeline is the only one that a connection serves by itself.
@@ -718,7 +730,7 @@ impl Connection {
 
     /// Returns true if the client has stopped in the middle of a request whose memory others need.
     pub(crate) fn has_stalled_upload(&mut self) -> bool {
-        let waits_for_node = self.is_paused && self.in_flight > 0;
+        let waits_for_node = self.is_paused && (self.in_flight > 0 || self.uncreated_bytes() > 0);
         self.uploads.is_stalled() && !waits_for_node
     }
 

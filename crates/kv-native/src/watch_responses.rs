@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kv_node::watches::{Unfetched, WatchUpdate};
+use kv_node::watches::{SharedReply, Unfetched, WatchUpdate};
 
 /// Further responses are encoded only while the connection has less to send. So a client that
 /// stalls keeps little memory, because clients share the keys and values that are not encoded.
@@ -19,10 +19,32 @@ pub(crate) struct WatchResponses {
     /// Encoded responses that the client may not have, each with the number of the last byte of the
     /// output that belongs to it.
     encoded: VecDeque<(u64, Unfetched)>,
+    /// The ID and the memory of each request for a watch that has no response yet.
+    uncreated: VecDeque<(u64, usize)>,
+    uncreated_bytes: usize,
 }
 
 impl WatchResponses {
+    /// Notes a request of this size for a new watch.
+    pub(crate) fn expect(&mut self, id: u64, request_bytes: usize) {
+        let bytes = RESPONSE_BYTES + request_bytes;
+        self.uncreated.push_back((id, bytes));
+        self.uncreated_bytes += bytes;
+    }
+
+    /// Returns the memory of the requests that the node has neither accepted nor rejected.
+    pub(crate) fn uncreated_bytes(&self) -> usize {
+        self.uncreated_bytes
+    }
+
     pub(crate) fn add(&mut self, response: WatchUpdate) {
+        // The first response of a watch has one of these kinds.
+        if matches!(response.reply, SharedReply::Created | SharedReply::Ended(_))
+            && let Some(index) = self.uncreated.iter().position(|(id, _)| *id == response.id)
+            && let Some((_, bytes)) = self.uncreated.remove(index)
+        {
+            self.uncreated_bytes -= bytes;
+        }
         self.waiting.push_back(response);
     }
 
