@@ -1,11 +1,12 @@
 //! [`HeapLimit`]: makes the budgets of a node share its memory.
 //!
 //! Each budget may be large, because clients rarely fill all of them together. When they do, or
-//! when the keys leave little memory, the heap reaches this limit, and the budgets shrink. The heap
+//! when the keys leave little memory, the heap nears this limit, and the budgets shrink. The heap
 //! is measured, so it includes whatever a budget estimates too low.
 //!
-//! A connection may fill its [`Buffers`] at any time, without asking a budget. So its [`Allowance`]
-//! counts as used while it is open.
+//! A connection may fill its [`Buffers`] at any time, without asking a budget. So the budgets that
+//! make calls wait also leave room for its [`Allowance`]. Those that reject calls do not, because
+//! most connections stay idle.
 //!
 //! Only a binary with the allocator [`allocator::Counting`] has this limit.
 
@@ -15,11 +16,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::memory::Buffers;
 
-/// Beyond the limit, a budget keeps one part in this many, so that large calls still advance.
+/// A budget may take one part in this many of what is left. Several budgets may be in use, and a
+/// call takes a multiple of what it is charged.
+const PARTS: u64 = 4;
+
+/// A budget keeps one part in this many of its size, so that large calls still advance.
 const REMAINING_PART: usize = 8;
 
-/// The memory of a node outside its heap: the binary, the stacks and the kernel's buffers.
-const OUTSIDE_BYTES: u64 = 64 << 20;
+/// A node with less than this left is short of memory.
+const SHORT_BYTES: u64 = 32 << 20;
+
+/// The memory of a node's binary and stacks.
+const OUTSIDE_BYTES: u64 = 32 << 20;
 
 /// A node affords one connection with wide buffers for this much of its memory.
 const MEMORY_PER_WIDE_CONNECTION_BYTES: u64 = 1 << 20;
@@ -75,27 +83,49 @@ impl HeapLimit {
         Allowance { counts: Arc::clone(&self.0), buffers }
     }
 
-    /// Returns whether the node itself has this much memory left, beyond the limit too.
+    /// Returns whether this much memory is left beside the allowances.
+    #[inline]
     pub fn can_hold(&self, bytes: u64) -> bool {
-        self.used_bytes() + bytes + OUTSIDE_BYTES <= self.0.node_bytes.load(Relaxed)
+        bytes <= self.spare_bytes()
     }
 
-    /// Returns how much of a budget may be used now.
     #[inline]
-    pub(crate) fn share(&self, budget_bytes: usize) -> usize {
-        if self.used_bytes() <= limit_bytes(self.0.node_bytes.load(Relaxed)) {
-            return budget_bytes;
-        }
+    pub(crate) fn is_short(&self) -> bool {
+        !self.can_hold(SHORT_BYTES)
+    }
 
+    /// Returns how much of a budget may be used before calls wait.
+    #[inline]
+    pub(crate) fn share_until_wait(&self, budget_bytes: usize) -> usize {
+        share(budget_bytes, self.spare_bytes())
+    }
+
+    /// Returns how much of a budget may be used before calls are rejected.
+    #[inline]
+    pub fn share_until_rejection(&self, budget_bytes: usize) -> usize {
+        share(budget_bytes, self.left_bytes())
+    }
+
+    #[inline]
+    fn spare_bytes(&self) -> u64 {
+        self.left_bytes().saturating_sub(self.0.allowed_bytes.load(Relaxed))
+    }
+
+    #[inline]
+    fn left_bytes(&self) -> u64 {
+        let limit_bytes = limit_bytes(self.0.node_bytes.load(Relaxed));
+        allocator::live_bytes().map_or(u64::MAX, |bytes| limit_bytes.saturating_sub(bytes))
+    }
+}
+
+#[inline]
+fn share(budget_bytes: usize, left_bytes: u64) -> usize {
+    let share_bytes = usize::try_from(left_bytes / PARTS).unwrap_or(usize::MAX);
+    if share_bytes < budget_bytes / 2 {
         // Other threads cannot use what one thread has freed.
         allocator::return_freed_memory_soon();
-        budget_bytes / REMAINING_PART
     }
-
-    #[inline]
-    fn used_bytes(&self) -> u64 {
-        allocator::live_bytes().map_or(0, |bytes| bytes + self.0.allowed_bytes.load(Relaxed))
-    }
+    share_bytes.clamp(budget_bytes / REMAINING_PART, budget_bytes)
 }
 
 impl Allowance {
@@ -118,9 +148,9 @@ fn allowance_bytes(buffers: Buffers) -> u64 {
     }
 }
 
-/// Leaves a quarter for the calls that have begun, and for the gaps between the heap's blocks.
+/// Leaves an eighth for the gaps between the heap's blocks, and for the kernel's buffers.
 fn limit_bytes(node_bytes: u64) -> u64 {
-    (node_bytes / 4 * 3).saturating_sub(OUTSIDE_BYTES).max(node_bytes / 2)
+    (node_bytes / 8 * 7).saturating_sub(OUTSIDE_BYTES).max(node_bytes / 2)
 }
 
 #[cfg(test)]
@@ -133,8 +163,14 @@ mod tests {
     fn a_full_state_leaves_memory_for_clients() {
         for node_bytes in [256 << 20, 512 << 20, 1 << 30, 8 << 30, 64 << 30] {
             let left_bytes = limit_bytes(node_bytes) - state_memory_bytes(node_bytes);
-            assert!(left_bytes >= node_bytes / 14, "{left_bytes} of {node_bytes}");
+            assert!(left_bytes >= node_bytes / 5, "{left_bytes} of {node_bytes}");
         }
+    }
+
+    #[test]
+    fn a_budget_shrinks_gradually_to_an_eighth() {
+        let shares = [1024, 128, 64, 16, 0].map(|left_mib| share(32 << 20, left_mib << 20) >> 20);
+        assert_eq!(shares, [32, 32, 16, 4, 4]);
     }
 
     #[test]

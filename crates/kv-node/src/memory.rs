@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::heap_limit::HeapLimit;
 
-/// A response of up to this size is small: it never waits for other clients to read theirs.
+/// A response of up to this size is [small](ResponseMemory::small_bytes), while memory lasts.
 pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 
 /// The time between two checks for free memory during a wait.
@@ -115,7 +115,7 @@ impl ResponseMemory {
 
     /// Returns the current limit, which is below the setting while the node is short of memory.
     pub fn limit_bytes(&self) -> usize {
-        self.limit_bytes_from(0)
+        self.0.heap.share_until_wait(self.setting_bytes())
     }
 
     /// Returns the limit that all budgets of the node share.
@@ -123,9 +123,15 @@ impl ResponseMemory {
         &self.0.heap
     }
 
-    /// Like [`limit_bytes`](Self::limit_bytes), for a budget that has at least this size.
-    pub(crate) fn limit_bytes_from(&self, min_bytes: usize) -> usize {
-        self.0.heap.share(self.0.limit_bytes.load(Ordering::Relaxed).max(min_bytes))
+    /// Returns `max-answer-memory`.
+    pub(crate) fn setting_bytes(&self) -> usize {
+        self.0.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the largest response that never waits for other clients to read theirs.
+    #[inline]
+    pub fn small_bytes(&self) -> usize {
+        if self.0.heap.is_short() { NARROW_BUFFER_BYTES } else { SMALL_RESPONSE_BYTES }
     }
 
     pub(crate) fn set_limit(&self, bytes: u64) {

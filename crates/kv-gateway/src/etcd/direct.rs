@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Bytes;
-use kv_node::memory::SMALL_RESPONSE_BYTES;
+use kv_node::memory::ResponseMemory;
 use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
 use prost::Message;
 
@@ -116,7 +116,7 @@ impl<N: Node> Continuation for Pending<N> {
             Ok((header, RpcReply::Transaction(reply))) => {
                 (header, grpc::encode(&etcd.txn_response(&header, reply)))
             }
-            Ok((header, RpcReply::Range(reply))) if is_small(&reply) => {
+            Ok((header, RpcReply::Range(reply))) if is_small(&reply, &etcd.shared.memory) => {
                 let response =
                     RangeResponse { header: Some(etcd.header(&header)), ..range_response(reply) };
                 (header, grpc::encode(&response))
@@ -156,6 +156,6 @@ fn is_short(TxnRequest { compare, success, failure }: &TxnRequest) -> bool {
         && !operations.any(|it| matches!(it.request, Some(RequestOpRequest::RequestTxn(_))))
 }
 
-fn is_small(reply: &RangeReply) -> bool {
-    !reply.more && reply.kvs.iter().all(|pair| pair.value.len() < SMALL_RESPONSE_BYTES)
+fn is_small(reply: &RangeReply, memory: &ResponseMemory) -> bool {
+    !reply.more && reply.kvs.iter().all(|pair| pair.value.len() < memory.small_bytes())
 }

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_proto::{
     Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
     Limits, Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
@@ -53,7 +52,7 @@ impl<N: Node> Etcd<N> {
 
         let header = self.header(&header);
         let memory = &self.shared.memory;
-        if pages.has_more(&reply) || lists::size_bytes(&reply.kvs) > SMALL_RESPONSE_BYTES {
+        if pages.has_more(&reply) || lists::size_bytes(&reply.kvs) > memory.small_bytes() {
             pages.pin(&self.calls);
             let list = List::new(header, pages, reply, memory);
             return Ok(Unary::Large(Large::List(Box::new(list))));

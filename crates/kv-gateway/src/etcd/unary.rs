@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use hyper::body::Bytes;
-use kv_node::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
+use kv_node::memory::{Charge, ResponseMemory};
 
 use super::format::Format;
 use super::lists::List;
@@ -29,7 +29,7 @@ pub(super) enum Large {
 
 impl Unary {
     pub(super) fn new(message: Bytes, memory: &ResponseMemory) -> Self {
-        if message.len() <= SMALL_RESPONSE_BYTES {
+        if message.len() <= memory.small_bytes() {
             return Self::Small(message);
         }
         let charge = memory.charge(message.len());

@@ -13,7 +13,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_node::reply::reply_bytes;
 use kv_proto::span::Span;
 use kv_proto::{
@@ -65,7 +64,7 @@ impl<N: Node> Etcd<N> {
     /// This node's own responses have waited for it, but the leader cannot know.
     pub(super) fn lacks_memory_for(&self, result: &RpcResult) -> bool {
         let memory = &self.shared.memory;
-        reply_bytes(result) > SMALL_RESPONSE_BYTES && memory.used_bytes() >= memory.limit_bytes()
+        reply_bytes(result) > memory.small_bytes() && memory.used_bytes() >= memory.limit_bytes()
     }
 }
 

@@ -81,10 +81,18 @@ impl Memory {
     /// Returns true if this connection must not take more. A client that hoards memory does not
     /// make the requests of modest ones fail.
     pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
+        // Most connections end here, and need not look at the heap.
+        if self.own_bytes <= OWN_BYTES {
+            return false;
+        }
+
+        let heap = self.requests.heap();
+        let max_bytes = heap.share_until_rejection(max_bytes);
         let (own_bytes, max_bytes) = match self.login {
             Login::Valid => {
+                let excess_bytes = heap.share_until_rejection(EXCESS_BYTES);
                 let left_bytes =
-                    max_bytes.saturating_add(EXCESS_BYTES).saturating_sub(self.all_bytes());
+                    max_bytes.saturating_add(excess_bytes).saturating_sub(self.all_bytes());
                 (OWN_BYTES.max(left_bytes / 4), max_bytes)
             }
             Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),

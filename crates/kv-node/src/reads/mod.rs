@@ -418,7 +418,8 @@ impl Reads {
     }
 
     fn size_for(&self, bytes: usize) -> Size {
-        if bytes <= self.limits.small_bytes { Size::Small } else { Size::Large }
+        let small_bytes = self.limits.small_bytes.min(self.memory.small_bytes());
+        if bytes <= small_bytes { Size::Small } else { Size::Large }
     }
 
     fn has_space(&self, size: Size) -> bool {

@@ -26,7 +26,7 @@
 //!
 //! # Shares of the budget
 //!
-//! The budget and all its shares shrink while the node's heap is at its limit.
+//! The budget and all its shares shrink as the heap nears its [limit](HeapLimit).
 //!
 //! - A connection that holds up to 256 KiB may use the whole budget. One that holds up to 4 MiB
 //!   waits from 7/8 of the budget on, and any other from 3/4 on.
@@ -237,11 +237,14 @@ impl RequestMemory {
     }
 
     fn limit_bytes(&self, login: Login) -> usize {
-        let budget_bytes = self.0.settings.get(Setting::MaxRequestMemory);
-        let budget_bytes = self.0.heap.share(usize::try_from(budget_bytes).unwrap_or(usize::MAX));
+        let budget_bytes = self.setting_bytes();
         match login {
-            Login::Valid => budget_bytes,
-            Login::Missing => budget_bytes / 8,
+            Login::Valid => self.0.heap.share_until_wait(budget_bytes),
+            Login::Missing => self.0.heap.share_until_rejection(budget_bytes) / 8,
         }
+    }
+
+    fn setting_bytes(&self) -> usize {
+        usize::try_from(self.0.settings.get(Setting::MaxRequestMemory)).unwrap_or(usize::MAX)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Login, RequestMemory};
+use super::RequestMemory;
 
 /// The overflow of one upload. That of all uploads together has at most the size of the budget.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl Overflow {
     /// Grows to `bytes` if all of them fit. A part would let no upload finish.
     pub fn try_grow(&mut self, bytes: usize) {
         let more_bytes = bytes.saturating_sub(self.bytes);
-        let limit_bytes = self.memory.limit_bytes(Login::Valid);
+        let limit_bytes = self.memory.heap().share_until_rejection(self.memory.setting_bytes());
 
         let add = |used_bytes: usize| Some(used_bytes + more_bytes).filter(|it| *it <= limit_bytes);
         if self.memory.0.overflow_bytes.try_update(Relaxed, Relaxed, add).is_ok() {

@@ -1151,16 +1151,18 @@ fn may_hold(
     all_bytes: usize,
     memory: &ResponseMemory,
 ) -> Result<(), RpcError> {
-    let limit_bytes = memory.limit_bytes_from(MIN_WATCHES_BYTES);
+    let budget_bytes = memory.setting_bytes().max(MIN_WATCHES_BYTES);
+    let limit_bytes = memory.heap().share_until_rejection(budget_bytes);
     let left_bytes = limit_bytes.saturating_add(limit_bytes / 4).saturating_sub(all_bytes);
     let own_bytes = client.watches_bytes + watch_bytes(&watch.key, &watch.range_end);
     if all_bytes < limit_bytes || own_bytes <= OWN_WATCHES_BYTES.max(left_bytes / RESERVE_PARTS) {
         return Ok(());
     }
 
+    let remedy = if limit_bytes < budget_bytes { "add memory" } else { "raise max-answer-memory" };
     Err(RpcError::invalid(format!(
         "the node's watches have reached their memory limit of {limit_bytes} bytes: cancel unused \
-         watches, use another node, or raise max-answer-memory"
+         watches, use another node, or {remedy}"
     )))
 }
 

@@ -121,7 +121,7 @@ impl Crowd {
             let client = Rc::new(Client { crowd, data: Rc::clone(&data), requests });
             let socket = TcpStream::connect(&address).await.unwrap();
             socket.set_nodelay(true).unwrap();
-            connected.push((client, Link::open(self.protocol, socket).await));
+            connected.push((client, Link::open(self, socket).await));
         }
         start.wait().await;
 
@@ -322,8 +322,8 @@ enum Link {
 }
 
 impl Link {
-    async fn open(protocol: Protocol, mut socket: TcpStream) -> Self {
-        match protocol {
+    async fn open(crowd: Crowd, mut socket: TcpStream) -> Self {
+        match crowd.protocol {
             Protocol::Native => {
                 let mut hello = Vec::new();
                 ClientHello::default().write(&mut hello).unwrap();
@@ -333,7 +333,10 @@ impl Link {
             }
             Protocol::Grpc => {
                 let mut builder = h2::client::Builder::new();
-                builder.initial_window_size(256 << 10).initial_connection_window_size(1 << 20);
+                // gRPC's libraries begin with windows of 64 KiB, which grow only if they read fast.
+                if crowd.reader == Reader::Prompt {
+                    builder.initial_window_size(256 << 10).initial_connection_window_size(1 << 20);
+                }
                 let (sender, mut connection) = builder.handshake(socket).await.unwrap();
                 let mut pings = connection.ping_pong().unwrap();
                 tokio::spawn(connection);

@@ -1,11 +1,12 @@
 //! Crowds of clients against a node with 256 MiB, beside a small client that must not notice them.
 //!
-//! A seed draws the data, and the habits, protocols, sizes and readers of a few crowds.
+//! A seed draws the keys, and the habits, protocols, sizes and readers of a few crowds.
 //! `MIXES=0..200` chooses the seeds.
 //!
 //! The bound is on the node's peak of resident memory. That includes the pages of its binary, and
 //! excludes the kernel's buffers for sockets.
 
+use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
@@ -92,6 +93,20 @@ fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Rc<Data> {
 
     revisions.truncate(2 * MEGABYTE / value_bytes);
     Rc::new(Data { keys, value_bytes, revisions })
+}
+
+/// Fills about this much of the node's memory with keys that no crowd reads.
+fn fill_index(cluster: &Cluster, mib: usize) {
+    const KEY_BYTES: usize = 4000;
+    let mut client = cluster.client();
+    let name = |number| format!("index/{number:05}{}", "k".repeat(KEY_BYTES - 11));
+    let names: Vec<_> = (0..mib * MIB / KEY_BYTES).map(name).collect();
+
+    for batch in names.chunks(128) {
+        let puts: Vec<Operation<'_>> =
+            batch.iter().map(|key| Put::new(key.as_bytes(), b"").into()).collect();
+        assert!(client.transaction(&Transaction::new([], puts)).unwrap().reply.succeeded);
+    }
 }
 
 /// Repeats `round` with pauses, for the last time after `is_over`.
@@ -216,10 +231,62 @@ fn no_mix_of_clients_exhausts_a_small_node_or_fails_a_small_client() {
         let value_bytes = draws.of(&[10_000, 60_000, 200_000, MEGABYTE, MEGABYTE]);
         let keys = draws.of(&[4, 20, 70]) * MEGABYTE / value_bytes;
         let crowds: Vec<_> = (0..draws.of(&[2, 3, 4])).map(|_| draws.crowd()).collect();
-        println!("seed {seed}: {keys} values of {value_bytes} bytes, {crowds:?}");
+        let index_mib = draws.of(&[0, 0, 0, 50]);
+        println!("seed {seed}: {index_mib} MiB, {keys} values of {value_bytes} bytes, {crowds:?}");
 
         let cluster = small_node();
+        fill_index(&cluster, index_mib);
         run(&cluster, &fill(&cluster, keys, value_bytes), &crowds, MIX_DURATION);
+    }
+}
+
+#[test]
+fn small_responses_do_not_exhaust_a_node_whose_keys_leave_little_memory() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+    fill_index(&cluster, 70);
+
+    let crowd = |habit, connections, calls| Crowd {
+        habit,
+        protocol: Protocol::Grpc,
+        connections,
+        calls,
+        reader: Reader::Stalled,
+    };
+    let crowds = [crowd(Habit::Get, 2000, 3), crowd(Habit::GetOrCreate, 100, 30)];
+    run(&cluster, &fill(&cluster, 1, 60_000), &crowds, MIX_DURATION);
+}
+
+#[test]
+fn requests_for_watches_do_not_pile_up() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+
+    let crowd = Crowd {
+        habit: Habit::Leak(1000),
+        protocol: Protocol::Native,
+        connections: 900,
+        calls: 1,
+        reader: Reader::Stalled,
+    };
+    run(&cluster, &fill(&cluster, 1, 1000), &[crowd], MIX_DURATION);
+}
+
+#[test]
+fn idle_connections_take_no_watches_from_another_client() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+    fill_index(&cluster, 40);
+
+    let mut client = connect(&cluster, 1);
+    let mut watch = client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    let _idle: Vec<_> =
+        (0..3900).map(|_| TcpStream::connect(cluster.client_address(1)).unwrap()).collect();
+
+    let key: &str = "k".repeat(4000).leak();
+    for _ in 0..1000 {
+        let created = create(&mut watch, keys(key, ""));
+        assert!(!created.canceled, "{}", created.cancel_reason);
     }
 }
 
