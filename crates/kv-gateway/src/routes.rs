@@ -9,7 +9,7 @@ use hyper::header::{
     ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode};
-use kv_node::memory::Buffers;
+use kv_node::buffers::Buffers;
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use kv_node::memory::Buffers;
+use kv_node::buffers::Buffers;
 use kv_node::request_memory::{
     Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL, UNRESERVED_UPLOAD_BYTES,
 };

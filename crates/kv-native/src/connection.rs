@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use kv_gateway::HttpVersion;
 use kv_node::admission::{Admitted, Forwarded, admit_request};
+use kv_node::buffers::Buffers;
 use kv_node::heap_limit::Allowance;
 use kv_node::known_timeline::KnownTimeline;
-use kv_node::memory::Buffers;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
 use kv_node::request_memory::Login;

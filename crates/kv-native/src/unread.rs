@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_node::memory::{Buffers, Charge, ResponseMemory};
+use kv_node::buffers::Buffers;
+use kv_node::memory::{Charge, ResponseMemory};
 use kv_node::settings::SettingsInForce;
 use kv_proto::{LimitKind, RpcError, Setting};
 

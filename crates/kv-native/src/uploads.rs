@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use kv_node::memory::Buffers;
+use kv_node::buffers::Buffers;
 use kv_node::request_memory::{Exhausted, Login, RequestMemory, Reservation, max_wait};
 use kv_proto::{HEADER_BYTES, RpcError};
 use wire::codec;

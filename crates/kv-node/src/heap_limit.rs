@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::memory::Buffers;
+use crate::buffers::Buffers;
 
 /// A budget may take one part in this many of what is left. Several budgets may be in use, and a
 /// call takes a multiple of what it is charged.

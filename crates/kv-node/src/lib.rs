@@ -30,7 +30,7 @@
 //!   leader proposes by itself.
 //! * [`joins`] decides whether a server may become a member.
 //! * [`clock`], [`known_timeline`], [`members`], [`memory`] and [`settings`] are plain values.
-//! * [`heap_limit`] shrinks the budgets while the node is short of memory.
+//! * [`heap_limit`] shrinks the budgets while the node is short of memory, and grants [`buffers`].
 //!
 //! This crate is internal: its API may change in any release. It does not implement the rules of
 //! Raft (`raft-core`), the meaning of commands (`kv-store`), or any protocol.
@@ -40,6 +40,7 @@ pub mod admission;
 pub mod apply;
 pub mod audit;
 pub mod auth;
+pub mod buffers;
 mod client_source;
 pub mod clock;
 pub mod heap_limit;

@@ -1,7 +1,7 @@
 //! [`ResponseMemory`]: the memory of responses in transit, and of large ones that are unread.
 //!
 //! Whatever a client makes a node hold is charged to a budget that follows the node's memory, or
-//! fits the [`Buffers`] of its connection, whose number follows that memory too.
+//! fits the [buffers](crate::buffers) of its connection, whose number follows that memory too.
 //! `docs/internals/design/budgets.md` lists the budgets. This one is `max-answer-memory`.
 //!
 //! This only counts. Whoever is about to create a large response waits until there is
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::buffers::NARROW_BUFFER_BYTES;
 use crate::heap_limit::HeapLimit;
 
 /// A response of up to this size is [small](ResponseMemory::small_bytes), while memory lasts.
@@ -23,28 +24,6 @@ pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 
 /// The time between two checks for free memory during a wait.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// How much a connection may buffer in each direction without asking a budget.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Buffers {
-    /// 64 to 128 KiB, so that ordinary requests and responses never wait.
-    #[default]
-    Wide,
-    /// [`NARROW_BUFFER_BYTES`]. Larger messages take more round trips and system calls.
-    Narrow,
-}
-
-pub const NARROW_BUFFER_BYTES: usize = 8 << 10;
-
-impl Buffers {
-    /// Returns the size of a buffer that has `wide_bytes` if the node can afford that.
-    pub fn limit(self, wide_bytes: usize) -> usize {
-        match self {
-            Self::Wide => wide_bytes,
-            Self::Narrow => wide_bytes.min(NARROW_BUFFER_BYTES),
-        }
-    }
-}
 
 /// The count and its limit. Clones share them, on any thread.
 #[derive(Clone, Debug)]

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kv_node::memory::{Buffers, ResponseMemory};
+use kv_node::buffers::Buffers;
+use kv_node::memory::ResponseMemory;
 use kv_proto::{Caller, Header};
 use tokio::sync::Semaphore;
 

@@ -24,7 +24,7 @@
 
 use std::task::{Poll, Waker};
 
-use kv_node::memory::{Buffers, NARROW_BUFFER_BYTES};
+use kv_node::buffers::{Buffers, NARROW_BUFFER_BYTES};
 use kv_node::request_memory::{
     Exhausted, Login, Overflow, RequestMemory, Reservation, SMALL_REQUEST_BYTES,
     UNRESERVED_UPLOAD_BYTES, Window,

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kv_node::memory::Buffers;
+use kv_node::buffers::Buffers;
 use kv_node::request_memory::{Login, RequestMemory};
 
 /// All connections together may exceed the limit by this much, each with a quarter of what is left.

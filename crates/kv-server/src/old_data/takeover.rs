@@ -5,10 +5,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use kv_data_dir::names::ETCD_INDEX;
-
-use crate::offline::etcd::DATABASE;
-
 /// What that version has recorded instead: the time of etcd's database, and the record's own inode.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileTime {
@@ -21,13 +17,13 @@ impl FileTime {
         Some(Self { modified_nanos: time.parse().ok()?, inode: inode.parse().ok()? })
     }
 
-    /// Returns true if the database in `dir` is another file. In a copy of the directory, the times
-    /// say nothing.
-    pub(crate) fn has_changed(self, dir: &Path) -> bool {
-        let modified = fs::metadata(dir.join(DATABASE)).and_then(|it| it.modified()).ok();
+    /// Returns true if the database is another file. In a copy of the directory, which has another
+    /// record, the times say nothing.
+    pub(crate) fn has_changed(self, database: &Path, record: &Path) -> bool {
+        let modified = fs::metadata(database).and_then(|it| it.modified()).ok();
         let modified = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
 
-        let is_original = fs::metadata(dir.join(ETCD_INDEX)).is_ok_and(|it| it.ino() == self.inode);
+        let is_original = fs::metadata(record).is_ok_and(|it| it.ino() == self.inode);
         is_original && modified.is_none_or(|it| it.as_nanos() != self.modified_nanos)
     }
 }

@@ -19,7 +19,7 @@ use kv_data_dir::names::ETCD_INDEX;
 use raft_core::NodeId;
 use raft_storage::Tree;
 
-use crate::offline::etcd::SNAP;
+use crate::offline::etcd::{DATABASE, SNAP};
 use crate::old_data::takeover::FileTime;
 
 /// The marker is beside the database, because some procedures replace only that directory.
@@ -67,7 +67,8 @@ impl Record {
 
     /// Returns true if the record has the time of the database's file, and that has changed.
     pub(super) fn has_other_time(self, dir: &Path) -> bool {
-        matches!(self.proof, Proof::FileTime(time) if time.has_changed(dir))
+        let Proof::FileTime(time) = self.proof else { return false };
+        time.has_changed(&dir.join(DATABASE), &dir.join(ETCD_INDEX))
     }
 }
 
