@@ -20,6 +20,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::pin::pin;
 use std::time::Duration;
 
 use hyper::body::Bytes;
@@ -27,7 +28,7 @@ use kv_node::memory::{Charge, ResponseMemory};
 use kv_proto::{KeyValue, RangeReply};
 use prost::Message;
 use prost::encoding::{self, WireType};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::convert::signed;
 use super::delivery::PacedSender;
@@ -179,12 +180,18 @@ impl List {
                 return Ok(checked_length.cast_unsigned());
             }
 
-            if memory.is_contended() && !self.kept.is_empty() {
-                // Other reads must not wait for the kept pages until the whole list is measured.
-                self.kept.clear();
-                keeps = false;
-            }
-            page = Page::read(rest, calls, memory).await?;
+            // No read must wait for the kept pages. That includes this list's own, because the
+            // limit can fall meanwhile.
+            let mut next = pin!(Page::read(rest, calls, memory));
+            page = loop {
+                if memory.is_contended() && !self.kept.is_empty() {
+                    self.kept.clear();
+                    keeps = false;
+                }
+                if let Ok(page) = timeout(STALL_TIMEOUT, &mut next).await {
+                    break page?;
+                }
+            };
         }
     }
 
