@@ -23,8 +23,10 @@ const PARTS: u64 = 4;
 /// A budget keeps one part in this many of its size, so that large calls still advance.
 const REMAINING_PART: usize = 8;
 
-/// A node with less than this left is short of memory.
-const SHORT_BYTES: u64 = 32 << 20;
+/// A node is short of memory with less left than one part in this many of its limit, or than the
+/// maximum if that is less.
+const SHORT_PART: u64 = 6;
+const MAX_SHORT_BYTES: u64 = 32 << 20;
 
 /// The memory of a node's binary and stacks.
 const OUTSIDE_BYTES: u64 = 32 << 20;
@@ -89,9 +91,14 @@ impl HeapLimit {
         bytes <= self.spare_bytes()
     }
 
+    /// Returns whether the node would be short of memory if its connections became busy.
     #[inline]
-    pub(crate) fn is_short(&self) -> bool {
-        !self.can_hold(SHORT_BYTES)
+    pub(crate) fn may_run_short(&self) -> bool {
+        !self.can_hold(self.short_bytes())
+    }
+
+    pub fn is_short(&self) -> bool {
+        self.left_bytes() < self.short_bytes()
     }
 
     /// Returns how much of a budget may be used before calls wait.
@@ -104,6 +111,11 @@ impl HeapLimit {
     #[inline]
     pub fn share_until_rejection(&self, budget_bytes: usize) -> usize {
         share(budget_bytes, self.left_bytes())
+    }
+
+    #[inline]
+    fn short_bytes(&self) -> u64 {
+        MAX_SHORT_BYTES.min(limit_bytes(self.0.node_bytes.load(Relaxed)) / SHORT_PART)
     }
 
     #[inline]

@@ -110,7 +110,7 @@ impl ResponseMemory {
     /// Returns the size of the largest response that never waits for other clients to read theirs.
     #[inline]
     pub fn small_bytes(&self) -> usize {
-        if self.0.heap.is_short() { NARROW_BUFFER_BYTES } else { SMALL_RESPONSE_BYTES }
+        if self.0.heap.may_run_short() { NARROW_BUFFER_BYTES } else { SMALL_RESPONSE_BYTES }
     }
 
     pub(crate) fn set_limit(&self, bytes: u64) {

@@ -86,13 +86,15 @@ impl Memory {
             return false;
         }
 
+        // Until the node is short of memory, small responses do not wait, and need all the budget.
         let heap = self.requests.heap();
-        let max_bytes = heap.share_until_rejection(max_bytes);
+        let share = |bytes| if heap.is_short() { heap.share_until_rejection(bytes) } else { bytes };
+
+        let max_bytes = share(max_bytes);
         let (own_bytes, max_bytes) = match self.login {
             Login::Valid => {
-                let excess_bytes = heap.share_until_rejection(EXCESS_BYTES);
                 let left_bytes =
-                    max_bytes.saturating_add(excess_bytes).saturating_sub(self.all_bytes());
+                    max_bytes.saturating_add(share(EXCESS_BYTES)).saturating_sub(self.all_bytes());
                 (OWN_BYTES.max(left_bytes / 4), max_bytes)
             }
             Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),

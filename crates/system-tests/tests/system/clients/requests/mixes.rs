@@ -258,6 +258,27 @@ fn small_responses_do_not_exhaust_a_node_whose_keys_leave_little_memory() {
 }
 
 #[test]
+fn a_burst_of_small_responses_succeeds_on_a_node_whose_keys_leave_little_memory() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+    fill_index(&cluster, 78);
+    let data = fill(&cluster, 1, 50_000);
+
+    let crowd = Crowd {
+        habit: Habit::Get,
+        protocol: Protocol::Grpc,
+        connections: 1,
+        calls: 540,
+        reader: Reader::Prompt,
+    };
+    let outcomes = run(&cluster, &data, &[crowd], Duration::from_mins(5));
+    assert_eq!(outcomes.len(), crowd.calls);
+    for outcome in outcomes {
+        assert!(outcome.unwrap() > data.value_bytes);
+    }
+}
+
+#[test]
 fn requests_for_watches_do_not_pile_up() {
     let _turn = crate::memory_turn();
     let cluster = small_node();
