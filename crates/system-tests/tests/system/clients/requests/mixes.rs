@@ -362,15 +362,20 @@ fn a_response_that_has_waited_has_the_value_that_its_write_replaced() {
             client.call::<PutResponse>(PUT, &swap(key, MIB / 2)).unwrap();
         }
 
-        let mut calls = client.open_many(PUT, WRITES.into()).unwrap();
-        for (key, call) in (1..).zip(&mut calls) {
-            call.send(&swap(key, 1));
-            call.finish();
-        }
-        for (key, call) in (1..).zip(&mut calls) {
-            let replaced = call.receive::<PutResponse>().unwrap().unwrap().prev_kv.unwrap();
-            assert!(replaced.value == vec![key; MIB / 2], "node {id}, key {key}");
-        }
+        // Responses come in any order. On one connection, unread ones would fill its window.
+        let start = std::sync::Barrier::new(WRITES.into());
+        thread::scope(|scope| {
+            for key in 1..=WRITES {
+                let mut client = connect(&cluster, id);
+                let start = &start;
+                scope.spawn(move || {
+                    start.wait();
+                    let response = client.call::<PutResponse>(PUT, &swap(key, 1)).unwrap();
+                    let replaced = response.prev_kv.unwrap();
+                    assert!(replaced.value == vec![key; MIB / 2], "node {id}, key {key}");
+                });
+            }
+        });
     }
 }
 
