@@ -43,7 +43,7 @@ mod wait;
 pub mod workload;
 
 pub use cluster::Cluster;
-pub use ports::{RESERVED_PORTS, free_address, free_ports, is_free};
+pub use ports::{RESERVED_PORTS, free_address, free_ports, is_free, stop_listening};
 pub use process::{Process, memory_bytes, peak_memory_bytes, rejected, run, send_signal};
 pub use require::{Need, faketime, require};
 pub use rustix::process::Signal;

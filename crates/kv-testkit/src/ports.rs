@@ -7,7 +7,7 @@
 //! Test binaries can run concurrently. Each one claims ports in blocks, by binding the *UDP* port
 //! at the start of the block. The kernel releases that lock when the process exits.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::Mutex;
 
@@ -40,6 +40,14 @@ pub fn is_free(port: u16) -> bool {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_reuse_address(true).unwrap();
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).is_ok()
+}
+
+/// Closes a listener, so that its port can be bound again immediately.
+///
+/// Dropping it is not enough. A process that another test is spawning has a copy for a moment.
+pub fn stop_listening(listener: TcpListener) {
+    // Only Linux can do this, and then does it for all copies.
+    let _ = Socket::from(listener).shutdown(Shutdown::Both);
 }
 
 struct Allocator {
@@ -78,7 +86,6 @@ impl Allocator {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::net::TcpListener;
 
     use super::*;
 
@@ -89,6 +96,17 @@ mod tests {
 
         assert_eq!(ports.len(), 500);
         assert!(ports.iter().all(|port| *port < 32_768));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_stopped_listener_frees_its_port_although_it_has_a_copy() {
+        let address = free_address();
+        let listener = TcpListener::bind(&address).unwrap();
+        let _copy = listener.try_clone().unwrap();
+
+        stop_listening(listener);
+        TcpListener::bind(&address).unwrap();
     }
 
     #[test]

@@ -64,12 +64,17 @@ pub(super) fn bootstrap_only(cluster: &mut Cluster, founders: &[usize]) {
     let report_as_new = |at: usize| {
         let listener = TcpListener::bind(cluster.raft_address(at)).unwrap();
         let response = Response::New { id: NodeId::new(at as u64), cluster_id, token: None };
-        Reception::start(&listener, Security::default(), response).unwrap()
+        (Reception::start(&listener, Security::default(), response).unwrap(), listener)
     };
 
     let others = cluster.numbers().filter(|at| !founders.contains(at));
-    let _receptions: Vec<_> = others.map(report_as_new).collect();
+    let played: Vec<_> = others.map(report_as_new).collect();
     cluster.start_together(founders);
+
+    for (reception, listener) in played {
+        drop(reception);
+        kv_testkit::stop_listening(listener);
+    }
 }
 
 /// Returns three founders that hold the key [`PRECIOUS`].
