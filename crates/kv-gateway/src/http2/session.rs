@@ -50,6 +50,10 @@ const KEPT_OUTPUT_BYTES: usize = 4 << 10;
 /// The memory of a stream with its task, roughly.
 const STREAM_BYTES: usize = 4 << 10;
 
+/// Content of this size is never dropped, so an ordinary write always gets its result. It adds
+/// little to the memory for which its stream was admitted.
+const SHORT_CONTENT_BYTES: usize = 1 << 10;
+
 /// How many more requests may be reset than are answered, besides all that may be open at a time.
 const MAX_EARLY_RESETS: usize = 10_000;
 
@@ -933,7 +937,8 @@ impl Session {
             return true;
         }
 
-        if self.memory.is_exhausted(self.limits.memory_bytes) {
+        let is_short = content.len() <= SHORT_CONTENT_BYTES;
+        if !is_short && self.memory.is_exhausted(self.limits.memory_bytes) {
             // The request was executed, so the code must not invite a retry (section 8.7).
             self.reset(id, Code::InternalError);
             return false;

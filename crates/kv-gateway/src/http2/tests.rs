@@ -430,6 +430,24 @@ fn answers_that_are_not_fetched_stay_within_the_limit() {
 }
 
 #[test]
+fn a_connection_without_memory_keeps_the_results_of_ordinary_writes() {
+    let mut session = Session::new(Memory::default(), LIMITS);
+    let mut requests = Vec::new();
+    let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+    session.receive(&opened, &mut requests).unwrap();
+
+    let (write, _) = requests.pop().unwrap();
+    let large = Bytes::from(vec![0; 1 << 20]);
+    for (id, _) in &requests {
+        session.send_data(*id, large.clone());
+    }
+    assert!(!session.has_stream(requests.last().unwrap().0));
+
+    session.send_data(write, Bytes::from(vec![0; 100]));
+    assert!(session.has_stream(write));
+}
+
+#[test]
 fn streams_without_a_login_have_a_small_limit_of_their_own() {
     let memory = Memory::default();
     let limits = Limits { streams: 5000, memory_bytes: 8 << 20, ..LIMITS };
