@@ -197,6 +197,11 @@ impl Stream<'_> {
         let _ = self.sender.send_data(Bytes::new(), true);
     }
 
+    /// Waits until the server has begun its response, and reads no message.
+    pub fn wait_for_head(&mut self) -> Result<(), Failure> {
+        self.runtime.block_on(begin(&mut self.responses))
+    }
+
     /// Waits for the next response. Returns `None` if the stream has closed without an error.
     pub fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
         let message = self.runtime.block_on(next(&mut self.responses, &mut self.buffer))?;
@@ -223,17 +228,23 @@ impl Stream<'_> {
     }
 }
 
+/// Waits for the head of the response. Fails if that ends the call with an error.
+async fn begin(responses: &mut Responses) -> Result<(), Failure> {
+    let Responses::Awaited(response) = responses else { return Ok(()) };
+    let (head, body) = response.await.map(Response::into_parts).map_err(broken)?;
+
+    if head.headers.contains_key("grpc-status") {
+        let status = status(&head.headers);
+        *responses = Responses::Ended(head.headers);
+        return status.map(drop);
+    }
+    *responses = Responses::Begun(body);
+    Ok(())
+}
+
 /// Returns the next encoded message, or `None` if the stream has closed without an error.
 async fn next(responses: &mut Responses, buffer: &mut BytesMut) -> Result<Option<Bytes>, Failure> {
-    if let Responses::Awaited(response) = responses {
-        let (head, body) = response.await.map(Response::into_parts).map_err(broken)?;
-        if head.headers.contains_key("grpc-status") {
-            let status = status(&head.headers);
-            *responses = Responses::Ended(head.headers);
-            return status;
-        }
-        *responses = Responses::Begun(body);
-    }
+    begin(responses).await?;
     let Responses::Begun(body) = responses else { return Ok(None) };
 
     loop {

@@ -6,7 +6,6 @@
 //! The bound is on the node's peak of resident memory. That includes the pages of its binary, and
 //! excludes the kernel's buffers for sockets.
 
-use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
@@ -30,7 +29,7 @@ use super::protocols::{Protocol, TXN};
 use super::{MIB, capped_node, peak_mib};
 
 const NODE_MIB: u64 = 256;
-const MEGABYTE: usize = 1_000_000;
+pub(super) const MEGABYTE: usize = 1_000_000;
 
 /// Slow readers never finish, and others may have to wait for them. So a mix has a fixed length.
 const MIX_DURATION: Duration = Duration::from_secs(3);
@@ -78,7 +77,7 @@ pub(super) fn small_node() -> Cluster {
 }
 
 /// Writes the keys, with up to a megabyte in each revision.
-fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Rc<Data> {
+pub(super) fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Rc<Data> {
     let mut client = cluster.client();
     let value = vec![7; value_bytes];
     let names: Vec<_> = (0..keys).map(key).collect();
@@ -96,7 +95,7 @@ fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Rc<Data> {
 }
 
 /// Fills about this much of the node's memory with keys that no crowd reads.
-fn fill_index(cluster: &Cluster, mib: usize) {
+pub(super) fn fill_index(cluster: &Cluster, mib: usize) {
     const KEY_BYTES: usize = 4000;
     let mut client = cluster.client();
     let name = |number| format!("index/{number:05}{}", "k".repeat(KEY_BYTES - 11));
@@ -291,24 +290,6 @@ fn requests_for_watches_do_not_pile_up() {
         reader: Reader::Stalled,
     };
     run(&cluster, &fill(&cluster, 1, 1000), &[crowd], MIX_DURATION);
-}
-
-#[test]
-fn idle_connections_take_no_watches_from_another_client() {
-    let _turn = crate::memory_turn();
-    let cluster = small_node();
-    fill_index(&cluster, 40);
-
-    let mut client = connect(&cluster, 1);
-    let mut watch = client.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
-    let _idle: Vec<_> =
-        (0..3900).map(|_| TcpStream::connect(cluster.client_address(1)).unwrap()).collect();
-
-    let key: &str = "k".repeat(4000).leak();
-    for _ in 0..1000 {
-        let created = create(&mut watch, keys(key, ""));
-        assert!(!created.canceled, "{}", created.cancel_reason);
-    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod bounds;
 mod budget;
 mod crowd;
+mod full_node;
 mod mixes;
 mod protocols;
 mod responses;
