@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{Size, duration_text};
+use units::{Size, bare, duration_text};
 
 /// Returns a warning that says how the duration `text` of `name` was read, if it has no unit.
 pub(crate) fn bare_duration_warning(name: &str, text: &str) -> Option<String> {
@@ -16,11 +16,6 @@ pub(crate) fn bare_size_warning(name: &str, text: &str) -> Option<String> {
     let written = Size(bytes).to_string();
     let suffix = if written.ends_with('B') { "" } else { "B" };
     Some(warning(name, bytes, "bytes", &(written + suffix)))
-}
-
-/// Returns the number if `text` lacks a unit. Zero needs none: it is the same in every unit.
-pub(crate) fn bare(text: &str) -> Option<u64> {
-    text.parse().ok().filter(|number| *number > 0)
 }
 
 fn warning(name: &str, number: u64, unit: &str, written: &str) -> String {

@@ -1,5 +1,5 @@
-//! The options of all programs of this workspace. [`Size`], [`duration`] and [`whole`] parse their
-//! values, and a [`Configuration`] finds them: on the command line, in variables and in a file.
+//! The options of all programs of this workspace. A [`Configuration`] finds their values: on the
+//! command line, in variables and in a file. The crate `units` parses sizes, durations and numbers.
 //!
 //! One rule: **an error says what to write instead.** Standard parsers report "invalid digit found
 //! in string" or a number too large for its type, which does not help a user. The messages of this
@@ -22,26 +22,20 @@ mod bare_number;
 mod compressed;
 pub mod configuration;
 mod directory;
-mod duration;
 mod generate;
 mod markdown;
 mod new_path;
 mod setting;
 mod shell;
-mod size;
 mod unhelpful;
-mod whole;
 
 pub use compressed::{SIGNATURE_BYTES, check_uncompressed};
 pub use configuration::{
     Configuration, ConfigurationError, ConfigurationFlags, Misspelling, Origin, resembles,
 };
 pub use directory::directory;
-pub use duration::{duration, duration_text, time_text};
 pub use generate::Generated;
 pub use new_path::NewPath;
 pub use setting::{UNLIMITED, setting_duration, setting_size, setting_text, setting_value};
 pub use shell::{shell_path, shell_word};
-pub use size::Size;
 pub use unhelpful::unhelpful;
-pub use whole::whole;

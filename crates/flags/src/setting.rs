@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use kv_proto::Setting;
 use kv_proto::settings::Unit;
-
-use crate::bare_number::bare;
-use crate::{Size, duration, duration_text, whole};
+use units::{Size, bare, duration, duration_text, whole};
 
 /// Stands for the highest value of a setting.
 pub const UNLIMITED: &str = "unlimited";

@@ -42,9 +42,9 @@ fn check_command(program: &Command, part: &Command, words: &[&str], found: &mut 
 #[cfg(test)]
 mod tests {
     use clap::value_parser;
+    use units::whole;
 
     use super::*;
-    use crate::whole;
 
     fn program_with(number: Arg) -> Command {
         let part = Command::new("part").arg(Arg::new("word").long("word").required(true));

@@ -8,9 +8,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Command, CommandFactory, Parser, Subcommand, ValueEnum};
-use flags::{Configuration, ConfigurationError, ConfigurationFlags, NewPath, whole};
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, NewPath};
 use kv_client::kv_proto::FEATURE_LEVEL;
 use kv_connect::{COMMON, ConnectArgs, Fallbacks};
+use units::whole;
 
 use crate::archive::encryption::Keys;
 use crate::archive::storage::Location;

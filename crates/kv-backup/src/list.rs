@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-use kv_doctor::size_text;
 use log::warn;
 use serde_json::json;
+use units::size_text;
 
 use crate::archive::Archive;
 use crate::archive::encryption::Keys;

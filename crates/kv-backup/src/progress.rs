@@ -8,9 +8,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
-use kv_doctor::size_text;
 use log::info;
 use platform::ProgressLine;
+use units::size_text;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);

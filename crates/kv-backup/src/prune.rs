@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-use kv_doctor::size_text;
 use log::{info, warn};
+use units::size_text;
 
 use crate::archive::encryption::Keys;
 use crate::archive::format::{Manifest, Name, SeriesId};

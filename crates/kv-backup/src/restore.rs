@@ -14,11 +14,11 @@ use std::path::Path;
 
 use etcd_file::{Layout, StoreContent};
 use kv_client::kv_proto::Bytes;
-use kv_doctor::size_text;
 use kv_store::RevisionTime;
 use log::{info, warn};
 use serde_json::json;
 use tempfile::NamedTempFile;
+use units::size_text;
 
 use crate::archive::Archive;
 use crate::archive::encryption::Keys;

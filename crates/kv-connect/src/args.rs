@@ -12,8 +12,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flags::{Configuration, Origin, whole};
+use flags::{Configuration, Origin};
 use kv_client::Config;
+use units::whole;
 
 use crate::context::{self, Context, SavedContexts};
 use crate::option::ConnectOption;
@@ -100,7 +101,7 @@ impl Fallbacks {
 
 /// Parses a duration that is not zero.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    match flags::duration(text)? {
+    match units::duration(text)? {
         Duration::ZERO => Err("must be at least 1ms".into()),
         duration => Ok(duration),
     }

@@ -14,7 +14,6 @@ mod quotas;
 mod safety;
 mod standby;
 mod survey;
-mod units;
 mod verdict;
 
 pub use checks::{diagnose, warnings};
@@ -26,5 +25,4 @@ pub use observation::{Details, Leader, Observation};
 pub use quotas::overcommitted_quotas;
 pub use standby::StandbyReport;
 pub use survey::{Endpoint, Survey};
-pub use units::size_text;
 pub use verdict::Verdict;

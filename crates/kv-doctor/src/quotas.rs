@@ -1,11 +1,11 @@
 //! Quotas by prefix that together allow more than the cluster can hold.
 
 use kv_limits::Resource;
+use units::size_text;
 
 use crate::finding::Finding;
 use crate::limits::table_of;
 use crate::observation::Observation;
-use crate::units::size_text;
 
 /// The memory of a key, approximately.
 const KEY_MEMORY_BYTES: u64 = 100;

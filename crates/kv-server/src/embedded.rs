@@ -26,11 +26,11 @@ use std::{fmt, io};
 
 use clap::Parser;
 use crossbeam_channel::{Sender, bounded};
-use flags::Size;
 use kv_client::{AsyncKv, Connection, ConnectionError, Deadline, Kv};
 use kv_proto::{Range, Rpc, RpcReply};
 use log::error;
 use tempfile::TempDir;
+use units::Size;
 
 use crate::config::{Options, Settings};
 use crate::output::halt::Halt;

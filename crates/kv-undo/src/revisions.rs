@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use flags::whole;
 use kv_proto::Revision;
+use units::whole;
 
 /// The revisions to revert.
 #[derive(Clone, Debug, PartialEq, Eq)]

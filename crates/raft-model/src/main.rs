@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use flags::whole;
 use raft_model::{ClusterModel, DriverMutation, Limits, Report, Rule, Scenario, explore};
+use units::whole;
 
 /// Explore every reachable state of a small Raft cluster
 #[derive(Parser, Debug)]

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
-use flags::whole;
 use raft_sim::campaign::{Campaign, Summary};
 use raft_sim::coverage::Mark;
 use raft_sim::driver_mutations::Mistake;
@@ -19,6 +18,7 @@ use raft_sim::scenario::{MediumKind, Overrides, Scenario};
 use raft_sim::server;
 use raft_sim::shrink::shrink;
 use raft_sim::{Violation, run};
+use units::whole;
 
 /// How many runs the shrinker may take.
 const MAX_SHRINK_RUNS: u32 = 500;

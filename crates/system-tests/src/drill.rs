@@ -10,8 +10,8 @@ use std::time::Duration;
 use std::{env, fs};
 
 use clap::Args;
-use flags::{Size, whole};
 use kv_testkit::{Need, require};
+use units::{Size, whole};
 use xtask::failure::{Context, Failure};
 use xtask::releases;
 use xtask::workspace::{self, Profile, source_path, succeed};
@@ -40,10 +40,10 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1, value_parser = whole(1..=100_u32))]
     rounds: u32,
     /// For how long a rebooting member is down
-    #[arg(long, default_value = "30s", value_parser = flags::duration)]
+    #[arg(long, default_value = "30s", value_parser = units::duration)]
     downtime: Duration,
     /// For how long a mirror runs under faults
-    #[arg(long, default_value = "2m", value_parser = flags::duration)]
+    #[arg(long, default_value = "2m", value_parser = units::duration)]
     duration: Duration,
     /// Test the kv-server and kv-cli in this directory, instead of a release build
     #[arg(long, value_name = "DIR", value_parser = server_in)]

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use flags::whole;
 use kv_testkit::{Need, require};
+use units::whole;
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, Profile, succeed};
 
@@ -20,7 +20,7 @@ use crate::etcd::{go, isolated};
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     /// For how long faults are injected
-    #[arg(long, default_value = "140m", value_parser = flags::duration)]
+    #[arg(long, default_value = "140m", value_parser = units::duration)]
     duration: Duration,
     /// Determines the faults, but not their timing [default: from the clock]
     #[arg(long, value_parser = whole(0..=u64::MAX))]

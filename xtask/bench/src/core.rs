@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use flags::whole;
+use units::whole;
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use std::{env, io};
 
 use clap::{Args, Parser, ValueEnum};
-use flags::whole;
 use kv_testkit::{Cluster, Signal, programs, wait_for_ok};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use units::whole;
 use xtask::failure::{self, Context, Failure};
 use xtask::workspace::{self, Profile, Programs};
 

@@ -637,9 +637,9 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::{Index, select};
     use proptest::test_runner::{Config, RngSeed};
+    use units::{Size, duration, duration_text, whole};
 
     use super::*;
-    use crate::{Size, duration, duration_text, whole};
 
     #[derive(Debug, Parser)]
     #[command(name = "program", args_conflicts_with_subcommands = true)]

@@ -149,7 +149,7 @@ impl Cluster {
                 client
                     .change_settings(change.into_iter().collect())
                     .map_err(|it| of_client(&it))?;
-                let age = flags::duration_text(MAX_AGE);
+                let age = units::duration_text(MAX_AGE);
                 info!("set backup-max-age to {age}: the cluster reports an older backup as stale");
             }
             Ok(())

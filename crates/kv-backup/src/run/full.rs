@@ -9,10 +9,10 @@ use crossbeam_channel::{SendTimeoutError, bounded};
 use kv_client::BackupOptions;
 use kv_client::kv_proto::Bytes;
 use kv_client::kv_proto::log_feed::ProblemCause;
-use kv_doctor::size_text;
 use kv_store::snapshot::Verifier;
 use log::{info, warn};
 use pacing::Backoff;
+use units::size_text;
 
 use super::cluster::{Cluster, of_client};
 use super::random;

@@ -25,9 +25,9 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use flags::whole;
 use serde_json::json;
 use tempfile::TempDir;
+use units::whole;
 
 use self::access::Access;
 use self::node::Launcher;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
-use flags::whole;
+use units::whole;
 
 use crate::args::import::{FileFormat, ImportArgs, MigrationArgs, NullAction};
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use flags::whole;
+use units::whole;
 
 use crate::args::selection::Selection;
 use crate::args::since::Since;

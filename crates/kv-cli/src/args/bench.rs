@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use flags::{Size, whole};
 use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
 use kv_connect::duration;
+use units::{Size, whole};
 
 /// The flags of `bench`.
 #[derive(Clone, Debug, Args)]

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use flags::whole;
 use kv_client::kv_proto::{LeaseId, Revision, Setting};
 use kv_undo::Revisions;
+use units::whole;
 
 use crate::args::apply::ApplyArgs;
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
@@ -675,7 +675,7 @@ pub(crate) struct HoldArgs {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time_to_live)]
     pub(crate) ttl: Duration,
     /// Give up with exit code 3 after waiting this long; 0s tries only once [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     pub(crate) wait: Option<Duration>,
     /// The command to run, with its arguments
     #[arg(last = true, value_name = "CMD")]

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use flags::whole;
+use units::whole;
 
 use crate::args::commands::AlwaysPrefix;
 

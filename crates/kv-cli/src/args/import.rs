@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use flags::whole;
+use units::whole;
 
 /// The flags that import no file. They would ignore the flags for files, such as `--dry-run`.
 const MIGRATIONS: [&str; 3] = ["from_etcd", "from_snapshot", "abort"];

@@ -47,7 +47,7 @@ pub(crate) enum MigrateAction {
 #[derive(Debug, Args)]
 pub(crate) struct MirrorArgs {
     /// Compare all keys of both stores at this interval
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = flags::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = units::duration)]
     #[arg(env = "KV_MIGRATE_COMPARE_EVERY")]
     pub(crate) compare_every: Duration,
     /// Mirror even if etcd requires TLS or client certificates and the standby does not
@@ -55,7 +55,7 @@ pub(crate) struct MirrorArgs {
     pub(crate) allow_more_open: bool,
     /// State that etcd has not been restored since the standby's revision, so that the keys which
     /// it lacks were deleted. The mirror asks for this if it cannot tell
-    #[arg(long, value_name = "REVISION", value_parser = flags::whole(1..=u64::MAX))]
+    #[arg(long, value_name = "REVISION", value_parser = units::whole(1..=u64::MAX))]
     pub(crate) not_restored_since: Option<u64>,
     /// Stay idle instead of exiting when the standby opens, or when etcd was replaced or restored.
     /// This is for a supervisor that restarts every process, such as Kubernetes

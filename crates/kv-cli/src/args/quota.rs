@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
-use flags::{Size, whole};
+use units::{Size, whole};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaAction {

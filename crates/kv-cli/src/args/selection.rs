@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use flags::whole;
 use kv_client::kv_proto::{Consistency, Direction, LeaseId, Range, Revision, SortBy};
+use units::whole;
 
 use crate::failure::Failure;
 
@@ -157,7 +157,7 @@ pub(crate) fn node_id(text: &str) -> Result<u64, String> {
 /// Parses a lease TTL. A bare number means seconds, as in etcdctl.
 pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().map(Duration::from_secs);
-    match seconds.or_else(|_| flags::duration(text))? {
+    match seconds.or_else(|_| units::duration(text))? {
         Duration::ZERO => Err("must be at least 1s".into()),
         duration => Ok(duration),
     }

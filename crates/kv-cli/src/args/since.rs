@@ -26,7 +26,7 @@ impl Since {
             }
             Ok(ago) => return Ok(Self::Ago(ago)),
             // A duration of zero is rejected as such, and not tried as a time.
-            Err(why) if flags::duration(text).is_ok() => return Err(why),
+            Err(why) if units::duration(text).is_ok() => return Err(why),
             Err(_) => {}
         }
 

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use flags::whole;
 use kv_migrate::checks::Check;
+use units::whole;
 
 use super::migrate::SourceArgs;
 

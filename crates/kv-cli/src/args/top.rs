@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 
 use clap::{Args, ValueEnum};
-use flags::whole;
 use kv_activity::Order;
+use units::whole;
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {

@@ -233,7 +233,7 @@ pub(super) fn list(
     let rows = list.certificates.iter().map(|certificate| Row {
         serial: serial_text(certificate.serial),
         user: &certificate.user,
-        expires: flags::time_text(certificate.expires_at),
+        expires: units::time_text(certificate.expires_at),
         state: validity(certificate, now),
     });
 

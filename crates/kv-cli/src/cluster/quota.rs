@@ -5,8 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Client;
 use kv_client::kv_proto::quota::{Fullness, PrefixUsage, QuotaCommand, QuotaRule};
-use kv_doctor::{Finding, overcommitted_quotas, size_text};
+use kv_doctor::{Finding, overcommitted_quotas};
 use serde::Serialize;
+use units::size_text;
 
 use super::health;
 use crate::args::quota::{QuotaAction, SetArgs};

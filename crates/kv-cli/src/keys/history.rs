@@ -78,7 +78,7 @@ fn add_times(authors: &mut HashMap<u64, Author>, changes: &[Event], client: &mut
     }
 
     for (revision, seconds) in unix_seconds {
-        authors.insert(revision, Author { user: None, time: flags::time_text(seconds) });
+        authors.insert(revision, Author { user: None, time: units::time_text(seconds) });
     }
 }
 

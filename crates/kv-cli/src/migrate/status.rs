@@ -132,5 +132,5 @@ impl<'a> Report<'a> {
 }
 
 fn seconds_text(seconds: u64) -> String {
-    if seconds == 0 { "0s".into() } else { flags::duration_text(Duration::from_secs(seconds)) }
+    if seconds == 0 { "0s".into() } else { units::duration_text(Duration::from_secs(seconds)) }
 }

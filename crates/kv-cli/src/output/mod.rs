@@ -10,10 +10,10 @@ use clap::ValueEnum;
 use comfy_table::Table;
 use comfy_table::presets::{self, UTF8_BORDERS_ONLY};
 use kv_client::kv_proto::Revision;
-pub(crate) use kv_doctor::size_text as size;
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
+pub(crate) use units::size_text as size;
 
 use crate::escape;
 use crate::failure::Failure;

@@ -6,12 +6,12 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use kv_limits::{Limit, Measure, Resource};
+use units::size_text;
 
 pub(crate) use self::table::table_of;
 use crate::finding::Finding;
 use crate::metrics::Metrics;
 use crate::observation::{Details, Observation};
-use crate::units::size_text;
 
 #[derive(Debug)]
 pub struct LimitRow {

@@ -1,7 +1,7 @@
 //! Whether the standby has room for the source's clients and its growth.
 
 use kv_client::kv_proto::Setting;
-use kv_doctor::size_text;
+use units::size_text;
 
 use super::source::OPEN_FILES;
 use super::{Check, Concern, SourceView, StandbyView};

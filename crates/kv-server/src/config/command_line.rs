@@ -7,8 +7,9 @@ use std::sync::LazyLock;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use flags::{Configuration, ConfigurationError, ConfigurationFlags, Misspelling, Origin, whole};
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, Misspelling, Origin};
 use kv_proto::FEATURE_LEVEL;
+use units::whole;
 
 use super::options::NodeOptions;
 use super::restore::{RestoreArguments, RestoreOptions};

@@ -41,7 +41,7 @@ impl FromStr for NodeIdFlag {
             return Ok(flag);
         }
 
-        let id = flags::whole(1..=u64::MAX)(text);
+        let id = units::whole(1..=u64::MAX)(text);
         id.map(Self::from).map_err(|why| format!("{why}, or a host name such as kv-0"))
     }
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use addresses::Address;
 use clap::{ArgAction, Args};
-use flags::{Misspelling, Size, whole};
+use flags::Misspelling;
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, Setting};
 use raft_node::replica::LogRetention;
+use units::{Size, whole};
 
 use super::announcement::AnnouncementOptions;
 use super::client_bind::ClientBind;
@@ -240,7 +241,7 @@ pub struct EtcdOptions {
     pub(crate) keep_alarms: bool,
 
     /// Compact the history that exceeds its limits only this often
-    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    #[arg(long, value_name = "TIME", value_parser = units::duration, hide = true)]
     pub(crate) compaction_interval: Option<Duration>,
 
     /// Tell HTTP/2 clients to queue their calls beyond this number on one connection
@@ -248,11 +249,11 @@ pub struct EtcdOptions {
     pub(crate) max_concurrent_streams: Option<u32>,
 
     /// Ping an HTTP/2 client after this much silence
-    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    #[arg(long, value_name = "TIME", value_parser = units::duration, hide = true)]
     pub(crate) grpc_keepalive_interval: Option<Duration>,
 
     /// Report the progress of idle watches of etcd's API this often
-    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    #[arg(long, value_name = "TIME", value_parser = units::duration, hide = true)]
     pub(crate) watch_progress_notify_interval: Option<Duration>,
 }
 
@@ -484,12 +485,12 @@ fn duration_or_forever(text: &str) -> Result<Duration, String> {
     if text.trim().eq_ignore_ascii_case("forever") {
         return Ok(Duration::MAX);
     }
-    flags::duration(text).map_err(|why| format!("{why}; for no limit, use 'forever'"))
+    units::duration(text).map_err(|why| format!("{why}; for no limit, use 'forever'"))
 }
 
 /// Parses a token age of at least one second.
 fn token_age(text: &str) -> Result<Duration, String> {
-    let age = flags::duration(text)?;
+    let age = units::duration(text)?;
     if age < Duration::from_secs(1) {
         return Err("expected at least 1s, or nobody could use a token".into());
     }

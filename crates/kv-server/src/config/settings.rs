@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use addresses::{Address, AddressError};
-use flags::Size;
 use kv_data_dir::names::CREDENTIALS;
 use kv_native::ListenAddress;
 use kv_node::members::Members;
@@ -14,6 +13,7 @@ use kv_store::{MANIFEST_FILE, Retention, old_data};
 use raft_core::ClusterConfig;
 use raft_node::life_cycle::Markers;
 use raft_node::replica::LogRetention;
+use units::Size;
 
 use super::announcement::Announcement;
 use super::client_bind::ClientBind;

@@ -151,7 +151,7 @@ fn with_remedy(error: &ConfigError) -> String {
     format!("{error}; change {flags}")
 }
 
-/// A [`duration`](flags::duration) in a flag: at most a day.
+/// A [`duration`](units::duration) in a flag: at most a day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
@@ -159,7 +159,7 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let span = flags::duration(text)?;
+        let span = units::duration(text)?;
         if span > LONGEST {
             return Err("must not be longer than a day".to_owned());
         }

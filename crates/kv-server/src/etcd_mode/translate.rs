@@ -624,7 +624,7 @@ impl<'a> Translator<'a> {
             "periodic" => {
                 let unit = if retention.parse::<u64>().is_ok() { "h" } else { "" };
                 let time = format!("{retention}{unit}");
-                flags::duration(&time)
+                units::duration(&time)
                     .map_err(|why| format!("--{RETENTION} is {retention:?}: {why}"))?;
                 self.flag("keep-time", time);
             }
@@ -632,7 +632,7 @@ impl<'a> Translator<'a> {
                 self.flag("keep-time", "0h");
                 let revisions = self.number(RETENTION).or_else(|why| {
                     // To take it for a time would discard history that etcd keeps.
-                    let nanos = flags::duration(retention).map_err(|_| why)?.as_nanos();
+                    let nanos = units::duration(retention).map_err(|_| why)?.as_nanos();
                     let what = "is a duration, but the mode is revision: as in etcd, it keeps";
                     self.note(RETENTION, &format!("{what} {nanos} revisions, one per nanosecond"));
                     Ok::<_, String>(u64::try_from(nanos).ok().filter(|count| *count > 0))
@@ -712,14 +712,14 @@ impl<'a> Translator<'a> {
 
         // A configuration file has durations in nanoseconds.
         let nanos = whole_number(text).map(Duration::from_nanos);
-        let parsed = nanos.map_or_else(|| flags::duration(text), Ok);
+        let parsed = nanos.map_or_else(|| units::duration(text), Ok);
         parsed.inspect_err(|why| self.note(flag, &format!("has no effect: {why}"))).ok()
     }
 
     fn watch_progress(&mut self) {
         const FLAG: &str = "watch-progress-notify-interval";
         if let Some(interval) = self.duration(FLAG).filter(|it| !it.is_zero()) {
-            self.flag(FLAG, flags::duration_text(interval));
+            self.flag(FLAG, units::duration_text(interval));
         }
     }
 
@@ -727,7 +727,7 @@ impl<'a> Translator<'a> {
         const FLAG: &str = "grpc-keepalive-interval";
         if let Some(interval) = self.duration(FLAG).filter(|it| !it.is_zero()) {
             // etcd's gRPC library has the same minimum.
-            self.flag(FLAG, flags::duration_text(interval.max(Duration::from_secs(1))));
+            self.flag(FLAG, units::duration_text(interval.max(Duration::from_secs(1))));
         }
     }
 
@@ -740,11 +740,11 @@ impl<'a> Translator<'a> {
             Some(&"simple") => {}
             Some(&"jwt") if option("priv-key=").is_some() => {
                 self.note("auth-token", "selects JWT, but clients get this store's own tokens");
-                let ttl = option("ttl=").map(flags::duration).transpose();
+                let ttl = option("ttl=").map(units::duration).transpose();
                 let ttl = ttl.map_err(|why| format!("--auth-token: ttl: {why}"))?;
                 // etcd's default. With JWT, it ignores --auth-token-ttl.
                 let ttl = ttl.filter(|it| !it.is_zero()).unwrap_or(Duration::from_mins(5));
-                self.flag("auth-token-max-age", flags::duration_text(ttl));
+                self.flag("auth-token-max-age", units::duration_text(ttl));
                 let millis = ttl.as_millis().try_into().unwrap_or(u64::MAX);
                 return self.set("auth-token", Setting::AuthTokenTtl, millis);
             }

@@ -26,12 +26,12 @@ impl Warnings {
             warn!(
                 "clients reject the cluster's certificate authority, which is valid only from {} \
                  to {}: check the clocks, or run 'kv-server reset-authority {}'",
-                flags::time_text(validity.start),
-                flags::time_text(validity.end),
+                units::time_text(validity.start),
+                units::time_text(validity.end),
                 flags::shell_path(data_dir)
             );
         } else if validity.end - now_unix_seconds < ROTATION_WARNING_SECONDS {
-            let end = flags::time_text(validity.end);
+            let end = units::time_text(validity.end);
             warn!("the cluster's certificate authority expires at {end}: run 'kv-cli cert rotate'");
         }
 
@@ -46,7 +46,7 @@ impl Warnings {
                 "the certificate of user {:?} expires at {}{others}: see 'kv-cli cert list', and \
                  renew with 'kv-cli cert client'",
                 first.user,
-                flags::time_text(first.expires_at)
+                units::time_text(first.expires_at)
             );
         }
     }

@@ -63,8 +63,8 @@ use std::sync::Mutex;
 use std::{fs, thread};
 
 use clap::Args;
-use flags::whole;
 use kv_testkit::{Need, programs, require};
+use units::whole;
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{Profile, build_programs, succeed};
 

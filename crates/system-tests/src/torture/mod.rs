@@ -32,8 +32,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flags::whole;
 use kv_testkit::{Cluster, TIMEOUT};
+use units::whole;
 use xtask::failure::{Context, Failure};
 
 use self::ledger::{Ledger, Tally};

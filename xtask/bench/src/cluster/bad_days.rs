@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
-use flags::whole;
 use kv_testkit::Cluster;
 use serde_json::Value;
+use units::whole;
 use xtask::failure::{Context, Failure};
 use xtask::workspace;
 

@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use flags::whole;
+use units::whole;
 use xtask::failure::Failure;
 use xtask::workspace::{self, succeed};
 

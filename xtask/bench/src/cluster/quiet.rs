@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread;
 
-use flags::whole;
 use kv_testkit::Cluster;
+use units::whole;
 use xtask::failure::Failure;
 use xtask::workspace::{self, succeed};
 

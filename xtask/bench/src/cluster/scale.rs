@@ -37,7 +37,7 @@ const IDLE: Duration = Duration::from_millis(100);
 pub(crate) struct Options {
     /// The sizes of the store
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
-    #[arg(value_parser = flags::whole(1_000_u64..=100_000_000))]
+    #[arg(value_parser = units::whole(1_000_u64..=100_000_000))]
     keys: Vec<u64>,
     /// Measure this kv-server instead of a new release build
     #[arg(long, value_name = "PATH")]

@@ -46,7 +46,7 @@ const FLAGS: [&str; 7] = [
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// The size of the keys and values. The disk must hold three times as much
-    #[arg(long, default_value_t = 1, value_parser = flags::whole(1_u64..=1000))]
+    #[arg(long, default_value_t = 1, value_parser = units::whole(1_u64..=1000))]
     gigabytes: u64,
     /// Also overwrite the data twice, to measure the write amplification
     #[arg(long)]

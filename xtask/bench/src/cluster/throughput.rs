@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use flags::whole;
+use units::whole;
 use xtask::failure::Failure;
 use xtask::releases;
 use xtask::workspace::{self, Profile, Programs};

@@ -6,8 +6,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::{Parser, Subcommand};
-use flags::whole;
 use kv_client::kv_proto::{Compare, LeaseId, Operator, Range, Revision, Target};
+use units::whole;
 
 use crate::args::hints;
 use crate::args::selection::{Selection, lease_id};

@@ -8,9 +8,9 @@ use std::io::{self, BufReader, Cursor, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::{CommandFactory, Parser, Subcommand};
-use flags::Size;
 use kv_client::kv_proto::limits::{Limits, MAX_FRAME_BYTES};
 use kv_client::kv_proto::{Operation, Range, Transaction};
+use units::Size;
 
 use super::condition::Condition;
 use crate::args::commands::{DeleteChange, GetArgs, PutChange, TxnArgs};

@@ -6,13 +6,13 @@
 use std::path::Path;
 use std::{fs, io};
 
-use flags::Size;
 use kv_data_dir::names::MEMBER;
 use kv_data_dir::ownership;
 use raft_storage::{Disk, FileDisk, META_FILE};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use units::Size;
 
 use super::{layout, left_behind};
 use crate::config::{NodeOptions, Settings};

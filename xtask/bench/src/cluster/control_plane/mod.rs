@@ -12,8 +12,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flags::{duration_text, whole};
 use serde_json::json;
+use units::{duration_text, whole};
 use xtask::failure::{Context, Failure};
 
 use self::chart::{Curve, Point};
@@ -31,13 +31,13 @@ const FILL_BATCH_BYTES: u64 = 10_000;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     /// Duration of the run at the fixed rate
-    #[arg(long, default_value = "10m", value_parser = flags::duration)]
+    #[arg(long, default_value = "10m", value_parser = units::duration)]
     duration: Duration,
     /// Number of pods, of 10 KB each
     #[arg(long, default_value_t = 15_000, value_parser = whole(100_u64..=10_000_000))]
     pods: u64,
     /// Duration of each step of the search for the highest rate
-    #[arg(long, default_value = "30s", value_parser = flags::duration)]
+    #[arg(long, default_value = "30s", value_parser = units::duration)]
     step: Duration,
     /// Skip the search for the highest rate
     #[arg(long)]

@@ -10,8 +10,8 @@ mod table;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flags::{Size, whole};
 use serde_json::json;
+use units::{Size, whole};
 use xtask::failure::Failure;
 
 use self::operation::Operation;
@@ -45,7 +45,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 3, value_parser = whole(1_u32..=100))]
     rounds: u32,
     /// Duration of a steady step
-    #[arg(long, default_value = "5s", value_parser = flags::duration)]
+    #[arg(long, default_value = "5s", value_parser = units::duration)]
     duration: Duration,
     #[arg(long, value_name = "BINARY", default_value = "etcdctl", help = "Saves the snapshots")]
     etcdctl: PathBuf,

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 
-use flags::Size;
 use kv_testkit::programs;
+use units::Size;
 use xtask::failure::{Context, Failure};
 
 /// A control group, which is removed on drop.

@@ -14,11 +14,11 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use flags::{Size, whole};
 use kv_testkit::{Cluster, Process, programs};
 use rustix::fs::statvfs;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use units::{Size, whole};
 use xtask::failure::{Context, Failure};
 use xtask::workspace;
 

@@ -11,10 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use flags::{duration_text, whole};
 use kv_testkit::{Cluster, programs};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use units::{duration_text, whole};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
@@ -48,7 +48,7 @@ pub(crate) struct Options {
     #[arg(value_parser = whole(1_u32..=10_000))]
     connections: Vec<u32>,
     /// Duration of each run
-    #[arg(long, default_value = "10s", value_parser = flags::duration)]
+    #[arg(long, default_value = "10s", value_parser = units::duration)]
     duration: Duration,
     #[command(flatten)]
     servers: ServerOptions,

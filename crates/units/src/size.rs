@@ -1,4 +1,4 @@
-//! Sizes in bytes on the command line.
+//! Sizes in bytes, as people type and read them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -35,9 +35,28 @@ impl fmt::Display for Size {
     }
 }
 
+/// Formats a measured size with a suitable unit and one decimal place. It rounds down, so that a
+/// size below a limit never reads as the limit.
+pub fn size_text(bytes: u64) -> String {
+    match UNITS.into_iter().rev().find(|(_, shift)| bytes >> shift > 0) {
+        Some((unit, shift)) => {
+            let tenths = (u128::from(bytes) * 10) >> shift;
+            format!("{}.{} {unit}", tenths / 10, tenths % 10)
+        }
+        None => format!("{bytes} bytes"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn measured_sizes_are_rounded_down() {
+        assert_eq!(size_text(1023), "1023 bytes");
+        assert_eq!(size_text(1536), "1.5 KiB");
+        assert_eq!(size_text((2 << 30) - 1), "1.9 GiB");
+    }
 
     #[test]
     fn sizes_come_back_as_they_were_written() {

@@ -1,4 +1,4 @@
-//! Durations on the command line.
+//! Durations and times, as people type and read them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Whole numbers on the command line.
+//! Whole numbers, as people type them.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -16,6 +16,11 @@ where
             format!("expected a whole number from {} to {}", range.start(), range.end())
         })
     }
+}
+
+/// Returns the number if `text` lacks a unit. Zero needs none: it is the same in every unit.
+pub fn bare(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|number| *number > 0)
 }
 
 #[cfg(test)]
