@@ -294,7 +294,7 @@ fn check_config(args: &mut Args) -> Result<&'static str, Failure> {
 /// Completes the options that name the cluster as `kv-cli` does.
 pub(crate) fn complete(connect: &mut ConnectArgs) -> Result<(), String> {
     connect.open_context(Fallbacks::ALL)?;
-    connect.open_credentials();
+    connect.open_credentials()?;
 
     // An archiver retries for ever, so this hint cannot wait for a final error.
     if let Some(ignored) = connect.ignored_variables() {

@@ -124,10 +124,15 @@ fn encodings_and_line_endings_change_nothing_or_are_named() {
             text.trim_end().into(),
             text.replace('\n', "\r").into_bytes(),
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             windows.into_bytes(),
         ] {
             assert_eq!(read(&[], &file), value, "{file:?}");
+        }
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let unmarked: Vec<_> = text.encode_utf16().flat_map(order).collect();
+            assert_rejected(&dry(&["-"], unmarked), "UTF-16 without a byte order mark");
         }
 
         let utf_32: Vec<_> = text.chars().flat_map(|it| u32::from(it).to_le_bytes()).collect();
@@ -189,8 +194,12 @@ fn scalars_keep_their_spelling() {
 }
 
 #[test]
-fn ascii_that_was_appended_to_utf_16_is_rejected() {
-    assert_rejected(&dry(&["-"], b"\xff\xfeA\0=\x001\0B=2\n"), "UTF-16");
+fn invalid_utf_16_is_rejected() {
+    let with_appended_ascii = &b"\xff\xfeA\0=\x001\0B=2\n"[..];
+    let with_half_of_a_pair = b"\xff\xfeA\0=\0\0\xd8\n\0";
+    for file in [with_appended_ascii, with_half_of_a_pair] {
+        assert_rejected(&dry(&["-"], file), "starts as UTF-16, but this line is invalid");
+    }
 }
 
 #[test]

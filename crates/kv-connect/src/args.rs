@@ -9,6 +9,7 @@
 //! 4. `ETCDCTL_ENDPOINTS`
 //! 5. the default endpoint
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use units::whole;
 use crate::context::{self, Context, SavedContexts};
 use crate::option::ConnectOption;
 use crate::password::LoginArgs;
-use crate::tls::{ENDPOINTS_FILE, TlsArgs};
+use crate::tls::TlsArgs;
 use crate::{COMMON, endpoints, etcdctl, logins};
 
 /// Client address of a server that was started without flags.
@@ -139,7 +140,7 @@ impl ConnectArgs {
         let name = saved.current.as_ref()?;
 
         let mut own = self.clone();
-        own.open_credentials();
+        own.open_credentials().ok()?;
         let urls = match &self.context {
             Some(other) => saved.contexts.get(other)?.endpoints.clone(),
             None => own.urls().ok()?,
@@ -340,12 +341,23 @@ impl ConnectArgs {
     }
 
     /// Completes the options from the directory of `--credentials`.
-    pub fn open_credentials(&mut self) {
-        let listed = self.tls.open_credentials();
-        if self.cluster.is_none() && self.endpoints.is_none() {
-            let dir = self.tls.credentials.as_ref().filter(|_| listed.is_some());
-            self.endpoints_file = dir.map(|dir| dir.join(ENDPOINTS_FILE));
-            self.endpoints = listed;
+    pub fn open_credentials(&mut self) -> Result<(), String> {
+        let file = self.tls.open_credentials();
+        let is_needed = self.cluster.is_none() && self.endpoints.is_none();
+        let Some(file) = file.filter(|_| is_needed) else { return Ok(()) };
+
+        match text_file::read(&file) {
+            Ok(listed) => {
+                self.endpoints = Some(listed.trim().to_owned());
+                self.endpoints_file = Some(file);
+                Ok(())
+            }
+            // Ignoring a damaged file would send the command to the default address.
+            Err(why) if why.kind() == ErrorKind::InvalidData => {
+                Err(format!("cannot read {}: {why}", file.display()))
+            }
+            // The file is optional.
+            Err(_) => Ok(()),
         }
     }
 
@@ -392,6 +404,30 @@ impl ConnectArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::ENDPOINTS_FILE;
+
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        connect: ConnectArgs,
+    }
+
+    #[test]
+    fn a_damaged_file_of_endpoints_is_not_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let endpoints_in = |file: &[u8]| {
+            std::fs::write(dir.path().join(ENDPOINTS_FILE), file).unwrap();
+            let words = ["test", "--credentials", dir.path().to_str().unwrap()];
+            let mut connect = <Command as clap::Parser>::parse_from(words).connect;
+            connect.open_credentials().map(|()| connect.endpoints)
+        };
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file: Vec<u8> = "\u{feff}localhost:1\r\n".encode_utf16().flat_map(order).collect();
+            assert_eq!(endpoints_in(&file), Ok(Some("localhost:1".into())));
+            assert!(endpoints_in(&file[2..]).unwrap_err().contains("without a byte order mark"));
+        }
+    }
 
     #[test]
     fn a_duration_leaves_some_time() {

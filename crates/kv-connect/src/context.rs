@@ -4,7 +4,6 @@
 //! of one cluster never go to the addresses of another.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -37,12 +36,12 @@ impl SavedContexts {
     /// cluster.
     pub fn read() -> Result<Self, String> {
         let Some(path) = file() else { return Ok(Self::default()) };
-        let read = match fs::read(&path) {
+        let read = match text_file::read(&path) {
             // Scripts that use no context must work with any home directory.
             Err(why) if why.kind() == ErrorKind::NotFound || !path.exists() => {
                 return Ok(Self::default());
             }
-            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+            read => read.and_then(|text| Ok(serde_json::from_str(&text)?)),
         };
 
         read.map_err(|why| format!("cannot read {}: {why}; fix or remove it", path.display()))

@@ -366,10 +366,9 @@ impl Inherited {
 
         // An error in the options is reported when the command completes them.
         let mut own = own.clone();
-        if own.open_context(Fallbacks::ALL).is_err() {
+        if own.open_context(Fallbacks::ALL).is_err() || own.open_credentials().is_err() {
             return false;
         }
-        own.open_credentials();
         self.has_nodes(&own).unwrap_or(false)
     }
 

@@ -9,6 +9,7 @@ use std::path::{self, Path, PathBuf};
 
 use clap::Args;
 use kv_client::Credentials;
+use text_file::Lines;
 
 use crate::COMMON;
 use crate::option::ConnectOption;
@@ -100,9 +101,8 @@ pub fn from_file(path: &Path) -> Result<String, String> {
 
 /// Reads a password. Spaces belong to it, but a byte order mark and the line ending do not.
 pub fn first_line(source: impl BufRead) -> io::Result<String> {
-    let mut line = String::new();
-    source.take(MAX_LINE_BYTES).read_line(&mut line)?;
-    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    let line = Lines::new(source, MAX_LINE_BYTES).next().transpose()?.unwrap_or_default();
+    Ok(text_file::into_text(line)?.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[cfg(test)]
@@ -113,6 +113,16 @@ mod tests {
     fn a_password_is_read_as_editors_save_it() {
         for saved in [" p w ", " p w \n", " p w \r\n", "\u{feff} p w \r\nnote\n"] {
             assert_eq!(first_line(saved.as_bytes()).unwrap(), " p w ");
+        }
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file: Vec<u8> = "\u{feff} p ü \r\nnote".encode_utf16().flat_map(order).collect();
+            assert_eq!(first_line(&file[..]).unwrap(), " p ü ");
+
+            // Without the mark, and cut off inside a character.
+            for damaged in [&file[2..], &file[..5]] {
+                assert!(first_line(damaged).unwrap_err().to_string().contains("UTF-16"));
+            }
         }
     }
 }

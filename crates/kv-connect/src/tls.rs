@@ -40,8 +40,9 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// Takes the files that no option names from `--credentials`. Returns the endpoints there.
-    pub(crate) fn open_credentials(&mut self) -> Option<String> {
+    /// Takes the files that no option names from `--credentials`. Returns the path of the
+    /// endpoints there.
+    pub(crate) fn open_credentials(&mut self) -> Option<PathBuf> {
         let dir = self.credentials.as_ref()?;
         self.cacert.get_or_insert_with(|| dir.join(CA_FILE));
 
@@ -51,8 +52,7 @@ impl TlsArgs {
             self.cert.get_or_insert(identity);
         }
 
-        let endpoints = fs::read_to_string(dir.join(ENDPOINTS_FILE)).ok()?;
-        Some(endpoints.trim().to_owned())
+        Some(dir.join(ENDPOINTS_FILE))
     }
 
     /// Returns whether to use TLS with the addresses in `list`.

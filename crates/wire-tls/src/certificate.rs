@@ -283,9 +283,7 @@ impl Name<'_> {
 
         // Nothing is replaced in invalid text, because two names must never become one user.
         let text = match values.last()? {
-            (BMP_STRING, bytes) => {
-                wire::decode_utf16(bytes, u16::from_be_bytes).collect::<Option<_>>()?
-            }
+            (BMP_STRING, bytes) => String::from_utf16be(bytes).ok()?,
             (_, bytes) => String::from_utf8(bytes.to_vec()).ok()?,
         };
         Some(text).filter(|text| !text.is_empty())

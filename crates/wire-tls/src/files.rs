@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use text_file::Lines;
 
 use crate::Error;
 use crate::certificate::Certificate;
@@ -51,17 +52,15 @@ impl Contents {
         })
     }
 
-    /// Returns the text without what editors, YAML and `cat` add: byte order marks, UTF-16,
-    /// indentation, and two sections on one line.
+    /// Returns the text without what editors, YAML and `cat` add: byte order marks, indentation,
+    /// and two sections on one line.
     pub(crate) fn text(&self) -> Result<String, Error> {
-        let text = match self.bytes()? {
-            [0xff, 0xfe, rest @ ..] => {
-                let (units, _odd_byte) = rest.as_chunks::<2>();
-                let chars = wire::decode_utf16(units.as_flattened(), u16::from_le_bytes);
-                chars.map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-            }
-            bytes => String::from_utf8_lossy(bytes).into_owned(),
-        };
+        let mut text = String::new();
+        for line in Lines::new(self.bytes()?, u64::MAX) {
+            let line = line.map_err(|why| self.error(&format!("cannot be read: {why}")))?;
+            // The file may be DER, or have comments in any encoding. PEM itself is ASCII.
+            text.push_str(&String::from_utf8_lossy(&line));
+        }
 
         let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
         Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))

@@ -16,12 +16,21 @@ fn pem_is_read_as_people_save_it() {
     let [leaf, middle, key] = ["server.crt", "middle.crt", "server.key"].map(|it| pki.read(it));
     let all = format!("{leaf}{middle}{key}");
     let alice = client(&pki, "alice");
-    let utf_16 = format!("\u{feff}{all}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let windows = format!("\u{feff}{all}").replace('\n', "\r\n");
+    let [little, big]: [Vec<u8>; 2] = [u16::to_le_bytes, u16::to_be_bytes]
+        .map(|order| windows.encode_utf16().flat_map(order).collect());
+
+    pki.write("saved.crt", &little[2..]);
+    pki.write("saved.key", &key);
+    let why = ServerTls::load(options(&pki, Some("saved"))).unwrap_err().to_string();
+    assert_says(&why, &["saved.crt cannot be read", "without a byte order mark"]);
 
     for (what, contents) in [
         ("CRLF", all.replace('\n', "\r\n").into_bytes()),
         ("byte order marks", format!("\u{feff}{leaf}\u{feff}{middle}{key}").into()),
-        ("UTF-16", utf_16),
+        ("UTF-16, little-endian", little),
+        ("UTF-16, big-endian", big),
+        ("a comment in Latin-1", [b"Andr\xe9\n", all.as_bytes()].concat()),
         ("indentation", format!("  {}", all.replace('\n', " \n  ")).into()),
         ("no final newlines", [leaf.trim(), middle.trim(), key.trim()].concat().into()),
         (

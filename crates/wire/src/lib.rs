@@ -30,12 +30,3 @@ pub fn checksum(bytes: &[u8]) -> u32 {
 pub fn checksum_append(so_far: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(so_far, bytes)
 }
-
-/// Decodes UTF-16 in the byte order of `unit`. Yields `None` for an unpaired surrogate, and for an
-/// odd byte at the end. Not a stable API.
-#[doc(hidden)]
-pub fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> impl Iterator<Item = Option<char>> {
-    let (pairs, rest) = bytes.as_chunks();
-    let chars = char::decode_utf16(pairs.iter().copied().map(unit));
-    chars.map(Result::ok).chain(rest.iter().map(|_| None))
-}

@@ -7,8 +7,6 @@ use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
-use super::text::decode;
-
 /// The largest file that is read, in bytes.
 const MAX_BYTES: u64 = 1 << 20;
 
@@ -39,7 +37,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Entry>, String> {
         return Err(format!("{name} is larger than {MAX_BYTES} bytes: is this the right file?"));
     }
 
-    let text = decode(&bytes).map_err(|reason| format!("{name}: {reason}"))?;
+    let text = text_file::decode(&bytes).map_err(|reason| format!("{name}: {reason}"))?;
     parse(&text).map_err(|InvalidLine { line, reason }| format!("{name}, line {line}: {reason}"))
 }
 
@@ -111,6 +109,25 @@ mod tests {
             (5, "cluster", "a:1,b:1"),
         ];
         assert_eq!(entries, expected);
+    }
+
+    #[test]
+    fn a_file_is_read_as_windows_saves_it() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let read_bytes = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            read(path.path())
+        };
+        let expected = read_bytes("a = 'é'\nb = 2\n".as_bytes()).unwrap();
+
+        let text = "\u{feff}a = 'é'\r\nb = 2\r\n";
+        assert_eq!(read_bytes(text.as_bytes()).unwrap(), expected);
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+            assert_eq!(read_bytes(&file).unwrap(), expected);
+            assert!(read_bytes(&file[2..]).unwrap_err().contains("without a byte order mark"));
+        }
     }
 
     #[test]

@@ -13,7 +13,6 @@
 //! 4. In names, case does not matter, nor does `_` for `-`.
 
 mod file;
-mod text;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

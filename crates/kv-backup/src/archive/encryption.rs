@@ -1,7 +1,7 @@
 //! Encryption with age. An archiver has only public keys, so it cannot read what it has written.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,11 +44,10 @@ impl Keys {
             let failed = |why: &dyn fmt::Display| {
                 Failure::usage(format!("cannot read an age key from {}: {why}", name_of(file)))
             };
-            let text = fs::read_to_string(file).map_err(|why| failed(&why))?;
+            let text = text_file::read(file).map_err(|why| failed(&why))?;
 
-            // Editors add a byte order mark, and pasting adds spaces.
-            let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-            let text = lines.collect::<Vec<_>>().join("\n");
+            // Pasting adds spaces.
+            let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
 
             let found = IdentityFile::from_buffer(text.as_bytes()).ok();
             let found = found.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
@@ -143,5 +142,33 @@ pub(crate) fn generate(file: &Path, out: &mut impl Write) -> Result<(), Failure>
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keys").field("fingerprint", &self.fingerprint).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_read_as_windows_saves_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [dir.path().join("key")];
+        generate(&files[0], &mut io::sink()).unwrap();
+
+        let key = text_file::read(&files[0]).unwrap();
+        let text = format!("\u{feff}{key}").replace('\n', "\r\n");
+        let count_keys = |bytes: &[u8]| {
+            std::fs::write(&files[0], bytes).unwrap();
+            Keys::for_reading(&files).map(|keys| keys.identities.len())
+        };
+        assert_eq!(count_keys(text.as_bytes()).unwrap(), 1);
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+            assert_eq!(count_keys(&bytes).unwrap(), 1);
+
+            let why = count_keys(&bytes[2..]).unwrap_err().to_string();
+            assert!(why.contains("without a byte order mark"), "{why}");
+        }
     }
 }

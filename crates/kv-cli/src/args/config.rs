@@ -61,7 +61,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
     }
 
     args.open_context()?;
-    args.connect.open_credentials();
+    args.connect.open_credentials().map_err(Failure::Usage)?;
     let config_file = args.configuration.config.as_deref();
     args.invocation = Invocation::new(&args.connect, config_file, &configuration);
     Ok(args)

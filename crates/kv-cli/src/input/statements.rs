@@ -1,6 +1,8 @@
 //! Joins the lines of a quoted value with their command, so that they never run as commands.
 
-use super::lines::{BYTE_ORDER_MARK, MAX_LINE_BYTES};
+use text_file::BYTE_ORDER_MARK;
+
+use super::lines::MAX_LINE_BYTES;
 use super::words;
 use crate::failure::Failure;
 

@@ -1,6 +1,6 @@
 //! Splits a line into words. An unquoted word is taken exactly as typed.
 
-use super::lines::BYTE_ORDER_MARK;
+use text_file::BYTE_ORDER_MARK;
 
 /// Advice for a word that [`split`] would split or change.
 const ADVICE: &str = "put the whole value in single quotes, as in '{\"name\": \"two words\"}'";

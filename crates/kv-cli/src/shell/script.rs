@@ -8,7 +8,7 @@ use crate::args::commands::Action;
 use crate::args::line::{self, Parsed};
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::input::lines::Lines;
+use crate::input::lines::read_lines;
 use crate::input::statements::{self, Statement};
 use crate::interrupt;
 use crate::shell::session::Session;
@@ -26,7 +26,7 @@ pub(crate) enum Next {
 /// that a missing key does not hide a write with an unknown outcome.
 pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
     let mut has_warned = false;
-    let mut lines = (1_u64..).zip(Lines::new(input)).map(|(number, line)| {
+    let mut lines = (1_u64..).zip(read_lines(input)).map(|(number, line)| {
         if !has_warned && line.as_ref().is_ok_and(|line| str::from_utf8(line).is_err()) {
             has_warned = true;
             warn!(

@@ -1,6 +1,5 @@
 //! Whether the applications will still get in.
 
-use std::fs;
 use std::time::Duration;
 
 use etcd_messages::{RangeRequest, RangeResponse};
@@ -52,7 +51,7 @@ pub(super) fn compare_identities(
         return Ok(with_tls.first().map(|_| no_response("etcd")).into_iter().collect());
     };
 
-    let summary = fs::read_to_string(file).ok().and_then(|pem| tls::summary(&pem));
+    let summary = text_file::read(file).ok().and_then(|pem| tls::summary(&pem));
     let name = summary.and_then(|summary| summary.subject).unwrap_or_default();
     let is_user = standby.client.users()?.contains(&name);
 

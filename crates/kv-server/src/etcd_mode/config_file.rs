@@ -42,7 +42,7 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
         return Err("the tag !!binary is not supported: write the text itself".into());
     }
 
-    let documents = load(content.trim_start_matches('\u{feff}'))?;
+    let documents = load(content)?;
     let mut lines = Vec::new();
     for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
         if RESTRICTING_FIELDS.contains(&&*key) {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
 use std::path::PathBuf;
 
 use super::catalogue::{self, Flag};
@@ -152,7 +151,7 @@ impl EtcdFlags {
     }
 
     fn read_file(&mut self, path: &str) -> Result<(), String> {
-        let content = fs::read_to_string(path).map_err(|why| why.to_string())?;
+        let content = text_file::read(path).map_err(|why| why.to_string())?;
 
         for Line { place, flag, value } in config_file::parse(&content)? {
             let Some(flag) = flag.filter(is_configurable) else {

@@ -932,6 +932,24 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_file_may_be_utf_16_with_a_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            let variables = [("ETCD_CONFIG_FILE", file.path().to_str().unwrap())];
+            with_variables("", &variables).map(|translated| translated.arguments)
+        };
+        let expected = read("name: n\ndata-dir: é\n".as_bytes()).unwrap();
+
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let text = "\u{feff}name: n\r\ndata-dir: é\r\n";
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+            assert_eq!(read(&bytes).unwrap(), expected);
+            assert!(read(&bytes[2..]).unwrap_err().contains("without a byte order mark"));
+        }
+    }
+
     fn with_file(content: &str) -> Result<String, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         let urls = "listen-client-urls: https://127.0.0.1:1\n";

@@ -10,13 +10,14 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use clap::{CommandFactory, Parser, Subcommand};
 use kv_client::kv_proto::limits::{Limits, MAX_FRAME_BYTES};
 use kv_client::kv_proto::{Operation, Range, Transaction};
+use text_file::BYTE_ORDER_MARK;
 use units::Size;
 
 use super::condition::Condition;
 use crate::args::commands::{DeleteChange, GetArgs, PutChange, TxnArgs};
 use crate::args::{etcdctl, hints};
 use crate::failure::Failure;
-use crate::input::lines::{BYTE_ORDER_MARK, Lines};
+use crate::input::lines::read_lines;
 use crate::input::{Input, words};
 
 /// A longer text cannot be a valid request, even if every byte were escaped.
@@ -104,7 +105,7 @@ impl Script {
         let mut script = Self::default();
         let mut last = None;
 
-        for (number, line) in (1..).zip(Lines::new(BufReader::new(source))) {
+        for (number, line) in (1..).zip(read_lines(BufReader::new(source))) {
             let added = line.and_then(|line| script.add_line(&line, &mut last, &mut input));
             added.map_err(|failure| {
                 Failure::Usage(format!("line {number} of the transaction: {failure}"))

@@ -15,7 +15,7 @@ use super::{detect, env, json, properties, text, toml, tree, unused, yaml};
 use crate::args::import::{FileFormat, ImportArgs};
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::input::lines::Lines;
+use crate::input::lines::read_lines;
 use crate::transfer::file_kind::FileKind;
 use crate::{escape, interrupt, output};
 
@@ -84,7 +84,7 @@ impl Source {
         // A regular file can be read twice, so a first pass checks every record before any write.
         source.for_each(args, |entry, _| sizes.check(&entry)).map_err(unchanged)?;
         file.rewind().map_err(failed)?;
-        let lines = Box::new(Lines::new(BufReader::new(file)));
+        let lines = Box::new(read_lines(BufReader::new(file)));
         Ok(Self::Lines { lines, size_bytes: metadata.len() })
     }
 
@@ -95,7 +95,7 @@ impl Source {
         args: &ImportArgs,
         sizes: &mut SizeCheck<'_>,
     ) -> Result<Self, Failure> {
-        let mut lines = Lines::new(reader);
+        let mut lines = read_lines(reader);
         let may_be_records = args.format.is_none_or(|format| Origin::named(format).is_some());
         if args.skip > 0 {
             if !may_be_records {
@@ -397,7 +397,7 @@ mod tests {
         ) {
             let pairs = Vec::from_iter(pairs);
             let text = write(format, &pairs).replace('\n', "\r\n");
-            let utf_16 = text.encode_utf16().flat_map(u16::to_le_bytes);
+            let utf_16 = iter::once(0xfeff).chain(text.encode_utf16()).flat_map(u16::to_le_bytes);
             let mut file = if is_utf_16 { utf_16.collect() } else { text.into_bytes() };
             let expected = pairs.into_iter().map(|pair| [pair.0.into_bytes(), pair.1.into_bytes()]);
             prop_assert_eq!(read(&file, buffer_bytes), (expected.collect(), true));

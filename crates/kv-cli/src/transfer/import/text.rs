@@ -1,7 +1,8 @@
 //! Checks the text of a file for what editors, terminals and web pages do to it.
 
+use text_file::BYTE_ORDER_MARK;
+
 use crate::failure::Failure;
-use crate::input::lines::BYTE_ORDER_MARK;
 use crate::interrupt;
 
 /// The maximum size of a file that is read as a whole.
