@@ -1,14 +1,18 @@
 //! [`Fields`]: the day, the time of day and the zone, as a text has them.
 //!
-//! The order of the words in the output of `date` depends on the locale, so each word is recognized
-//! by its form. An unknown word and a repeated field are errors.
+//! A text is ISO 8601, or else has the form `[DAY] TIME [AM|PM] [ZONE] [YEAR]`. jiff parses each
+//! part. It has no parser for the abbreviation of a zone, which `date` prints.
 
-use jiff::civil::{Date, Time, Weekday};
+use jiff::civil::{Date, Time};
 use jiff::fmt::strtime::{self, Meridiem};
 use jiff::fmt::temporal::{DateTimeParser, Pieces, PiecesOffset};
 use jiff::tz::{Offset, TimeZone};
 
 use super::TimeError;
+
+/// The dates that `date` and `kubectl` print in English locales, after one of the [`WEEKDAYS`].
+const DATES: [&str; 6] = ["%F", "%FT", "%b %d %Y", "%B %d %Y", "%d %b %Y", "%d %B %Y"];
+const WEEKDAYS: [&str; 3] = ["", "%a ", "%A "];
 
 pub(super) struct Fields {
     pub(super) day: Day,
@@ -33,16 +37,29 @@ pub(super) enum WrittenZone {
 
 impl Fields {
     pub(super) fn parse(text: &str) -> Result<Self, TimeError> {
-        let words: Vec<_> = text.split_whitespace().collect();
-        if let Ok(pieces) = Pieces::parse(&without_space_before_offset(&words.join(" "))) {
+        let words: Vec<_> = text.split_whitespace().map(|it| it.trim_end_matches(',')).collect();
+        let text = words.join(" ");
+        if let Ok(pieces) = Pieces::parse(&without_space_before_offset(&text)) {
             return Self::from_iso_8601(&pieces);
         }
 
-        let mut found = Words::default();
-        for word in words {
-            found.add(word.trim_end_matches(','))?;
+        let Some((before, time, after)) = split_at_time(&text) else {
+            return parse_day(&text).and(Err(TimeError::NoTimeOfDay));
+        };
+        let mut after: Vec<_> = after.split([' ', '[', ']']).filter(|it| !it.is_empty()).collect();
+
+        // `date` prints the year last, and people write "14:05 yesterday".
+        let end_of_day = after.pop_if(|last| is_digits(last) || parse_day(last).is_ok());
+        let day = parse_day(&format!("{before} {}", end_of_day.unwrap_or_default()))?;
+
+        let meridiem = after.first().and_then(|word| strtime::parse("%p", word).ok()?.meridiem());
+        let time = parse_time(time, meridiem)?;
+
+        let mut fields = Self { day, time, offset: None, zone: None };
+        for word in &after[usize::from(meridiem.is_some())..] {
+            fields.add_zone(word)?;
         }
-        Ok(Self { day: found.day()?, time: found.time()?, offset: found.offset, zone: found.zone })
+        Ok(fields)
     }
 
     fn from_iso_8601(pieces: &Pieces<'_>) -> Result<Self, TimeError> {
@@ -55,6 +72,25 @@ impl Fields {
             zone: pieces.to_time_zone()?.filter(|_| !is_utc).map(WrittenZone::Exact),
         })
     }
+
+    /// Adds an offset or the name of a zone. Go prints both, as in `-0800 PST`.
+    fn add_zone(&mut self, word: &str) -> Result<(), TimeError> {
+        if !word.starts_with(['+', '-']) {
+            return match self.zone.replace(parse_zone(word)?) {
+                Some(_) => Err(TimeError::Syntax),
+                None => Ok(()),
+            };
+        }
+
+        let zone = DateTimeParser::new().parse_time_zone(word).or(Err(TimeError::Syntax))?;
+        let offset = zone.to_fixed_offset()?;
+
+        // Go repeats the offset of a zone that has no abbreviation, as in "-0300 -03".
+        match self.offset.replace(offset) {
+            Some(earlier) if earlier != offset => Err(TimeError::TwoZones),
+            _ => Ok(()),
+        }
+    }
 }
 
 fn without_space_before_offset(text: &str) -> String {
@@ -65,144 +101,75 @@ fn without_space_before_offset(text: &str) -> String {
     }
 }
 
-/// What the words so far have said.
-#[derive(Default)]
-struct Words {
-    day: Option<Day>,
-    year: Option<i16>,
-    month: Option<i8>,
-    day_of_month: Option<i8>,
-    weekday: Option<Weekday>,
-    time: Option<Time>,
-    meridiem: Option<Meridiem>,
-    offset: Option<Offset>,
-    zone: Option<WrittenZone>,
+/// Returns the text before the time of day, that time, and the text after it.
+fn split_at_time(text: &str) -> Option<(&str, &str, &str)> {
+    let before = text[..text.find(':')?].trim_end_matches(|c: char| c.is_ascii_digit());
+    let rest = &text[before.len()..];
+    let after = rest.trim_start_matches(|c| matches!(c, '0'..='9' | ':' | '.' | ','));
+    Some((before, rest.strip_suffix(after)?, after))
 }
 
-impl Words {
-    fn add(&mut self, word: &str) -> Result<(), TimeError> {
-        if let Some((before, zone)) = word.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
-            self.add_zone(zone)?;
-            return self.add(before);
-        }
-
-        match word.chars().next() {
-            None => Ok(()),
-            Some('+' | '-') => self.add_offset(word),
-            Some('0'..='9') => self.add_digits(word),
-            Some(_) => self.add_name(word),
-        }
+fn parse_day(text: &str) -> Result<Day, TimeError> {
+    // The formats have an upper-case T, and jiff reads names in any case.
+    let text = text.trim().to_ascii_uppercase();
+    match &*text {
+        "" => return Ok(Day::Omitted),
+        "TODAY" => return Ok(Day::Today),
+        "YESTERDAY" => return Ok(Day::Yesterday),
+        _ => {}
     }
 
-    fn add_digits(&mut self, word: &str) -> Result<(), TimeError> {
-        let separator = word.chars().find(|c| !c.is_ascii_digit());
-        let leading_digits = word.bytes().take_while(u8::is_ascii_digit).count();
+    let mut formats = WEEKDAYS.iter().flat_map(|day| DATES.map(|date| format!("{day}{date}")));
+    let parsed = formats.find_map(|format| strtime::parse(format, &text).ok());
 
-        match (leading_digits, separator) {
-            (1 | 2, Some(':')) => self.add_time(word),
-            (4, Some('-')) => {
-                let (date, time) = word.split_once(['T', 't']).unwrap_or((word, ""));
-                set(&mut self.day, Day::Date(Date::strptime("%Y-%m-%d", date)?))?;
-                self.add(time)
-            }
-            (1 | 2, None) => set(&mut self.day_of_month, word.parse().or(Err(TimeError::Syntax))?),
-            (4, None) => set(&mut self.year, word.parse().or(Err(TimeError::Syntax))?),
-            _ => Err(TimeError::Syntax),
-        }
+    // jiff would read 26-12-26 as the year 26, which selects the whole history.
+    let mut parsed = parsed.filter(|it| it.year() >= Some(1000)).ok_or(TimeError::Syntax)?;
+
+    // jiff checks the weekday too, but its message does not say what to write.
+    let weekday = parsed.weekday();
+    parsed.set_weekday(None);
+    let date = parsed.to_date()?;
+    if weekday.is_some_and(|weekday| weekday != date.weekday()) {
+        return Err(TimeError::WrongWeekday(date));
     }
+    Ok(Day::Date(date))
+}
 
-    /// Reads `9:05` or `09:05:30.5`, and a suffix such as `pm` or `+01:00`.
-    fn add_time(&mut self, word: &str) -> Result<(), TimeError> {
-        let end = word.find(|c| !matches!(c, '0'..='9' | ':' | '.' | ','));
-        let (time, suffix) = word.split_at(end.unwrap_or(word.len()));
-        let padding = if time.find(':') == Some(1) { "0" } else { "" };
+/// Reads `9:05` or `09:05:30.5`. `%H:%M` would also accept `14:5`, which may be a mistyped `14:50`.
+fn parse_time(text: &str, meridiem: Option<Meridiem>) -> Result<Time, TimeError> {
+    let padding = if text.find(':') == Some(1) { "0" } else { "" };
+    let time: Time = format!("{padding}{text}").parse().or(Err(TimeError::Syntax))?;
 
-        set(&mut self.time, format!("{padding}{time}").parse().or(Err(TimeError::Syntax))?)?;
-        self.add(suffix)
-    }
+    let hour = match (meridiem, time.hour()) {
+        (None, hour) => hour,
+        (Some(Meridiem::AM), hour @ 1..=12) => hour % 12,
+        (Some(Meridiem::PM), hour @ 1..=12) => hour % 12 + 12,
+        (Some(_), _) => return Err(TimeError::Syntax),
+    };
+    Ok(time.with().hour(hour).build()?)
+}
 
-    fn add_offset(&mut self, word: &str) -> Result<(), TimeError> {
-        let zone = DateTimeParser::new().parse_time_zone(word).or(Err(TimeError::Syntax))?;
-        let offset = zone.to_fixed_offset()?;
-
-        // Go repeats the offset of a zone that has no abbreviation, as in "-0300 -03".
-        match self.offset.replace(offset) {
-            Some(earlier) if earlier != offset => Err(TimeError::TwoZones),
-            _ => Ok(()),
-        }
-    }
-
-    fn add_name(&mut self, word: &str) -> Result<(), TimeError> {
-        let formats = ["%b", "%B", "%a", "%A", "%p"];
-        let named =
-            formats.iter().find_map(|format| strtime::parse(format, word).ok()).unwrap_or_default();
-
-        if let Some(month) = named.month() {
-            set(&mut self.month, month)
-        } else if let Some(weekday) = named.weekday() {
-            set(&mut self.weekday, weekday)
-        } else if let Some(meridiem) = named.meridiem() {
-            set(&mut self.meridiem, meridiem)
-        } else if word.eq_ignore_ascii_case("today") {
-            set(&mut self.day, Day::Today)
-        } else if word.eq_ignore_ascii_case("yesterday") {
-            set(&mut self.day, Day::Yesterday)
-        } else {
-            self.add_zone(word)
-        }
-    }
-
-    fn add_zone(&mut self, word: &str) -> Result<(), TimeError> {
-        let is_utc = ["UTC", "GMT", "Z"].iter().any(|name| word.eq_ignore_ascii_case(name));
-        let is_abbreviation =
-            word.len() <= 5 && word.bytes().all(|byte| byte.is_ascii_alphabetic());
-
-        let zone = if is_utc {
-            WrittenZone::Exact(TimeZone::UTC)
-        } else if word.contains('/') {
-            WrittenZone::Exact(TimeZone::get(word).or(Err(TimeError::UnknownZone(word.into())))?)
-        } else if word.contains(['+', '-']) {
-            // UTC+2 is east of Greenwich in everyday use, but west of it in the variable TZ.
-            return Err(TimeError::AmbiguousZone(word.into()));
-        } else if is_abbreviation && self.time.is_some() {
-            WrittenZone::Abbreviation(word.into())
-        } else {
-            return Err(TimeError::Syntax);
-        };
-        set(&mut self.zone, zone)
-    }
-
-    fn day(&self) -> Result<Day, TimeError> {
-        let day = match (self.day, self.year, self.month, self.day_of_month) {
-            (day, None, None, None) => day.unwrap_or(Day::Omitted),
-            (None, Some(year), Some(month), Some(day)) => Day::Date(Date::new(year, month, day)?),
-            _ => return Err(TimeError::Syntax),
-        };
-
-        match (day, self.weekday) {
-            (_, None) => Ok(day),
-            (Day::Date(date), Some(weekday)) if date.weekday() == weekday => Ok(day),
-            (Day::Date(date), Some(_)) => Err(TimeError::WrongWeekday(date)),
-            (_, Some(_)) => Err(TimeError::Syntax),
-        }
-    }
-
-    fn time(&self) -> Result<Time, TimeError> {
-        let time = self.time.ok_or(TimeError::NoTimeOfDay)?;
-        let hour = match (self.meridiem, time.hour()) {
-            (None, hour) => hour,
-            (Some(Meridiem::AM), hour @ 1..=12) => hour % 12,
-            (Some(Meridiem::PM), hour @ 1..=12) => hour % 12 + 12,
-            (Some(_), _) => return Err(TimeError::Syntax),
-        };
-        Ok(time.with().hour(hour).build()?)
+fn parse_zone(word: &str) -> Result<WrittenZone, TimeError> {
+    if ["UTC", "GMT", "Z"].iter().any(|name| word.eq_ignore_ascii_case(name)) {
+        Ok(WrittenZone::Exact(TimeZone::UTC))
+    } else if word.contains('/') {
+        TimeZone::get(word).map(WrittenZone::Exact).or(Err(TimeError::UnknownZone(word.into())))
+    } else if word.contains(['+', '-']) {
+        // UTC+2 is east of Greenwich in everyday use, but west of it in the variable TZ.
+        Err(TimeError::AmbiguousZone(word.into()))
+    } else if is_abbreviation(word) {
+        Ok(WrittenZone::Abbreviation(word.into()))
+    } else {
+        Err(TimeError::Syntax)
     }
 }
 
-/// Sets a field, which a text may specify only once.
-fn set<T>(field: &mut Option<T>, value: T) -> Result<(), TimeError> {
-    match field.replace(value) {
-        None => Ok(()),
-        Some(_) => Err(TimeError::Syntax),
-    }
+/// An abbreviation after an offset is not checked, so a misplaced `PM` must not pass for one.
+fn is_abbreviation(word: &str) -> bool {
+    let is_other_field = ["%p", "%a", "%b"].iter().any(|it| strtime::parse(it, word).is_ok());
+    word.len() <= 5 && word.bytes().all(|byte| byte.is_ascii_alphabetic()) && !is_other_field
+}
+
+fn is_digits(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_digit())
 }
