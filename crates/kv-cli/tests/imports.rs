@@ -484,6 +484,8 @@ fn damaged_toml_and_properties_are_rejected_without_showing_values() {
         ("properties", r"a=secret\ud83d", "surrogate"),
         ("properties", "a=1\n=======\na=2", "line 2 has a value without a name"),
         ("properties", "a\u{a0}= secret", "no-break"),
+        ("properties", "```properties\na=secret\n```", "code fence"),
+        ("properties", "\u{ef}\u{bb}\u{bf}a=secret", "converted to UTF-8 twice"),
     ] {
         let run = dry(&["-", "--format", format], file);
         assert_rejected(&run, expected);

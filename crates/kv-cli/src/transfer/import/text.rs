@@ -1,4 +1,6 @@
 //! Checks the text of a file for what editors, terminals and web pages do to it.
+//!
+//! A check belongs here only if some format would otherwise store the damage without an error.
 
 use text_file::BYTE_ORDER_MARK;
 
@@ -80,6 +82,7 @@ fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
         ));
     }
 
+    // The mark would become a part of a name, and every other character beyond ASCII is garbled too.
     if line.starts_with("\u{ef}\u{bb}\u{bf}") {
         return Err(format!(
             "line {number} starts with a garbled byte order mark: the file was converted to UTF-8 \
@@ -87,6 +90,7 @@ fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
         ));
     }
 
+    // In properties, each fence would become a key with an empty value.
     if number == 1 && line.starts_with("```") {
         return Err("line 1 is a Markdown code fence: remove it, and the closing one".into());
     }
