@@ -35,3 +35,20 @@ fn is_tar(start: &[u8]) -> bool {
     let magic = start.get(257..).unwrap_or_default();
     magic.starts_with(b"ustar\0") || magic.starts_with(b"ustar  \0")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_is_recognised_but_similar_text_is_not() {
+        let tar = [&[0; 257][..], b"ustar\0"].concat();
+        for (start, command) in [(&b"\x1f\x8b\x08"[..], "gzip -d"), (&tar, "tar -xf")] {
+            assert!(check_uncompressed(start).is_err_and(|why| why.contains(command)), "{command}");
+        }
+
+        for text in ["LZIP_LEVEL=9", "BZh: 1", &format!("{:256}mustard", "sauce =")] {
+            assert_eq!(check_uncompressed(text.as_bytes()), Ok(()), "{text}");
+        }
+    }
+}
