@@ -25,7 +25,6 @@ mod directory;
 mod generate;
 mod markdown;
 mod new_path;
-mod setting;
 mod shell;
 mod unhelpful;
 
@@ -36,6 +35,5 @@ pub use configuration::{
 pub use directory::directory;
 pub use generate::Generated;
 pub use new_path::NewPath;
-pub use setting::{UNLIMITED, setting_duration, setting_size, setting_text, setting_value};
 pub use shell::{shell_path, shell_word};
 pub use unhelpful::unhelpful;

@@ -9,12 +9,13 @@ use std::time::SystemTime;
 use kv_client::{ClusterStatus, NodeRow};
 use kv_doctor::{
     Details, Endpoint, Finding, LimitRow, Metrics, Observation, Survey, Verdict, diagnose,
-    limit_rows, setting_text, warnings,
+    limit_rows, warnings,
 };
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
     AdminCall, AdminReply, ClusterSettings, Difference, Member, Rpc, RpcReply, Setting,
 };
+use kv_report::setting_text;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

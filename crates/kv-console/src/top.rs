@@ -1,8 +1,8 @@
 //! Ranks the busiest clients, prefixes and keys of all members.
 
-use kv_activity::{ClientRank, Counts, KeysRank, Order, Ranking, Report};
 use kv_proto::Revision;
 use kv_proto::admin::ReportTopic;
+use kv_report::activity::{ActivityReport, ClientRank, Counts, KeysRank, Order, Ranking};
 use kv_store::Need;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -37,7 +37,8 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
 
     let asked = ask_all(node, &members, |_, peer| {
         let (_, text) = report(peer, ReportTopic::Activity { seconds: *seconds })?.unzip();
-        serde_json::from_str::<Report>(&text.unwrap_or_default()).map_err(|why| why.to_string())
+        serde_json::from_str::<ActivityReport>(&text.unwrap_or_default())
+            .map_err(|why| why.to_string())
     });
 
     let missing = members.iter().zip(&asked).filter_map(|(member, report)| {

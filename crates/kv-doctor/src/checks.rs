@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flags::setting_text;
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
+use kv_report::setting_text;
 
 use crate::finding::Finding;
 use crate::limits::{LimitRow, limit_rows};

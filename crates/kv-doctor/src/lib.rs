@@ -18,7 +18,6 @@ mod verdict;
 
 pub use checks::{diagnose, warnings};
 pub use finding::{Availability, Finding};
-pub use flags::setting_text;
 pub use limits::{LimitRow, limit_rows};
 pub use metrics::{Metrics, Offset};
 pub use observation::{Details, Leader, Observation};

@@ -1,6 +1,6 @@
 //! Quotas by prefix that together allow more than the cluster can hold.
 
-use kv_limits::Resource;
+use kv_report::Resource;
 use units::size_text;
 
 use crate::finding::Finding;

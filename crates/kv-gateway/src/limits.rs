@@ -2,8 +2,8 @@
 //!
 //! It is built only for the metrics, because counting the descriptors is too slow for each probe.
 
-use kv_limits::{Limit, Resource};
 use kv_proto::quota::MAX_CHILDREN;
+use kv_report::{Limit, Resource};
 
 use crate::process::Process;
 use crate::report::Report;

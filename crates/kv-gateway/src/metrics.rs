@@ -10,12 +10,12 @@ use std::iter::once;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
-use kv_limits::Limit;
 use kv_node::QuotaSummary;
 use kv_node::operation_counts::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use kv_proto::standby::{Exposure, StandbyStatus};
+use kv_report::Limit;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, prometheus_text,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_limits::Limit;
 use kv_node::QuotaSummary;
 use kv_node::member_ids::MemberIds;
 use kv_node::operation_counts::OperationCounts;
@@ -13,6 +12,7 @@ use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use kv_proto::standby::{Exposure, StandbyStatus};
 use kv_proto::{Alarms, MemberProfiles, MemberRecords};
+use kv_report::Limit;
 
 /// The numbers of a node at one moment. Counters begin at zero with the process.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -10,11 +10,11 @@ use kv_gateway::{
     StoreReport,
 };
 
-use kv_limits::{Limit, Resource};
 use kv_node::QuotaSummary;
 use kv_node::replica::BackupHealth;
 use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, ProblemCause};
 use kv_proto::standby::{Comparison, Problem};
+use kv_report::{Limit, Resource};
 
 use crate::client::{healthy, serve};
 use crate::text_format::Page;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_activity::{Client, Counts, Growth, Keys, Report, Row, Sampler};
 use kv_proto::{
     Command, KeyValue, LogCommand, Operation, OperationReply, Principal, RpcReply, Source,
     Transaction, TransactionReply, Write,
 };
+use kv_report::activity::{ActivityReport, Client, Counts, Growth, Keys, Row, Sampler};
 use kv_store::{Auth, Need, SharedAuth, SizeChange};
 use raft_core::Time;
 
@@ -46,7 +46,13 @@ impl Activity {
 
     /// Returns the activity within the time `reach` with the open `watches`, as far as `viewer` may
     /// see them.
-    pub fn report(&self, now: Time, reach: Duration, watches: Report, viewer: Principal) -> Report {
+    pub fn report(
+        &self,
+        now: Time,
+        reach: Duration,
+        watches: ActivityReport,
+        viewer: Principal,
+    ) -> ActivityReport {
         let mut report = self.sampler.report(now.since(Time::ZERO), reach);
         report.rows.extend(watches.rows);
         report.is_estimate |= watches.is_estimate;
@@ -164,7 +170,7 @@ impl ReplySink for SampledReplies {
 }
 
 /// Limits a report to what `viewer` may see. Root sees everything.
-fn restrict(report: &mut Report, auth: &Auth, viewer: Principal) {
+fn restrict(report: &mut ActivityReport, auth: &Auth, viewer: Principal) {
     if auth.authorize(viewer, Need::Root).is_err() {
         let may_read =
             |key: &[u8], end: &[u8]| auth.authorize(viewer, Need::Read(key, end)).is_ok();

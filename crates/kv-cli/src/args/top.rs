@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{Args, ValueEnum};
-use kv_activity::Order;
+use kv_report::activity::Order;
 use units::whole;
 
 #[derive(Debug, Args)]

@@ -2,9 +2,9 @@
 
 use std::io::Write;
 
-use flags::{setting_text, setting_value};
 use kv_client::Client;
 use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
+use kv_report::{setting_text, setting_value};
 use serde::Serialize;
 
 use crate::args::commands::ConfigAction;

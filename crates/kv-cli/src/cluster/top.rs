@@ -7,10 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table};
-use kv_activity::{ClientRank, Counts, KeysRank, Ranking, Report};
 use kv_client::kv_proto::admin::ReportTopic;
 use kv_client::kv_proto::{AdminCall, AdminReply, Rpc, RpcReply};
 use kv_client::{Client, Config, Connection, Deadline, NodeRow};
+use kv_report::activity::{ActivityReport, ClientRank, Counts, KeysRank, Ranking};
 use serde_json::{Value, json};
 
 use crate::args::top::TopArgs;
@@ -74,7 +74,11 @@ fn is_leader(node: &NodeRow) -> bool {
 }
 
 /// Asks the nodes concurrently, and returns their results in the same order.
-fn ask_all(nodes: &[NodeRow], config: &Config, seconds: u32) -> Vec<Result<Report, String>> {
+fn ask_all(
+    nodes: &[NodeRow],
+    config: &Config,
+    seconds: u32,
+) -> Vec<Result<ActivityReport, String>> {
     thread::scope(|scope| {
         let threads: Vec<_> =
             nodes.iter().map(|node| scope.spawn(move || ask(node, config, seconds))).collect();
@@ -86,7 +90,7 @@ fn ask_all(nodes: &[NodeRow], config: &Config, seconds: u32) -> Vec<Result<Repor
 }
 
 /// Returns a node's activity in the last `seconds`, or a reason to show to the user.
-fn ask(node: &NodeRow, config: &Config, seconds: u32) -> Result<Report, String> {
+fn ask(node: &NodeRow, config: &Config, seconds: u32) -> Result<ActivityReport, String> {
     if let Err(why_down) = &node.status {
         return Err(why_down.to_string());
     }

@@ -137,7 +137,7 @@ fn describe(report: &Report<'_>, settings: &BTreeMap<Setting, u64>) -> String {
     let disk = output::size(report.disk_bytes);
     lines.push(format!("A node needs:  {memory} of memory and {disk} of disk space"));
     for (&setting, &value) in settings {
-        let value = flags::setting_text(setting, value);
+        let value = kv_report::setting_text(setting, value);
         lines.push(format!("Raise a limit: kv-cli config set {} {value}", setting.name()));
     }
 

@@ -5,7 +5,7 @@ mod table;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use kv_limits::{Limit, Measure, Resource};
+use kv_report::{Limit, Measure, Resource};
 use units::size_text;
 
 pub(crate) use self::table::table_of;

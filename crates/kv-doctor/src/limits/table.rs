@@ -1,6 +1,6 @@
 //! Reads a node's table of limits from its metrics.
 
-use kv_limits::{Limit, Resource};
+use kv_report::{Limit, Resource};
 
 use crate::metrics::Metrics;
 use crate::observation::Details;

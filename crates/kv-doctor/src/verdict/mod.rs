@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use kv_client::NodeRow;
 use kv_client::kv_proto::admin::Alarm;
 use kv_client::kv_proto::{DiskState, NodeStatus};
-use kv_limits::{Limit, Resource};
+use kv_report::{Limit, Resource};
 
 use crate::finding::{Availability, Finding};
 use crate::limits::{LimitRow, table_of};

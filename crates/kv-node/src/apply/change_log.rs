@@ -22,7 +22,7 @@ impl ChangeLog {
                     Some(value) => {
                         info!(
                             "the setting {setting} is now {}",
-                            flags::setting_text(setting, value)
+                            kv_report::setting_text(setting, value)
                         );
                     }
                     None => info!("the setting {setting} was reset to its default"),

@@ -374,7 +374,7 @@ fn describe_attachment(source: &SourceCluster) -> (&'static str, String) {
 
 fn describe_settings(change: &SettingsChange) -> String {
     let pairs = change.values().map(|(setting, value)| match value {
-        Some(value) => format!("{setting}={}", flags::setting_text(setting, value)),
+        Some(value) => format!("{setting}={}", kv_report::setting_text(setting, value)),
         None => format!("{setting}=default"),
     });
     pairs.collect::<Vec<_>>().join(" ")

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{Receiver, SendError, Sender, bounded};
-use kv_activity::Report;
 use kv_proto::{ClusterSettings, Header, Principal, RpcError, Source, Watch, WatchEnd};
+use kv_report::activity::ActivityReport;
 use kv_store::{ChangeSearch, Changes, Feed, FeedError, Store};
 
 use super::excerpt::Excerpt;
@@ -111,7 +111,7 @@ pub(super) enum Message {
     RejectAll(Option<RpcError>),
     Settings(ClusterSettings),
     /// Asks who watches what.
-    Census(Sender<Report>),
+    Census(Sender<ActivityReport>),
     Stop,
 }
 
@@ -144,7 +144,7 @@ impl Watches {
     }
 
     /// Asks the hub for its watches, or for a sample of them if they are many.
-    pub fn census(&self) -> Receiver<Report> {
+    pub fn census(&self) -> Receiver<ActivityReport> {
         let (sender, census) = bounded(1);
         self.send(Message::Census(sender));
         census

@@ -37,11 +37,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use handoff::Sender;
-use kv_activity::Report;
 use kv_proto::{
     ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Source,
     Watch, WatchEnd,
 };
+use kv_report::activity::ActivityReport;
 use kv_store::{
     Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Lookup, Need, Pins,
     StoreError,
@@ -386,12 +386,12 @@ impl Hub {
         }
     }
 
-    fn census(&self) -> Report {
+    fn census(&self) -> ActivityReport {
         let step = self.watches.len().div_ceil(CENSUS_WATCHES).max(1);
         let rows = self.watches.values().step_by(step).filter_map(|it| {
             self.activity.watches((it.principal, it.source), (&it.span.0, &it.span.1), step)
         });
-        Report { millis: 0, is_estimate: step > 1, rows: rows.collect() }
+        ActivityReport { millis: 0, is_estimate: step > 1, rows: rows.collect() }
     }
 
     /// Keeps the changes that some watch has not reported.

@@ -51,7 +51,7 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, as in max-txn-ops=256")?;
     let setting = name.parse::<Setting>()?;
 
-    let value = flags::setting_value(setting, value)?;
+    let value = kv_report::setting_value(setting, value)?;
     setting.check(value)?;
     Ok((setting, value))
 }

@@ -336,7 +336,7 @@ pub struct HistoryOptions {
 
     /// How long to keep past revisions readable, such as 72h; 0 means no time limit
     #[arg(long, value_name = "TIME", default_value = "0s")]
-    #[arg(value_parser = flags::setting_duration)]
+    #[arg(value_parser = kv_report::setting_duration)]
     pub keep_time: Duration,
 
     /// `keep_time` is the default, which must not replace a stored setting.
@@ -508,7 +508,7 @@ fn size_limit(text: &str) -> Result<u64, String> {
     if text.trim().eq_ignore_ascii_case("unlimited") {
         return Ok(u64::MAX);
     }
-    let bytes = Some(flags::setting_size(text)?).filter(|bytes| *bytes > 0);
+    let bytes = Some(kv_report::setting_size(text)?).filter(|bytes| *bytes > 0);
     bytes.ok_or_else(|| "expected a size above 0, as in 8GiB, or 'unlimited'".to_owned())
 }
 

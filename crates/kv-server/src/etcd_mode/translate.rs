@@ -283,7 +283,7 @@ impl<'a> Translator<'a> {
 
     fn set(&mut self, flag: &str, setting: Setting, value: u64) -> Result<(), String> {
         setting.check(value).map_err(|why| format!("--{flag} cannot be honoured: {why}"))?;
-        self.flag("set", format!("{setting}={}", flags::setting_text(setting, value)));
+        self.flag("set", format!("{setting}={}", kv_report::setting_text(setting, value)));
         Ok(())
     }
 
@@ -657,7 +657,7 @@ impl<'a> Translator<'a> {
             self.flag("quota", "unlimited");
         } else {
             let bytes = self.number(QUOTA)?.unwrap_or(DEFAULT_QUOTA_BYTES);
-            self.flag("quota", flags::setting_text(Setting::Quota, bytes));
+            self.flag("quota", kv_report::setting_text(Setting::Quota, bytes));
         }
         self.switch("keep-alarms");
         Ok(())

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use addresses::Address;
 use kv_gateway::PortReport;
-use kv_limits::{Limit, Resource};
 use kv_native::{ClientPortTls, LOCAL_ONLY};
+use kv_report::{Limit, Resource};
 use wire_tls::{Expiry, ExpiryKind, ServerTls, Step};
 
 use crate::config::{ClientBind, LoopbackName, Settings, is_anywhere};

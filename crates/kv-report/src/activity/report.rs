@@ -1,4 +1,4 @@
-//! [`Report`]: what one node knows of the recent activity.
+//! [`ActivityReport`]: what one node knows of the recent activity.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const MAX_KEY_BYTES: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct ActivityReport {
     /// The time that the report covers.
     pub millis: u64,
     /// Whether some counts are extrapolated from a sample.
@@ -84,7 +84,7 @@ pub struct Growth {
     variance: f64,
 }
 
-impl Report {
+impl ActivityReport {
     /// Adds up the rows of the same client and keys.
     pub fn merge_rows(&mut self) {
         let mut merged = BTreeMap::<_, Counts>::new();
@@ -272,7 +272,7 @@ mod tests {
             counts: Counts { reads, ..Counts::default() },
         };
 
-        let mut report = Report::default();
+        let mut report = ActivityReport::default();
         for user in ["me", "you", "third"] {
             report
                 .rows

@@ -1,4 +1,4 @@
-//! What can run out or expire in a Quorate cluster. An internal crate.
+//! What can run out or expire in a Quorate cluster.
 //!
 //! A node has one table of [`Limit`]s, which `kv-gateway` builds and exports as the `kv_limit_*`
 //! metrics. `doctor`, the console and the packaged alerts read those metrics. They have no

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::report::{Report, Row};
+use super::report::{ActivityReport, Row};
 
 /// The maximum number of events that a period keeps.
 const MAX_EVENTS: usize = 512;
@@ -107,11 +107,11 @@ impl Sampler {
     }
 
     /// Returns the periods that have begun within the time `reach`, and at least the current one.
-    pub fn report(&self, now: Duration, reach: Duration) -> Report {
+    pub fn report(&self, now: Duration, reach: Duration) -> ActivityReport {
         let Periods { long, short, current } = &*self.lock();
         let past = long.iter().chain(short).filter(|it| now.saturating_sub(it.start) <= reach);
 
-        let mut report = Report::default();
+        let mut report = ActivityReport::default();
         for Period { start, threshold, events } in past.chain([current]) {
             let millis = now.saturating_sub(*start).as_millis().try_into().unwrap_or(u64::MAX);
             report.millis = report.millis.max(millis);
@@ -176,7 +176,7 @@ fn scramble(nonce: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Counts, Growth, Keys};
+    use crate::activity::{Counts, Growth, Keys};
 
     fn offer(sampler: &Sampler, nonce: u64, key: &str, bytes: u32, grown: f64) {
         let grown_keys = Growth::exactly(grown);
@@ -185,7 +185,7 @@ mod tests {
         sampler.offer(nonce, bytes as usize, || Some(row));
     }
 
-    fn counts(report: &Report, key: &str) -> Counts {
+    fn counts(report: &ActivityReport, key: &str) -> Counts {
         let mut sum = Counts::default();
         let rows = report.rows.iter().filter(|it| it.keys == Some(Keys::key(key.as_bytes())));
         rows.for_each(|row| sum.add(&row.counts));

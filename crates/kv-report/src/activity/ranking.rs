@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
-use crate::report::{Counts, Report, Row, significant};
+use super::report::{ActivityReport, Counts, Row, significant};
 
 /// The maximum number of slash-separated levels of a key that are ranked as prefixes.
 const MAX_DEPTH: usize = 8;
@@ -84,7 +84,7 @@ impl Order {
 impl Ranking {
     /// Ranks the activity within `prefix`, and keeps `limit` rows of each kind. `reports` has one
     /// for each node, the leader's first.
-    pub fn new(reports: &[Report], prefix: &[u8], order: Order, limit: usize) -> Self {
+    pub fn new(reports: &[ActivityReport], prefix: &[u8], order: Order, limit: usize) -> Self {
         let millis = reports.iter().map(|it| it.millis).max().unwrap_or_default();
 
         // Every node applies every change, so only one report's changes count. The leader is
@@ -201,7 +201,7 @@ fn levels<'a>(key: &'a [u8], within: &[u8]) -> impl Iterator<Item = &'a [u8]> + 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Client, Keys};
+    use crate::activity::{Client, Keys};
 
     fn reads(address: &str, key: &str, reads: f64) -> Row {
         let client = Some(Client { user: None, address: address.parse().ok() });
@@ -212,8 +212,8 @@ mod tests {
         }
     }
 
-    fn report(millis: u64, rows: &[Row]) -> Report {
-        Report { millis, is_estimate: false, rows: rows.to_vec() }
+    fn report(millis: u64, rows: &[Row]) -> ActivityReport {
+        ActivityReport { millis, is_estimate: false, rows: rows.to_vec() }
     }
 
     fn names(ranks: &[KeysRank]) -> Vec<&str> {
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn keys_that_a_sample_has_hit_by_chance_are_not_ranked() {
-        let sampler = crate::Sampler::new(std::time::Duration::ZERO);
+        let sampler = crate::activity::Sampler::new(std::time::Duration::ZERO);
         for at in 0..100_000 {
             let key = if at % 10 == 0 { "a/hot".into() } else { format!("b/{at}") };
             sampler.offer(at, 0, || Some(reads("10.0.0.1:1", &key, 1.0)));
