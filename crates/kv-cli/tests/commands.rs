@@ -365,9 +365,8 @@ fn status_fails_if_nothing_can_be_read_or_written() {
 }
 
 #[test]
-fn signals_do_not_prolong_the_wait_for_metrics() {
-    // This server reports its status, but never responds to an HTTP request.
-    let server = Fake::store();
+fn signals_do_not_prolong_the_wait_for_a_report() {
+    let server = Fake::store().withholding_its_report();
 
     for (name, verdict) in [("status", "1 of 1 nodes up"), ("doctor", "only one node")] {
         let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
@@ -376,13 +375,14 @@ fn signals_do_not_prolong_the_wait_for_metrics() {
         let mut cli = Process::spawn(command.process_group(0));
 
         // Each stop interrupts the reads of all threads.
-        wait_until("the command to give up on the metrics", || {
+        wait_until("the command to give up on the report", || {
             cli.signal(Signal::STOP);
             cli.signal(Signal::CONT);
             cli.exit_status().is_some()
         });
 
         assert!(cli.log().contains(verdict), "{:?}: {}", cli.exit_status(), cli.log());
+        assert!(cli.log().contains("node 1: not examined"), "{}", cli.log());
     }
 }
 

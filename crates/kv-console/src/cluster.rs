@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use kv_client::{ClusterStatus, NodeRow};
 use kv_doctor::{
-    Details, Endpoint, Finding, LimitRow, Metrics, Observation, Survey, Verdict, diagnose,
-    limit_rows, warnings,
+    Details, Endpoint, Finding, LimitRow, Observation, Survey, Verdict, diagnose, limit_rows,
+    warnings,
 };
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
@@ -45,10 +45,9 @@ pub(crate) fn overview(node: &impl Node) -> Result {
     let profiles = node.inspect(kv_store::Store::member_profiles).unwrap_or_default();
     let rows = seen.cluster.nodes.iter().map(|NodeRow { member, status, .. }| {
         let details = seen.details.iter().find(|it| it.id == member.id);
-        let metrics = details.and_then(|it| it.metrics.as_ref());
-        let number = |name| metrics?.number(name);
-        let used = number("kv_store_size_bytes").zip(number("kv_log_size_bytes"));
-        let sync = metrics.and_then(Metrics::sync_p99_seconds);
+        let report = details.and_then(Details::examined);
+        let used = report.map(|it| it.store.size_bytes.saturating_add(it.log.size_bytes));
+        let sync = report.map(|it| it.recent.sync_p99_seconds).filter(|seconds| *seconds > 0.0);
 
         json!({
             "id": member.id.to_string(),
@@ -65,8 +64,8 @@ pub(crate) fn overview(node: &impl Node) -> Result {
                 "applied": status.applied_index,
                 "version": status.version,
                 "disk": status.disk.name(),
-                "usedBytes": used.map(|(state, log)| state + log),
-                "freeBytes": number("kv_disk_free_bytes"),
+                "usedBytes": used,
+                "freeBytes": report.and_then(|it| it.store.free_bytes),
                 "syncMillis": sync.map(|seconds| seconds * 1e3),
             })),
         })
@@ -107,13 +106,10 @@ fn documents(node: &impl Node, topic: impl Fn(u64) -> ReportTopic + Sync) -> Res
 }
 
 /// Parses the members' reports. A member without a report gets `null`.
-fn by_id(
-    members: &[Member],
-    reports: Vec<MemberResult<Option<(SystemTime, String)>>>,
-) -> Map<String, Value> {
+fn by_id(members: &[Member], reports: Vec<MemberResult<Option<String>>>) -> Map<String, Value> {
     let mut documents = Map::new();
     for (member, report) in members.iter().zip(reports) {
-        let document = report.ok().flatten().and_then(|(_, text)| text.parse::<Value>().ok());
+        let document = report.ok().flatten().and_then(|text| text.parse::<Value>().ok());
         documents.insert(member.id.to_string(), document.unwrap_or_default());
     }
     documents
@@ -132,7 +128,7 @@ pub(crate) fn doctor(node: &impl Node) -> Result {
     let mut seen = observe(node)?;
     add_settings(node, &mut seen);
 
-    let findings = [diagnose(&seen), warnings(&seen.details)];
+    let findings = [diagnose(&seen), warnings(&seen)];
     let rows: Value = findings.iter().flatten().map(finding).collect();
     let limits: Value = limit_rows(&seen).iter().map(limit).collect();
     Ok(json!({ "findings": rows, "limits": limits, "nodes": seen.cluster.nodes.len() }))
@@ -231,19 +227,12 @@ fn ask_member(
         _ => None,
     };
 
-    // A node that has stopped serving would reject the request, and then pass for being down.
-    let serves = difference.as_ref().is_none_or(|it| !it.is_outvoted);
-    let metrics = if serves { report(peer, ReportTopic::Metrics)? } else { None };
-    let metrics = metrics.map(|(time, text)| Metrics::new(&text, Some(time)));
-    let clock = metrics.as_ref().and_then(|it| it.clock_offset(SystemTime::now()));
+    let version = peer.welcome().version;
+    let details = Details::request(member.id, version, |call| peer.call(call).map(|it| it.1))?;
 
     let cluster_id = peer.welcome().cluster_id;
     let address = member.raft_address.clone();
-    Ok((
-        Endpoint { address, cluster_id, status: status.node, health },
-        difference,
-        Details { id: member.id, metrics, clock, settings: None },
-    ))
+    Ok((Endpoint { address, cluster_id, status: status.node, health }, difference, details))
 }
 
 fn add_settings(node: &impl Node, seen: &mut Observation) {

@@ -3,7 +3,6 @@
 //! A member responds with the rights of this node, so a call must check its caller's rights itself.
 
 use std::thread;
-use std::time::{Duration, SystemTime};
 
 use kv_proto::admin::ReportTopic;
 use kv_proto::{AdminCall, AdminReply, Member, Rpc, RpcReply};
@@ -35,15 +34,10 @@ pub(crate) fn ask_all<T: Send>(
     })
 }
 
-/// Returns a member's clock and its report, or `None` for a response of another kind.
-pub(crate) fn report(
-    peer: &mut dyn Peer,
-    topic: ReportTopic,
-) -> MemberResult<Option<(SystemTime, String)>> {
+/// Returns a member's report, or `None` for a response of another kind.
+pub(crate) fn report(peer: &mut dyn Peer, topic: ReportTopic) -> MemberResult<Option<String>> {
     Ok(match admin(peer, AdminCall::Report(topic))? {
-        Some(AdminReply::Report { unix_millis, text }) => {
-            Some((SystemTime::UNIX_EPOCH + Duration::from_millis(unix_millis), text))
-        }
+        Some(AdminReply::Report { text, .. }) => Some(text),
         _ => None,
     })
 }

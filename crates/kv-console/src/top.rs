@@ -36,7 +36,7 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
     members.sort_by_key(|it| Some(it.id) != status.node.leader);
 
     let asked = ask_all(node, &members, |_, peer| {
-        let (_, text) = report(peer, ReportTopic::Activity { seconds: *seconds })?.unzip();
+        let text = report(peer, ReportTopic::Activity { seconds: *seconds })?;
         serde_json::from_str::<ActivityReport>(&text.unwrap_or_default())
             .map_err(|why| why.to_string())
     });

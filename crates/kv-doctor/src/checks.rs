@@ -6,31 +6,32 @@ use std::time::Duration;
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
-use kv_report::setting_text;
+use kv_report::{ForeignNode, PortKind, Report, setting_text};
 
+use crate::details::{Details, reports};
 use crate::finding::Finding;
 use crate::limits::{LimitRow, limit_rows};
-use crate::metrics::Metrics;
-use crate::observation::{Details, Observation};
+use crate::observation::Observation;
+use crate::quotas::overcommitted_quotas;
 use crate::verdict::Verdict;
 use crate::{backup, safety};
 
-/// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
+/// Clocks that differ by less are fine. The difference includes the delay of a response.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
 
 /// A disk is too slow if one sync in a hundred takes longer, or if such syncs keep it busy.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// A cluster is unstable if a node loses its leader more often.
-const LEADER_LOSSES_PER_DAY: f64 = 5.0;
+const LEADER_LOSSES_PER_DAY: u64 = 5;
 
 /// How long a rejoin is reported. The alert `QuorateNodeRejoined` uses the same period.
 const RECENT_REJOIN_HOURS: f64 = 24.0;
 
 /// The ports of a node, each with the way to protect it.
-const PORTS: [(&str, &str); 2] = [
-    ("client", "require TLS (--secure or --cert-file), and a login or --trusted-ca-file"),
-    ("raft", "require TLS (--secure, or --peer-cert-file and --peer-trusted-ca-file)"),
+const PORTS: [(PortKind, &str); 2] = [
+    (PortKind::Client, "require TLS (--secure or --cert-file), and a login or --trusted-ca-file"),
+    (PortKind::Raft, "require TLS (--secure, or --peer-cert-file and --peer-trusted-ca-file)"),
 ];
 
 /// Finds everything that is wrong: the reasons for the verdict, and then the risks.
@@ -47,13 +48,13 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
     examine_members(cluster, &mut findings);
 
     for node in details {
-        if let Some(metrics) = &node.metrics {
-            examine_foreign_nodes(node.id, cluster, metrics, &mut findings);
+        if let Some(report) = node.examined() {
+            examine_foreign_nodes(node.id, cluster, report, &mut findings);
             examine_clock(node, &mut findings);
-            examine_disk(node.id, metrics, &mut findings);
-            examine_leader_losses(node.id, metrics, &mut findings);
-            examine_capped_flags(node.id, metrics, &mut findings);
-            examine_tls_files(node.id, metrics, &mut findings);
+            examine_disk(node.id, report, &mut findings);
+            examine_leader_losses(node.id, report, &mut findings);
+            examine_capped_flags(node.id, report, &mut findings);
+            examine_tls_files(node.id, report, &mut findings);
         }
     }
 
@@ -80,18 +81,15 @@ fn examine_versions(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
 fn examine_foreign_nodes(
     id: u64,
     cluster: &ClusterStatus,
-    metrics: &Metrics,
+    report: &Report,
     findings: &mut Vec<Finding>,
 ) {
-    let foreign = metrics.samples().iter().filter_map(|(name, _)| {
-        let labels = name.strip_prefix("kv_foreign_node{peer=\"")?.strip_suffix("\"}")?;
-        labels.split_once("\",address=\"")
-    });
     // The id 0 stands for a peer whose certificate was rejected.
-    let (untrusted, identified): (Vec<_>, Vec<_>) = foreign.partition(|(peer, _)| *peer == "0");
+    let (untrusted, identified): (Vec<_>, Vec<_>) =
+        report.foreign_nodes.iter().partition(|it| it.id == 0);
 
     if !untrusted.is_empty() {
-        let addresses: Vec<_> = untrusted.into_iter().map(|(_, address)| address).collect();
+        let addresses: Vec<_> = untrusted.into_iter().map(|it| it.address.as_str()).collect();
         // One node bootstraps a secure cluster, so an accidental second cluster has one member.
         let (guess, remedy) = if cluster.nodes.len() == 1 {
             (
@@ -115,7 +113,8 @@ fn examine_foreign_nodes(
         findings.push(Finding::new(Some(id), problem, remedy));
     }
 
-    let met = identified.iter().map(|(peer, address)| format!("node {peer} at {address}"));
+    let met =
+        identified.iter().map(|ForeignNode { id, address }| format!("node {id} at {address}"));
     let met = met.collect::<Vec<_>>().join(", ");
     if !met.is_empty() {
         findings.push(Finding::new(
@@ -144,10 +143,10 @@ fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
 
 /// Looks for settings without a cluster-wide value, whose flags differ between the nodes.
 fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
-    let is_upgrading = details.iter().any(safety::has_former_defaults);
+    let is_upgrading = details.iter().any(Details::is_of_earlier_release);
 
     for &setting in Setting::ALL {
-        // The upgrade explains this difference, and a stored value would outlast it.
+        // The default of 0.5.0 differs, and a stored value would outlast the upgrade.
         if setting == Setting::KeepTime && is_upgrading {
             continue;
         }
@@ -175,11 +174,11 @@ fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
 }
 
 /// Looks for flags that promise applications more than the node accepts.
-fn examine_capped_flags(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+fn examine_capped_flags(id: u64, report: &Report, findings: &mut Vec<Finding>) {
     let maximums =
         [(Setting::MaxRequestBytes, HIGHEST_REQUEST_BYTES), (Setting::MaxTxnOps, HIGHEST_TXN_OPS)];
     for (flag, maximum) in maximums {
-        if metrics.number(&format!("kv_flag_capped{{flag=\"{flag}\"}}")).is_some() {
+        if report.capped_flags.iter().any(|it| it == flag.name()) {
             findings.push(Finding::new(
                 Some(id),
                 format!("--{flag} exceeds the maximum of {maximum}, so larger requests fail"),
@@ -190,7 +189,13 @@ fn examine_capped_flags(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
 }
 
 /// Finds risks that may be intended, and are therefore no failure.
-pub fn warnings(details: &[Details]) -> Vec<Finding> {
+pub fn warnings(seen: &Observation) -> Vec<Finding> {
+    let mut findings = warnings_of_nodes(&seen.details);
+    findings.extend(overcommitted_quotas(seen));
+    findings
+}
+
+fn warnings_of_nodes(details: &[Details]) -> Vec<Finding> {
     let hidden_ports = details.iter().filter_map(loopback_name);
     let rejoins = details.iter().filter_map(recent_rejoin);
     let backup = backup::warning(details);
@@ -204,12 +209,7 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
 
 /// Names the members that the others admit only because they know their data directories.
 fn peers_without_host(details: &[Details]) -> Vec<Finding> {
-    let samples = details.iter().flat_map(|node| &node.metrics).flat_map(Metrics::samples);
-    let peers = samples.filter_map(|(name, _)| {
-        let id =
-            name.strip_prefix("kv_peer_certificate_lacks_host{peer=\"")?.strip_suffix("\"}")?;
-        id.parse().ok()
-    });
+    let peers = reports(details).flat_map(|(_, report)| report.peers_without_host.iter().copied());
 
     let finding = |id| {
         Finding::new(
@@ -225,7 +225,7 @@ fn peers_without_host(details: &[Details]) -> Vec<Finding> {
 }
 
 fn local_only(node: &Details) -> Option<Finding> {
-    let is_local_only = of_port(node.metrics.as_ref()?, "kv_port_local_only", "client")? > 0.0;
+    let is_local_only = node.examined()?.port(PortKind::Client)?.is_local_only;
     is_local_only.then(|| {
         Finding::new(
             Some(node.id),
@@ -236,7 +236,7 @@ fn local_only(node: &Details) -> Option<Finding> {
 }
 
 fn catching_up(node: &Details) -> Option<Finding> {
-    let is_catching_up = node.metrics.as_ref()?.number("kv_catching_up")? > 0.0;
+    let is_catching_up = node.examined()?.is_catching_up;
     is_catching_up.then(|| {
         Finding::new(
             Some(node.id),
@@ -249,10 +249,11 @@ fn catching_up(node: &Details) -> Option<Finding> {
 
 /// Warns of a port that listens on loopback only because the node's host name resolves to that.
 fn loopback_name(node: &Details) -> Option<Finding> {
-    let metrics = node.metrics.as_ref()?;
-    let (port, flag_prefix) = [("raft", "--"), ("client", "--client-")]
+    let report = node.examined()?;
+    let (kind, flag_prefix) = [(PortKind::Raft, "--"), (PortKind::Client, "--client-")]
         .into_iter()
-        .find(|(port, _)| of_port(metrics, "kv_port_loopback_name", port) > Some(0.0))?;
+        .find(|(kind, _)| report.port(*kind).is_some_and(|it| it.has_loopback_name))?;
+    let port = kind.name();
 
     Some(Finding::new(
         Some(node.id),
@@ -268,9 +269,9 @@ fn loopback_name(node: &Details) -> Option<Finding> {
 }
 
 fn recent_rejoin(node: &Details) -> Option<Finding> {
-    let metrics = node.metrics.as_ref()?;
-    let rejoined_at = metrics.number("kv_rejoin_timestamp_seconds")?;
-    let hours = (24.0 * metrics.days_until(rejoined_at)?).abs();
+    let report = node.examined()?;
+    let since = Duration::from_secs(report.unix_seconds().abs_diff(report.rejoined_at?));
+    let hours = since.as_secs_f64() / 3600.0;
     if hours >= RECENT_REJOIN_HOURS {
         return None;
     }
@@ -288,13 +289,12 @@ fn recent_rejoin(node: &Details) -> Option<Finding> {
 /// Finds ports that the network reaches unprotected.
 fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for node in details {
-        let Some(metrics) = &node.metrics else { continue };
-
-        for (port, remedy) in PORTS {
-            if of_port(metrics, "kv_port_unprotected", port) > Some(0.0) {
+    for (id, report) in reports(details) {
+        for (kind, remedy) in PORTS {
+            if report.port(kind).is_some_and(|it| it.is_unprotected) {
+                let port = kind.name();
                 findings.push(Finding::new(
-                    Some(node.id),
+                    Some(id),
                     format!("warning: the {port} port is open to anyone on the network"),
                     format!("unless the network is trusted, {remedy}"),
                 ));
@@ -304,14 +304,11 @@ fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
     findings
 }
 
-fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {
-    metrics.number(&format!("{name}{{port=\"{port}\"}}"))
-}
-
 /// Looks for files that will fail a node's next start.
-fn examine_tls_files(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    for (port, _) in PORTS {
-        if of_port(metrics, "kv_tls_files_invalid", port) > Some(0.0) {
+fn examine_tls_files(id: u64, report: &Report, findings: &mut Vec<Finding>) {
+    for port in &report.ports {
+        if port.has_invalid_files == Some(true) {
+            let port = port.kind.name();
             findings.push(Finding::new(
                 Some(id),
                 format!("a TLS file of the {port} port is invalid, so the node could not restart"),
@@ -335,10 +332,10 @@ fn examine_clock(node: &Details, findings: &mut Vec<Finding>) {
     }
 }
 
-fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let if_slow = |seconds: Option<f64>| seconds.filter(|it| *it > SLOW_SYNC.as_secs_f64());
-    let p99 = if_slow(metrics.sync_p99_seconds());
-    let sustained = if_slow(metrics.number("kv_recent_log_sync_sustained_seconds"));
+fn examine_disk(id: u64, report: &Report, findings: &mut Vec<Finding>) {
+    let if_slow = |seconds: f64| Some(seconds).filter(|it| *it > SLOW_SYNC.as_secs_f64());
+    let p99 = if_slow(report.recent.sync_p99_seconds);
+    let sustained = if_slow(report.recent.sustained_sync_seconds);
 
     let latency = match (p99, sustained) {
         (Some(seconds), _) => format!("p99 is up to {:.0} ms", seconds * 1e3),
@@ -352,13 +349,12 @@ fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     ));
 }
 
-fn examine_leader_losses(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    if let Some(losses) = metrics.daily_leader_losses()
-        && losses > LEADER_LOSSES_PER_DAY
-    {
+fn examine_leader_losses(id: u64, report: &Report, findings: &mut Vec<Finding>) {
+    let losses = report.recent.leader_losses;
+    if losses > LEADER_LOSSES_PER_DAY {
         findings.push(Finding::new(
             Some(id),
-            format!("it has lost its leader {losses:.0} times in a day"),
+            format!("it has lost its leader {losses} times in a day"),
             "the network or a disk is too slow for the election timeout: see the manual, \
              docs/operate/configure.md#timing",
         ));
@@ -367,46 +363,60 @@ fn examine_leader_losses(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>
 
 #[cfg(test)]
 mod tests {
+    use kv_report::{PortReport, RecentReport};
+
     use super::*;
-    use crate::metrics::Offset;
+    use crate::details::Offset;
+    use crate::survey::Survey;
 
-    #[test]
-    fn an_open_port_is_a_warning() {
-        let page = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:00:00 GMT\r\n\r\n\
-                    kv_port_unprotected{port=\"client\"} 0\n\
-                    kv_port_unprotected{port=\"raft\"} 1\n";
-        let nodes = [Details { metrics: Some(Metrics::parse(page)), ..Details::default() }];
-        let problems =
-            |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
-
-        let open = "warning: the raft port is open to anyone on the network";
-        assert_eq!(problems(warnings(&nodes)), [open]);
+    fn warnings_about(change: impl FnOnce(&mut Report)) -> Vec<String> {
+        let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+        let seen = Observation::new(cluster, Survey::default(), vec![Details::with(1, change)]);
+        warnings(&seen).into_iter().map(|it| it.problem).collect()
     }
 
     #[test]
-    fn the_whole_uptime_counts_only_for_a_node_that_reports_no_recent_window() {
-        let count_problems = |page: &str| {
-            let metrics = Some(Metrics::new(page, Some(std::time::UNIX_EPOCH)));
-            let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
-            examine(&cluster, &[Details { metrics, ..Details::default() }]).len()
-        };
-        let bad_past = "kv_log_sync_seconds_bucket{le=\"0.5\"} 9\nkv_log_sync_seconds_count 9\n\
-                        kv_raft_leader_changes_total 50\nprocess_start_time_seconds 0\n";
-        let good_present = "kv_recent_log_sync_p99_seconds 0\nkv_recent_leader_losses 5";
-        let bad_present = "kv_recent_log_sync_p99_seconds 0.5\nkv_recent_leader_losses 6";
+    fn an_open_port_is_a_warning() {
+        let raft = PortReport { kind: PortKind::Raft, is_unprotected: true, ..Default::default() };
+        let found = warnings_about(|it| it.ports = vec![PortReport::default(), raft]);
 
-        assert_eq!(count_problems(&[bad_past, good_present].concat()), 0);
-        assert_eq!(count_problems(bad_present), 2);
-        assert_eq!(count_problems("kv_recent_log_sync_sustained_seconds 0.5"), 1);
+        assert_eq!(found, ["warning: the raft port is open to anyone on the network"]);
+    }
+
+    #[test]
+    fn quotas_that_exceed_that_of_the_store_are_a_warning() {
+        let found = warnings_about(|it| {
+            it.store.quota_bytes = Some(1 << 30);
+            it.quotas.allotted_bytes = 100 << 30;
+        });
+
+        assert!(found[0].ends_with("100.0 GiB, and the quota of the store is 1.0 GiB"));
+    }
+
+    #[test]
+    fn only_the_recent_syncs_and_elections_count() {
+        let count_problems = |sync_p99_seconds, sustained_sync_seconds, leader_losses| {
+            let node = Details::with(1, |it| {
+                it.raft.leader_changes = 50;
+                it.recent =
+                    RecentReport { sync_p99_seconds, sustained_sync_seconds, leader_losses };
+            });
+            examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, &[node]).len()
+        };
+
+        assert_eq!(count_problems(0.0, 0.0, 5), 0);
+        assert_eq!(count_problems(0.5, 0.0, 6), 2);
+        assert_eq!(count_problems(0.0, 0.5, 0), 1);
     }
 
     #[test]
     fn a_rejoin_is_a_warning_for_a_day() {
         let warning_after = |minutes: u64| {
-            let clock = std::time::UNIX_EPOCH + Duration::from_mins(1 + minutes);
-            let metrics = Metrics::new("kv_rejoin_timestamp_seconds 60", Some(clock));
-            let node = Details { metrics: Some(metrics), ..Details::default() };
-            warnings(&[node]).pop().map(|warning| warning.problem)
+            let mut found = warnings_about(|it| {
+                it.rejoined_at = Some(60);
+                it.unix_millis = (1 + minutes) * 60_000;
+            });
+            found.pop()
         };
 
         assert!(warning_after(0).unwrap().ends_with("directory 0 min ago"));
@@ -424,7 +434,7 @@ mod tests {
         ];
         let node = |mib: u64| Details {
             settings: Some(settings.into_iter().map(|it| (it, mib << 20)).collect()),
-            ..Details::default()
+            ..Details::with(1, |_| {})
         };
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
 
@@ -437,10 +447,9 @@ mod tests {
     #[test]
     fn flags_that_differ_and_a_wrong_clock_are_found() {
         let node = |id, keep_millis, seconds| Details {
-            id,
             settings: Some([(Setting::KeepTime, keep_millis)].into_iter().collect()),
             clock: Some(Offset { difference: Duration::from_secs(seconds), is_ahead: false }),
-            metrics: Some(Metrics::default()),
+            ..Details::with(id, |_| {})
         };
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
 

@@ -3,25 +3,15 @@
 use std::time::Duration;
 
 use kv_client::ClusterStatus;
-use kv_client::kv_proto::{ClusterSettings, DiskState, NodeStatus, Role};
+use kv_client::kv_proto::{DiskState, NodeStatus, Role};
+use kv_report::Report;
 
-use crate::metrics::{Metrics, Offset};
+use crate::details::Details;
 use crate::survey::Survey;
 
 /// How often the nodes are asked again, and after which pause, before their disks count as stalled.
 const STALL_CHECKS: usize = 5;
 const STALL_PAUSE: Duration = Duration::from_millis(500);
-
-/// What a node reports besides its status.
-#[derive(Debug, Default)]
-pub struct Details {
-    pub id: u64,
-    pub metrics: Option<Metrics>,
-    /// How the node's clock differed from this machine's when the metrics arrived.
-    pub clock: Option<Offset>,
-    /// The settings in force. Only a node with a leader reports them.
-    pub settings: Option<ClusterSettings>,
-}
 
 /// The input of every check.
 #[derive(Debug)]
@@ -31,7 +21,7 @@ pub struct Observation {
     pub details: Vec<Details>,
     /// The nodes that respond here, but whose Raft messages a demo drops.
     pub cut_off: Vec<u64>,
-    /// The learners according to any node, because a learner that is down cannot report its role.
+    /// The learners according to any node, because a learner may be unable to report its role.
     pub learners: Vec<u64>,
     /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
     pub has_read: bool,
@@ -131,21 +121,19 @@ impl Observation {
         self.details.iter().find(|it| it.id == id)
     }
 
-    /// Returns a metric of a node. The name includes the labels.
-    pub(crate) fn metric(&self, id: u64, name: &str) -> Option<f64> {
-        self.details_of(id)?.metrics.as_ref()?.number(name)
+    pub(crate) fn report_of(&self, id: u64) -> Option<&Report> {
+        self.details_of(id)?.examined()
     }
 
     /// Returns the members that must respond to a node after a rollback of its disk.
     pub(crate) fn awaited_by(&self, id: u64) -> impl Iterator<Item = u64> {
+        let awaited = self.report_of(id).map_or(&[][..], |it| &it.raft.awaited_members);
         let members = self.cluster.nodes.iter().map(|row| row.member.id);
-        members.filter(move |it| {
-            self.metric(id, &format!("kv_peer_awaited{{peer=\"{it}\"}}")).is_some()
-        })
+        members.filter(|id| awaited.contains(id))
     }
 
     fn is_learner(&self, id: u64) -> bool {
-        self.learners.contains(&id) || self.metric(id, "kv_raft_is_learner") > Some(0.0)
+        self.learners.contains(&id) || self.report_of(id).is_some_and(|it| it.raft.is_learner)
     }
 
     /// Returns the leader of the latest term in which any node knows one.

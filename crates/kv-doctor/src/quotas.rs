@@ -1,10 +1,10 @@
 //! Quotas by prefix that together allow more than the cluster can hold.
 
-use kv_report::Resource;
+use kv_report::{Report, Resource};
 use units::size_text;
 
+use crate::details::reports;
 use crate::finding::Finding;
-use crate::limits::table_of;
 use crate::observation::Observation;
 
 /// The memory of a key, approximately.
@@ -14,20 +14,18 @@ const KEY_MEMORY_BYTES: u64 = 100;
 /// prefixes stay far below their limits.
 pub fn overcommitted_quotas(seen: &Observation) -> Vec<Finding> {
     // A follower may lack the latest rule.
-    let metrics = || seen.details.iter().filter_map(|node| node.metrics.as_ref());
-    let allotted = |name| metrics().filter_map(|it| it.integer(name)).max().unwrap_or(0);
+    let all = reports(&seen.details).map(|(_, report)| report);
+    let bytes = all.clone().map(|it| it.quotas.allotted_bytes).max().unwrap_or(0);
+    let keys = all.clone().map(|it| it.quotas.allotted_keys).max().unwrap_or(0);
     let limit = |resource| {
-        let rows = seen.details.iter().flat_map(table_of);
-        let rows = rows.filter(|row| row.resource == resource);
+        let rows = all.clone().flat_map(Report::limits).filter(|row| row.resource == resource);
         rows.filter_map(|row| row.used_and_max()).map(|(_, max)| max).min()
     };
 
-    let bytes = allotted("kv_quota_allotted_bytes");
     let size = limit(Resource::Quota).filter(|max| bytes > *max).map(|max| {
         format!("{}, and the quota of the store is {}", size_text(bytes), size_text(max))
     });
 
-    let keys = allotted("kv_quota_allotted_keys");
     let max_keys = limit(Resource::Memory).map(|bytes| bytes / KEY_MEMORY_BYTES);
     let memory = max_keys.filter(|max| keys > *max);
     let memory = memory.map(|max| format!("{keys} keys, and the memory holds about {max}"));

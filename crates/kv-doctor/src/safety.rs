@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::details::Details;
 use crate::finding::Finding;
-use crate::metrics::Metrics;
-use crate::observation::Details;
 
 /// Warns of each node that lacks an option of another one. That is no failure, because every
 /// rolling change of an option passes through this state.
@@ -30,47 +29,34 @@ pub(crate) fn differences(details: &[Details]) -> Vec<Finding> {
     details.iter().filter_map(difference).collect()
 }
 
-/// Returns true for a node of 0.5.0 without `--production`, whose defaults differ from today's.
-pub(crate) fn has_former_defaults(node: &Details) -> bool {
-    options(node).any(|option| option == ("production", false))
-}
-
 /// Returns the options that a node reports, and whether it has each.
 fn options(node: &Details) -> impl Iterator<Item = (&str, bool)> {
-    let samples = node.metrics.iter().flat_map(Metrics::samples);
-    samples.filter_map(|(series, value)| {
-        let name = series.strip_prefix("kv_safety_option{option=\"")?.strip_suffix("\"}")?;
-        Some((name, *value > 0.0))
-    })
+    let options = node.examined().into_iter().flat_map(|report| &report.safety_options);
+    options.map(|(name, is_set)| (name.as_str(), *is_set))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const WITH: &str = "kv_safety_option{option=\"tls=require\"} 1";
-    const WITHOUT: &str = "kv_safety_option{option=\"tls=require\"} 0";
-    const RELEASED: &str = "kv_raft_has_leader 1";
-
     #[test]
     fn only_the_nodes_that_report_an_option_are_judged_by_it() {
-        for (pages, warned) in [
-            ([WITH, WITH], None),
-            ([WITH, WITHOUT], Some(2)),
-            ([WITHOUT, WITHOUT], None),
-            ([WITH, RELEASED], None),
-            ([WITHOUT, RELEASED], None),
-            ([RELEASED, RELEASED], None),
+        for (values, warned) in [
+            ([Some(true), Some(true)], None),
+            ([Some(true), Some(false)], Some(2)),
+            ([Some(false), Some(false)], None),
+            ([Some(true), None], None),
+            ([Some(false), None], None),
+            ([None, None], None),
         ] {
-            let node = |(id, page)| Details {
-                id,
-                metrics: Some(Metrics::new(page, None)),
-                ..Details::default()
+            let node = |(id, is_set): (u64, Option<bool>)| {
+                let option = is_set.map(|is_set| ("tls=require".to_owned(), is_set));
+                Details::with(id, |it| it.safety_options.extend(option))
             };
-            let nodes: Vec<_> = (1..).zip(pages).map(node).collect();
+            let nodes: Vec<_> = (1..).zip(values).map(node).collect();
 
             let places: Vec<_> = differences(&nodes).iter().filter_map(|it| it.node).collect();
-            assert_eq!(places, warned.as_slice(), "{pages:?}");
+            assert_eq!(places, warned.as_slice(), "{values:?}");
         }
     }
 }

@@ -1,15 +1,15 @@
 //! [`StandbyReport`]: the state of a closed standby, and the findings about its mirror.
 //!
-//! The report comes from the metrics, which need neither a quorum nor a mirror that still runs.
+//! It comes from the reports of the nodes, which need neither a quorum nor a mirror that still runs.
 
 use std::fmt;
 
 use kv_client::kv_proto::standby::{Phase, Problem};
+use kv_report::{LastComparison, StandbyProgress};
 use serde::Serialize;
 
+use crate::details::{Details, reports};
 use crate::finding::{Availability, Finding};
-use crate::metrics::Metrics;
-use crate::observation::Details;
 
 /// The alert `QuorateStandbyLagging` uses the same limit.
 const MAX_LAG_SECONDS: f64 = 60.0;
@@ -40,48 +40,38 @@ const REMEDIES: [(Problem, &str); 6] = [
 /// The fields that `kv-cli migrate status` also has are named alike.
 #[derive(Debug, Serialize)]
 pub struct StandbyReport {
-    phase: String,
+    phase: &'static str,
     is_copying: bool,
     /// `None` once the source is drained.
     lag_seconds: Option<f64>,
-    comparison: Option<Comparison>,
+    comparison: Option<LastComparison>,
     #[serde(skip)]
     silence_seconds: u64,
-    /// The name of a [`Problem`]. A newer node may have names that are unknown here.
     #[serde(skip)]
-    cause: Option<String>,
+    problem: Option<Problem>,
     /// The nodes that are more open than the source.
     #[serde(skip)]
     exposed_nodes: Vec<u64>,
-}
-
-#[derive(Clone, Copy, Debug, Serialize)]
-struct Comparison {
-    revision: u64,
-    differences: u64,
-    age_seconds: u64,
 }
 
 impl StandbyReport {
     /// Returns `None` unless the cluster is a closed standby.
     pub(crate) fn of(details: &[Details]) -> Option<Self> {
         // To a node that is cut off, a working mirror looks dead.
-        let all = details.iter().filter_map(|node| node.metrics.as_ref());
-        let metrics = all.max_by_key(|metrics| whole(metrics, "kv_raft_applied_index"))?;
+        let (_, latest) = reports(details).max_by_key(|(_, it)| it.raft.applied_index)?;
+        let standby = latest.standby.filter(StandbyProgress::is_closed)?;
 
-        let is_exposed = |node: &&Details| {
-            node.metrics.as_ref().is_some_and(|it| whole(it, "kv_standby_more_open") == Some(1))
-        };
+        let is_exposed = |it: StandbyProgress| it.is_closed() && it.is_more_open;
+        let exposed = reports(details).filter(|(_, it)| it.standby.is_some_and(is_exposed));
 
-        let phase = metrics.label("kv_standby_phase", "phase");
         Some(Self {
-            phase: phase.filter(|phase| *phase != Phase::Open.name())?.to_owned(),
-            is_copying: whole(metrics, "kv_standby_copying")? > 0,
-            lag_seconds: metrics.number("kv_standby_lag_seconds"),
-            comparison: Comparison::of(metrics),
-            silence_seconds: whole(metrics, "kv_standby_silence_seconds")?,
-            cause: metrics.label("kv_standby_problem", "cause").map(str::to_owned),
-            exposed_nodes: details.iter().filter(is_exposed).map(|node| node.id).collect(),
+            phase: standby.phase.name(),
+            is_copying: standby.is_copying,
+            lag_seconds: standby.lag.map(|lag| lag.as_secs_f64()),
+            comparison: standby.comparison,
+            silence_seconds: standby.silence_seconds,
+            problem: standby.problem,
+            exposed_nodes: exposed.map(|(id, _)| id).collect(),
         })
     }
 
@@ -97,7 +87,7 @@ impl StandbyReport {
         let difference = self.comparison.filter(|it| it.differences > 0).map(|comparison| {
             Finding::new(
                 None,
-                format!("the standby differs from its source: {comparison}"),
+                format!("the standby differs from its source: {}", comparison_text(comparison)),
                 "the mirror's log names keys; if the source's members agree with each other \
                  ('etcdctl endpoint hashkv --cluster'), mirror the source into a new standby",
             )
@@ -128,9 +118,9 @@ impl StandbyReport {
 
     /// Returns the most specific reason why the standby is behind its source.
     fn stalled_mirror(&self) -> Option<Finding> {
-        if let Some(cause) = &self.cause {
-            let known = REMEDIES.into_iter().find(|(problem, _)| problem.name() == cause);
-            let (problem, remedy) = known.unwrap_or((Problem::Other, SEE_LOG));
+        if let Some(problem) = self.problem {
+            let known = REMEDIES.into_iter().find(|(known, _)| *known == problem);
+            let remedy = known.map_or(SEE_LOG, |(_, remedy)| remedy);
             return Some(Finding::new(None, problem.to_string(), remedy));
         }
 
@@ -157,36 +147,20 @@ impl fmt::Display for StandbyReport {
         }
 
         match self.comparison {
-            Some(comparison) => write!(f, "; last comparison: {comparison}"),
+            Some(comparison) => write!(f, "; last comparison: {}", comparison_text(comparison)),
             None => f.write_str("; not compared yet"),
         }
     }
 }
 
-impl Comparison {
-    fn of(metrics: &Metrics) -> Option<Self> {
-        Some(Self {
-            revision: whole(metrics, "kv_standby_comparison_revision")?,
-            differences: whole(metrics, "kv_standby_comparison_differences")?,
-            age_seconds: whole(metrics, "kv_standby_comparison_age_seconds")?,
-        })
-    }
-}
-
-impl fmt::Display for Comparison {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.differences {
-            0 => f.write_str("equal")?,
-            1 => f.write_str("1 key differed")?,
-            count => write!(f, "{count} keys differed")?,
-        }
-        write!(f, " at revision {}, {} ago", self.revision, age_text(self.age_seconds))
-    }
-}
-
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
-fn whole(metrics: &Metrics, name: &str) -> Option<u64> {
-    metrics.number(name).map(|number| number as u64)
+fn comparison_text(comparison: LastComparison) -> String {
+    let result = match comparison.differences {
+        0 => "equal".to_owned(),
+        1 => "1 key differed".to_owned(),
+        count => format!("{count} keys differed"),
+    };
+    let age = age_text(comparison.age_seconds);
+    format!("{result} at revision {}, {age} ago", comparison.revision)
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a duration")]

@@ -4,11 +4,11 @@ use std::fmt::Write;
 
 use hyper::StatusCode;
 use kv_proto::admin::Alarm;
+use kv_report::{Awaited, Report};
 use serde_json::json;
 
 use crate::gate::Gate;
 use crate::node::{Node, NodeQueries};
-use crate::report::{Awaited, Report};
 
 const INCOMPLETE: &str = "the node has no complete state yet";
 

@@ -43,7 +43,6 @@ mod http2;
 mod incoming;
 mod lane;
 mod leader;
-mod limits;
 mod message_limit;
 mod metrics;
 mod metrics_port;
@@ -51,7 +50,6 @@ mod node;
 mod origin;
 mod process;
 mod relay;
-mod report;
 mod routes;
 mod settings;
 mod socket;
@@ -66,16 +64,13 @@ pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gate::Gate;
 pub use gateway::{Gateway, NO_ADDRESS};
 pub use http2::has_request;
-pub use metrics::own_metrics;
+pub use kv_report::Report;
+pub use metrics::with_open_files;
 pub use node::{
     Audited, Credential, Defragmentation, MAX_PENDING_QUERIES, MemberConnection, Node, Responder,
 };
 pub use node::{IsWanted, LeaseKeys, OpenSnapshot, Pin};
 pub use relay::Relay;
-pub use report::{
-    Awaited, ClientReport, Durations, LeaseReport, LogReport, OldCertificates, PeerReport,
-    PortReport, RaftReport, RecentReport, Report, RequestReport, StoreReport,
-};
 pub use settings::{MemberRules, Settings};
 pub use waiting::Waiting;
 pub use watches::{Unfetched, WatchCall, WatchSender, WatchUpdate};

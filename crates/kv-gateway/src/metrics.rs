@@ -7,15 +7,17 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::iter::once;
-use std::sync::{Arc, LazyLock};
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::SystemTime;
 
-use kv_node::QuotaSummary;
-use kv_node::operation_counts::OperationCounts;
-use kv_node::watches::WatchReport;
+use kv_node::member_ids::MemberIds;
 use kv_proto::admin::Alarm;
-use kv_proto::standby::{Exposure, StandbyStatus};
-use kv_report::Limit;
+use kv_proto::quota::QuotaSummary;
+use kv_report::{
+    ClientReport, Durations, ForeignNode, LeaseReport, Limit, LogReport, OperationCounts,
+    PeerReport, PortReport, RaftReport, RecentReport, Report, StandbyProgress, StoreReport,
+    WatchReport,
+};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, prometheus_text,
@@ -24,16 +26,12 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram, Un
 use prometheus_client::registry::Registry;
 
 use crate::etcd::{CLUSTER_VERSION, CODE_NAMES, Meters, VERSION};
-use crate::limits;
 use crate::process::Process;
-use crate::report::{
-    ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport,
-    RecentReport, Report, StoreReport,
-};
 
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 
 pub(crate) fn encode(report: Report, process: Process, meters: Arc<Meters>) -> String {
+    let report = with_open_files_of(&process, report);
     text_of(Numbers { report, process, meters })
 }
 
@@ -51,14 +49,14 @@ fn text_of(numbers: impl Collector) -> String {
     text
 }
 
-/// Returns the samples that have the project's own names, without the gateway's traffic.
-///
-/// The server sends them to a client that requests its metrics over the native protocol.
-pub fn own_metrics(report: Report, started_at: SystemTime) -> String {
-    static NO_TRAFFIC: LazyLock<Arc<Meters>> = LazyLock::new(|| Arc::new(Meters::new()));
-    let page = encode(report, Process::now(started_at), Arc::clone(&NO_TRAFFIC));
-    let is_own = |line: &&str| line.starts_with("kv_") || line.starts_with("process_");
-    page.split_inclusive('\n').filter(is_own).collect()
+/// Adds the open files of this process to a report, as `/metrics` does.
+pub fn with_open_files(report: Report) -> Report {
+    // The start time does not enter the report.
+    with_open_files_of(&Process::now(SystemTime::now()), report)
+}
+
+fn with_open_files_of(process: &Process, report: Report) -> Report {
+    Report { open_files: process.open_files, max_open_files: process.max_open_files, ..report }
 }
 
 #[derive(Debug)]
@@ -108,12 +106,12 @@ impl Collector for Numbers {
         page.calls(&self.meters)?;
         page.ports(&self.report.ports)?;
         page.backup(&self.report)?;
-        page.standby(&self.report.standby, self.report.exposure)?;
+        page.standby(self.report.standby)?;
         page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
         page.quotas(&self.report.quotas)?;
-        page.limits(&limits::table(&self.report, &self.process))?;
+        page.limits(&self.report.limits())?;
         page.recent(self.report.recent)?;
         page.process(&self.process)
     }
@@ -209,12 +207,9 @@ impl Page<'_> {
     }
 
     /// Writes the IDs and addresses of nodes that belong to a separately created cluster.
-    fn foreign_nodes(&mut self, nodes: &[(u64, String)]) -> fmt::Result {
-        // A stranger has chosen the address, and must not break the page with it.
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || ".:-_[]%".contains(it);
-        let labels = nodes.iter().map(|(id, address)| {
-            [("peer", id.to_string()), ("address", address.replace(|it| !is_plain(it), "?"))]
-        });
+    fn foreign_nodes(&mut self, nodes: &BTreeSet<ForeignNode>) -> fmt::Result {
+        let labels =
+            nodes.iter().map(|it| [("peer", it.id.to_string()), ("address", it.address.clone())]);
 
         let values = labels.collect::<BTreeSet<_>>().into_iter().map(|labels| (labels, 1));
         let help = "A node of another cluster or timeline that this node met in the last minute";
@@ -222,7 +217,8 @@ impl Page<'_> {
     }
 
     fn peers(&mut self, report: &Report) -> fmt::Result {
-        let Report { node_id, member_ids, peers, peer_connections_refused, .. } = report;
+        let Report { node_id, timeline, peers, peer_connections_refused, .. } = report;
+        let member_ids = MemberIds::of_timeline_id(*timeline);
         // etcd writes the ids of members in hexadecimal.
         let etcd_id = |id: u64| format!("{:x}", member_ids.translate(id));
 
@@ -455,7 +451,8 @@ impl Page<'_> {
 
     fn ports(&mut self, ports: &[PortReport]) -> fmt::Result {
         let mut gauge = |name, help, value: fn(&PortReport) -> Option<u64>| {
-            let values = ports.iter().filter_map(|it| Some(([("port", it.name)], value(it)?)));
+            let values =
+                ports.iter().filter_map(|it| Some(([("port", it.kind.name())], value(it)?)));
             self.labelled(Gauge, name, help, values)
         };
 
@@ -473,14 +470,15 @@ impl Page<'_> {
 
     fn capped_flags(&mut self, report: &Report) -> fmt::Result {
         let help = "A flag of etcd whose value the node has lowered to the supported maximum";
-        let values = report.capped_flags.iter().map(|flag| ([("flag", *flag)], 1));
+        let values = report.capped_flags.iter().map(|flag| ([("flag", flag.as_str())], 1));
         self.labelled(Gauge, "kv_flag_capped", help, values)
     }
 
     fn safety_options(&mut self, report: &Report) -> fmt::Result {
         let help = "Whether the node has an option that is safe only if every member has it";
         let options = report.safety_options.iter();
-        let values = options.map(|(name, is_set)| ([("option", *name)], u64::from(*is_set)));
+        let values =
+            options.map(|(name, is_set)| ([("option", name.as_str())], u64::from(*is_set)));
         self.labelled(Gauge, "kv_safety_option", help, values)
     }
 
@@ -497,14 +495,11 @@ impl Page<'_> {
     }
 
     fn rotation(&mut self, report: &Report) -> fmt::Result {
-        /// A rotation begins with every user on the old CA, and each certificate is a series.
-        const MAX_OF_STATE: usize = 100;
-
         let Some(old) = &report.old_certificates else { return Ok(()) };
         self.gauge(&["kv_ca_rotating"], "The cluster trusts both an old and a new CA", 1)?;
 
-        let connected = old.connected.iter().take(MAX_OF_STATE).map(|it| (it, "connected"));
-        let unreplaced = old.unreplaced.iter().take(MAX_OF_STATE).map(|it| (it, "unreplaced"));
+        let connected = old.connected.iter().map(|it| (it, "connected"));
+        let unreplaced = old.unreplaced.iter().map(|it| (it, "unreplaced"));
         let values = connected.chain(unreplaced).map(|(serial, state)| {
             ([("serial", format!("{serial:016x}")), ("state", state.to_owned())], 1)
         });
@@ -559,11 +554,8 @@ impl Page<'_> {
         self.gauge(&["kv_quota_allotted_keys"], help, quotas.allotted_keys)
     }
 
-    /// The node computes the ages, so they keep growing when the mirror has died. The addresses of
-    /// the source stay out, because metrics need no login.
-    fn standby(&mut self, status: &StandbyStatus, exposure: Option<Exposure>) -> fmt::Result {
-        let Some(standby) = &status.standby else { return Ok(()) };
-        let seconds_since = |unix_millis| status.unix_millis.saturating_sub(unix_millis) / 1000;
+    fn standby(&mut self, standby: Option<StandbyProgress>) -> fmt::Result {
+        let Some(standby) = standby else { return Ok(()) };
 
         let help = "The phase of a standby: mirroring, switching, drained or open";
         let labels = [("phase", standby.phase.name())];
@@ -575,17 +567,14 @@ impl Page<'_> {
         let help = "Whether the standby's copy of its source is incomplete";
         self.gauge(&["kv_standby_copying"], help, standby.is_copying.into())?;
         let help = "The newest known revision of the standby's source";
-        self.gauge(&["kv_standby_source_revision"], help, standby.source_revision.get())?;
+        self.gauge(&["kv_standby_source_revision"], help, standby.source_revision)?;
         let help = "The time since a mirror or a switch last wrote to the standby";
-        let silence = seconds_since(standby.written_unix_millis);
-        self.gauge(&["kv_standby_silence_seconds"], help, silence)?;
+        self.gauge(&["kv_standby_silence_seconds"], help, standby.silence_seconds)?;
         let help = "Whether the mirror has found a listener that is more open than the source";
-        let is_more_open = exposure == Some(Exposure::MoreOpen);
-        self.gauge(&["kv_standby_more_open"], help, is_more_open.into())?;
+        self.gauge(&["kv_standby_more_open"], help, standby.is_more_open.into())?;
 
-        if standby.is_following() {
+        if let Some(lag) = standby.lag {
             let help = "For how long the source may have had changes that the standby lacks";
-            let lag = Duration::from_millis(standby.lag_millis(status.unix_millis));
             let mut encoder =
                 self.0.encode_descriptor("kv_standby_lag_seconds", help, None, Gauge)?;
             encoder.encode_gauge(&lag.as_secs_f64())?;
@@ -599,10 +588,9 @@ impl Page<'_> {
         let help = "The keys that differed in the last comparison of the standby with its source";
         self.gauge(&["kv_standby_comparison_differences"], help, comparison.differences)?;
         let help = "The revision at which the standby was last compared with its source";
-        self.gauge(&["kv_standby_comparison_revision"], help, comparison.revision.get())?;
+        self.gauge(&["kv_standby_comparison_revision"], help, comparison.revision)?;
         let help = "The time since the standby was last compared with its source";
-        let age = seconds_since(comparison.unix_millis);
-        self.gauge(&["kv_standby_comparison_age_seconds"], help, age)
+        self.gauge(&["kv_standby_comparison_age_seconds"], help, comparison.age_seconds)
     }
 
     fn watches(&mut self, watches: &WatchReport) -> fmt::Result {

@@ -15,11 +15,11 @@ use kv_proto::{
     Bytes, Caller, ClusterSettings, Consistency, LeaseId, Principal, RpcError, RpcRequest, Setting,
     Welcome,
 };
+use kv_report::Report;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use crate::report::Report;
 use crate::watches::WatchCall;
 
 /// The maximum number of pending queries about the node. Further ones wait.

@@ -365,8 +365,8 @@ pub(crate) fn response(
     // A browser must not guess another type.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-    // `doctor` reads the node's clock here. hyper's own date is cached, and never goes back, so it
-    // would show a clock that was ahead long after its correction.
+    // `doctor` of 0.5.0 reads the node's clock here. hyper's own date is cached, and never goes
+    // back, so it would show a clock that was ahead long after its correction.
     if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
         headers.insert(DATE, date);
     }

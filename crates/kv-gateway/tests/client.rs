@@ -5,11 +5,10 @@ use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_gateway::{
-    Connections, Gateway, HttpVersion, Node, RaftReport, Report, Responder, Settings, WatchCall,
-};
+use kv_gateway::{Connections, Gateway, HttpVersion, Node, Report, Responder, Settings, WatchCall};
 use kv_node::admission::Action;
 use kv_proto::{Caller, RpcError, RpcRequest};
+use kv_report::RaftReport;
 
 /// The timeout of operations that should take a moment.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,16 +5,13 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
-use kv_gateway::{
-    ClientReport, Durations, LogReport, PeerReport, PortReport, RaftReport, Report, RequestReport,
-    StoreReport,
-};
-
-use kv_node::QuotaSummary;
-use kv_node::replica::BackupHealth;
 use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, ProblemCause};
-use kv_proto::standby::{Comparison, Problem};
-use kv_report::{Limit, Resource};
+use kv_proto::quota::QuotaSummary;
+use kv_proto::standby::{Comparison, Problem, Standby};
+use kv_report::{
+    BackupHealth, ClientReport, Durations, ForeignNode, Limit, LogReport, PeerReport, PortReport,
+    RaftReport, Report, RequestReport, Resource, StandbyProgress, StoreReport,
+};
 
 use crate::client::{healthy, serve};
 use crate::text_format::Page;
@@ -164,9 +161,9 @@ fn complete_report() -> Report {
     let mut report = report();
     report.raft.awaited_members = vec![2];
     report.rejoined_at = Some(1);
-    report.capped_flags = vec!["max-request-bytes"];
-    report.safety_options = vec![("tls=require", true)];
-    report.foreign_nodes = vec![(9, "10.0.0.9:8080".into())];
+    report.capped_flags = vec!["max-request-bytes".into()];
+    report.safety_options = vec![("tls=require".into(), true)];
+    report.foreign_nodes = [ForeignNode::new(9, "10.0.0.9:8080")].into();
 
     let expires_at_unix_seconds = Some(1);
     let has_invalid_files = Some(false);
@@ -182,9 +179,10 @@ fn complete_report() -> Report {
     let age = Some(Duration::ZERO);
     report.backup = Some(BackupHealth { age, is_stale: false, problem, report_age: age });
 
-    let standby = report.standby.standby.get_or_insert_default();
+    let mut standby = Standby::default();
     standby.problem = Some(Problem::Unreachable);
     standby.comparison = Some(Comparison::default());
+    report.standby = Some(StandbyProgress::of(&standby, None, 0));
     report
 }
 

@@ -50,7 +50,6 @@ pub mod maintenance;
 pub mod member_ids;
 pub mod members;
 pub mod memory;
-pub mod operation_counts;
 pub mod peers;
 pub mod reads;
 pub mod repair;
@@ -62,8 +61,6 @@ pub mod shared;
 pub mod snapshots;
 mod state_machine;
 pub mod watches;
-
-pub use kv_store::QuotaSummary;
 
 /// The version of the product, which a node reports.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

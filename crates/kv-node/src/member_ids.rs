@@ -35,7 +35,11 @@ impl MemberIds {
     }
 
     pub fn of(timeline: Timeline) -> Self {
-        let Some(id) = timeline.id().filter(|id| id & MARK_BITS == MARK) else {
+        Self::of_timeline_id(timeline.id())
+    }
+
+    pub fn of_timeline_id(timeline: Option<u64>) -> Self {
+        let Some(id) = timeline.filter(|id| id & MARK_BITS == MARK) else {
             return Self::default();
         };
 

@@ -6,12 +6,12 @@ use kv_proto::{
     AdminCall, Difference, DigestsReply, Header, LeaseCommand, Limits, LogCommand, Principal,
     Query, Revision, RpcError, RpcReply, Write,
 };
+use kv_report::OperationCounts;
 use kv_store::{AHEAD, Need, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 
 use crate::audit::{AuditLog, EntryRecorder};
 use crate::maintenance::DigestHistory;
-use crate::operation_counts::OperationCounts;
 use crate::replica::{self, Denied, RequestId};
 use crate::reply::Reply;
 use crate::snapshots::write_members;
@@ -185,7 +185,10 @@ impl StateMachine {
                 | AdminCall::RevisionAgo { .. }
                 | AdminCall::RevisionAge { .. }
                 | AdminCall::Report(
-                    ReportTopic::Metrics | ReportTopic::Activity { .. } | ReportTopic::Trends,
+                    ReportTopic::Metrics
+                    | ReportTopic::Node
+                    | ReportTopic::Activity { .. }
+                    | ReportTopic::Trends,
                 )
                 | AdminCall::Timeline,
             ) => Need::AnyUser,

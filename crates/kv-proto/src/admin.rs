@@ -59,7 +59,7 @@ pub enum AdminCall {
 /// What a node can report. The order of the variants and fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReportTopic {
-    /// Its `kv_` and `process_` metrics, in the text format of Prometheus.
+    /// What the console of 0.5.0 requests in place of [`Node`](Self::Node). The text is empty.
     Metrics,
     /// Its latest slow requests, as JSON for the web console. Requires the role `root`.
     SlowRequests,
@@ -76,6 +76,15 @@ pub enum ReportTopic {
     },
     /// Its recent events, and an hour of figures for graphs, as JSON.
     Trends,
+    /// The numbers behind its metrics, as JSON. Needs protocol version
+    /// [`NODE_SINCE_VERSION`](Self::NODE_SINCE_VERSION).
+    Node,
+}
+
+impl ReportTopic {
+    /// The first protocol version with [`Node`](Self::Node). An earlier server cannot decode that
+    /// request, and closes the connection.
+    pub const NODE_SINCE_VERSION: u16 = 11;
 }
 
 /// The reply to an [`AdminCall`]. The order of the variants and fields is the wire format.

@@ -15,7 +15,7 @@ use crate::limits::Limits;
 
 /// The newest protocol version that this crate supports. A client must never receive a response
 /// that the version of its connection does not define.
-pub const PROTOCOL_VERSION: u16 = 10;
+pub const PROTOCOL_VERSION: u16 = 11;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 10;

@@ -197,3 +197,23 @@ impl fmt::Display for FullPrefix {
         )
     }
 }
+
+/// What the metrics say about quotas. They are open to everyone, so this names no prefix.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QuotaSummary {
+    /// The number of quotas that are set.
+    pub rules: u64,
+    /// The number of prefixes that reject something.
+    pub full_prefixes: u64,
+    /// The sum of the size limits of all prefixes.
+    pub allotted_bytes: u64,
+    /// The same for the limits of keys.
+    pub allotted_keys: u64,
+    /// The size and the limit of the prefix that is closest to its size limit.
+    pub fullest_bytes: Option<(u64, u64)>,
+    /// The same for the number of keys.
+    pub fullest_keys: Option<(u64, u64)>,
+    /// The highest number of children of any rule for each child.
+    pub most_children: Option<u64>,
+}

@@ -77,11 +77,12 @@ fn handshakes() {
     let mut frame = Vec::new();
     let mut hello = ClientHello::default();
     hello.write(&mut frame).expect("a hello is short");
-    expect(&frame[HEADER_BYTES..], "6b762d70726f746f0a000a00");
+    expect(&frame[HEADER_BYTES..], "6b762d70726f746f0a000b00");
 
     // The hello of release 0.5.0.
     let mut frame = Vec::new();
     hello.min_version = 1;
+    hello.max_version = 10;
     hello.write(&mut frame).expect("a hello is short");
     expect(&frame[HEADER_BYTES..], "6b762d70726f746f01000a00");
     assert_eq!(hello.negotiate(), Ok(10));

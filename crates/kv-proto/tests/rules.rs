@@ -118,7 +118,7 @@ fn a_stranger_and_a_client_of_another_version_are_told_why() {
     older.max_version = 9;
     assert_eq!(
         older.negotiate(),
-        Err(RpcError::UnsupportedVersion { server_min: 10, server_max: 10 })
+        Err(RpcError::UnsupportedVersion { server_min: 10, server_max: 11 })
     );
 
     let mut upside_down = ClientHello::default();

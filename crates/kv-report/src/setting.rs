@@ -7,7 +7,7 @@ use kv_proto::settings::Unit;
 use units::{Size, bare, duration, duration_text, whole};
 
 /// Stands for the highest value of a setting.
-pub const UNLIMITED: &str = "unlimited";
+const UNLIMITED: &str = "unlimited";
 
 /// Below this, a size without a unit may be meant as megabytes or gigabytes.
 const MIN_BARE_BYTES: u64 = 1 << 20;

@@ -17,6 +17,7 @@
 //! * [`etcd_mode`] translates etcd's flags.
 //! * `server` starts and stops all parts of a node. `server/start.rs` is the place to begin.
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
+//! * `report` collects what the node reports about itself, for the metrics and the tools.
 //! * `console` executes the calls of the web console, `kv-console`.
 //! * `startup` determines the node's cluster, and loads its data directory.
 //! * `threads` runs `kv-node`: the apply thread, the watches, the readers and the audit log.
@@ -56,6 +57,7 @@ pub mod offline;
 mod old_data;
 mod output;
 mod readiness;
+mod report;
 mod secure;
 mod server;
 mod snapshots;

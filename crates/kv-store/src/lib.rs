@@ -132,7 +132,7 @@ pub use feed::{Change, Changes, Feed, FeedError, FeedPosition, Lookup, Previous,
 pub use mvcc::pins::{Pin, Pins};
 pub use mvcc::retention::Retention;
 pub use observer::SizeChange;
-pub use quotas::{QuotaSummary, QuotaTable};
+pub use quotas::QuotaTable;
 pub use read::Pinning;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;

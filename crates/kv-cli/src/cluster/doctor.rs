@@ -3,9 +3,7 @@
 use std::io::Write;
 
 use kv_client::Client;
-use kv_doctor::{
-    Availability, Finding, StandbyReport, Verdict, diagnose, overcommitted_quotas, warnings,
-};
+use kv_doctor::{Availability, Finding, StandbyReport, Verdict, diagnose, warnings};
 use serde::Serialize;
 
 use crate::cluster::health;
@@ -25,8 +23,7 @@ pub(crate) fn run(
     let Verdict { state: health, standby, .. } = Verdict::of(&observation);
     let findings = &diagnose(&observation);
     let nodes = observation.cluster.nodes.len();
-    let warnings = &mut warnings(&observation.details);
-    warnings.extend(overcommitted_quotas(&observation));
+    let warnings = &warnings(&observation);
     print(&Report { nodes, health, standby, findings, warnings }, format, out)?;
 
     match findings.len() {

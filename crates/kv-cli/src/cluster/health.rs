@@ -1,22 +1,16 @@
 //! Collects the [`Observation`] that `status` and `doctor` judge.
 
-use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use kv_client::kv_proto::{ClusterSettings, Range};
-use kv_client::{Client, ClusterStatus, Config, Deadline, Error};
-use kv_doctor::{Details, Endpoint, Metrics, Observation, Survey};
-use wire::timed::TimedReader;
-use wire::transport::Transport;
+use kv_client::kv_proto::{ClusterSettings, Member, Range};
+use kv_client::{Client, ClusterStatus, Config, Connection, Deadline, Error};
+use kv_doctor::{Details, Endpoint, Observation, Survey, Unexamined};
+
+use super::each_node;
 
 /// How long to wait for each response of a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The maximum size of a node's metrics, which is far above the usual size.
-const MAX_METRICS_BYTES: u64 = 4 << 20;
 
 /// Asks the nodes for everything that a verdict on the cluster's health needs.
 pub(super) fn observe(client: &mut Client) -> Result<Observation, Error> {
@@ -68,24 +62,22 @@ fn serves_reads(client: &mut Client) -> bool {
     }
 }
 
-/// Collects the status, the health and the metrics of all nodes.
+/// Collects the status, the health and the reports of all nodes.
 fn ask_nodes(client: &mut Client) -> Result<Observation, Error> {
     let cluster = client.cluster_status()?;
     let config = &client.config();
+    let survey = survey(client, &cluster);
 
-    let (survey, details) = thread::scope(|scope| {
-        let threads: Vec<_> = running(&cluster)
-            .map(|(id, address)| scope.spawn(move || details_of(id, address, config)))
-            .collect();
-        let survey = survey(client, &cluster);
-        let details = threads.into_iter().filter_map(|thread| thread.join().ok()).collect();
-        (survey, details)
-    });
+    let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
+    let up: Vec<_> =
+        up.filter_map(|row| Some((row.member.id, address_of(&row.member, &survey)?))).collect();
+    let details =
+        each_node::in_parallel(&up, |&(id, address)| details_of(id, address, config, NODE_TIMEOUT));
 
-    // A node that is down cannot report its role, so another one must name the learners.
-    let is_any_down = cluster.nodes.iter().any(|row| row.status.is_err());
-    let learners = if is_any_down {
-        running(&cluster).find_map(|(_, address)| learners_known_to(address, config))
+    // Without its report, the role of a node is unknown, so another one must name the learners.
+    let examined = details.iter().filter_map(Details::examined).count();
+    let learners = if examined < cluster.nodes.len() {
+        up.iter().find_map(|(_, address)| learners_known_to(address, config))
     } else {
         None
     };
@@ -95,12 +87,27 @@ fn ask_nodes(client: &mut Client) -> Result<Observation, Error> {
     Ok(observation)
 }
 
-/// Returns a node's metrics and clock offset. If the request fails, they are simply not checked:
-/// the node's status already says whether it is up.
-pub(super) fn details_of(id: u64, address: &str, config: &Config) -> Details {
-    let metrics = fetch_metrics(address, config, &Deadline::after(NODE_TIMEOUT)).ok();
-    let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
-    Details { id, metrics, clock, ..Details::default() }
+/// Prefers an address at which the member has responded. Behind a tunnel or a mapped port, that is
+/// not the one that it advertises.
+fn address_of<'a>(member: &'a Member, survey: &'a Survey) -> Option<&'a str> {
+    let advertised = member.client_address.as_deref();
+    let own = survey.endpoints.iter().filter(|it| it.cluster_id == survey.cluster_id);
+    let reached = own.filter(|it| it.status.member.id == member.id).map(|it| it.address.as_str());
+
+    // Any other address may be that of a load balancer.
+    reached.max_by_key(|address| Some(*address) == advertised).or(advertised)
+}
+
+/// Requests the report of node `id`, and waits for it until `timeout`. The login has the timeout of
+/// `config`, because the check of a password is slow on purpose.
+pub(super) fn details_of(id: u64, address: &str, config: &Config, timeout: Duration) -> Details {
+    let connection = Connection::open_with(address, config, &Deadline::after(config.timeout));
+    let details = connection.and_then(|mut connection| {
+        let version = connection.welcome().version;
+        let deadline = Deadline::after(timeout);
+        Details::request(id, version, |call| connection.call(call, &deadline).map(|it| it.reply))
+    });
+    details.unwrap_or_else(|why| Details::new(id, Err(Unexamined::Failed(why.to_string()))))
 }
 
 fn learners_known_to(address: &str, config: &Config) -> Option<Vec<u64>> {
@@ -171,34 +178,6 @@ fn ask_endpoint(address: &str, config: &Config) -> Result<Option<Endpoint>, Erro
         })
     });
     if is_foreign { Ok(endpoint.ok()) } else { endpoint.map(Some) }
-}
-
-/// Fetches the metrics of the node at this client address.
-pub(super) fn fetch_metrics(
-    address: &str,
-    config: &Config,
-    deadline: &Deadline,
-) -> io::Result<Metrics> {
-    let left = || deadline.remaining().ok_or(io::ErrorKind::TimedOut);
-    // A member may advertise an address that this machine has no route to.
-    let connect = |to| TcpStream::connect_timeout(&to, deadline.remaining()?).ok();
-    let socket = address.to_socket_addrs()?.find_map(connect);
-    let socket = Arc::new(socket.ok_or(io::ErrorKind::NotConnected)?);
-
-    let connection: Arc<dyn Transport> = match &config.tls {
-        Some(tls) => tls.connect(socket, address, left()?)?,
-        None => socket,
-    };
-
-    let mut stream = &*connection;
-    let reader = TimedReader::new(stream, left()?);
-    stream.socket().set_write_timeout(Some(left()?))?;
-
-    // With this version of HTTP, the response is not chunked and ends with the connection.
-    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
-    let mut response = String::new();
-    reader.take(MAX_METRICS_BYTES).read_to_string(&mut response)?;
-    Ok(Metrics::parse(&response))
 }
 
 /// Returns the settings that are in force on node `id`.

@@ -6,6 +6,7 @@ use addresses::Address;
 use kv_client::kv_proto::{Member, MemberCommand, NewMember, Role};
 use kv_client::{Client, NodeRow};
 use kv_doctor::{Details, Observation};
+use kv_report::PortKind;
 use serde::Serialize;
 use serde_json::json;
 
@@ -79,9 +80,10 @@ fn is_disconnected(client: &mut Client, id: u64) -> Result<bool, Failure> {
     let address = client.endpoints().current();
     let witness = client.status(address)?.reply.node.member.id;
 
-    let metrics = health::details_of(witness, address, &client.config()).metrics;
-    let gauge = format!("kv_peer_connected{{peer=\"{id}\"}}");
-    Ok(witness != id && metrics.is_some_and(|it| it.integer(&gauge) != Some(1)))
+    // A witness without a report, such as one of 0.5.0, proves nothing.
+    let config = client.config();
+    let report = health::details_of(witness, address, &config, config.timeout).report;
+    Ok(witness != id && report.is_ok_and(|it| it.peer(id).is_none_or(|peer| !peer.is_connected)))
 }
 
 #[derive(Serialize)]
@@ -179,9 +181,7 @@ fn has_closed_joins<'a>(
 }
 
 fn has_open_raft_port(node: &Details) -> bool {
-    let metric =
-        node.metrics.as_ref().and_then(|it| it.number("kv_port_unprotected{port=\"raft\"}"));
-    metric > Some(0.0)
+    node.examined().and_then(|it| it.port(PortKind::Raft)).is_some_and(|it| it.is_unprotected)
 }
 
 /// Records a member that has yet to start, as `etcdctl member add` does.

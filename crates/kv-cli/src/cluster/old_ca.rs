@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_client::Client;
 use kv_client::kv_proto::Member;
-use kv_client::{Client, Deadline};
-use kv_doctor::Metrics;
 
 use super::{each_node, health};
 use crate::escape;
@@ -32,22 +31,22 @@ impl Obstacles {
 
         let members = each_node::members(client)?;
         let config = client.config();
-        let reports = each_node::in_parallel(&members, |Member { client_address, .. }| {
-            let deadline = Deadline::after(config.timeout);
-            let metrics = health::fetch_metrics(client_address.as_ref()?, &config, &deadline).ok();
+        let reports = each_node::in_parallel(&members, |Member { id, client_address, .. }| {
+            let details =
+                health::details_of(*id, client_address.as_ref()?, &config, config.timeout);
             // A node that lags, or runs 0.5.0, names no certificate although it may know some.
-            metrics.filter(|it| it.number("kv_ca_rotating").is_some())
+            details.report.ok()?.old_certificates
         });
 
         let mut found = Self::default();
-        for (member, metrics) in members.iter().zip(reports) {
-            let Some(metrics) = metrics else {
+        for (member, old) in members.iter().zip(reports) {
+            let Some(old) = old else {
                 found.unknown.push(member.id);
                 continue;
             };
 
-            found.unreplaced.extend(serials(&metrics, "unreplaced").filter_map(user_of));
-            for user in serials(&metrics, "connected").filter_map(user_of) {
+            found.unreplaced.extend(old.unreplaced.into_iter().filter_map(user_of));
+            for user in old.connected.into_iter().filter_map(user_of) {
                 found.connected.entry(user).or_default().insert(member.id);
             }
         }
@@ -65,12 +64,4 @@ impl Obstacles {
             self.unknown.iter().map(|id| format!("node {id} does not report its clients"));
         unreplaced.chain(connected).chain(unknown).collect()
     }
-}
-
-fn serials<'a>(metrics: &'a Metrics, state: &'a str) -> impl Iterator<Item = u64> + 'a {
-    metrics.samples().iter().filter_map(move |(name, _)| {
-        let labels = name.strip_prefix("kv_old_ca_certificate{serial=\"")?.strip_suffix("\"}")?;
-        let (serial, found) = labels.split_once("\",state=\"")?;
-        u64::from_str_radix(serial, 16).ok().filter(|_| found == state)
-    })
 }

@@ -73,6 +73,7 @@ struct Server {
     identities: Mutex<Vec<WriteId>>,
     connections: Mutex<Vec<TcpStream>>,
     ended_watches: AtomicUsize,
+    withholds_report: AtomicBool,
     is_stopped: AtomicBool,
 }
 
@@ -110,6 +111,7 @@ impl Fake {
             identities: Mutex::default(),
             connections: Mutex::default(),
             ended_watches: AtomicUsize::new(0),
+            withholds_report: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
 
@@ -235,6 +237,13 @@ impl Fake {
         self
     }
 
+    /// Lets the server leave a request for its own report without a response.
+    #[must_use]
+    pub fn withholding_its_report(self) -> Self {
+        self.shared.withholds_report.store(true, Ordering::SeqCst);
+        self
+    }
+
     /// Closes every connection, as a restart would, and continues to accept new ones.
     pub fn hang_up(&self) {
         for stream in self.shared.connections.lock().expect("no panic").drain(..) {
@@ -328,6 +337,26 @@ impl Server {
         hello.write(out).is_ok() && matches!(hello, ServerHello::Welcome(_))
     }
 
+    /// Appends the report of a healthy node without limits to `out`, unless it is withheld.
+    fn report(&self, id: u64, out: &mut Vec<u8>) -> bool {
+        if self.withholds_report.load(Ordering::SeqCst) {
+            return true;
+        }
+
+        let now = std::time::UNIX_EPOCH.elapsed().expect("it is after 1970");
+        let unix_millis = now.as_millis().try_into().expect("it fits");
+        let node_id = self.node_id;
+        let max = u64::MAX;
+        let text = format!(
+            r#"{{"node_id": {node_id}, "unix_millis": {unix_millis}, "leases": {{"max": {max}}},
+                "store": {{"memory_limit_bytes": {max}}},
+                "clients": {{"max_connections": {max}, "max_watches": {max}}}}}"#
+        );
+
+        let reply = RpcReply::Admin(kv_proto::AdminReply::Report { unix_millis, text }.into());
+        RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok()
+    }
+
     /// Appends the response to one request to `out`. Returns whether the connection stays open.
     fn respond(&self, body: &[u8], running: &mut Vec<RunningWatch>, out: &mut Vec<u8>) -> bool {
         let request = RpcRequest::decode(body).expect("the client sends requests");
@@ -367,6 +396,9 @@ impl Server {
                 let settings = kv_proto::AdminReply::Settings { in_force: set.clone(), set };
                 let reply = RpcReply::Admin(settings.into());
                 return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
+            }
+            Rpc::Admin(kv_proto::AdminCall::Report(kv_proto::admin::ReportTopic::Node)) => {
+                return self.report(id, out);
             }
             Rpc::Watch(watch) => match self.feed.get() {
                 None => return self.watch(id, &watch, out),

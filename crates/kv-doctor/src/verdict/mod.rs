@@ -17,17 +17,19 @@
 //!
 //! - is down, is waiting, has no leader, or cannot connect to another node;
 //! - has no complete state, has diverged, or lags;
-//! - has a full or slow disk, is at its connection limit, or holds back the feature level.
+//! - has a full or slow disk, is at its connection limit, or holds back the feature level;
+//! - has sent no report, so that it may have any of these problems unnoticed.
 
 use std::net::SocketAddr;
 
 use kv_client::NodeRow;
 use kv_client::kv_proto::admin::Alarm;
 use kv_client::kv_proto::{DiskState, NodeStatus};
-use kv_report::{Limit, Resource};
+use kv_report::{Limit, Report, Resource};
 
+use crate::details::{Unexamined, reports};
 use crate::finding::{Availability, Finding};
-use crate::limits::{LimitRow, table_of};
+use crate::limits::LimitRow;
 use crate::observation::{Leader, Observation};
 use crate::standby::StandbyReport;
 use crate::survey::WAITING_REMEDY;
@@ -68,7 +70,7 @@ impl Verdict {
         findings.extend(seen.survey.findings(&seen.cluster));
         match &standby {
             Some(standby) => findings.extend(standby.findings()),
-            None => findings.extend(seen.survey.import()),
+            None => findings.extend(import(seen)),
         }
         findings.extend(full_disks(seen, leader));
         if leader.is_some() && seen.has_stalled() {
@@ -88,6 +90,9 @@ impl Verdict {
                 Err(reason) => findings.push(unresponsive_node(row, reason)),
             }
         }
+
+        // These come last, because a known problem is the better summary of a degraded cluster.
+        findings.extend(seen.up().filter_map(|node| unexamined_node(node.member.id, seen)));
 
         findings.sort_by_key(|it| std::cmp::Reverse(it.effect));
         let state = findings.first().map_or(Availability::Available, |worst| worst.effect);
@@ -174,10 +179,12 @@ fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, String)
     };
 
     // The leader raises and clears the alarm, by its own values.
-    if let Some(node) = leader.and_then(|it| seen.details_of(it.id)) {
-        let table = table_of(node);
+    if let Some(Leader { id, .. }) = leader
+        && let Some(report) = seen.report_of(id)
+    {
+        let table = report.limits();
         if let Some(limit) = table.iter().find(|it| holds_alarm(it)) {
-            let LimitRow { text, remedy, .. } = LimitRow::new(limit, node, seen);
+            let LimitRow { text, remedy, .. } = LimitRow::new(limit, id, report, seen);
             return (format!(": {text}"), format!("{remedy}; if the alarm stays, {DISARM}"));
         }
 
@@ -210,13 +217,37 @@ fn unresponsive_node(row: &NodeRow, reason: &str) -> Finding {
     Finding::new(id, format!("unreachable: {reason}"), remedy)
 }
 
+/// Reports a node that has responded, but has sent no report.
+fn unexamined_node(id: u64, seen: &Observation) -> Option<Finding> {
+    const RETRY: &str = "try again, and check that its client address leads to it from here";
+
+    let (reason, remedy) = match seen.details_of(id).map(|it| &it.report) {
+        Some(Ok(_)) => return None,
+        Some(Err(Unexamined::EarlierRelease)) => {
+            ("it runs an earlier release", "upgrade it, or examine it with the kv-cli of 0.5.0")
+        }
+        Some(Err(Unexamined::Failed(why))) => (why.as_str(), RETRY),
+        None => ("its client address is unknown", RETRY),
+    };
+    Some(Finding::new(Some(id), format!("not examined: {reason}"), remedy))
+}
+
+/// A standby imports while it copies its source, and only a report tells the two apart.
+fn import(seen: &Observation) -> Option<Finding> {
+    let mut finding = seen.survey.import()?;
+    if reports(&seen.details).next().is_none() {
+        finding.remedy.insert_str(0, "unless this is a standby that copies its source, ");
+    }
+    Some(finding)
+}
+
 /// Reports a node whose database differs from others, unless the node belongs to the majority.
 fn divergence(row: &NodeRow, seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
     let is_outvoted = |id: &u64| {
         let row = seen.cluster.nodes.iter().find(|row| row.member.id == *id);
-        // Only root can compare digests, so the metric is the evidence for other users.
+        // Only root can compare digests, so the report is the evidence for other users.
         row.and_then(|row| row.difference.as_ref()).is_some_and(|it| it.is_outvoted)
-            || seen.metric(*id, "kv_state_corrupt") > Some(0.0)
+            || seen.report_of(*id).is_some_and(|it| it.store.is_corrupt)
     };
 
     let id = row.member.id;
@@ -277,7 +308,7 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
         );
     }
 
-    let table = seen.details_of(id).map_or_default(table_of);
+    let table = seen.report_of(id).map_or_default(Report::limits);
     let connections = table.iter().find(|it| it.resource == Resource::Connections);
     if let Some((open, max)) = connections.and_then(Limit::used_and_max)
         && open >= max
@@ -320,9 +351,9 @@ fn examine_links(
         )
     }));
 
-    let connected = |peer| seen.metric(id, &format!("kv_peer_connected{{peer=\"{peer}\"}}"));
+    let connected = |peer| Some(seen.report_of(id)?.peer(peer)?.is_connected);
     // A peer that is down has its own finding.
-    let lost = seen.up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));
+    let lost = seen.up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(false));
     let lost: Vec<_> = lost.map(|peer| format!("node {peer}")).collect();
     if !lost.is_empty() {
         let problem = format!("it cannot connect to {}", lost.join(" and "));

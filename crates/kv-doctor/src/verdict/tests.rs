@@ -1,9 +1,10 @@
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::admin::Health;
 use kv_client::kv_proto::{Difference, Member, Role};
+use kv_report::PeerReport;
 
 use super::*;
-use crate::{Details, Endpoint, Metrics, Survey, diagnose};
+use crate::{Details, Endpoint, Survey, diagnose};
 
 /// A cluster in which node 1 leads, until a test changes that.
 struct Cluster {
@@ -53,7 +54,7 @@ impl Cluster {
         Self {
             nodes,
             size,
-            details: Vec::new(),
+            details: (1..=size).map(|id| Details::with(id, |_| {})).collect(),
             difference: None,
             cut_off: Vec::new(),
             serves_reads: false,
@@ -68,9 +69,8 @@ impl Cluster {
         self.nodes[id - 1].health.as_mut().expect("it has reported its health")
     }
 
-    fn metrics(&mut self, id: u64, text: &str) {
-        let metrics = Some(Metrics::new(text, None));
-        self.details.push(Details { id, metrics, ..Details::default() });
+    fn report(&mut self, id: usize) -> &mut Report {
+        self.details[id - 1].report.as_mut().expect("it has sent its report")
     }
 
     fn follow(&mut self, id: usize, leader: Option<u64>, term: u64) {
@@ -92,7 +92,10 @@ impl Cluster {
         let cluster = ClusterStatus { cluster_id: 7, nodes: (1..=self.size).map(row).collect() };
         let survey = Survey { cluster_id: 7, endpoints: self.nodes, ..Survey::default() };
 
-        let mut seen = Observation::new(cluster, survey, self.details);
+        let mut details = self.details;
+        details.retain(|node| survey.endpoints.iter().any(|it| it.status.member.id == node.id));
+
+        let mut seen = Observation::new(cluster, survey, details);
         seen.cut_off = self.cut_off;
         seen.has_read = seen.needs_read() && self.serves_reads;
         seen
@@ -139,17 +142,31 @@ fn trouble_on_a_minority_only_degrades() {
     degraded("it has no leader, unlike the others; wait for", |it| it.follow(3, None, 2));
     degraded("has not caught up", |it| it.health(3).has_complete_state = false);
     degraded("lagging by 19991", |it| it.status(1).commit_index = 20_000);
-    degraded("cannot connect to node 2", |it| it.metrics(3, "kv_peer_connected{peer=\"2\"} 0"));
+    degraded("cannot connect to node 2", |it| {
+        it.report(3).peers = vec![PeerReport { id: 2, is_connected: false, ..Default::default() }];
+    });
     degraded("the demo has cut it off", |it| it.cut_off = vec![3]);
     degraded("refuses new clients", |it| {
-        it.metrics(3, &usage("connections", 8, 8));
+        it.report(3).clients.accepted_connections = 8;
+        it.report(3).clients.max_connections = 8;
     });
 }
 
-/// Returns the metrics for one row of a node's table of limits.
-fn usage(resource: &str, used: u64, max: u64) -> String {
-    let labels = format!("{{resource=\"{resource}\"}}");
-    format!("kv_limit_used{labels} {used}\nkv_limit_max{labels} {max}")
+#[test]
+fn a_node_without_a_report_never_passes_for_healthy() {
+    let degraded = |text, change: fn(&mut Cluster)| expect(Availability::Degraded, text, change);
+    degraded("not examined: it runs an earlier release; upgrade it", |it| {
+        it.details[2].report = Err(Unexamined::EarlierRelease);
+    });
+    degraded("not examined: timed out", |it| {
+        it.details[2].report = Err(Unexamined::Failed("timed out".into()));
+    });
+    degraded("not examined: its client address", |it| it.details.truncate(2));
+
+    expect(Availability::RejectsWrites, "unless this is a standby", |it| {
+        it.details.clear();
+        it.health(1).is_importing = true;
+    });
 }
 
 #[test]
@@ -164,11 +181,11 @@ fn a_leader_without_a_quorum_is_no_leader() {
     unavailable("wait for the election", |it| it.cut_off = vec![1]);
     unavailable("no leader with a quorum", |it| {
         it.nodes.truncate(2);
-        it.metrics(2, "kv_peer_awaited{peer=\"3\"} 1");
+        it.report(2).raft.awaited_members = vec![3];
     });
     unavailable("a quorum needs 2 voters", |it| {
         it.nodes.truncate(2);
-        it.metrics(2, "kv_raft_is_learner 1");
+        it.report(2).raft.is_learner = true;
     });
 }
 
@@ -231,7 +248,7 @@ fn imports_and_full_disks_reject_writes() {
     rejects("out of disk space", |it| {
         *it = Cluster::healthy(5);
         (2..=3).for_each(|id| it.status(id).disk = DiskState::Full);
-        (4..=5).for_each(|id| it.metrics(id, "kv_raft_is_learner 1"));
+        (4..=5).for_each(|id| it.report(id).raft.is_learner = true);
     });
 }
 
@@ -284,8 +301,9 @@ fn leases_that_fill_the_memory_are_named() {
     for (leases, text) in [(20, "max-leases"), (2, "delete keys and compact")] {
         expect(Availability::RejectsWrites, text, |it| {
             it.health(1).alarms = vec![Alarm::NoSpace];
-            let memory = usage("memory", 2048, 1024);
-            it.metrics(1, &format!("{memory}\nkv_leases {leases}"));
+            it.report(1).store.memory_bytes = 2048;
+            it.report(1).store.memory_limit_bytes = 1024;
+            it.report(1).leases.live = leases;
         });
     }
 }
@@ -295,8 +313,11 @@ fn an_alarm_is_explained_by_its_cause() {
     let no_space = |text, quota_bytes: u64, memory_bytes: u64| {
         expect(Availability::RejectsWrites, text, |it| {
             it.health(1).alarms = vec![Alarm::NoSpace];
-            let quota = usage("quota", 100 << 10, quota_bytes);
-            it.metrics(1, &format!("{quota}\n{}", usage("memory", memory_bytes, 1024)));
+            let store = &mut it.report(1).store;
+            store.in_use_bytes = 100 << 10;
+            store.quota_bytes = Some(quota_bytes);
+            store.memory_bytes = memory_bytes;
+            store.memory_limit_bytes = 1024;
         });
     };
 
@@ -317,6 +338,6 @@ fn a_divergence_is_found_without_roots_digests_and_stops_writes_on_the_leader() 
     expect(Availability::Degraded, "compare them", |it| {
         it.difference = Some((3, difference(false)));
     });
-    expect(Availability::Degraded, "--rejoin", |it| it.metrics(3, "kv_state_corrupt 1"));
-    expect(Availability::RejectsWrites, "--rejoin", |it| it.metrics(1, "kv_state_corrupt 1"));
+    expect(Availability::Degraded, "--rejoin", |it| it.report(3).store.is_corrupt = true);
+    expect(Availability::RejectsWrites, "--rejoin", |it| it.report(1).store.is_corrupt = true);
 }

@@ -12,6 +12,7 @@ use kv_proto::{
     ClusterCommand, MemberCommand, MemberProfile, MemberRecord, NewMember, Rpc, RpcError,
     StatusReply, Wanted,
 };
+use kv_report::Report;
 
 use super::messages::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -25,7 +26,6 @@ use super::status::{
     TOO_FEW_STARTED, URL_EXISTS,
 };
 use crate::node::Node;
-use crate::report::Report;
 
 /// The interval at which a change in progress is polled.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);

@@ -11,13 +11,13 @@
 use std::time::Duration;
 
 use kv_proto::Caller;
+use kv_report::Report;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::grpc::CallLimits;
 use super::server::{Etcd, QUORUM_CHECK_INTERVAL, has_lost_quorum};
 use super::status::{Code, DEADLINE_EXCEEDED, NO_LEADER, Result, Status, TIMED_OUT};
 use crate::node::{Node, QueryError};
-use crate::report::Report;
 
 /// A stream that needs a leader looks for one once in an election timeout, but no more often than
 /// with the default timing of etcd.
@@ -111,9 +111,9 @@ mod tests {
 
     use kv_node::admission::Action;
     use kv_proto::{RpcError, RpcRequest};
+    use kv_report::PeerReport;
 
     use super::*;
-    use crate::report::PeerReport;
     use crate::{Responder, Settings, WatchCall};
 
     /// A node that never gets around to a report.

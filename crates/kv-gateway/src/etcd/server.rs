@@ -7,6 +7,7 @@ use std::time::Duration;
 use kv_node::buffers::Buffers;
 use kv_node::memory::ResponseMemory;
 use kv_proto::{Caller, Header};
+use kv_report::Report;
 use tokio::sync::Semaphore;
 
 use super::convert;
@@ -18,7 +19,6 @@ use super::status::Result;
 use crate::calls::{Calls, raise};
 use crate::drain::Drain;
 use crate::node::{Node, NodeQueries};
-use crate::report::Report;
 use crate::settings::Settings;
 
 /// The version of etcd whose API the node follows. Clients compare it with the version that they

@@ -3,26 +3,24 @@
 use kv_client::kv_proto::Setting;
 use units::size_text;
 
-use super::source::OPEN_FILES;
 use super::{Check, Concern, SourceView, StandbyView};
 
 pub(super) fn connections(source: &SourceView, standby: &StandbyView) -> Vec<Concern> {
     let mut concerns = Vec::new();
-    for (what, metric, limit, remedy) in [
+    for (what, counts, limit, remedy) in [
         (
             "connections",
-            OPEN_FILES,
-            standby.metric("kv_client_connections_limit").min(),
+            source.metrics().filter_map(|it| it.open_files).collect::<Vec<_>>(),
+            standby.node_reports().map(|it| it.clients.max_connections).min(),
             "raise the nodes' open file limit, or --max-connections",
         ),
         (
             "watches",
-            "etcd_debugging_mvcc_watcher_total",
+            source.metrics().filter_map(|it| it.watches).collect(),
             Some(standby.limit(Setting::MaxWatches)),
             "raise the limit with 'kv-cli config set max-watches'",
         ),
     ] {
-        let counts: Vec<_> = source.metric(metric).collect();
         let needed = share_of_a_node(&counts, standby.addresses().count());
 
         // The same margin as that of the table of limits.

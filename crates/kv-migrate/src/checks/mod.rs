@@ -16,6 +16,7 @@
 
 mod capacity;
 mod certificates;
+mod etcd_metrics;
 mod hashes;
 mod limits;
 mod logins;

@@ -5,7 +5,6 @@
 use etcd_messages::{RangeRequest, RangeResponse};
 use kv_client::kv_proto::Setting;
 
-use super::source::OLDEST_REVISION;
 use super::{Check, Concern, SourceView, StandbyView};
 use crate::Result;
 
@@ -20,7 +19,8 @@ pub(super) fn compare(source: &mut SourceView, standby: &StandbyView) -> Result<
     let Some(oldest) = source.oldest_revision() else { return Ok(Vec::new()) };
     let mut texts = Vec::new();
 
-    let kept = standby.metric(OLDEST_REVISION).max().unwrap_or_default();
+    let kept =
+        standby.node_reports().map(|it| it.store.compacted_revision).max().unwrap_or_default();
     let gap = format!("etcd's history begins at revision {oldest}, and the standby's at {kept}");
     let length_from = |start| standby.state.source_revision.get().saturating_sub(start);
     if kept > oldest && kept <= standby.state.history_from.get() {

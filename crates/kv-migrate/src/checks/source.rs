@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::standby::SourceCluster;
-use kv_doctor::Metrics;
 
+use super::etcd_metrics::EtcdMetrics;
 use super::{certificates, limits, web};
 use crate::etcd::Endpoint;
 use crate::members::{is_named, name_of, own_urls_of, urls_of};
@@ -33,7 +33,7 @@ pub(super) struct Member {
     /// A client for this member alone.
     pub(super) etcd: Etcd,
     /// Empty if the member serves none at its client URL.
-    pub(super) metrics: Metrics,
+    pub(super) metrics: EtcdMetrics,
 }
 
 impl SourceView {
@@ -99,27 +99,21 @@ impl SourceView {
 
     /// Returns the oldest revision that a member can read, if any member reports that.
     pub fn oldest_revision(&self) -> Option<u64> {
-        self.metric(OLDEST_REVISION).min().map(|revision| revision.max(1))
+        self.metrics().filter_map(|it| it.oldest_revision).min().map(|revision| revision.max(1))
     }
 
     /// Returns an upper bound on the connections of the busiest member.
     pub fn most_connections(&self) -> Option<u64> {
-        self.metric(OPEN_FILES).max()
+        self.metrics().filter_map(|it| it.open_files).max()
     }
 
     /// Returns the size at which the first member raises `NOSPACE`, or 0 if none has a quota.
     pub fn quota_bytes(&self) -> Option<u64> {
-        self.metric("etcd_server_quota_backend_bytes").min_by_key(|&bytes| (bytes == 0, bytes))
+        self.metrics().filter_map(|it| it.quota_bytes).min_by_key(|&bytes| (bytes == 0, bytes))
     }
 
-    /// Returns the value of a metric at each member that reports it.
-    pub(super) fn metric(&self, name: &str) -> impl Iterator<Item = u64> {
-        self.members.iter().filter_map(move |member| member.metrics.integer(name))
+    /// Returns the metrics of each member.
+    pub(super) fn metrics(&self) -> impl Iterator<Item = EtcdMetrics> {
+        self.members.iter().map(|member| member.metrics)
     }
 }
-
-/// Both kinds of servers have this metric. Before the first compaction, it is 1 or less.
-pub(super) const OLDEST_REVISION: &str = "etcd_debugging_mvcc_compact_revision";
-
-/// etcd does not count its connections, but has only a few dozen other descriptors.
-pub(super) const OPEN_FILES: &str = "process_open_fds";

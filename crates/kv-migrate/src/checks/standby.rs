@@ -5,7 +5,8 @@ use std::time::Duration;
 use kv_client::kv_proto::standby::{Exposure, Notes, Standby, StandbyNode};
 use kv_client::kv_proto::{ClusterSettings, Setting};
 use kv_client::{Client, Config, NodeRow};
-use kv_doctor::{Availability, Observation, Verdict};
+use kv_doctor::{Availability, Details, Finding, Observation, Verdict};
+use kv_report::Report;
 
 use super::certificates::{presented_names, probe_tls};
 use super::{Check, Concern};
@@ -14,7 +15,7 @@ use crate::{Access, Result, writer};
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Asks every node for its status, its metrics and its settings, as `doctor` does.
+/// Asks every node for its status, its report and its settings, as `doctor` does.
 pub type Observe = fn(&mut Client) -> Result<Observation, kv_client::Error>;
 
 #[derive(Debug)]
@@ -74,20 +75,26 @@ impl StandbyView {
             .fold(self.settings.limit(setting), u64::min)
     }
 
-    /// Returns the value of a metric at each node that reports it.
-    pub(super) fn metric(&self, name: &str) -> impl Iterator<Item = u64> {
-        let details = self.observation.details.iter();
-        details.filter_map(move |node| node.metrics.as_ref()?.integer(name))
+    /// Returns the reports that the nodes have sent.
+    pub(super) fn node_reports(&self) -> impl Iterator<Item = &Report> {
+        self.observation.details.iter().filter_map(Details::examined)
     }
 
     /// Returns what `kv-cli status` holds against the nodes. A degraded cluster still serves.
     pub(super) fn health(&self) -> Vec<Concern> {
         let verdict = Verdict::of(&self.observation);
+
+        // A node of 0.5.0 sends no report, so it could hide what would fail this check.
+        let is_too_old = |finding: &Finding| {
+            let mut details = self.observation.details.iter();
+            details.any(|node| finding.node == Some(node.id) && node.is_of_earlier_release())
+        };
+
         let mut concerns = Vec::new();
         for finding in verdict.findings_apart_from_mirror() {
             let place = finding.place();
             let text = format!("the standby's {place}: {}; {}", finding.problem, finding.remedy);
-            concerns.push(if finding.effect > Availability::Degraded {
+            concerns.push(if finding.effect > Availability::Degraded || is_too_old(finding) {
                 Check::Health.failure(text)
             } else {
                 Check::Health.warning(text)

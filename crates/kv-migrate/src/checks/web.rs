@@ -3,10 +3,10 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use kv_doctor::Metrics;
 use wire::timed::TimedReader;
 
 use super::certificates::probe_tls;
+use super::etcd_metrics::EtcdMetrics;
 use super::{Check, Concern};
 use crate::etcd::Endpoint;
 use crate::{Access, Etcd, http2};
@@ -17,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 
 /// Returns the metrics of the only endpoint of `member`, or none.
-pub(super) fn metrics(member: &Etcd) -> Metrics {
+pub(super) fn metrics(member: &Etcd) -> EtcdMetrics {
     let response = get(&member.endpoints()[0], member.access(), "/metrics");
-    Metrics::parse(&response.unwrap_or_default())
+    EtcdMetrics::parse(&response.unwrap_or_default())
 }
 
 /// API v2 has its own keys, which neither a watch nor a snapshot of API v3 includes.

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use kv_proto::log_feed::{ArchiveProblem, Archived, EntryContent, LogCall, LogEntry, LogReply};
 use kv_proto::{Header, RpcError, RpcReply, StateDigest};
+use kv_report::BackupHealth;
 use raft_core::{Entries, Index, Payload, Time};
 
-use crate::replica::{BackupHealth, Deadline, RequestId};
+use crate::replica::{Deadline, RequestId};
 use crate::snapshots::write_members;
 use crate::state_machine::StateMachine;
 

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use kv_proto::{Difference, RpcError};
+use kv_proto::admin::ReportTopic;
+use kv_proto::{AdminCall, Difference, RpcError};
 use raft_core::Time;
 
 use super::{Call, Query};
@@ -53,7 +54,9 @@ impl Divergence {
                 | Query::Digests(_)
                 | Query::Backup(_)
                 | Query::Inspect(..)
-                | Query::Health(_),
+                | Query::Health(_)
+                // Only this tells a user without the role root that the state is corrupt.
+                | Query::Admin(AdminCall::Report(ReportTopic::Node)),
             ) => Ok(()),
             // A client must be able to log in for the queries above.
             Call::Read(query) if query.is_login() => Ok(()),

@@ -58,7 +58,7 @@ pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
-pub use request::{BackupHealth, Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
+pub use request::{Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
 pub use responses::read_error;
 use screening::Screening;
 use ticks::Ticks;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use kv_proto::admin::{Health, ReportTopic};
 use kv_proto::audit::{AuditFilter, AuditQuery};
 use kv_proto::auth::AuthCall;
-use kv_proto::log_feed::{ArchiveProblem, LogCall};
+use kv_proto::log_feed::LogCall;
 use kv_proto::{
     AdminCall, BackupRequest, Consistency, Difference, LeaseId, LeaseQuery, MemberRecords,
     Principal, Source, StatusReply,
 };
+use kv_report::{BackupHealth, OperationCounts};
 use kv_store::Store;
 use raft_core::Index;
 use raft_node::Histogram;
@@ -116,7 +117,7 @@ impl Query {
                 | Self::Admin(
                     AdminCall::Membership
                         | AdminCall::SyncTime { .. }
-                        | AdminCall::Report(ReportTopic::Metrics)
+                        | AdminCall::Report(ReportTopic::Metrics | ReportTopic::Node)
                 )
         )
     }
@@ -171,19 +172,6 @@ impl Query {
 #[derive(Clone)]
 pub struct Inspector(pub(crate) Arc<dyn Fn(Inspection<'_>) + Send + Sync>);
 
-/// What a node knows about the continuous backup of its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BackupHealth {
-    /// The age of the newest restorable state. `None` if no archiver has reported one to this node.
-    pub age: Option<std::time::Duration>,
-    /// That age exceeds `backup-max-age`, or the node has waited for a report for that long.
-    pub is_stale: bool,
-    /// The problem in the last report of an archiver.
-    pub problem: Option<ArchiveProblem>,
-    /// The time since that report. A running archiver reports every second.
-    pub report_age: Option<std::time::Duration>,
-}
-
 /// The state of a node between two entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Inspection<'a> {
@@ -193,7 +181,7 @@ pub struct Inspection<'a> {
     pub is_complete: bool,
     /// The durations of the commits of the state file.
     pub commits: &'a Histogram,
-    pub operations: crate::operation_counts::OperationCounts,
+    pub operations: OperationCounts,
     /// How far back the history reaches, at least.
     pub history: std::time::Duration,
     /// The memory limit of this node, if it must announce that to the cluster.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{Receiver, SendError, Sender, bounded};
 use kv_proto::{ClusterSettings, Header, Principal, RpcError, Source, Watch, WatchEnd};
+use kv_report::WatchReport;
 use kv_report::activity::ActivityReport;
 use kv_store::{ChangeSearch, Changes, Feed, FeedError, Store};
 
@@ -48,21 +49,6 @@ pub struct WatchUpdate {
 
 /// Takes the replies for one client. Must not block.
 pub type Outlet = Box<dyn Fn(WatchUpdate) + Send>;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WatchReport {
-    pub watches: u64,
-    /// The connections and streams that carry them.
-    pub streams: u64,
-    /// The watches that wait until their client fetches earlier events.
-    pub stalled: u64,
-    pub events: u64,
-    pub encodings: u64,
-    /// The changes that were read and compared with the watches.
-    pub scanned_changes: u64,
-    /// The previous pairs that were loaded, from memory or from the state file.
-    pub previous_pairs: u64,
-}
 
 /// A handle that sends messages to the hub.
 #[derive(Clone, Debug)]

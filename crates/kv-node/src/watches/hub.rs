@@ -41,6 +41,7 @@ use kv_proto::{
     ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Source,
     Watch, WatchEnd,
 };
+use kv_report::WatchReport;
 use kv_report::activity::ActivityReport;
 use kv_store::{
     Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Lookup, Need, Pins,
@@ -49,9 +50,7 @@ use kv_store::{
 
 use super::event_cache::{EventCache, Found};
 use super::excerpt::Excerpt;
-use super::handle::{
-    ClientId, Message, Outlet, Signal, WatchCall, WatchReport, WatchUpdate, Watches,
-};
+use super::handle::{ClientId, Message, Outlet, Signal, WatchCall, WatchUpdate, Watches};
 use super::history::{HistoryJobs, Job};
 use super::kept_history::KeptHistory;
 use super::key_index::{Keys, WatchId, keys};

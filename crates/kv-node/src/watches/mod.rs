@@ -45,7 +45,7 @@ mod shared_event;
 mod window;
 
 pub use excerpt::Excerpt;
-pub use handle::{ClientId, Outlet, WatchCall, WatchReport, WatchUpdate, Watches};
+pub use handle::{ClientId, Outlet, WatchCall, WatchUpdate, Watches};
 pub use history::HistoryReader;
 pub use route::{Search, Searcher};
 pub use runner::{WatchOptions, WatchRunner};

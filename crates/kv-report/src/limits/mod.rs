@@ -1,15 +1,17 @@
 //! What can run out or expire in a Quorate cluster.
 //!
-//! A node has one table of [`Limit`]s, which `kv-gateway` builds and exports as the `kv_limit_*`
-//! metrics. `doctor`, the console and the packaged alerts read those metrics. They have no
-//! thresholds or remedies of their own: [`Limit::is_near`] and [`Resource::remedy`] are for all.
+//! A node has one [table](crate::Report::limits) of [`Limit`]s, which `/metrics`, `doctor` and the
+//! console show. Neither they nor the packaged alerts have thresholds or remedies of their own:
+//! [`Limit::is_near`] and [`Resource::remedy`] are for all.
 //!
 //! The table omits the limits of a single request, and the budgets that only apply backpressure.
 //! A healthy node reaches those in any burst, and recovers by itself.
 
 mod resource;
 
-pub use resource::Resource;
+use serde::{Deserialize, Serialize};
+
+pub use self::resource::Resource;
 
 /// A limit is near when less than this fraction of it remains.
 const USAGE_DIVISOR: u64 = 10;
@@ -24,7 +26,7 @@ const MIN_DISK_NOTICE_BYTES: u64 = 32 << 20;
 const MAX_DISK_NOTICE_BYTES: u64 = 2 << 30;
 
 /// A row of the table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Limit {
     pub resource: Resource,
@@ -37,7 +39,7 @@ pub struct Limit {
     notice: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Measure {
     /// In bytes for memory, the quota and the disk, and otherwise a count.
     Usage {
@@ -83,12 +85,6 @@ impl Limit {
     #[must_use]
     pub fn with_lifetime(self, seconds: u64) -> Self {
         Self { notice: self.notice.min(seconds / LIFETIME_DIVISOR), ..self }
-    }
-
-    /// Adopts the verdict of the node that has exported this row. Only it knows the notice.
-    #[must_use]
-    pub fn with_verdict(self, is_near: bool) -> Self {
-        Self { notice: if is_near { u64::MAX } else { 0 }, ..self }
     }
 
     #[must_use]

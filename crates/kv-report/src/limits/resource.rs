@@ -1,11 +1,12 @@
 //! [`Resource`]: the kinds of rows, each with its name, its notice period and its remedy.
 
 use kv_proto::certificates::{RENEWAL_WARNING_SECONDS, ROTATION_WARNING_SECONDS};
+use serde::{Deserialize, Serialize};
 
 const DAY_SECONDS: u64 = 86_400;
 
 /// Something that can run out or expire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Resource {
     /// The memory for keys, leases and history.
     Memory,
@@ -33,24 +34,6 @@ pub enum Resource {
 }
 
 impl Resource {
-    const ALL: [Self; 15] = [
-        Self::Memory,
-        Self::Quota,
-        Self::PrefixSize,
-        Self::PrefixKeys,
-        Self::PrefixChildren,
-        Self::Disk,
-        Self::Descriptors,
-        Self::Connections,
-        Self::Watches,
-        Self::Leases,
-        Self::Certificate,
-        Self::Ca,
-        Self::RevocationList,
-        Self::ClusterCa,
-        Self::UserCertificate,
-    ];
-
     /// Returns the value of the metrics' label `resource`.
     pub fn name(self) -> &'static str {
         match self {
@@ -70,10 +53,6 @@ impl Resource {
             Self::ClusterCa => "cluster_ca",
             Self::UserCertificate => "user_certificate",
         }
-    }
-
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.name() == name)
     }
 
     /// Returns true if all nodes report the same row, apart from their lag.

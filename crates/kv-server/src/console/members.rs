@@ -93,7 +93,7 @@ impl Peer for OtherMember {
         // This node may be behind, so the member decides who may see its keys and users.
         let call = match call {
             Rpc::Admin(AdminCall::Report(topic))
-                if !matches!(topic, ReportTopic::Metrics | ReportTopic::Trends) =>
+                if !matches!(topic, ReportTopic::Node | ReportTopic::Trends) =>
             {
                 // The time is 0, for unknown, until the leader accepts the request.
                 Origin::new(self.caller.principal(), self.caller.source(), 0).encode(&mut origin);

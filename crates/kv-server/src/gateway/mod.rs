@@ -2,10 +2,6 @@
 //!
 //! The gateway has no other access to the node, and every operation here passes [`admit`].
 
-mod recent;
-mod report;
-mod report_thread;
-mod sampler;
 mod snapshot;
 
 use std::sync::Arc;
@@ -14,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
 use kv_gateway::{
-    Audited, Awaited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot,
-    Pin, Report, Responder, WatchCall,
+    Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin,
+    Responder, WatchCall,
 };
 use kv_native::submit;
 use kv_node::admission::{Action, inspect};
@@ -32,17 +28,15 @@ use kv_node::watches::{ClientId, Outlet};
 use kv_proto::{
     Bytes, Caller, Consistency, LeaseId, Limits, Principal, Rpc, RpcError, RpcRequest, Setting,
 };
+use kv_report::{Awaited, Report};
 use kv_store::{Need, Pins};
 use log::debug;
 
-pub(crate) use self::recent::Recent;
-pub(crate) use self::report::Reporter;
-pub(crate) use self::report_thread::ReportThread;
-pub(crate) use self::sampler::Sampler;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;
 use crate::readiness::Readiness;
+use crate::report::{self, Reporter};
 use crate::system::unix_millis;
 
 /// The maximum size of a request besides its write: ID, timeout and write ID.
@@ -175,7 +169,7 @@ impl Node for GatewayEntrance {
         inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
             let vote = readiness.awaits_vote(&node).then_some(Awaited::Vote);
             let awaited = credentials.or(vote);
-            responder.send(Report { awaited, ..report::complete(partial.clone(), node) });
+            responder.send(Report { awaited, ..report::complete(&partial, node) });
         });
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A client with a password is not among them: it never shows which CAs it trusts.
 
-use kv_gateway::OldCertificates;
 use kv_proto::keyring::Stage;
+use kv_report::OldCertificates;
 use kv_store::Auth;
 use wire_tls::ServerTls;
 
@@ -16,8 +16,6 @@ pub(crate) fn old_certificates(auth: &Auth, client_port: &ServerTls) -> Option<O
 
     let connections = client_port.connections();
     let in_use = connections.iter().filter_map(|stream| presented(stream)).map(|it| it.id);
-    Some(OldCertificates {
-        connected: in_use.filter(|id| id.authority != new_ca).map(|id| id.serial).collect(),
-        unreplaced: auth.certificates_not_replaced_by(new_ca, now()),
-    })
+    let connected = in_use.filter(|id| id.authority != new_ca).map(|id| id.serial).collect();
+    Some(OldCertificates::new(connected, auth.certificates_not_replaced_by(new_ca, now())))
 }

@@ -40,10 +40,11 @@ use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::round_trips::RoundTrips;
 use crate::config::{Settings, node_memory};
 use crate::console::{Console, Members};
-use crate::gateway::{GatewayEntrance, Recent, ReportThread, Reporter, Sampler, request_timeout};
+use crate::gateway::{GatewayEntrance, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews};
 use crate::readiness::Readiness;
+use crate::report::{Recent, ReportThread, Reporter, Sampler};
 use crate::secure::presented;
 use crate::snapshots::{MIN_FLEXIBLE_RATE, StateFile};
 use crate::startup::{

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use addresses::Address;
-use kv_gateway::PortReport;
 use kv_native::{ClientPortTls, LOCAL_ONLY};
-use kv_report::{Limit, Resource};
+use kv_report::{Limit, PortKind, PortReport, Resource};
 use wire_tls::{Expiry, ExpiryKind, ServerTls, Step};
 
 use crate::config::{ClientBind, LoopbackName, Settings, is_anywhere};
@@ -31,7 +30,7 @@ pub(crate) struct PortProtection {
 
 #[derive(Debug)]
 struct Port {
-    name: &'static str,
+    kind: PortKind,
     tls: Option<ServerTls>,
     /// Set if the port is unprotected.
     warning: Option<String>,
@@ -51,32 +50,33 @@ impl Port {
             .filter_map(ClientBind::tcp)
             .find(|address| is_exposed(address));
         if open.is_some() && tls.is_some() {
-            return Self::new("client", open, Some(OPEN), server);
+            return Self::new(PortKind::Client, open, Some(OPEN), server);
         }
 
         let exposed = settings.client_ports().find(|address| is_exposed(address));
-        Self::new("client", exposed, client_weakness(tls), server)
+        Self::new(PortKind::Client, exposed, client_weakness(tls), server)
     }
 
     fn raft(settings: &Settings, tls: Option<&ServerTls>) -> Self {
         let exposed = is_exposed(&settings.raft_bind).then_some(&settings.raft_bind);
-        Self::new("raft", exposed, peer_weakness(tls, settings.tls.step), tls)
+        Self::new(PortKind::Raft, exposed, peer_weakness(tls, settings.tls.step), tls)
     }
 
     /// A `weakness` counts only if the port has an address that is `exposed` to other machines.
     fn new(
-        name: &'static str,
+        kind: PortKind,
         exposed: Option<&SocketAddr>,
         weakness: Option<&str>,
         tls: Option<&ServerTls>,
     ) -> Self {
+        let name = kind.name();
         let warning = exposed
             .zip(weakness)
             .map(|(at, why)| format!("the {name} port {at} is unprotected: {why}"));
         let admits_anyone = tls.is_some_and(|tls| !tls.requires_certificates());
         let relies_on_login = exposed.is_some() && weakness.is_none() && admits_anyone;
 
-        Self { name, tls: tls.cloned(), warning, relies_on_login }
+        Self { kind, tls: tls.cloned(), warning, relies_on_login }
     }
 }
 
@@ -140,7 +140,7 @@ impl PortProtection {
             // A fresh, short-lived intermediate CA must not hide a root that is due.
             rows.sort_by_key(|it| (it.resource, !it.is_near(now), it.expires_at_unix_seconds()));
             rows.dedup_by_key(|it| it.resource);
-            limits.extend(rows.into_iter().map(|it| it.of_port(port.name)));
+            limits.extend(rows.into_iter().map(|it| it.of_port(port.kind.name())));
         }
         limits
     }
@@ -170,11 +170,11 @@ impl PortProtection {
 
     pub(crate) fn report(&self) -> Vec<PortReport> {
         let report = |port: &Port| PortReport {
-            name: port.name,
+            kind: port.kind,
             is_unprotected: port.warning.is_some(),
             relies_on_login: port.relies_on_login && !self.is_local_only(),
             is_local_only: port.relies_on_login && self.is_local_only(),
-            has_loopback_name: self.with_loopback_name == Some(port.name),
+            has_loopback_name: self.with_loopback_name == Some(port.kind.name()),
             expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
             has_invalid_files: port.tls.as_ref().map(ServerTls::has_invalid_files),
         };
@@ -230,7 +230,7 @@ mod tests {
         let ports = PortProtection::examine(&Settings::try_from(options.node).unwrap(), None);
         let found: Vec<_> = ports.report().into_iter().filter(|it| it.is_unprotected).collect();
         assert_eq!(found.len(), ports.warnings.len(), "{:?}", ports.warnings);
-        found.iter().map(|it| it.name).collect()
+        found.iter().map(|it| it.kind.name()).collect()
     }
 
     #[test]

@@ -23,7 +23,6 @@ mod table;
 mod usage;
 
 pub(crate) use self::marks::SMALL_STEP_BYTES;
-pub use self::report::QuotaSummary;
 pub use self::table::QuotaTable;
 pub(crate) use self::table::{MAX_CLOSED, Scope};
 pub(crate) use self::usage::Usage;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use kv_proto::quota::{PrefixUsage, QuotaReport, QuotaRule};
+use kv_proto::quota::{PrefixUsage, QuotaReport, QuotaRule, QuotaSummary};
 use kv_proto::{Principal, prefix_end};
 
 use super::table::Scope;
@@ -13,24 +13,6 @@ use crate::store::Store;
 /// The maximum number of children in a report. With the longest prefixes and the maximum number of
 /// rules, a report still fits into the metadata of one frame.
 const MAX_LISTED_CHILDREN: usize = 750;
-
-/// What the metrics say about quotas. They are open to everyone, so this names no prefix.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QuotaSummary {
-    pub rules: u64,
-    /// The number of prefixes that reject something.
-    pub full_prefixes: u64,
-    /// The sum of the size limits of all prefixes.
-    pub allotted_bytes: u64,
-    /// The same for the limits of keys.
-    pub allotted_keys: u64,
-    /// The size and the limit of the prefix that is closest to its size limit.
-    pub fullest_bytes: Option<(u64, u64)>,
-    /// The same for the number of keys.
-    pub fullest_keys: Option<(u64, u64)>,
-    /// The highest number of children of any rule for each child.
-    pub most_children: Option<u64>,
-}
 
 /// A limited prefix with its count.
 #[derive(Clone, Copy)]

@@ -72,6 +72,7 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     for call in [Rpc::Log(Box::new(log)), Rpc::Admin(top)] {
         assert!(RawClient::call(&address, call).is_err());
     }
+    assert!(RawClient::call(&address, Rpc::Admin(AdminCall::Report(ReportTopic::Node))).is_ok());
 
     std::thread::scope(|scope| {
         scope.spawn(|| expect_no_native_watch(&address));

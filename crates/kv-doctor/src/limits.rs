@@ -1,17 +1,14 @@
 //! [`LimitRow`]: the limits of all nodes, merged and put into words.
 
-mod table;
-
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use kv_report::{Limit, Measure, Resource};
+use kv_report::{Limit, Measure, Report, Resource};
 use units::size_text;
 
-pub(crate) use self::table::table_of;
+use crate::details::reports;
 use crate::finding::Finding;
-use crate::metrics::Metrics;
-use crate::observation::{Details, Observation};
+use crate::observation::Observation;
 
 #[derive(Debug)]
 pub struct LimitRow {
@@ -31,8 +28,8 @@ pub struct LimitRow {
 /// Returns the limits of the cluster, and then those of each node.
 pub fn limit_rows(seen: &Observation) -> Vec<LimitRow> {
     let mut rows = Vec::new();
-    for node in &seen.details {
-        rows.extend(table_of(node).iter().map(|limit| LimitRow::new(limit, node, seen)));
+    for (id, report) in reports(&seen.details) {
+        rows.extend(report.limits().iter().map(|limit| LimitRow::new(limit, id, report, seen)));
     }
 
     // Every node reports the cluster's limits. The worst report counts.
@@ -42,11 +39,11 @@ pub fn limit_rows(seen: &Observation) -> Vec<LimitRow> {
 }
 
 impl LimitRow {
-    pub(crate) fn new(limit: &Limit, node: &Details, seen: &Observation) -> Self {
-        let now = node.metrics.as_ref().and_then(Metrics::unix_seconds).unwrap_or_default();
+    pub(crate) fn new(limit: &Limit, id: u64, report: &Report, seen: &Observation) -> Self {
+        let now = report.unix_seconds();
         let text = match limit.measure {
             Measure::Usage { used, max } => {
-                usage_text(limit.resource, used, max, smallest_voter(node, seen))
+                usage_text(limit.resource, used, max, smallest_voter(report, seen))
             }
             Measure::Expiry { unix_seconds } => expiry_text(limit, unix_seconds.checked_sub(now)),
         };
@@ -54,12 +51,12 @@ impl LimitRow {
 
         Self {
             resource: limit.resource,
-            node: (!limit.resource.is_cluster_wide()).then_some(node.id),
+            node: (!limit.resource.is_cluster_wide()).then_some(id),
             text,
             used_percent: limit.used_and_max().map(percent),
             is_near: limit.is_near(now),
-            remedy: remedy(limit, node),
-            reporter: node.id,
+            remedy: remedy(limit, report),
+            reporter: id,
         }
     }
 
@@ -76,11 +73,11 @@ impl LimitRow {
     }
 }
 
-fn remedy(limit: &Limit, node: &Details) -> &'static str {
+fn remedy(limit: &Limit, report: &Report) -> &'static str {
     /// The memory that the store counts for a lease.
     const LEASE_BYTES: u64 = 80;
 
-    let leases = node.metrics.as_ref().and_then(|it| it.integer("kv_leases")).unwrap_or(0);
+    let leases = report.leases.live;
     let is_mostly_leases = |(used, _)| leases.saturating_mul(LEASE_BYTES) > used / 2;
 
     if limit.resource == Resource::Memory && limit.used_and_max().is_some_and(is_mostly_leases) {
@@ -92,10 +89,8 @@ fn remedy(limit: &Limit, node: &Details) -> &'static str {
 }
 
 /// Returns the voter whose memory limit applies.
-#[expect(clippy::cast_precision_loss, clippy::float_cmp, reason = "the metric is rounded alike")]
-fn smallest_voter(node: &Details, seen: &Observation) -> Option<u64> {
-    let reported = seen.metric(node.id, "kv_store_memory_limit_node")?;
-    seen.voters().map(|node| node.member.id).find(|id| *id as f64 == reported)
+fn smallest_voter(report: &Report, seen: &Observation) -> Option<u64> {
+    seen.voters().map(|node| node.member.id).find(|id| *id == report.store.memory_limit_node)
 }
 
 fn usage_text(resource: Resource, used: u64, max: u64, smallest_voter: Option<u64>) -> String {
@@ -141,30 +136,25 @@ fn expiry_text(limit: &Limit, remaining_seconds: Option<u64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::UNIX_EPOCH;
-
     use kv_client::ClusterStatus;
 
     use super::*;
+    use crate::details::Details;
     use crate::survey::Survey;
 
     #[test]
     fn each_node_is_judged_and_the_cluster_only_once() {
-        let fuller = "kv_limit_used{resource=\"memory\"} 95\n\
-            kv_limit_max{resource=\"memory\"} 100\n\
-            kv_limit_near{resource=\"memory\",remedy=\"act\"} 1\n\
-            kv_limit_near{resource=\"certificate\",port=\"client\",remedy=\"act\"} 1\n\
-            kv_limit_expiry_timestamp_seconds{resource=\"certificate\",port=\"client\"} 172800";
-        let emptier = "kv_limit_used{resource=\"memory\"} 91\n\
-                       kv_limit_max{resource=\"memory\"} 100\n\
-                       kv_limit_near{resource=\"memory\",remedy=\"act\"} 1\n\
-                       kv_limit_near{resource=\"ca\",subject=\"a, b\",remedy=\"act\"} 1\n\
-                       kv_limit_expiry_timestamp_seconds{resource=\"ca\",subject=\"a, b\"} 86400";
-        let nodes = [(1, emptier), (2, fuller)].map(|(id, page)| Details {
-            id,
-            metrics: Some(Metrics::new(page, Some(UNIX_EPOCH))),
-            ..Details::default()
-        });
+        let node = |id, used_bytes, expiry: Limit| {
+            Details::with(id, |it| {
+                it.store.memory_bytes = used_bytes;
+                it.store.memory_limit_bytes = 100;
+                it.port_expiries = vec![expiry];
+            })
+        };
+        let nodes = [
+            node(1, 91, Limit::expiry(Resource::Ca, 86_400).named("a, b")),
+            node(2, 95, Limit::expiry(Resource::Certificate, 172_800).of_port("client")),
+        ];
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
 
         let rows = limit_rows(&Observation::new(cluster, Survey::default(), nodes.into()));
@@ -182,12 +172,10 @@ mod tests {
     #[test]
     fn the_lease_limit_is_one_finding_that_names_the_worst_report() {
         let nodes = [(1, 95), (2, 96), (3, 95)].map(|(id, used)| {
-            let page = format!(
-                "kv_limit_used{{resource=\"leases\"}} {used}\n\
-                 kv_limit_max{{resource=\"leases\"}} 100\n\
-                 kv_limit_near{{resource=\"leases\",remedy=\"act\"}} 1"
-            );
-            Details { id, metrics: Some(Metrics::new(&page, None)), ..Details::default() }
+            Details::with(id, |it| {
+                it.leases.live = used;
+                it.leases.max = 100;
+            })
         });
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
 

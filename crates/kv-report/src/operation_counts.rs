@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// The default of etcd's `--warning-apply-duration`.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct OperationCounts {
     /// Reads outside transactions. Each page of a long list is one read.
     pub ranges: u64,
@@ -15,7 +18,7 @@ pub struct OperationCounts {
 }
 
 impl OperationCounts {
-    pub(crate) fn note_apply(&mut self, took: Duration) {
+    pub fn note_apply(&mut self, took: Duration) {
         self.slow_applies += u64::from(took > SLOW_APPLY);
     }
 }

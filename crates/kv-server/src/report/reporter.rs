@@ -1,21 +1,22 @@
-//! Collects the [`Report`] behind `/metrics`, the probes and etcd's `Status`.
+//! Collects the [`Report`] behind `/metrics`, the probes, etcd's `Status` and `doctor`.
 
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kv_gateway::{
-    ClientReport, Connections, Durations, Gate, LeaseReport, LogReport, PeerReport, RaftReport,
-    Report, RequestReport, StoreReport,
-};
+use kv_gateway::{Connections, Gate};
 use kv_native::{Bounds, ClientCounters};
-use kv_node::member_ids::MemberIds;
 use kv_node::replica::Inspection;
 use kv_node::request_memory::RequestMemory;
 use kv_node::shared::SharedStandbyNode;
 use kv_node::watches::Watches;
 use kv_proto::Setting;
+use kv_proto::standby::Exposure;
+use kv_report::{
+    ClientReport, Durations, ForeignNode, LeaseReport, LogReport, PeerReport, RaftReport, Report,
+    RequestReport, StandbyProgress, StoreReport,
+};
 use kv_store::{LeaseCounts, SharedAuth};
 use raft_core::{NodeId, RoleKind};
 use raft_net_tcp::PeerStats;
@@ -24,7 +25,7 @@ use raft_node::low_level::Meters;
 use raft_node::replica::{DiskState, NodeStatus};
 use raft_storage::{Disk, FileDisk, is_segment_file};
 
-use super::Recent;
+use super::recent::Recent;
 use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;
 use crate::secure;
@@ -51,27 +52,37 @@ pub(crate) struct Reporter {
     pub(crate) recent: Arc<Recent>,
 }
 
+/// A report that lacks what [`complete`] adds.
+#[derive(Clone, Debug)]
+pub(crate) struct PartialReport {
+    report: Report,
+    /// What the mirror of a standby has found about this node's listeners.
+    exposure: Option<Exposure>,
+}
+
 impl Reporter {
-    /// Returns a report that lacks what [`complete`] adds.
-    pub(super) fn collect(&self, round_trips: &RoundTrips) -> Report {
+    pub(crate) fn collect(&self, round_trips: &RoundTrips) -> PartialReport {
         let (peers, peer_connections_refused) = self.peers(round_trips);
         let foreign_nodes = self.meters.network.foreign_nodes().into_iter();
         let without_host = self.meters.network.peers_without_host().into_iter();
+        let options = self.safety_options.iter();
         let secure_clients = self.ports.of_secure_clients();
 
-        Report {
+        let report = Report {
             version: kv_node::VERSION,
             peers,
             peer_connections_refused,
             is_membership_denied: self.meters.network.is_membership_denied(),
-            foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
+            foreign_nodes: foreign_nodes
+                .map(|(id, address)| ForeignNode::new(id.get(), &address))
+                .collect(),
             peers_without_host: without_host.map(NodeId::get).collect(),
             old_certificates: secure_clients
                 .and_then(|port| secure::old_certificates(&self.auth.get(), port)),
             rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
             is_catching_up: !self.gate.is_open(),
-            capped_flags: self.capped_flags.iter().map(|it| it.name()).collect(),
-            safety_options: self.safety_options.clone(),
+            capped_flags: self.capped_flags.iter().map(|it| it.name().to_owned()).collect(),
+            safety_options: options.map(|&(name, is_set)| (name.to_owned(), is_set)).collect(),
             log: LogReport {
                 size_bytes: self.log_size_bytes(),
                 syncs: durations(&self.meters.log_syncs),
@@ -89,9 +100,9 @@ impl Reporter {
             ports: self.ports.report(),
             port_expiries: self.ports.expiries(),
             recent: self.recent.report(),
-            exposure: self.standby_node.get().notes.exposure,
             ..Report::default()
-        }
+        };
+        PartialReport { report, exposure: self.standby_node.get().notes.exposure }
     }
 
     fn peers(&self, round_trips: &RoundTrips) -> (Vec<PeerReport>, u64) {
@@ -146,12 +157,14 @@ impl Reporter {
 }
 
 /// Adds what the event loop and the store know.
-pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
+pub(crate) fn complete(partial: &PartialReport, node: Inspection<'_>) -> Report {
+    let PartialReport { mut report, exposure } = partial.clone();
     let Inspection { replica, store, is_complete, commits, history, .. } = node;
     let NodeStatus { raft, counters, leaders_seen, disk, awaited_members, .. } = &replica.status;
 
     report.node_id = raft.id.get();
-    report.member_ids = MemberIds::of(store.cluster().timeline);
+    report.unix_millis = unix_millis();
+    report.timeline = store.cluster().timeline.id();
     report.members = Arc::clone(&replica.members);
 
     for port in &mut report.ports {
@@ -162,8 +175,8 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     report.user_certificate_expires_at = unrenewed.first().map(|it| it.expires_at);
 
     report.backup = node.backup;
-    report.standby.standby = store.standby().cloned();
-    report.standby.unix_millis = unix_millis();
+    report.standby =
+        store.standby().map(|standby| StandbyProgress::of(standby, exposure, report.unix_millis));
     report.quotas = store.quota_summary();
     report.operations = node.operations;
     report.profiles = store.member_profiles();

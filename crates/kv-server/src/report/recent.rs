@@ -8,7 +8,7 @@ use std::iter::zip;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_gateway::RecentReport;
+use kv_report::RecentReport;
 use raft_core::Counters;
 use raft_node::Histogram;
 

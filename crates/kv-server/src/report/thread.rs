@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use handoff::Sender;
@@ -16,8 +16,9 @@ use kv_node::reply::{Replies, Reply};
 use kv_node::shared::SharedState;
 use kv_proto::admin::ReportTopic;
 use kv_proto::{AdminReply, Caller, Consistency, Principal, RpcError};
+use kv_report::Report;
 
-use super::report::{self, Reporter};
+use super::reporter::{Reporter, complete};
 use super::sampler::{SAMPLE_INTERVAL, Sampler};
 use crate::cluster::round_trips::RoundTrips;
 use crate::system::unix_millis;
@@ -38,12 +39,11 @@ pub(crate) struct ReportThread {
 impl ReportThread {
     /// Starts the thread. It exits with the apply thread, which sends the `requests`.
     pub(crate) fn start(self, requests: Receiver<ReportTask>, replies: Replies) -> io::Result<()> {
-        let started_at = SystemTime::now();
-        let run = move || self.run(&requests, &replies, started_at);
+        let run = move || self.run(&requests, &replies);
         thread::Builder::new().name("reports".into()).spawn(run).map(drop)
     }
 
-    fn run(&self, requests: &Receiver<ReportTask>, replies: &Replies, started_at: SystemTime) {
+    fn run(&self, requests: &Receiver<ReportTask>, replies: &Replies) {
         let mut sample_at = Instant::now();
         loop {
             if Instant::now() >= sample_at {
@@ -57,30 +57,19 @@ impl ReportThread {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
 
-            let text = self.text(topic, request_id.principal, started_at);
+            let text = self.text(topic, request_id.principal);
             let report = text.map(|text| AdminReply::Report { unix_millis: unix_millis(), text });
             replies.send(vec![Reply::admin(request_id, header, report)]);
         }
     }
 
-    fn text(
-        &self,
-        topic: ReportTopic,
-        asker: Principal,
-        started_at: SystemTime,
-    ) -> Result<String, RpcError> {
-        Ok(match topic {
-            ReportTopic::Metrics => {
-                // The apply thread adds the metrics of the replica and the store.
-                let partial = self.reporter.collect(&self.round_trips);
-                let (sender, complete) = bounded(1);
-                inspect(Caller::Local, &self.events, Consistency::Stale, TIMEOUT, move |node| {
-                    _ = sender.try_send(report::complete(partial.clone(), node));
-                });
+    fn text(&self, topic: ReportTopic, asker: Principal) -> Result<String, RpcError> {
+        let internal = |why: serde_json::Error| RpcError::Internal { reason: why.to_string() };
 
-                let report = complete.recv().map_err(|_| RpcError::Busy)?;
-                kv_gateway::own_metrics(report, started_at)
-            }
+        Ok(match topic {
+            // On an error, the console of 0.5.0 would show this node as down during an upgrade.
+            ReportTopic::Metrics => String::new(),
+            ReportTopic::Node => serde_json::to_string(&self.node_report()?).map_err(internal)?,
             ReportTopic::SlowRequests => {
                 self.reporter.clients.slow.to_json(&self.shared.auth.get())
             }
@@ -92,10 +81,21 @@ impl ReportThread {
                 let now = self.shared.clock.now();
                 let period = Duration::from_secs(seconds.into());
                 let report = self.shared.activity.report(now, period, watches, asker);
-                serde_json::to_string(&report)
-                    .map_err(|why| RpcError::Internal { reason: why.to_string() })?
+                serde_json::to_string(&report).map_err(internal)?
             }
             ReportTopic::Trends => self.sampler.trends.to_json(),
         })
+    }
+
+    fn node_report(&self) -> Result<Report, RpcError> {
+        // The apply thread adds the numbers of the replica and the store.
+        let partial = self.reporter.collect(&self.round_trips);
+        let (sender, completed) = bounded(1);
+        inspect(Caller::Local, &self.events, Consistency::Stale, TIMEOUT, move |node| {
+            _ = sender.try_send(complete(&partial, node));
+        });
+
+        let report = completed.recv().map_err(|_| RpcError::Busy)?;
+        Ok(kv_gateway::with_open_files(report))
     }
 }

@@ -14,7 +14,8 @@ use kv_proto::{Caller, Consistency};
 use raft_core::{NodeId, PeerStatus};
 use raft_node::replica::DiskState;
 
-use super::{Recent, Reporter};
+use super::recent::Recent;
+use super::reporter::Reporter;
 use crate::config::Timing;
 use crate::system::unix_millis;
 
