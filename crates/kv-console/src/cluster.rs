@@ -15,7 +15,7 @@ use kv_proto::admin::ReportTopic;
 use kv_proto::{
     AdminCall, AdminReply, ClusterSettings, Difference, Member, Rpc, RpcReply, Setting,
 };
-use kv_report::setting_text;
+use kv_report::{setting_origin, setting_text};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -259,7 +259,8 @@ pub(crate) fn settings(node: &impl Node) -> Result {
 
     let row = |&setting: &Setting| {
         let value = setting_text(setting, in_force.limit(setting));
-        json!({ "name": setting.name(), "value": value, "isSet": set.get(setting).is_some() })
+        let origin = setting_origin(setting, set.get(setting));
+        json!({ "name": setting.name(), "value": value, "origin": origin })
     };
     Ok(json!({ "settings": Setting::ALL.iter().map(row).collect::<Value>() }))
 }

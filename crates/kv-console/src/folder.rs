@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::quota::{Fullness, PrefixUsage};
 use kv_proto::{
     Compare, Consistency, Delete, KeyValue, Range, Revision, Rpc, RpcReply, Transaction, Write,
 };
@@ -18,6 +17,7 @@ use crate::content::{Content, Secrets};
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
 use crate::node::{Node, Requests};
+use crate::quotas;
 use crate::{key, local_history};
 
 const PAGE_KEYS: u32 = 2000;
@@ -68,20 +68,8 @@ pub(crate) fn describe(node: &impl Node, Folder { prefix: Bytes(prefix) }: &Fold
         "mayDelete": may_delete,
         "isKubernetes": kubernetes::is_object(prefix, &[]),
         "maxUndoKeys": local_history::MAX_KEYS,
-        "quota": quota.as_ref().map(describe_quota),
+        "quota": quota.as_ref().map(quotas::describe),
     }))
-}
-
-fn describe_quota(usage: &PrefixUsage) -> Value {
-    json!({
-        "prefix": base64(&usage.prefix),
-        "limitsChildren": usage.rule.is_per_child && usage.prefix == usage.rule.prefix,
-        "bytes": usage.bytes,
-        "maxBytes": usage.rule.max_bytes,
-        "keys": usage.keys,
-        "maxKeys": usage.rule.max_keys,
-        "isFull": usage.state.fullness > Fullness::Open || usage.state.has_max_keys,
-    })
 }
 
 /// Returns a page of the keys at any depth, with the TTLs of their leases.

@@ -43,6 +43,7 @@ mod members;
 mod node;
 mod parts;
 mod past;
+mod quotas;
 mod session;
 mod steps;
 mod top;
@@ -104,6 +105,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "slow" => cluster::slow_requests(node),
         "doctor" => cluster::doctor(node),
         "settings" => cluster::settings(node),
+        "quotas" => quotas::list(node),
         "lead" => cluster::transfer_leadership(node, request!()),
         "leases" => leases::page(node, request!()),
         "revoke" => leases::revoke(node, request!()),

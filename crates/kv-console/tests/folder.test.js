@@ -188,6 +188,28 @@ test("a folder shows the quota that its keys count for", async () => {
 
     await page.goto(`${node.url}#keys/tenants/`);
     await sees(page, "Each child has its own quota. That of the other keys in tenants/: 0 of 2");
+
+    await page.goto(`${node.url}#operations/quotas`);
+    await sees(page.getByRole("row", { name: "tenants/a/ full" }), "2 of 2");
+  });
+});
+
+test("a lock whose name ends in /write has a holder, unless an older reader is there", async () => {
+  for (const [ID, name] of [
+    [0xb1, "db/write"],
+    [0xb2, "db/write"],
+    [0xb3, "file/read"],
+    [0xb4, "file/write"],
+  ]) {
+    await node.etcd("lease/grant", { ID, TTL: 629 });
+    await node.put(`${name}/${ID.toString(16)}`, "", ID);
+  }
+
+  await withPage(`${node.url}#operations/locks`, async (page) => {
+    await sees(page.getByRole("row", { name: "db/write/b1" }), "holder");
+    await sees(page.getByRole("row", { name: "db/write/b2" }), "waiter 1");
+    await sees(page.getByRole("row", { name: "file/read/b3" }), "holder");
+    await sees(page.getByRole("row", { name: "file/write/b4" }), "waiter 1");
   });
 });
 

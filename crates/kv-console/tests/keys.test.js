@@ -261,7 +261,7 @@ test("the tree pages, searches, follows changes, and works by keyboard", async (
   await withPage(`${node.url}#keys`, async (page) => {
     const many = page.getByRole("treeitem", { name: /^many\// });
     await sees(many, "KiB");
-    assert.match(await many.innerText(), /120 keys\s+1\.2 KiB/);
+    assert.match(await many.innerText(), /120 keys\s+1\.1 KiB/);
     await many.focus();
     await page.keyboard.press("ArrowRight");
     await sees(page, /^1099$/);

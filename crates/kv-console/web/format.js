@@ -10,11 +10,17 @@ export function counted(value, one, many = `${one}s`) {
   return `${count(value)} ${value === 1 ? one : many}`;
 }
 
-/** @param {number} bytes */
+/** Rounds down, as `kv-cli` does, so that no use looks like its limit. @param {number} bytes */
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
   const unit = ["B", "KiB", "MiB", "GiB", "TiB"][power];
-  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${unit}`;
+  const tenths = Math.floor((bytes * 10) / 1024 ** power);
+  return `${(tenths / 10).toFixed(power === 0 ? 0 : 1)} ${unit}`;
+}
+
+/** Keeps every second, as the TTL of a lease needs. @param {number} millis */
+export function exactSeconds(millis) {
+  return `${count(Math.floor(millis / 1000))} s`;
 }
 
 /** @param {number} millis */

@@ -3,7 +3,7 @@
 import { Resource, Status, call, hasStatus } from "./api.js";
 import { fromText } from "./bytes.js";
 import { h, redraw } from "./dom.js";
-import { counted, duration, size, time } from "./format.js";
+import { count, counted, duration, exactSeconds, size, time } from "./format.js";
 import {
   Pager,
   act,
@@ -79,12 +79,43 @@ const limits = subject("Limits", findings, 10, (report) => [
       id: String(index),
       cells: [
         node === null ? "cluster" : `node ${node}`,
-        isNear ? badge("near", "warn") : badge("ok", "good"),
+        isNear ? badge((usedPercent ?? 0) < 100 ? "near" : "reached", "warn") : badge("ok", "good"),
         usedPercent === null ? "" : `${usedPercent}%`,
         visible(text),
       ],
     })),
   ),
+]);
+
+/**
+ * @type {Resource<{ omitted: number, isCounting: boolean,
+ *   quotas: (import("./folder.js").Quota & { state: string })[] }>}
+ */
+const quotaList = new Resource("quotas");
+
+/** @param {number} used @param {number | null} max @param {(value: number) => string} text */
+function usage(used, max, text) {
+  return max === null ? text(used) : `${text(used)} of ${text(max)}`;
+}
+
+const quotas = subject("Quotas", quotaList, 5, (report) => [
+  report.quotas.length === 0
+    ? empty("No prefix that you may read has a quota.")
+    : table(
+        ["Prefix", "State", "Size", "Keys"],
+        report.quotas.map(({ prefix, state, bytes, maxBytes, keys, maxKeys }) => ({
+          id: prefix,
+          cells: [
+            prefix === "" ? "the store" : h("span.mono", {}, visibleBytes(atob(prefix))),
+            badge(state, state === "open" ? "good" : "warn"),
+            usage(bytes, maxBytes, size),
+            usage(keys, maxKeys, count),
+          ],
+        })),
+      ),
+  report.isCounting && note("The node is still counting, so the usage may be too low."),
+  report.omitted > 0 &&
+    note(`Not listed: ${counted(report.omitted, "child", "children")} with less usage.`),
 ]);
 
 /**
@@ -133,8 +164,8 @@ const leases = subject(
             id: it.id,
             cells: [
               h("span.mono", {}, it.id),
-              duration(it.ttlMillis),
-              duration(it.remainingMillis),
+              exactSeconds(it.ttlMillis),
+              exactSeconds(it.remainingMillis),
               [it.keys.map((key) => h("div", {}, keyLink(atob(key)))), it.hasMore && "and more"],
               button("Revoke", () => revoke(it.id, it.keys)),
             ],
@@ -146,36 +177,46 @@ const leases = subject(
 );
 
 /**
- * @type {Resource<{ isPartial: boolean, locks: { name: string,
- *   queue: { key: string, lease: string, token: string, value: string | null }[] }[] }>}
+ * @typedef {{ name: string,
+ *   queue: { key: string, lease: string, token: string, value: string | null }[] }} Lock
  */
+
+/** @type {Resource<{ isPartial: boolean, locks: Lock[] }>} */
 const lockList = new Resource("locks");
+
+/**
+ * Returns the place of an entry in its queue. A read-write lock has the queues `NAME/read` and
+ * `NAME/write`, which wait for each other. A plain lock may have such a name too.
+ * @param {Lock[]} all @param {Lock} lock @param {number} at
+ */
+function placeIn(all, { name, queue }, at) {
+  const [, stem, side] = /^(.*)\/(read|write)$/s.exec(atob(name)) ?? [];
+  const otherName = side && btoa(`${stem}/${side === "read" ? "write" : "read"}`);
+  const others = all.find((it) => it.name === otherName)?.queue ?? [];
+  const older = others.filter((it) => BigInt(it.token) < BigInt(queue[at].token)).length;
+
+  if (at + older === 0) return badge("holder", "good");
+  // Readers hold a lock together, and their keys look like those of the waiters for a plain one.
+  if (side === "read" && older === 0) return badge("in order of token");
+  return badge(`waiter ${at + older}`);
+}
 
 const locks = subject("Locks", lockList, 2, (report) => [
   report.locks.length === 0
     ? empty("No lock is held, and no election has a leader.")
     : table(
         ["Lock", "Place", "Client", "Fencing token", "Key"],
-        report.locks.flatMap(({ name, queue }) =>
-          queue.map(({ key, token, value }, at) => {
-            // A read-write lock has two queues, which wait for each other.
-            const isShared = /\/(read|write)$/.test(atob(name));
-            const place = isShared
-              ? badge("in order of token")
-              : at
-                ? badge(`waiter ${at}`)
-                : badge("holder", "good");
-            return {
-              id: key,
-              cells: [
-                h("b.mono", {}, visibleBytes(atob(name))),
-                place,
-                visibleBytes(atob(value ?? "")),
-                token,
-                keyLink(atob(key)),
-              ],
-            };
-          }),
+        report.locks.flatMap((lock) =>
+          lock.queue.map(({ key, token, value }, at) => ({
+            id: key,
+            cells: [
+              h("b.mono", {}, visibleBytes(atob(lock.name))),
+              placeIn(report.locks, lock, at),
+              visibleBytes(atob(value ?? "")),
+              token,
+              keyLink(atob(key)),
+            ],
+          })),
         ),
       ),
   report.isPartial &&
@@ -187,18 +228,18 @@ const locks = subject("Locks", lockList, 2, (report) => [
     ),
 ]);
 
-/** @type {Resource<{ settings: { name: string, value: string, isSet: boolean }[] }>} */
+/** @type {Resource<{ settings: { name: string, value: string, origin: string }[] }>} */
 const settingList = new Resource("settings");
 
 const settings = subject("Settings", settingList, 5, (report) => [
   table(
     ["Setting", "Value", "Origin"],
-    report.settings.map(({ name, value, isSet }) => ({
+    report.settings.map(({ name, value, origin }) => ({
       id: name,
       cells: [
         h("span.mono", {}, name),
         value,
-        isSet ? badge("cluster", "accent") : "flag or default",
+        origin === "cluster" ? badge(origin, "accent") : origin,
       ],
     })),
   ),
@@ -382,7 +423,7 @@ const slow = subject("Slow requests", slowList, 3, (reports) => {
 });
 
 const SUBJECTS = new Map(
-  Object.entries({ doctor, limits, leases, locks, settings, users, audit, slow }),
+  Object.entries({ doctor, limits, quotas, leases, locks, settings, users, audit, slow }),
 );
 
 let last = { subject: doctor, at: 0, authChanges: -1 };

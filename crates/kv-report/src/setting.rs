@@ -25,6 +25,16 @@ pub fn setting_text(setting: Setting, value: u64) -> String {
     }
 }
 
+/// Returns where the value in force comes from: the `cluster`, a `flag` of the node, or the
+/// `default`. `stored` is the value that is set for the cluster, if there is one.
+pub fn setting_origin(setting: Setting, stored: Option<u64>) -> &'static str {
+    match setting.default_value() {
+        _ if stored.is_some() => "cluster",
+        Some(_) => "default",
+        None => "flag",
+    }
+}
+
 /// Parses the value of a setting, but does not check its range.
 pub fn setting_value(setting: Setting, text: &str) -> Result<u64, String> {
     match setting.unit() {

@@ -4,8 +4,9 @@ use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use kv_client::Client;
-use kv_client::kv_proto::quota::{Fullness, PrefixUsage, QuotaCommand, QuotaRule};
+use kv_client::kv_proto::quota::{PrefixUsage, QuotaCommand, QuotaRule};
 use kv_doctor::{Finding, overcommitted_quotas};
+use kv_report::prefix_state;
 use serde::Serialize;
 use units::size_text;
 
@@ -207,15 +208,7 @@ impl Rule {
 
 impl Row {
     fn of(usage: &PrefixUsage) -> Self {
-        let state = match usage.state.fullness {
-            Fullness::Open if usage.state.has_max_keys => "full",
-            Fullness::Open if usage.state.has_max_children => "too-many-children",
-            Fullness::Open => "open",
-            Fullness::Full => "full",
-            Fullness::Overfull => "overfull",
-            Fullness::Sealed => "sealed",
-        };
-
+        let state = prefix_state(usage);
         let PrefixUsage { bytes, keys, children, .. } = *usage;
         let rule = Rule::of(&usage.rule);
         Self { prefix: escape::cell(&usage.prefix), bytes, keys, children, state, rule }

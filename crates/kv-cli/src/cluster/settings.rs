@@ -4,7 +4,7 @@ use std::io::Write;
 
 use kv_client::Client;
 use kv_client::kv_proto::{ClusterSettings, Setting, SettingsChange};
-use kv_report::{setting_text, setting_value};
+use kv_report::{setting_origin, setting_text, setting_value};
 use serde::Serialize;
 
 use crate::args::commands::ConfigAction;
@@ -25,12 +25,7 @@ struct Row {
 impl Row {
     /// Describes a setting. `stored` is the value that is set for the cluster, if there is one.
     fn new(setting: Setting, value: String, stored: Option<u64>) -> Self {
-        let origin = match setting.default_value() {
-            _ if stored.is_some() => "cluster",
-            Some(_) => DEFAULT,
-            None => "flag",
-        };
-        Self { name: setting.name(), value, origin }
+        Self { name: setting.name(), value, origin: setting_origin(setting, stored) }
     }
 }
 

@@ -63,7 +63,7 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
     });
     let open = ["session", "children", "usage", "search", "cluster", "doctor", "settings", "users"];
     let denied = ["get", "history", "preview", "save", "restore", "slow", "audit", "lead", "steps"];
-    for name in open.into_iter().chain(["leases", "locks", "trends"]).chain(denied) {
+    for name in open.into_iter().chain(["leases", "locks", "quotas", "trends"]).chain(denied) {
         let request = if name == "steps" { &json!({ "after": {} }) } else { &request };
         for token in [None, Some("forged")] {
             assert_eq!(console_call(&address, token, name, request).0, 401, "{name}");
