@@ -125,7 +125,7 @@ fn one_failed_call_at_every_moment_is_final_and_loses_nothing() {
 
 #[test]
 fn the_power_may_go_at_every_moment_of_a_life_with_resets_and_compactions() {
-    let mut random = Random(7);
+    let mut random = Random::new(7);
     for sectors in [4, 6, 9, 64] {
         let options = options(sectors);
         let whole = new_disk();
@@ -219,7 +219,7 @@ fn large() -> (SimDisk, Options, Vec<Write>) {
     let options = options(48);
     let (mut log, _) = open(&disk, &options);
 
-    let mut random = Random(11);
+    let mut random = Random::new(11);
     let mut writes = Vec::new();
     let mut index = 1;
     while writes.len() < 120 {
@@ -249,7 +249,7 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
         good.content().into_keys().filter(|name| name.starts_with("0000")).collect();
     assert!(names.len() > 3, "{names:?}");
 
-    let mut random = Random(13);
+    let mut random = Random::new(13);
     let mut damaged = 0;
     let mut undecidable = 0;
     for name in &names {

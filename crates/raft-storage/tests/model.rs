@@ -87,7 +87,13 @@ impl World {
         let disk = new_disk();
         let options = options(sectors);
         let (log, _) = open(&disk, &options);
-        Self { random: Random(seed), disk, options, log: Some(log), models: vec![MemoryLog::new()] }
+        Self {
+            random: Random::new(seed),
+            disk,
+            options,
+            log: Some(log),
+            models: vec![MemoryLog::new()],
+        }
     }
 
     fn run(&mut self, step: &Step) {

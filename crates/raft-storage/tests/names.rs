@@ -74,7 +74,7 @@ fn interrupted(disk: &SimDisk) -> Vec<SimDisk> {
 
 #[test]
 fn a_crash_at_any_step_of_the_renaming_leaves_a_complete_log() {
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     let mut assert_survives = |disk: &SimDisk| {
         assert_usable(disk);
         for _ in 0..8 {

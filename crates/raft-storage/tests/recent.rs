@@ -82,7 +82,7 @@ fn random_writes(random: &mut Random) -> Vec<Write> {
 #[test]
 fn the_log_is_the_same_as_after_a_full_check() {
     for seed in 0..100 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = disk_with(SEGMENT_SECTORS, &random_writes(&mut random));
         let (mut full, mut expected) = open(&disk.copy(), &options(SEGMENT_SECTORS));
         let (mut log, recovered) = open_recent(&disk, SEGMENT_SECTORS);

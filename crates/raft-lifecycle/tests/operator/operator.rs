@@ -5,6 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use raft_core::NodeId;
 use raft_lifecycle::{DirectoryId, Intent, PreviousStart, Resolution, WantedId};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::machine::{
     ClusterState, Flags, Guard, Log, Machine, Member, Origin, Process, Volume, address,
@@ -39,7 +41,7 @@ type Installation = Vec<(usize, Flags)>;
 
 pub(crate) struct Operator {
     pub(crate) world: World,
-    random: u64,
+    random: SplitMix64,
     installations: [Installation; 2],
     /// Snapshots of volumes.
     shelf: Vec<Volume>,
@@ -55,8 +57,9 @@ fn hash(value: impl Hash) -> u64 {
 impl Operator {
     pub(crate) fn new(setup: Setup, seed: u64, is_traced: bool) -> Self {
         let world = World::new(2 * MACHINES, is_traced);
+        let random = SplitMix64::seed_from_u64(seed);
         let mut operator =
-            Self { world, random: seed, installations: [vec![], vec![]], shelf: vec![], setup };
+            Self { world, random, installations: [vec![], vec![]], shelf: vec![], setup };
 
         let first = operator.plan_installation("a", 0);
         // A second installation of a chart has the very same flags.
@@ -106,12 +109,9 @@ impl Operator {
         self.installations[installation][0].1.guard
     }
 
-    /// Draws a number below `limit`, with `SplitMix64`.
+    /// Draws a number below `limit`.
     fn below(&mut self, limit: usize) -> usize {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).unwrap()
+        usize::try_from(self.random.next_u64() % limit as u64).unwrap()
     }
 
     /// Draws the flags of an installation on consecutive machines, beginning with `offset`.

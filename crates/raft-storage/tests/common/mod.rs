@@ -12,21 +12,23 @@ use raft_core::{
 use raft_node_sim::parts::disk::WhenFull;
 pub(crate) use raft_node_sim::parts::disk::{SECTOR_BYTES as SECTOR, SimDisk};
 use raft_storage::{Disk, Log, MemoryLog, Options, Recovered};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 pub(crate) fn new_disk() -> SimDisk {
     SimDisk::scripted(WhenFull::Fails, BTreeMap::new())
 }
 
-/// A small pseudo-random generator (splitmix64).
-pub(crate) struct Random(pub(crate) u64);
+/// Pseudo-random numbers, which are the same for the same seed.
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
+    }
+
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     pub(crate) fn below(&mut self, limit: usize) -> usize {
@@ -82,7 +84,7 @@ pub(crate) fn config(term: u64, index: u64, voters: &[u64]) -> Entry {
 
 /// A command of `size` bytes that depend on its position.
 pub(crate) fn filler(term: u64, index: u64, size: usize) -> Entry {
-    let mut random = Random(index << 8 | term);
+    let mut random = Random::new(index << 8 | term);
     let bytes: Vec<u8> = (0..size).map(|_| random.next().to_le_bytes()[0]).collect();
     command(term, index, &bytes)
 }

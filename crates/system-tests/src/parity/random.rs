@@ -1,14 +1,17 @@
-//! [`Random`]: the SplitMix64 generator. No update of a library can change what a seed means.
+//! [`Random`]: choices and bytes that are the same for the same seed.
 
-pub(super) struct Random(u64);
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
+
+pub(super) struct Random(SplitMix64);
 
 impl Random {
     pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
     pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        let index = self.next() % choices.len() as u64;
+        let index = self.0.next_u64() % choices.len() as u64;
         choices[usize::try_from(index).unwrap()]
     }
 
@@ -16,18 +19,9 @@ impl Random {
     pub(super) fn bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(count);
         while bytes.len() < count {
-            bytes.extend_from_slice(&self.next().to_le_bytes());
+            bytes.extend_from_slice(&self.0.next_u64().to_le_bytes());
         }
         bytes.truncate(count);
         bytes
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
     }
 }

@@ -7,6 +7,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
+
 /// The longest string that is tried.
 const MAX_BYTES: usize = 4096;
 
@@ -48,7 +51,7 @@ pub(crate) fn hunt(
         Some(Found { bytes, why })
     };
 
-    let mut random = Random(0x68_75_6e_74);
+    let mut random = Random(SplitMix64::seed_from_u64(0x68_75_6e_74));
     let changed = (0..rounds).map(|_| change(corpus, &mut random));
     corpus.iter().cloned().chain(changed).find_map(tried)
 }
@@ -85,16 +88,12 @@ fn change(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// Numbers that look random, and are the same in every run (splitmix64).
-struct Random(u64);
+/// Numbers that look random, and are the same in every run.
+struct Random(SplitMix64);
 
 impl Random {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     fn below(&mut self, end: usize) -> usize {

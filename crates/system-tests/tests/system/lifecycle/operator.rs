@@ -18,6 +18,8 @@ use kv_client::{Client, Options};
 use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::MemberCommand;
 use kv_testkit::{Cluster, wait_for, wait_for_ok};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::lifecycle::fixtures::{bootstrap, confirm_rejoin, wait_for_revision, wait_until_leads};
 use crate::storage::snapshots::SHORT_LOG;
@@ -48,15 +50,12 @@ const DECK: [Step; 14] = {
     ]
 };
 
-/// Repeatable random numbers (SplitMix64).
-struct Random(u64);
+/// Repeatable random numbers.
+struct Random(SplitMix64);
 
 impl Random {
     fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).unwrap()
+        usize::try_from(self.0.next_u64() % bound as u64).unwrap()
     }
 
     fn pick<T: Copy>(&mut self, among: &[T]) -> T {
@@ -194,7 +193,7 @@ impl Operator {
 
         let operator = Self {
             seed,
-            random: Random(seed),
+            random: Random(SplitMix64::seed_from_u64(seed)),
             deck: Vec::new(),
             cluster,
             initial_size,
