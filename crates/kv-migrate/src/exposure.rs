@@ -20,7 +20,7 @@ use kv_client::{Client, Config};
 use crate::error::{Error, Result};
 use crate::etcd::{self, Etcd};
 use crate::grpc::{Channel, Status};
-use crate::http2;
+use crate::http1;
 use crate::nodes::{self, Node};
 use crate::plaintext::{self, Plaintext};
 
@@ -233,13 +233,9 @@ fn peer_protection(source: &mut Etcd) -> Result<Protection> {
 
     // With TLS 1.3, only a response shows that the handshake has succeeded.
     let tls = anonymous_tls(&[])?;
-    let responds = |address: &str| {
-        let transport = http2::dial(address.trim_end_matches('/'), Some(&tls), PROBE_TIMEOUT)?;
-        transport.socket().set_read_timeout(Some(PROBE_TIMEOUT))?;
-        transport.send(b"GET /version HTTP/1.0\r\n\r\n")?;
-        transport.receive(&mut [0]).map(|count| count > 0)
-    };
-    let is_open = addresses.into_iter().any(|address| responds(address).unwrap_or(false));
+    let is_open = addresses.into_iter().any(|address| {
+        http1::get(address.trim_end_matches('/'), Some(&tls), "/version", PROBE_TIMEOUT).is_ok()
+    });
     Ok(if is_open { Protection::Tls } else { Protection::Certificate })
 }
 

@@ -3,7 +3,7 @@
 //! Reading order:
 //!
 //! 1. [`http2`], [`grpc`] and [`etcd`] are the client of the source. [`source`] is the part that a
-//!    snapshot file can provide too.
+//!    snapshot file can provide too. `http1` fetches the pages that are not part of its API.
 //! 2. [`compare`] walks both stores in key order, and [`survey`] checks what would fit.
 //! 3. [`Writer`] sends the steps of [`kv_client::kv_proto::standby`]. [`Follower`] derives those
 //!    steps from the source, and [`mirror`] keeps a follower running.
@@ -17,6 +17,7 @@ pub mod etcd;
 pub mod exposure;
 mod follower;
 pub mod grpc;
+mod http1;
 pub mod http2;
 mod members;
 pub mod mirror;

@@ -3,20 +3,15 @@
 //! etcd often has a listener on loopback that it does not advertise. Only its command line, which
 //! it publishes at `/debug/vars`, shows that. One from a variable or a file cannot be seen.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use wire::timed::TimedReader;
-
 use crate::error::Result;
 use crate::etcd::{self, Access, Endpoint, Etcd};
-use crate::http2;
+use crate::http1;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Far above the size of `/debug/vars`.
-const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 const LISTENER_FLAGS: [&str; 2] = ["listen-client-urls", "listen-client-http-urls"];
 
@@ -70,14 +65,8 @@ pub(crate) fn is_local(address: &str) -> bool {
 /// Verifies the server, because its response can excuse a listener.
 fn read_variables(Endpoint { address, tls }: &Endpoint, access: &Access) -> io::Result<String> {
     let tls = tls.as_ref().map(|_| etcd::load_tls_for(b"http/1.1", access, None)).transpose();
-    let transport = http2::dial(address, tls.map_err(io::Error::other)?.as_ref(), TIMEOUT)?;
-
-    let mut stream = &*transport;
-    stream.write_all(format!("GET /debug/vars HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-
-    let mut response = String::new();
-    TimedReader::new(stream, TIMEOUT).take(MAX_RESPONSE_BYTES).read_to_string(&mut response)?;
-    Ok(response)
+    let tls = tls.map_err(io::Error::other)?;
+    Ok(http1::get(address, tls.as_ref(), "/debug/vars", TIMEOUT)?.body)
 }
 
 /// Go prints each variable on one line, and the command line as a JSON array without spaces.

@@ -1,25 +1,21 @@
 //! What a member of the source serves over plain HTTP at its client URL.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::time::Duration;
-
-use wire::timed::TimedReader;
 
 use super::certificates::probe_tls;
 use super::etcd_metrics::EtcdMetrics;
 use super::{Check, Concern};
 use crate::etcd::Endpoint;
-use crate::{Access, Etcd, http2};
+use crate::http1::{self, Response};
+use crate::{Access, Etcd};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Far above the size of etcd's metrics.
-const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 
 /// Returns the metrics of the only endpoint of `member`, or none.
 pub(super) fn metrics(member: &Etcd) -> EtcdMetrics {
     let response = get(&member.endpoints()[0], member.access(), "/metrics");
-    EtcdMetrics::parse(&response.unwrap_or_default())
+    EtcdMetrics::parse(&response.map_or_default(|it| it.body))
 }
 
 /// API v2 has its own keys, which neither a watch nor a snapshot of API v3 includes.
@@ -27,8 +23,8 @@ pub(super) fn keys_of_api_v2(etcd: &mut Etcd, endpoints: &[Endpoint]) -> Option<
     // Each member has its own `--enable-v2`.
     let mut serves_http = false;
     for endpoint in endpoints {
-        let response = get(endpoint, etcd.access(), "/v2/keys").unwrap_or_default();
-        serves_http |= response.starts_with("HTTP/");
+        let Ok(response) = get(endpoint, etcd.access(), "/v2/keys") else { continue };
+        serves_http = true;
         if may_have_keys(&response) {
             return Some(Check::ApiV2.failure(format!(
                 "etcd serves keys of its API v2 at {}/v2/keys, and Quorate neither copies nor \
@@ -51,27 +47,18 @@ pub(super) fn keys_of_api_v2(etcd: &mut Etcd, endpoints: &[Endpoint]) -> Option<
 }
 
 /// API v2 has its own users too, which may hide its keys.
-fn may_have_keys(response: &str) -> bool {
-    match response.split(' ').nth(1) {
-        Some("200") => response.contains("\"nodes\":"),
-        Some("401") => response.contains("\"errorCode\":"),
+fn may_have_keys(response: &Response) -> bool {
+    match response.status {
+        200 => response.body.contains("\"nodes\":"),
+        401 => response.body.contains("\"errorCode\":"),
         _ => false,
     }
 }
 
-/// Returns the whole response, with its head.
-fn get(endpoint: &Endpoint, access: &Access, path: &str) -> io::Result<String> {
+fn get(endpoint: &Endpoint, access: &Access, path: &str) -> io::Result<Response> {
     let Endpoint { address, tls } = endpoint;
     let tls = tls.as_ref().map(|_| probe_tls(access, b"http/1.1")).transpose();
-    let transport = http2::dial(address, tls.map_err(io::Error::other)?.as_ref(), TIMEOUT)?;
-
-    // With this version of HTTP, the response is not chunked and ends with the connection.
-    let mut stream = &*transport;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-
-    let mut response = Vec::new();
-    TimedReader::new(stream, TIMEOUT).take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
-    Ok(String::from_utf8_lossy(&response).into_owned())
+    http1::get(address, tls.map_err(io::Error::other)?.as_ref(), path, TIMEOUT)
 }
 
 #[cfg(test)]
@@ -80,14 +67,14 @@ mod tests {
 
     #[test]
     fn only_an_api_v2_with_keys_or_with_a_login_counts() {
-        let response = |status, body| may_have_keys(&format!("HTTP/1.0 {status}\r\n\r\n{body}"));
+        let response = |status, body: &str| may_have_keys(&Response { status, body: body.into() });
 
         let listed = r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/service"}]}}"#;
-        assert!(response("200 OK", listed));
-        assert!(response("401 Unauthorized", r#"{"errorCode":110}"#));
+        assert!(response(200, listed));
+        assert!(response(401, r#"{"errorCode":110}"#));
 
-        assert!(!response("200 OK", r#"{"action":"get","node":{"dir":true}}"#));
-        assert!(!response("404 Not Found", "404 page not found"));
-        assert!(!response("401 Unauthorized", "a proxy wants a password"));
+        assert!(!response(200, r#"{"action":"get","node":{"dir":true}}"#));
+        assert!(!response(404, "404 page not found"));
+        assert!(!response(401, "a proxy wants a password"));
     }
 }
