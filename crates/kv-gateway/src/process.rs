@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use procfs_core::FromRead;
+use procfs_core::process::StatM;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -24,27 +26,17 @@ impl Process {
     pub(crate) fn now(started_at: SystemTime) -> Self {
         let started_at = started_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let cpu_time = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
+        let pages = StatM::from_file("/proc/self/statm").ok();
+        let page_bytes = rustix::param::page_size() as u64;
+
         Self {
             cpu_seconds: cpu_time.unwrap_or_default().as_secs_f64(),
-            virtual_bytes: memory_bytes(StatmColumn::Size),
-            resident_bytes: memory_bytes(StatmColumn::Resident),
+            virtual_bytes: pages.map(|pages| pages.size * page_bytes),
+            resident_bytes: pages.map(|pages| pages.resident * page_bytes),
             heap_bytes: allocator::live_bytes(),
             open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64),
             max_open_files: getrlimit(Resource::Nofile).current,
             started_at,
         }
     }
-}
-
-/// The first columns of `/proc/self/statm`, in their order.
-#[derive(Clone, Copy)]
-enum StatmColumn {
-    Size,
-    Resident,
-}
-
-fn memory_bytes(column: StatmColumn) -> Option<u64> {
-    let line = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = line.split(' ').nth(column as usize)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
 }

@@ -1,7 +1,9 @@
 //! Detects `nohup`. The direct way, `sigaction`, would need unsafe code.
 
-use std::fs;
 use std::process::Command;
+
+use procfs_core::FromRead;
+use procfs_core::process::Status;
 
 /// Returns whether this process ignores SIGHUP. Call it before installing a handler for the signal.
 pub fn ignores_hangup() -> bool {
@@ -10,12 +12,10 @@ pub fn ignores_hangup() -> bool {
 
 /// Returns `None` on a system without Linux's `/proc`.
 fn ignored_according_to_proc() -> Option<bool> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    let mask = u64::from_str_radix(mask.trim(), 16).ok()?;
+    let status = Status::from_file("/proc/self/status").ok()?;
 
     // The first signal, SIGHUP, has the lowest bit.
-    Some(mask & 1 == 1)
+    Some(status.sigign & 1 == 1)
 }
 
 /// Returns true if a child process ignores `SIGHUP`. A child process ignores the signals that its

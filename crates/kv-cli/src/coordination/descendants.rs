@@ -12,6 +12,8 @@ use std::process::ExitStatus;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// A process in uninterruptible sleep outlives SIGKILL, but runs no more code of its own.
@@ -83,10 +85,9 @@ fn running(excluded: &[Pid]) -> Vec<Pid> {
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
         if let Some(pid) = pid.filter(|pid| !excluded.contains(pid))
-            && let Ok(stat) = fs::read(entry.path().join("stat"))
-            && let Some((parent, is_running)) = parse_stat(&String::from_utf8_lossy(&stat))
+            && let Ok(stat) = Stat::from_file(entry.path().join("stat"))
         {
-            children.entry(parent).or_default().push((pid, is_running));
+            children.entry(stat.ppid).or_default().push((pid, is_running(&stat)));
         }
     }
 
@@ -104,18 +105,9 @@ fn running(excluded: &[Pid]) -> Vec<Pid> {
     found
 }
 
-/// Returns a process's parent and whether it is running, from its `stat` file (see proc(5)).
-fn parse_stat(stat: &str) -> Option<(i32, bool)> {
-    // The name comes first, in parentheses, and may itself contain spaces and parentheses.
-    let (_, after_name) = stat.rsplit_once(") ")?;
-    let fields: Vec<_> = after_name.split(' ').collect();
-    let state = *fields.first()?;
-    let parent = fields.get(1)?.parse().ok()?;
-    let thread_count = *fields.get(17)?;
-
-    // A process whose main thread has exited is shown as a zombie while other threads still run.
-    let is_running = state != "Z" || thread_count != "1";
-    Some((parent, is_running))
+/// A process whose main thread has exited is shown as a zombie while other threads still run.
+fn is_running(stat: &Stat) -> bool {
+    stat.state != 'Z' || stat.num_threads != 1
 }
 
 /// Returns the exit code as a shell reports it: 128 plus the number of a fatal signal.
@@ -131,10 +123,13 @@ mod tests {
     #[test]
     fn a_process_cannot_hide_behind_its_name_or_its_main_thread() {
         let stat = |state, threads| {
-            parse_stat(&format!("9 (a) Z 1 (b) {state} 7 {}{threads} 0", "0 ".repeat(15)))
+            let zeros = |count| " 0".repeat(count);
+            let line = format!("9 (a) Z 1 (b) {state} 7{} {threads}{}", zeros(15), zeros(32));
+            let stat = Stat::from_read(line.as_bytes()).unwrap();
+            (stat.ppid, is_running(&stat))
         };
-        assert_eq!(stat("S", 1), Some((7, true)));
-        assert_eq!(stat("Z", 1), Some((7, false)));
-        assert_eq!(stat("Z", 2), Some((7, true)));
+        assert_eq!(stat("S", 1), (7, true));
+        assert_eq!(stat("Z", 1), (7, false));
+        assert_eq!(stat("Z", 2), (7, true));
     }
 }

@@ -8,6 +8,8 @@ use std::{fs, io};
 
 use kv_node::settings::NodeMemory;
 use kv_proto::{ClusterSettings, Setting};
+use procfs_core::process::MountInfo;
+use procfs_core::{FromRead, ProcessCGroup, ProcessCGroups};
 
 const MIB: u64 = 1 << 20;
 
@@ -40,13 +42,16 @@ struct Source {
 impl MemorySources {
     /// `root` is the root of the file system.
     pub(super) fn find(root: &Path) -> Self {
-        let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-        let groups = read("proc/self/cgroup");
-        let mounts = read("proc/self/mountinfo");
+        let groups = ProcessCGroups::from_file(root.join("proc/self/cgroup"));
+        let groups = groups.map_or_default(|groups| groups.0);
+
+        // Line by line, so that an unusual mount cannot hide the limit of a container.
+        let mounts = fs::read_to_string(root.join("proc/self/mountinfo")).unwrap_or_default();
+        let mounts = mounts.lines().filter_map(|line| MountInfo::from_line(line).ok());
 
         let machine =
             Source { path: root.join("proc/meminfo"), prefix: "MemTotal:", unit_bytes: 1024 };
-        let of_groups = mounts.lines().filter_map(|mount| group_sources(root, mount, &groups));
+        let of_groups = mounts.filter_map(|mount| group_sources(root, &mount, &groups));
         Self(of_groups.flatten().chain([machine]).filter(|it| it.bytes().is_ok()).collect())
     }
 
@@ -106,33 +111,26 @@ fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
     defaults.into_iter().collect()
 }
 
-/// Returns the files that limit this process in the control groups of one line of `mountinfo`.
-fn group_sources(root: &Path, mount: &str, groups: &str) -> Option<Vec<Source>> {
-    // The format is `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`.
-    let (location, kind) = mount.split_once(" - ")?;
-    let mut location = location.split(' ');
-    let mounted_group = location.nth(3)?;
-    let mount_point = location.next()?;
-    let mut kind = kind.split(' ');
-
-    let has = |list: &str, controller| list.split(',').any(|name| name == controller);
-    // Version 2 has one hierarchy, which lists no controllers.
-    let (controller, files) = match (kind.next()?, kind.nth(1)?) {
-        ("cgroup2", _) => ("", [("memory.max", ""), ("memory.high", "")]),
-        ("cgroup", options) if has(options, "memory") => {
+/// Returns the files that limit this process in the control groups of one mount.
+fn group_sources(root: &Path, mount: &MountInfo, groups: &[ProcessCGroup]) -> Option<Vec<Source>> {
+    let (group, files) = match mount.fs_type.as_str() {
+        "cgroup2" => {
+            // Version 2 has one hierarchy, which has the number 0.
+            let group = groups.iter().find(|group| group.hierarchy == 0)?;
+            (group, [("memory.max", ""), ("memory.high", "")])
+        }
+        "cgroup" if mount.super_options.contains_key("memory") => {
+            let group = groups.iter().find(|it| it.controllers.iter().any(|it| it == "memory"))?;
             // Version 1 also reports the limit of the parents that are not mounted.
             let inherited = ("memory.stat", "hierarchical_memory_limit ");
-            ("memory", [("memory.limit_in_bytes", ""), inherited])
+            (group, [("memory.limit_in_bytes", ""), inherited])
         }
         _ => return None,
     };
 
-    // Each line of `groups` is `ID:CONTROLLERS:PATH`.
-    let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let (_, group) = groups.find(|(controllers, _)| has(controllers, controller))?;
     // A container may see only its own group, under a name that it cannot resolve.
-    let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
-    let top = root.join(mount_point.trim_start_matches('/'));
+    let group = Path::new(&group.pathname).strip_prefix(&mount.root).unwrap_or(Path::new(""));
+    let top = root.join(mount.mount_point.strip_prefix("/").ok()?);
 
     // The limits of the parents apply too.
     let sources = group.ancestors().flat_map(|group| {
@@ -143,6 +141,9 @@ fn group_sources(root: &Path, mount: &str, groups: &str) -> Option<Vec<Source>> 
 }
 
 /// Returns the number that follows `name` at the start of a line.
+///
+/// procfs does not read the files of a control group, and rejects a `meminfo` that lacks any of the
+/// kernel's usual fields, as that of a sandbox may.
 fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
