@@ -8,8 +8,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use log::info;
-use platform::ProgressLine;
 use units::size_text;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,8 +31,14 @@ pub(crate) struct Progress {
 struct Line {
     step: String,
     amount: Option<Amount>,
-    /// `None` if the line goes to the log.
-    terminal: Option<ProgressLine>,
+    output: Output,
+}
+
+#[derive(Debug)]
+enum Output {
+    Log,
+    /// Has a bar while the line is on the screen. Dropping the bar erases the line.
+    Terminal(Option<ProgressBar>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,21 +49,25 @@ enum Amount {
 
 impl Progress {
     pub(crate) fn new(step: impl Into<String>) -> Self {
-        match ProgressLine::on_terminal() {
-            None => Self::start(step.into(), FIRST_LOG_DELAY, None),
-            terminal => Self::start(step.into(), TERMINAL_INTERVAL, terminal),
+        if ProgressDrawTarget::stderr().is_hidden() {
+            Self::start(step.into(), FIRST_LOG_DELAY, Output::Log)
+        } else {
+            Self::start(step.into(), TERMINAL_INTERVAL, Output::Terminal(None))
         }
     }
 
     /// For the background work of a service, which nobody waits for.
     pub(crate) fn logged(step: impl Into<String>) -> Self {
-        Self::start(step.into(), LOG_INTERVAL, None)
+        Self::start(step.into(), LOG_INTERVAL, Output::Log)
     }
 
     /// Starts the thread, which prints the line for the first time after `delay`.
-    fn start(step: String, mut delay: Duration, terminal: Option<ProgressLine>) -> Self {
-        let interval = if terminal.is_some() { TERMINAL_INTERVAL } else { LOG_INTERVAL };
-        let line = Arc::new(Mutex::new(Line { step, amount: None, terminal }));
+    fn start(step: String, mut delay: Duration, output: Output) -> Self {
+        let interval = match output {
+            Output::Log => LOG_INTERVAL,
+            Output::Terminal(_) => TERMINAL_INTERVAL,
+        };
+        let line = Arc::new(Mutex::new(Line { step, amount: None, output }));
         let (finish, finished) = bounded(1);
 
         let shared = Arc::clone(&line);
@@ -109,17 +119,23 @@ fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
 impl Line {
     fn print(&mut self) {
         let text = self.to_string();
-        match &mut self.terminal {
-            Some(terminal) => terminal.draw_and_rewind(text),
-            None => info!("{text}"),
+        match &mut self.output {
+            Output::Log => info!("{text}"),
+            Output::Terminal(bar) => bar.get_or_insert_with(bar_of_text).set_message(text),
         }
     }
 
     fn erase(&mut self) {
-        if let Some(terminal) = &mut self.terminal {
-            terminal.erase();
+        if let Output::Terminal(bar) = &mut self.output {
+            *bar = None;
         }
     }
+}
+
+/// Returns a bar that shows only its message. That never wraps, so a redraw erases no warning.
+fn bar_of_text() -> ProgressBar {
+    let style = ProgressStyle::with_template("{wide_msg}").expect("the template is a constant");
+    ProgressBar::no_length().with_style(style)
 }
 
 impl fmt::Display for Line {

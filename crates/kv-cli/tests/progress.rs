@@ -17,6 +17,8 @@ use tempfile::TempDir;
 
 use crate::fake::{Fake, Play, Store};
 
+const ERASE_LINE: &str = "\r\x1b[2K";
+
 /// Runs the program with standard error on a terminal, and returns its output there.
 fn shown(server: &Fake, arguments: &[&str]) -> String {
     let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
@@ -27,6 +29,7 @@ fn shown(server: &Fake, arguments: &[&str]) -> String {
 
     let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
     command.args(["--endpoints", &server.address, "--timeout", "20s"]).args(arguments);
+    command.env("TERM", "xterm");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(theirs.expect("it can be opened"));
     let mut program = command.spawn().expect("the program starts");
     // Reading ends only when no process has the other end open, and `command` holds a copy.
@@ -73,8 +76,8 @@ fn a_save_shows_a_bar_which_is_gone_at_the_end() {
     let server = with_backup();
 
     let text = shown(&server, &["snapshot", "save", &file("a")]);
-    assert!(text.starts_with("\r[=") && text.contains('>') && text.contains("%  "), "{text:?}");
-    assert!(text.ends_with("\r\x1b[K"), "{text:?}");
+    assert!(text.starts_with("[=") && text.contains('>') && text.contains("%  "), "{text:?}");
+    assert!(text.ends_with(ERASE_LINE), "{text:?}");
 
     let for_programs = shown(&server, &["snapshot", "save", &file("b"), "-o", "json"]);
     assert_eq!(for_programs, "");
@@ -94,7 +97,7 @@ fn a_bench_shows_how_far_it_is_in_a_line_which_is_gone_at_the_end() {
     let bench = ["bench", "--connections=1", "--in-flight=1", "--total=300", "--keys=20"];
     let text = shown(&server, &bench);
     assert!(text.contains(" done of 300, ") && text.contains(" per second, 0 errors"), "{text:?}");
-    assert!(text.ends_with("\r\x1b[K"), "{text:?}");
+    assert!(text.ends_with(ERASE_LINE), "{text:?}");
 
     let for_programs = shown(&server, &[&bench[..], &["--workload=get", "-o=json"]].concat());
     assert_eq!(for_programs, "");

@@ -1,4 +1,4 @@
-//! What several of the binaries ask of the operating system and the terminal, on Linux and macOS.
+//! What several of the binaries ask of the operating system, on Linux and macOS.
 //!
 //! Nothing here is compiled conditionally, so the tests run the fallbacks for macOS on Linux too.
 //!
@@ -7,14 +7,12 @@
 mod core_dumps;
 mod hangup;
 mod open_files;
-mod progress_line;
 
 use std::path::PathBuf;
 
 pub use core_dumps::{disable_core_dumps, with_original_core_dumps};
 pub use hangup::ignores_hangup;
 pub use open_files::{open_file_limit, raise_open_file_limit};
-pub use progress_line::ProgressLine;
 
 /// Returns the name that `hostname` prints.
 pub fn host_name() -> String {

@@ -4,11 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use platform::ProgressLine;
+use indicatif::ProgressBar;
 
 use crate::bench::plan::Plan;
 use crate::bench::schedule::RunLength;
 use crate::output::Format;
+use crate::output::progress::status_line;
 
 /// The interval between checks for the end of the run.
 const PAUSE_MILLIS: u64 = 20;
@@ -48,8 +49,8 @@ pub(crate) struct Progress<'a> {
     counters: &'a Counters,
     length: RunLength,
     began: Instant,
-    /// `None` without a terminal, and with JSON output.
-    line: Option<ProgressLine>,
+    /// Hidden without a terminal, and with JSON output.
+    line: ProgressBar,
     pauses: u64,
     /// The number of successful requests at the last update.
     shown_done: u64,
@@ -61,7 +62,7 @@ impl<'a> Progress<'a> {
             counters,
             length: plan.length,
             began: Instant::now(),
-            line: if format == Format::Json { None } else { ProgressLine::on_terminal() },
+            line: if format == Format::Json { ProgressBar::hidden() } else { status_line() },
             pauses: 0,
             shown_done: 0,
         }
@@ -71,8 +72,6 @@ impl<'a> Progress<'a> {
     pub(crate) fn wait_and_show(&mut self) {
         thread::sleep(Duration::from_millis(PAUSE_MILLIS));
         self.pauses += 1;
-
-        let Some(line) = &mut self.line else { return };
         if !self.pauses.is_multiple_of(PAUSES_PER_LINE) {
             return;
         }
@@ -92,12 +91,11 @@ impl<'a> Progress<'a> {
             0 => String::new(),
             lost => format!(", {lost} connections waiting for a leader"),
         };
-        line.draw(format!("{done} done {goal}, {per_second} per second, {failed} errors{lost}"));
+        let text = format!("{done} done {goal}, {per_second} per second, {failed} errors{lost}");
+        self.line.set_message(text);
     }
 
-    pub(crate) fn clear(&mut self) {
-        if let Some(line) = &mut self.line {
-            line.erase();
-        }
+    pub(crate) fn clear(&self) {
+        self.line.finish_and_clear();
     }
 }

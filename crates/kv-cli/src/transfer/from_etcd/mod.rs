@@ -30,7 +30,6 @@ use kv_client::kv_proto::{
 };
 use kv_migrate::source::{Pair, Scan, Selection, Source};
 use kv_migrate::{Etcd, checks, compare};
-use platform::ProgressLine;
 use serde::Serialize;
 
 use self::snapshot::Snapshot;
@@ -39,7 +38,7 @@ use crate::args::import::{EtcdCheck, MigrationArgs};
 use crate::auth::password::etcd_access;
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::output::progress::ProgressBar;
+use crate::output::progress::{ProgressBar, status_line};
 use crate::output::{self, Format, written};
 
 /// The maximum number of changes in one request.
@@ -307,16 +306,19 @@ impl<'a> Migration<'a> {
 
     /// Repeats rounds until the operator presses Enter. `finding` is why the last Enter has failed.
     fn follow(&mut self, source: &mut dyn Source, finding: Option<&str>) -> Result<(), Failure> {
-        let mut progress = ProgressLine::on_terminal();
+        let line = status_line();
         let switched = listen_for_enter().map_err(Failure::Input)?;
 
         let mut has_warned = false;
         loop {
             let started = Instant::now();
-            self.round(source)?;
-            if let Some(line) = &mut progress {
-                line.draw(format!("at revision {} with {} keys ", self.revision, self.keys.len()));
-            }
+            // A round shows a bar of its own.
+            line.suspend(|| self.round(source))?;
+            line.set_message(format!(
+                "at revision {} with {} keys",
+                self.revision,
+                self.keys.len()
+            ));
 
             let pause = MIN_PAUSE.max(started.elapsed() * 10);
             match switched.recv_timeout(pause) {
@@ -329,19 +331,18 @@ impl<'a> Migration<'a> {
                     }
                     if !has_warned {
                         has_warned = true;
-                        output::warn(
-                            "standard input is closed, so the import keeps mirroring etcd; to \
-                             finish, stop this command and run it again with --now",
-                        );
+                        line.suspend(|| {
+                            output::warn(
+                                "standard input is closed, so the import keeps mirroring etcd; to \
+                                 finish, stop this command and run it again with --now",
+                            );
+                        });
                     }
                     thread::sleep(pause);
                 }
             }
         }
-
-        if let Some(line) = progress {
-            line.keep();
-        }
+        line.finish_and_clear();
 
         // The applications have stopped by now, so this round copies their last writes.
         self.round(source)
