@@ -10,7 +10,7 @@
 //! * `writer` and `reader`: the whole file. `record`, `auth` and `member`: the buckets' content.
 //! * `auth_commands`: users and roles for Quorate. `wal`: the log beside a member's database.
 //! * `v2_store`: the `.snap` files. `membership`: the members according to those and the log.
-//! * `protobuf`: the encoding of the buckets' values and of the log's records.
+//! * `messages`: the protobuf messages in the buckets' values and in the log's records.
 //! * `checksum`: the SHA-256 at the end of a snapshot. `stream`: writes a file without seeking.
 //! * `store_content`: the state of a Quorate store, as the content of such a file.
 //!
@@ -24,8 +24,8 @@ mod auth_commands;
 mod checksum;
 mod member;
 mod membership;
+mod messages;
 mod page;
-mod protobuf;
 mod reader;
 mod record;
 mod store_content;

@@ -7,22 +7,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use prost::Message;
 use serde_json::Value;
 
 use crate::member::Member;
-use crate::protobuf::{Field, bytes, for_each_field, number};
+use crate::messages::{ConfChange, Entry, InternalRequest, Publication};
 use crate::reader::ReadError;
 use crate::v2_store::{self, newest_snapshot};
-use crate::wal::{self, Entry, Record, WalSummary};
+use crate::wal::{self, Record, WalSummary};
 
 /// The types of `raftpb.ConfChange`.
 const ADD: u64 = 0;
 const REMOVE: u64 = 1;
 const UPDATE: u64 = 2;
 const ADD_LEARNER: u64 = 3;
-
-/// The field of `InternalRaftRequest` in which etcd 3.6 publishes a name.
-const PUBLICATION: u64 = 1301;
 
 /// The limit on learners, which is fixed before etcd 3.6.
 const MAX_LEARNERS: usize = 1;
@@ -57,7 +55,7 @@ pub fn members_of_log(
             changes.split_off(&index);
             changes.extend(Change::of(&entry).map(|change| (index, change)));
         }
-        Record::HardState { commit: index, .. } => commit = commit.max(index),
+        Record::HardState(state) => commit = commit.max(state.commit),
         _ => {}
     })?;
     if has_gap || last < applied_index {
@@ -88,48 +86,41 @@ enum Action {
 
 impl Change {
     /// Returns `None` for an entry that does not concern a member.
-    fn of(entry: &Entry<'_>) -> Option<Self> {
-        if entry.changes_members {
-            return Some(Self::of_conf_change(entry.data));
+    fn of(entry: &Entry) -> Option<Self> {
+        if entry.changes_members() {
+            return Some(Self::of_conf_change(&entry.data));
         }
 
-        match bytes(entry.data, PUBLICATION) {
-            [] => Self::of_v2_request(entry.data),
-            publication => Some(Self::of_publication(publication)),
+        match InternalRequest::decode(&*entry.data).ok()?.publication {
+            Some(publication) => Some(Self::of_publication(publication)),
+            None => Self::of_v2_request(&entry.data),
         }
     }
 
-    /// Decodes a `raftpb.ConfChange`.
-    fn of_conf_change(change: &[u8]) -> Self {
-        let kind = number(change, 2);
-        let id = number(change, 3);
-        let context = bytes(change, 4);
-        Self { id, action: Action::of_change(kind, context) }
+    fn of_conf_change(data: &[u8]) -> Self {
+        match ConfChange::decode(data) {
+            Ok(it) => Self { id: it.member_id, action: Action::of_change(it.kind, &it.context) },
+            Err(_) => Self { id: 0, action: None },
+        }
     }
 
-    /// Decodes the request with which a member of etcd 3.6 publishes its name and client URLs.
-    fn of_publication(publication: &[u8]) -> Self {
-        let id = number(publication, 1);
-        let attributes = bytes(publication, 2);
+    /// Converts the request with which a member of etcd 3.6 publishes its name and client URLs.
+    fn of_publication(publication: Publication) -> Self {
+        let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
+        let attributes = publication.attributes.unwrap_or_default();
+        let name = text(&attributes.name);
+        let client_urls = attributes.client_urls.iter().map(text).collect();
 
-        let name = String::from_utf8_lossy(bytes(attributes, 1)).into_owned();
-        let mut client_urls = Vec::new();
-        for_each_field(attributes, |field| {
-            if let (2, Field::Bytes(url)) = field {
-                client_urls.push(String::from_utf8_lossy(url).into_owned());
-            }
-        });
-
-        Self { id, action: Some(Action::Publish { name, client_urls }) }
+        Self { id: publication.member_id, action: Some(Action::Publish { name, client_urls }) }
     }
 
     /// Decodes the publication of etcd 3.5 and earlier, which is a `PUT` of the v2 API.
     fn of_v2_request(data: &[u8]) -> Option<Self> {
-        let request = v2_store::request(data, b"PUT")?;
-        let path = str::from_utf8(bytes(request, 3)).ok()?;
+        let request = v2_store::write_request(data).filter(|it| it.method == b"PUT")?;
+        let path = str::from_utf8(&request.path).ok()?;
         let id = hexadecimal(path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?)?;
 
-        let published = serde_json::from_slice(bytes(request, 4)).ok();
+        let published = serde_json::from_slice(&request.value).ok();
         let member = published.and_then(|it| Member::of_parts(id, &Value::Null, &it));
         let action =
             member.map(|it| Action::Publish { name: it.name, client_urls: it.client_urls });

@@ -3,14 +3,15 @@
 use std::io::{self, Read, Seek, SeekFrom};
 
 use kv_proto::admin::Alarm;
+use prost::Message;
 
 use crate::auth::{self, Auth, Role, User};
 use crate::checksum::{CHECKSUM_BYTES, checksum};
 use crate::member::Member;
+use crate::messages::{AlarmMember, KeyValue};
 use crate::page::{
     BRANCH, BUCKET, Element, HEADER_BYTES, LEAF, Meta, element, number_16, number_32, number_64,
 };
-use crate::protobuf::number;
 use crate::record::{Lease, Version, parse_revision};
 
 /// The sizes of pages that bbolt uses: those of memory pages, on any processor.
@@ -151,8 +152,9 @@ impl<R: Read + Seek> Reader<R> {
         // The command adds a record without a key, and schedules a compaction up to it. The record
         // may be the last one for long, but a server finishes the compaction at its start.
         let mut marker = None;
+        let mut pair = KeyValue::default();
         self.for_each_in::<ReadError>(b"key", Leaves::Last, &mut |key, value| {
-            let version = Version::decode(key, value).filter(|it| it.key.is_empty());
+            let version = Version::decode(key, value, &mut pair).filter(|it| it.key.is_empty());
             marker = version.map(|it| it.revision);
             Ok(())
         })?;
@@ -198,14 +200,15 @@ impl<R: Read + Seek> Reader<R> {
     /// Returns the alarms that are raised, each with the member that it names.
     pub fn alarms(&mut self) -> Result<Vec<(Alarm, u64)>, ReadError> {
         let mut alarms = Vec::new();
-        // Each key is an `etcdserverpb.AlarmMember`.
         self.for_each::<ReadError>(b"alarm", &mut |key, _| {
-            let kind = match number(key, 2) {
+            let raised =
+                AlarmMember::decode(key).or(Err(ReadError::Damaged("invalid alarm record")))?;
+            let kind = match raised.alarm {
                 1 => Alarm::NoSpace,
                 2 => Alarm::Corrupt,
                 _ => return Ok(()),
             };
-            alarms.push((kind, number(key, 1)));
+            alarms.push((kind, raised.member_id));
             Ok(())
         })?;
         Ok(alarms)
@@ -216,8 +219,9 @@ impl<R: Read + Seek> Reader<R> {
         &mut self,
         mut take: impl FnMut(&Version<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
+        let mut pair = KeyValue::default();
         self.for_each(b"key", &mut |key, value| {
-            let version = Version::decode(key, value);
+            let version = Version::decode(key, value, &mut pair);
             take(&version.ok_or(ReadError::Damaged("invalid key version"))?)
         })
     }
@@ -226,8 +230,9 @@ impl<R: Read + Seek> Reader<R> {
     pub fn last_revision(&mut self) -> Result<u64, ReadError> {
         // bbolt removes an empty leaf when it commits, so the last leaf has the last version.
         let mut revision = 0;
+        let mut pair = KeyValue::default();
         self.for_each_in::<ReadError>(b"key", Leaves::Last, &mut |key, value| {
-            let version = Version::decode(key, value);
+            let version = Version::decode(key, value, &mut pair);
             revision = version.ok_or(ReadError::Damaged("invalid key version"))?.revision;
             Ok(())
         })?;
@@ -238,7 +243,7 @@ impl<R: Read + Seek> Reader<R> {
     pub fn leases(&mut self) -> Result<Vec<Lease>, ReadError> {
         let mut leases = Vec::new();
         self.for_each(b"lease", &mut |_, value| {
-            leases.push(Lease::decode(value).ok_or(ReadError::Damaged("invalid lease record"))?);
+            leases.push(Lease::decode(value).or(Err(ReadError::Damaged("invalid lease record")))?);
             Ok::<_, ReadError>(())
         })?;
         Ok(leases)
@@ -261,7 +266,7 @@ impl<R: Read + Seek> Reader<R> {
         })?;
 
         self.for_each::<ReadError>(b"authRoles", &mut |_, value| {
-            all.roles.push(Role::decode(value).ok_or(ReadError::Damaged("invalid role record"))?);
+            all.roles.push(Role::decode(value).or(Err(ReadError::Damaged("invalid role record")))?);
             Ok(())
         })?;
         Ok(all)

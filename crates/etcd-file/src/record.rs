@@ -2,7 +2,9 @@
 //!
 //! The values are the protobuf messages `mvccpb.KeyValue` and `leasepb.Lease`.
 
-use crate::protobuf::{Field, field_bytes, for_each_field, put_bytes, put_number};
+use prost::{Message, length_delimiter_len};
+
+use crate::messages::KeyValue;
 
 /// One version of a key, or its deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +39,11 @@ pub struct Shape {
     pub(crate) value_bytes: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Lease {
+    #[prost(uint64, tag = 1)]
     pub id: u64,
+    #[prost(uint64, tag = 2)]
     pub ttl_seconds: u64,
 }
 
@@ -79,74 +83,58 @@ impl<'a> Version<'a> {
         let put = self.put.map(|put| Put { value: &[], ..put });
         let (key, metadata) = Self { put, ..*self }.encode();
 
+        // The field has a tag of one byte and a length. An empty one is omitted.
+        let field_bytes = match value_bytes {
+            0 => 0,
+            _ => 1 + length_delimiter_len(value_bytes) + value_bytes,
+        };
+
         // A version fits into one request.
         let length = |bytes| u32::try_from(bytes).unwrap_or(u32::MAX);
         Shape {
             revision: self.revision,
             key_bytes: length(key.len()),
-            value_bytes: length(metadata.len() + field_bytes(5, value_bytes)),
+            value_bytes: length(metadata.len() + field_bytes),
         }
     }
 
     /// Returns the key and the value in the bucket `key`.
     pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
         let mut key = revision_key(self.revision, self.sub).to_vec();
-        let value_bytes = self.put.map_or(0, |put| put.value.len());
-        let mut value = Vec::with_capacity(self.key.len() + value_bytes + 48);
-        put_bytes(1, self.key, &mut value);
+        let mut pair = KeyValue { key: self.key.to_vec(), ..KeyValue::default() };
         match &self.put {
             None => key.push(TOMBSTONE),
             Some(put) => {
-                put_number(2, put.create_revision, &mut value);
-                put_number(3, self.revision, &mut value);
-                put_number(4, put.version, &mut value);
-                put_bytes(5, put.value, &mut value);
-                put_number(6, put.lease, &mut value);
+                pair.create_revision = put.create_revision;
+                pair.mod_revision = self.revision;
+                pair.version = put.version;
+                pair.value = put.value.to_vec();
+                pair.lease = put.lease;
             }
         }
-        (key, value)
+        (key, pair.encode_to_vec())
     }
 
-    /// Decodes a version. Returns `None` if it is damaged.
-    pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
+    /// Decodes a version into `pair`, whose buffers can serve many versions in turn. Returns `None`
+    /// if the version is damaged.
+    pub(crate) fn decode(key: &[u8], value: &[u8], pair: &'a mut KeyValue) -> Option<Self> {
         let (revision, sub, is_deletion) = parse_revision(key)?;
-
-        let mut key: &[u8] = &[];
-        let mut put = Put { create_revision: 0, version: 0, value: &[], lease: 0 };
-        for_each_field(value, |field| match field {
-            (1, Field::Bytes(bytes)) => key = bytes,
-            (2, Field::Number(number)) => put.create_revision = number,
-            (4, Field::Number(number)) => put.version = number,
-            (5, Field::Bytes(bytes)) => put.value = bytes,
-            (6, Field::Number(number)) => put.lease = number,
-            _ => {}
-        })?;
+        pair.clear();
+        pair.merge(value).ok()?;
 
         // `etcdutl snapshot restore --bump-revision` leaves an empty record at the new revision,
         // and compactions keep it as if it were a key.
         let is_put = !is_deletion && !value.is_empty();
-        Some(Self { revision, sub, key, put: is_put.then_some(put) })
+        let KeyValue { create_revision, version, lease, .. } = *pair;
+        let put = Put { create_revision, version, value: &pair.value, lease };
+        Some(Self { revision, sub, key: &pair.key, put: is_put.then_some(put) })
     }
 }
 
 impl Lease {
     /// Returns the key and the value in the bucket `lease`.
-    pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
-        let mut value = Vec::new();
-        put_number(1, self.id, &mut value);
-        put_number(2, self.ttl_seconds, &mut value);
-        (self.id.to_be_bytes().to_vec(), value)
-    }
-
-    /// Decodes a lease. Returns `None` if it is damaged.
-    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
-        let mut lease = Self { id: 0, ttl_seconds: 0 };
-        for_each_field(value, |field| match field {
-            (1, Field::Number(id)) => lease.id = id,
-            (2, Field::Number(seconds)) => lease.ttl_seconds = seconds,
-            _ => {}
-        })?;
-        Some(lease)
+    pub(crate) fn to_element(self) -> (Vec<u8>, Vec<u8>) {
+        (self.id.to_be_bytes().to_vec(), self.encode_to_vec())
     }
 }
 
@@ -156,32 +144,46 @@ mod tests {
 
     #[test]
     fn versions_and_leases_come_back_and_have_the_bytes_of_etcd() {
+        let pair = &mut KeyValue::default();
         let put = Put { create_revision: 2, version: 300, value: b"v", lease: u64::MAX };
         let version = Version { revision: 4, sub: 1, key: b"k", put: Some(put) };
         let (key, value) = version.encode();
         assert_eq!(key, *b"\0\0\0\0\0\0\0\x04_\0\0\0\0\0\0\0\x01");
         let lease = b"\x30\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
         assert_eq!(value, [b"\x0a\x01k\x10\x02\x18\x04\x20\xac\x02\x2a\x01v", &lease[..]].concat());
-        assert_eq!(Version::decode(&key, &value), Some(version));
+        assert_eq!(Version::decode(&key, &value, pair), Some(version));
 
         let deletion = Version { put: None, ..version };
         let (key, value) = deletion.encode();
         assert_eq!((key[REVISION_BYTES], &*value), (b't', b"\x0a\x01k".as_slice()));
-        assert_eq!(Version::decode(&key, &value), Some(deletion));
+        assert_eq!(Version::decode(&key, &value, pair), Some(deletion));
 
         let lease = Lease { id: 7, ttl_seconds: 60 };
-        assert_eq!(Lease::decode(&lease.encode().1), Some(lease));
+        let (_, value) = lease.to_element();
+        assert_eq!(value, b"\x08\x07\x10\x3c");
+        assert_eq!(Lease::decode(&*value), Ok(lease));
+    }
+
+    #[test]
+    fn a_shape_has_the_length_of_the_encoded_version() {
+        for value_bytes in [0, 1, 127, 128, 16_384] {
+            let value = vec![7; value_bytes];
+            let put = Put { create_revision: 2, version: 1, value: &value, lease: 0 };
+            let version = Version { revision: 2, sub: 0, key: b"k", put: Some(put) };
+            assert_eq!(version.shape(value_bytes).value_bytes as usize, version.encode().1.len());
+        }
     }
 
     #[test]
     fn damaged_messages_are_refused() {
+        let pair = &mut KeyValue::default();
         let (key, value) = Version { revision: 4, sub: 0, key: b"key", put: None }.encode();
         for cut in 1..value.len() {
-            assert_eq!(Version::decode(&key, &value[..cut]), None, "cut at {cut}");
+            assert_eq!(Version::decode(&key, &value[..cut], pair), None, "cut at {cut}");
         }
 
-        assert_eq!(Version::decode(&key[..9], &value), None);
-        assert_eq!(Version::decode(&[&*key, b"t"].concat(), &value), None);
-        assert_eq!(Version::decode(&key, &[0xff; 20]), None, "a number without an end");
+        assert_eq!(Version::decode(&key[..9], &value, pair), None);
+        assert_eq!(Version::decode(&[&*key, b"t"].concat(), &value, pair), None);
+        assert_eq!(Version::decode(&key, &[0xff; 20], pair), None, "a number without an end");
     }
 }

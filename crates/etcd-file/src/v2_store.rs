@@ -7,21 +7,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use prost::Message;
 use serde_json::Value;
 
-use crate::protobuf::{bytes, number};
+use crate::messages::{InternalRequest, RaftSnapshot, SnapFile, V2Request};
 use crate::reader::ReadError;
 use crate::wal::{self, Record};
 
-// The fields of `etcdserverpb.Request`.
-const METHOD: u64 = 2;
-const PATH: u64 = 3;
-const PREVIOUS_VALUE: u64 = 6;
-const PREVIOUS_INDEX: u64 = 7;
-const RECURSIVE: u64 = 12;
-
-/// The field of `InternalRaftRequest` that has such a request.
-const NESTED: u64 = 2;
+/// The methods of the requests that add or remove keys.
+const WRITES: [&[u8]; 3] = [b"PUT", b"POST", b"DELETE"];
 
 /// Returns the keys that clients may have stored through the API v2. This evaluates no conditions
 /// and no TTLs, so it may list a key that no longer exists.
@@ -33,8 +27,8 @@ pub fn v2_keys(snap_dir: &Path, wal_dir: &Path) -> Result<BTreeSet<String>, Read
     let (start, mut keys) = newest_snapshot(snap_dir, decode_keys)?.unwrap_or_default();
 
     wal::read_from(wal_dir, start, |record| match record {
-        Record::Entry(entry) if entry.index > start && !entry.changes_members => {
-            replay(entry.data, &mut keys);
+        Record::Entry(entry) if entry.index > start && !entry.changes_members() => {
+            replay(&entry.data, &mut keys);
         }
         _ => {}
     })?;
@@ -56,19 +50,18 @@ fn decode_keys(store: &[u8]) -> Option<BTreeSet<String>> {
 }
 
 fn replay(entry: &[u8], keys: &mut BTreeSet<String>) {
-    if let Some(write) = request(entry, b"PUT").or_else(|| request(entry, b"POST")) {
-        keys.extend(key_at(bytes(write, PATH)));
+    let Some(write) = write_request(entry) else { return };
+    let Some(key) = key_at(&write.path) else { return };
+    if write.method != b"DELETE" {
+        keys.insert(key);
+        return;
     }
 
     // A deletion with a condition may have failed.
-    if let Some(deletion) = request(entry, b"DELETE")
-        && bytes(deletion, PREVIOUS_VALUE).is_empty()
-        && number(deletion, PREVIOUS_INDEX) == 0
-        && let Some(deleted) = key_at(bytes(deletion, PATH))
-    {
-        keys.remove(&deleted);
-        if number(deletion, RECURSIVE) != 0 {
-            keys.retain(|key| !Path::new(key).starts_with(&deleted));
+    if write.previous_value.is_empty() && write.previous_index == 0 {
+        keys.remove(&key);
+        if write.is_recursive {
+            keys.retain(|other| !Path::new(other).starts_with(&key));
         }
     }
 }
@@ -78,9 +71,14 @@ fn key_at(path: &[u8]) -> Option<String> {
     path.strip_prefix(b"/1/").map(|key| format!("/{}", String::from_utf8_lossy(key)))
 }
 
-/// Returns the request in a log entry, if it belongs to the API v2 and has this method.
-pub(crate) fn request<'a>(entry: &'a [u8], method: &[u8]) -> Option<&'a [u8]> {
-    [entry, bytes(entry, NESTED)].into_iter().find(|request| bytes(request, METHOD) == method)
+/// Returns the request in a log entry, if it is one of the [`WRITES`] of the API v2.
+pub(crate) fn write_request(entry: &[u8]) -> Option<V2Request> {
+    let decode = |bytes: &[u8]| {
+        V2Request::decode(bytes).ok().filter(|request| WRITES.contains(&request.method.as_slice()))
+    };
+
+    // etcd logs such a request either by itself, or inside one of the API v3.
+    decode(entry).or_else(|| decode(&InternalRequest::decode(entry).ok()?.v2))
 }
 
 /// Returns the index and the decoded store of the newest snapshot that is intact.
@@ -95,17 +93,12 @@ pub(crate) fn newest_snapshot<T>(
     files.sort();
 
     for file in files.iter().rev() {
-        // The file is a `snappb.Snapshot`: a checksum, and a `raftpb.Snapshot`.
-        let file = fs::read(file)?;
-        let checksum = number(&file, 1);
-        let snapshot = bytes(&file, 2);
-
-        if u64::from(crc32c::crc32c(snapshot)) == checksum
-            && let Some(store) = decode(bytes(snapshot, 1))
+        if let Ok(file) = SnapFile::decode(&*fs::read(file)?)
+            && u64::from(crc32c::crc32c(&file.snapshot)) == file.checksum
+            && let Ok(snapshot) = RaftSnapshot::decode(&*file.snapshot)
+            && let Some(store) = decode(&snapshot.v2_store)
         {
-            let metadata = bytes(snapshot, 2);
-            let index = number(metadata, 2);
-            return Ok(Some((index, store)));
+            return Ok(Some((snapshot.metadata.unwrap_or_default().index, store)));
         }
     }
     Ok(None)

@@ -7,7 +7,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::protobuf::{bytes, for_each_field, number};
+use prost::{DecodeError, Message};
+
+use crate::messages::{Entry, HardState, HarmlessRequest, WalOwner, WalRecord, WalSnapshot};
 use crate::reader::ReadError;
 
 // The types of `walpb.Record`.
@@ -16,10 +18,6 @@ const ENTRY: u64 = 2;
 const STATE: u64 = 3;
 const CHECKSUM: u64 = 4;
 const SNAPSHOT: u64 = 5;
-
-/// The fields of `InternalRaftRequest` that change no key, lease, user or member: the id and the
-/// header, reads, logins, alarms, lease checkpoints and the cluster's version.
-const HARMLESS_FIELDS: [u64; 12] = [1, 3, 10, 11, 100, 1012, 1013, 1102, 1106, 1107, 1202, 1300];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalSummary {
@@ -50,29 +48,27 @@ impl HighWater {
     }
 }
 
-pub(crate) enum Record<'a> {
-    Owner {
-        member_id: u64,
-        cluster_id: u64,
-    },
+pub(crate) enum Record {
+    Owner(WalOwner),
     /// An entry, which replaces any earlier entries from its index on.
-    Entry(Entry<'a>),
+    Entry(Entry),
     /// The member's term, and the index up to which the entries are committed.
-    HardState {
-        term: u64,
-        commit: u64,
-    },
+    HardState(HardState),
     /// There is a snapshot at this index.
     Snapshot(u64),
 }
 
-/// A `raftpb.Entry`.
-pub(crate) struct Entry<'a> {
-    pub(crate) term: u64,
-    pub(crate) index: u64,
-    /// Whether `data` is a `raftpb.ConfChange` rather than a request.
-    pub(crate) changes_members: bool,
-    pub(crate) data: &'a [u8],
+impl Record {
+    /// Returns `None` for a type that says nothing about the member.
+    fn decode(kind: u64, data: &[u8]) -> Result<Option<Self>, DecodeError> {
+        Ok(Some(match kind {
+            METADATA => Self::Owner(WalOwner::decode(data)?),
+            ENTRY => Self::Entry(Entry::decode(data)?),
+            STATE => Self::HardState(HardState::decode(data)?),
+            SNAPSHOT => Self::Snapshot(WalSnapshot::decode(data)?.index),
+            _ => return Ok(None),
+        }))
+    }
 }
 
 impl WalSummary {
@@ -84,7 +80,7 @@ impl WalSummary {
         let mut has_snapshot = false;
 
         read_from(dir, applied_index, |record| match record {
-            Record::Owner { member_id, cluster_id } => {
+            Record::Owner(WalOwner { member_id, cluster_id }) => {
                 summary.member_id = member_id;
                 summary.cluster_id = cluster_id;
             }
@@ -97,7 +93,7 @@ impl WalSummary {
                 }
             }
             Record::Snapshot(index) => has_snapshot |= index > 0,
-            Record::HardState { term, commit } => {
+            Record::HardState(HardState { term, commit }) => {
                 summary.high_water.raise_to(HighWater { term, index: commit });
             }
         })?;
@@ -119,7 +115,7 @@ impl WalSummary {
 pub(crate) fn read_from(
     dir: &Path,
     index: u64,
-    mut take: impl FnMut(Record<'_>),
+    mut take: impl FnMut(Record),
 ) -> Result<(), ReadError> {
     let mut files = Vec::new();
     for item in fs::read_dir(dir)? {
@@ -133,21 +129,8 @@ pub(crate) fn read_from(
 
     let first = files.iter().rposition(|((_, first), _)| *first <= index).unwrap_or(0);
     for (_, name) in &files[first..] {
-        for_each_record(&fs::read(dir.join(name))?, |kind, data| {
-            let field = |field| number(data, field);
-            take(match kind {
-                METADATA => Record::Owner { member_id: field(1), cluster_id: field(2) },
-                ENTRY => Record::Entry(Entry {
-                    changes_members: field(1) != 0,
-                    term: field(2),
-                    index: field(3),
-                    data: bytes(data, 4),
-                }),
-                STATE => Record::HardState { term: field(1), commit: field(3) },
-                SNAPSHOT => Record::Snapshot(field(1)),
-                _ => return,
-            });
-        });
+        for_each_record(&fs::read(dir.join(name))?, &mut take)
+            .or(Err(ReadError::Damaged("its write-ahead log has an invalid record")))?;
     }
     Ok(())
 }
@@ -158,27 +141,29 @@ fn parse_file_stem(stem: &str) -> Option<(u64, u64)> {
     u64::from_str_radix(sequence, 16).ok().zip(u64::from_str_radix(index, 16).ok())
 }
 
-/// Calls `take` with the type and the data of each record, up to the first invalid one. A record
-/// that a crash has torn was never synced, so this member has not acknowledged it.
-fn for_each_record(mut file: &[u8], mut take: impl FnMut(u64, &[u8])) {
+/// Calls `take` with each record, up to the first one without a valid checksum. A record that a
+/// crash has torn was never synced, so this member has not acknowledged it.
+fn for_each_record(mut file: &[u8], mut take: impl FnMut(Record)) -> Result<(), DecodeError> {
     let mut checksum = 0;
-    while let Some((record, rest)) = split_frame(file) {
-        let kind = number(record, 1);
-        let Ok(expected) = u32::try_from(number(record, 2)) else { return };
-        let data = bytes(record, 3);
-
-        checksum = match kind {
+    while let Some((frame, rest)) = split_frame(file)
+        && let Ok(record) = WalRecord::decode(frame)
+        && let Ok(expected) = u32::try_from(record.checksum)
+    {
+        checksum = match record.kind {
             // This record carries the running checksum over from the previous file.
             CHECKSUM => expected,
-            _ => crc32c::crc32c_append(checksum, data),
+            _ => crc32c::crc32c_append(checksum, &record.data),
         };
         if checksum != expected {
-            return;
+            break;
         }
 
-        take(kind, data);
+        if let Some(record) = Record::decode(record.kind, &record.data)? {
+            take(record);
+        }
         file = rest;
     }
+    Ok(())
 }
 
 /// Returns the record in the first frame, and the bytes after that frame.
@@ -198,9 +183,34 @@ fn split_frame(file: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Returns false for an entry that certainly changes nothing that a client has written.
-fn may_change(entry: &Entry<'_>) -> bool {
-    let mut is_harmless = !entry.changes_members;
-    let decoded =
-        for_each_field(entry.data, |(field, _)| is_harmless &= HARMLESS_FIELDS.contains(&field));
-    decoded.is_none() || !is_harmless
+fn may_change(entry: &Entry) -> bool {
+    // The decoder skips every other field, including those of later releases of etcd. The request
+    // is then shorter than the entry.
+    let request = HarmlessRequest::decode(&*entry.data);
+    entry.changes_members() || !request.is_ok_and(|it| it.encoded_len() == entry.data.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_is_harmless_only_if_all_its_fields_are() {
+        let changes = |kind, parts: &[&[u8]]| {
+            may_change(&Entry { kind, data: parts.concat(), ..Entry::default() })
+        };
+        let zero_id = b"\x08\x00";
+        let header = b"\xa2\x06\x02\x08\x07";
+        let empty_auth_status = b"\xaa\x3f\x00";
+        let empty_put = b"\x22\x00";
+        let field_2000 = b"\x82\x7d\x00";
+
+        assert!(!changes(0, &[]), "a new leader appends an empty entry");
+        assert!(!changes(0, &[zero_id, header, empty_auth_status]));
+
+        assert!(changes(1, &[zero_id]), "a change of members");
+        assert!(changes(0, &[empty_put, header]));
+        assert!(changes(0, &[header, field_2000]));
+        assert!(changes(0, &[&header[..4]]), "a truncated request");
+    }
 }

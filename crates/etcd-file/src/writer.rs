@@ -2,6 +2,8 @@
 
 use std::io::{self, Seek, SeekFrom, Write};
 
+use prost::Message;
+
 use crate::auth::{self, Auth};
 use crate::page::{BUCKET, FREE_PAGES, Meta, PAGE_BYTES, header};
 use crate::record::{Lease, Shape, Version, revision_key};
@@ -84,7 +86,7 @@ impl<W: Write + Seek> Writer<W> {
 
         let Self { mut pages, versions, auth, .. } = self;
         let versions = versions.finish(&mut pages)?;
-        let leases = bucket(leases.into_iter().map(|lease| lease.encode()), &mut pages)?;
+        let leases = bucket(leases.into_iter().map(Lease::to_element), &mut pages)?;
         let meta = meta_bucket(totals, &mut pages)?;
 
         let auth_state = [
@@ -92,8 +94,10 @@ impl<W: Write + Seek> Writer<W> {
             (auth::REVISION, auth.revision.max(1).to_be_bytes().to_vec()),
         ];
         let auth_state = bucket(auth_state, &mut pages)?;
-        let roles =
-            bucket(auth.roles.iter().map(|it| (it.name.as_bytes(), it.encode())), &mut pages)?;
+        let roles = bucket(
+            auth.roles.iter().map(|it| (it.name.as_bytes(), it.encode_to_vec())),
+            &mut pages,
+        )?;
         let users =
             bucket(auth.users.iter().map(|it| (it.name.as_bytes(), it.encode())), &mut pages)?;
 
