@@ -2,6 +2,10 @@
 //!
 //! They name users, explain rejections, and say what an issuer may do. Signatures are verified by
 //! webpki alone.
+//!
+//! `x509-cert` cannot do this job. With any profile, it rejects a date before 1970 and an object
+//! identifier with a number above 32 bits. webpki accepts both in a trusted CA, whose clients would
+//! be locked out. The tests in `comparison` show where the two parsers agree and differ.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -38,7 +42,7 @@ const SHA1_WITH_ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
 
 /// The extensions that Go knows, by the last number of 2.5.29.N: the key identifiers, usages, names
 /// and constraints, the policies, and the CRL distribution points.
-const KNOWN_EXTENSIONS: [u8; 12] = [14, 15, 17, 19, 30, 31, 32, 33, 35, 36, 37, 54];
+pub(crate) const KNOWN_EXTENSIONS: [u8; 12] = [14, 15, 17, 19, 30, 31, 32, 33, 35, 36, 37, 54];
 
 /// The shortest RSA key whose signatures the provider verifies.
 pub(crate) const MIN_RSA_BITS: usize = 2048;

@@ -44,6 +44,8 @@
 #[cfg(feature = "authority")]
 mod authority;
 mod certificate;
+#[cfg(test)]
+mod comparison;
 mod context;
 mod der;
 mod endpoints;

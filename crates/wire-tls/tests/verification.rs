@@ -329,3 +329,30 @@ fn an_authority_with_an_unknown_critical_extension_is_rejected_on_request() {
         assert!(connect(&client(&pki, "node"), &server).is_ok(), "the other CA stays trusted");
     }
 }
+
+#[test]
+fn a_trusted_ca_may_begin_before_1970_and_have_large_object_identifiers() {
+    let changes: [fn(&mut CertificateParams); _] = [
+        |it| it.not_before = date_time_ymd(1969, 12, 31),
+        // Go writes this date if a program does not set one.
+        |it| it.not_before = date_time_ymd(1, 1, 1),
+        // Anyone may derive an identifier below 2.25 from a UUID.
+        |it| {
+            let extension = CustomExtension::from_oid_content(&[2, 25, 1 << 40], vec![5, 0]);
+            it.custom_extensions.push(extension);
+        },
+    ];
+
+    for change in changes {
+        let pki = Pki::new();
+        let ca = pki.issue_with("ca", None, |it| {
+            it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            change(it);
+        });
+        pki.issue("server", &ca);
+        pki.issue("alice", &ca);
+
+        let [_, accepted] = connect(&client(&pki, "alice"), &server(&pki, "server")).unwrap();
+        assert_eq!(accepted.peer_common_name().as_deref(), Some("alice"));
+    }
+}
