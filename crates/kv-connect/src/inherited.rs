@@ -32,7 +32,18 @@
 //! * (d) The variable has only a name, and the command has a password of its own.
 //! * (e) Same, or the parent has not logged in with that password.
 //!
-//! This prevents mistakes. It does not confine the command, which can read all the variables.
+//! A simpler rule, that any own option replaces all inherited ones, would be unsafe:
+//!
+//! * With only `--user` or `--cert`, a command would lose its addresses. It would send its writes
+//!   and its password to the current context or to the default endpoint, where it holds no lock.
+//! * With only the `--endpoints` of another member, it would lose the CA and the identity, and
+//!   connect in plaintext.
+//! * Rejecting such commands instead would break a script that works on its own, as soon as it runs
+//!   under `lock`.
+//!
+//! That rule would also still need the [`Record`], to tell own variables from inherited ones.
+//!
+//! All this prevents mistakes. It does not confine the command, which can read all the variables.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
