@@ -10,8 +10,8 @@ use kv_proto::{ClusterCommand, Command, LogCommand, Operation, Write};
 use raft_core::{
     Body, Entries, Event, Index, Message, NodeId, Payload, Raft, RoleKind, Time, VoteAnswer,
 };
-use raft_node::low_level::{Application, Observer};
-use raft_node::replica::{ApplyWork, Effect};
+use raft_driver::replica::{ApplyWork, Effect};
+use raft_driver::{Application, Observer};
 use serde_json::{Map, Value, json};
 
 /// The steps that a node keeps. All of them fit in one response.

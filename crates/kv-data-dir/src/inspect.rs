@@ -5,7 +5,7 @@ use std::fs::{self, DirEntry};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use raft_node::life_cycle::REJOINING;
+use raft_driver::lifecycle::REJOINING;
 
 use crate::names::{self, Role};
 

@@ -4,10 +4,10 @@
 //! An entry that is not in the table belongs to the operator, and is never moved or removed.
 
 use kv_store::damaged::KEPT_PREFIX;
-use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
-use raft_node::life_cycle::{
+use raft_driver::lifecycle::{
     FORMER_MEMBERS, IDENTITY, JOINED, RECOVERED_FROM, REJOINING, SUPERSEDED, SUPERSEDED_BY,
 };
+use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
 use raft_storage::{LOCK_FILE, META_FILE, RESERVE_FILE};
 
 use self::Pattern::{Exact, Matching, Numbered};
@@ -95,7 +95,7 @@ const TABLE: &[(Pattern, Role)] = &[
     // raft-net-tcp
     (Exact(ADDRESSES_FILE), Role::Record),
     (Exact(PEERS_FILE), Role::Record),
-    // raft-node
+    // raft-driver
     (Exact(IDENTITY), Role::Note),
     (Exact(JOINED), Role::Record),
     (Exact(REJOINING), Role::Record),

@@ -9,7 +9,7 @@ use kv_node::reply::reply_bytes;
 use kv_proto::{RpcError, RpcReply};
 use log::warn;
 use pacing::LogThrottle;
-use raft_node::Histogram;
+use raft_driver::Histogram;
 
 use crate::Reply;
 use crate::permits::Permits;

@@ -7,7 +7,7 @@
 use kv_store::damaged::{self, Rebuilt};
 use kv_store::{StateDisk, Store, StoreError};
 use raft_core::{ClusterConfig, Config, Index, Raft, Time};
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
 use raft_storage::Recovered;
 
 use crate::replica::{KvApplication, MemberAddresses, Replica};
@@ -37,7 +37,7 @@ pub fn replica(
     } else {
         // The members may have changed in the part of the log that is gone. Unless the rest names
         // them, the node votes, but never campaigns.
-        raft_node::low_level::boot(recovered, ClusterConfig::default(), recovered.start)
+        raft_driver::lifecycle::boot(recovered, ClusterConfig::default(), recovered.start)
     };
     let raft = Raft::restore(config.clone(), boot, now).map_err(|error| error.to_string())?;
 

@@ -19,8 +19,8 @@ use kv_store::{Applied, Position, Store};
 use raft_core::{
     Boot, Config, Entries, Entry, Index, Message, NodeId, Payload, Raft, RoleKind, Time, Write,
 };
+use raft_driver::replica::LogRetention;
 use raft_net_tcp::format::{Packet, decode, encode_messages};
-use raft_node::replica::LogRetention;
 use raft_storage::{FileDisk, Log};
 use tempfile::TempDir;
 

@@ -8,7 +8,7 @@
 //! clients --> kv-native (mio) --------+----> replies back through their wakers
 //! ```
 //!
-//! `raft-node` provides the event loop, and `kv-node` what a node of the store decides. This crate
+//! `raft-driver` provides the event loop, and `kv-node` what a node of the store decides. This crate
 //! gives them flags, threads, files (`kv-data-dir`) and clients (`kv-native`, `kv-gateway`). Each
 //! module imports only those listed after it.
 //!

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_node::members::Members;
 use raft_core::NodeId;
-use raft_node::Problem;
+use raft_driver::Problem;
 
 use crate::config::Timing;
 

@@ -11,7 +11,7 @@ use raft_core::Time;
 
 /// The replica's monotonic clock, together with the system's wall clock.
 #[derive(Debug)]
-pub struct SystemClock(pub raft_node::low_level::Clock);
+pub struct SystemClock(pub raft_driver::Clock);
 
 impl Clock for SystemClock {
     fn now(&self) -> Time {

@@ -31,29 +31,15 @@
 
 // The layers, each of which uses only those before it:
 //
-// 1. `replica`: the decisions of a running node, without I/O.
-// 2. `lifecycle`: what happens to a data directory before its node runs.
-// 3. `engine`: the threads around a replica. `kv-server` builds on this layer.
-// 4. `state`: the traits that a program implements.
-// 5. `node`: the library's `Node`, which runs such a state on the engine.
-// 6. `typed`: serde and idempotency keys on top of `Node`.
-mod callbacks;
-mod engine;
+// 1. `state`: the traits that a program implements.
+// 2. `node`: the library's `Node`, which runs such a state on the engine of `raft-driver`.
+// 3. `typed`: serde and idempotency keys on top of `Node`.
 #[cfg(any(doc, doctest))]
 pub mod guide;
-mod lifecycle;
 mod node;
-mod panics;
-mod problem;
-pub mod replica;
 mod state;
 mod typed;
 
-pub use engine::histogram::Histogram;
-pub use lifecycle::markers::{Resolution, permit_bootstrap, resolve};
-pub use lifecycle::rejoin::RejoinError;
-pub use lifecycle::startup::OpenLogError;
-pub use lifecycle::superseded::Superseded;
 pub use node::member::Member;
 pub use node::settings::Settings;
 pub use node::start_error::StartError;
@@ -61,13 +47,16 @@ pub use node::{
     BackupError, Changes, ClusterState, Comparison, Metrics, Node, Pending, Recovery, StateDigest,
     Status, recover, restore,
 };
-pub use problem::{Problem, ProblemHandler};
 pub use raft_core::{Command, Index, NodeId, RoleKind, Term};
+#[doc(inline)]
+pub use raft_driver::lifecycle::{
+    OpenLogError, RejoinError, Resolution, Superseded, permit_bootstrap, resolve,
+};
+#[doc(inline)]
+pub use raft_driver::{Histogram, Problem, ProblemHandler, RequestError, replica};
 pub use raft_net_tcp::Security;
 #[cfg(feature = "tls")]
 pub use raft_net_tcp::tls;
-#[doc(inline)]
-pub use replica::RequestError;
 pub use state::digest::digest_of;
 pub use state::machine::{StateMachine, View};
 pub use state::pending_digest::PendingDigest;
@@ -85,32 +74,13 @@ pub use typed::{Typed, TypedState};
 /// [`Application`]: low_level::Application
 /// [`Engine`]: low_level::Engine
 pub mod low_level {
-    pub use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
-    pub use crate::engine::clock::Clock;
-    pub use crate::engine::event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
-    pub use crate::engine::log_reader::LogReader;
-    pub use crate::engine::observer::Observer;
-    pub use crate::engine::peers::PeerSettings;
-    pub use crate::engine::reports::Reports;
-    pub use crate::engine::reserved_thread::ReservedThread;
-    pub use crate::engine::runtime::Runtime;
-    pub use crate::engine::snapshots::SnapshotBackoff;
-    pub use crate::engine::sync_times::SyncTimes;
-    pub use crate::engine::{Engine, Meters, Parts};
-    pub use crate::lifecycle::inquirer::network_timing;
-    pub use crate::lifecycle::rejoin::Rejoin;
-    pub use crate::lifecycle::startup::{OpenedLog, boot, open_log, seed};
-    pub use crate::replica::{Application, ClusterVersion, CommandClass};
-}
-
-/// The parts of a start that `kv-server` shares. Not a stable API.
-// `lifecycle` itself is not hidden, because its stable items would inherit that.
-#[doc(hidden)]
-pub mod life_cycle {
-    pub use crate::lifecycle::inquirer::Inquirer;
-    pub use crate::lifecycle::markers::{
-        FORMER_MEMBERS, IDENTITY, JOINED, Markers, RECOVERED_FROM, REJOINING, SUPERSEDED,
-        SUPERSEDED_BY,
+    #[doc(inline)]
+    pub use raft_driver::lifecycle::{OpenedLog, Rejoin, boot, network_timing, open_log, seed};
+    #[doc(inline)]
+    pub use raft_driver::{
+        Application, Backend, Clock, ClusterVersion, CommandClass, Engine, EventLoop, EventSenders,
+        Inbox, LogReader, LoopTiming, Meters, Observer, Parts, PeerSettings, Reports,
+        ReservedThread, Runtime, SnapshotBackoff, SnapshotError, SnapshotFiles, SyncTimes, queues,
     };
 }
 

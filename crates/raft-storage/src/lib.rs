@@ -114,7 +114,7 @@ pub use crate::record::MAX_PAYLOAD_BYTES;
 pub use crate::recovery::{Recovered, Torn};
 pub use crate::repair::{RepairError, Repaired, repair};
 pub use crate::room::Room;
-// For `raft-node` and `kv-server`. Not a stable API.
+// For `raft-driver` and `kv-server`. Not a stable API.
 #[doc(hidden)]
 pub use crate::tree::{Tree, TreeError, TreeFile};
 pub use crate::verify::{LogIdentity, Verified, identity, verify};

@@ -34,8 +34,8 @@ const INSTALL_FROM_CLONE: &str = "cargo xtask install";
 const SERVER: &str = "kv-server";
 const BACKUP: &str = "kv-backup";
 
-/// The crate that is packaged only because other libraries need it.
-const INTERNAL: &str = "raft-lifecycle";
+/// The crates that are packaged only because other libraries need them.
+const INTERNAL: [&str; 2] = ["raft-driver", "raft-lifecycle"];
 
 /// Installs the programs and libraries in every way that the READMEs describe, and uses them.
 ///
@@ -204,7 +204,7 @@ impl Installer {
 
 /// Returns the dependency line from the README of each library that is meant for other projects.
 fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
-    let libraries = libraries()?.into_iter().filter(|library| library != INTERNAL);
+    let libraries = libraries()?.into_iter().filter(|it| !INTERNAL.contains(&it.as_str()));
     let line = |library: String| {
         let readme = metadata.workspace_root.join(format!("crates/{library}/README.md"));
         line_of(readme.as_std_path(), &format!("{library} = "))

@@ -8,7 +8,7 @@ use super::mask::{is_word, mask};
 use super::outline::Outline;
 
 /// The source directories of the crates whose top-level modules must form layers.
-const LAYERED: [&str; 8] = [
+const LAYERED: [&str; 9] = [
     "crates/kv-cli/src/",
     "crates/kv-client/src/",
     "crates/kv-data-dir/src/",
@@ -16,6 +16,7 @@ const LAYERED: [&str; 8] = [
     "crates/kv-native/src/",
     "crates/kv-node/src/",
     "crates/kv-server/src/",
+    "crates/raft-driver/src/",
     "crates/raft-node/src/",
 ];
 

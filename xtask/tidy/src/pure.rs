@@ -9,7 +9,7 @@ use super::outline::Outline;
 const PURE: [&str; 4] = [
     "crates/raft-core/src/",
     "crates/raft-lifecycle/src/",
-    "crates/raft-node/src/replica/",
+    "crates/raft-driver/src/replica/",
     "crates/kv-node/src/replica/",
 ];
 

@@ -3,7 +3,7 @@
 //! An entry can be large and store nothing, such as a transaction whose comparison fails. If the
 //! log gave way only on a full disk, one client with such writes would stop all others.
 
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
 
 /// What a leader keeps for a connected follower even on a full disk.
 const MIN_BYTES: u64 = 32 << 20;

@@ -32,9 +32,8 @@ use kv_proto::{Header, MemberRecords, RpcError, Setting};
 use kv_store::{Auth, Store, StoreError, snapshot};
 use log::error;
 use raft_core::{ClusterConfig, Entries, Index, NodeId, SendSnapshot, Snapshot, Time};
-use raft_node::Histogram;
-use raft_node::low_level::ClusterVersion;
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
+use raft_driver::{ClusterVersion, Histogram};
 
 use self::archive::ArchiveProgress;
 pub use self::archive::LogTask;
@@ -105,7 +104,7 @@ pub struct Parts<H> {
     pub host: H,
 }
 
-/// The state of the apply thread. Its methods are those of [`raft_node::low_level::Backend`].
+/// The state of the apply thread. Its methods are those of [`raft_driver::Backend`].
 ///
 /// After an error, the store may hold a half-applied entry, so the node must stop.
 #[derive(Debug)]

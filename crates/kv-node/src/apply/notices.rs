@@ -7,7 +7,7 @@ use kv_proto::RpcError;
 use kv_proto::admin::Alarm;
 use kv_store::{Clock, QuotaTable, Store};
 use raft_core::Index;
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
 
 use crate::replica::{Event, Notice, Request};
 

@@ -16,7 +16,7 @@ use kv_proto::{
 };
 use kv_store::{Need, StoreError};
 use raft_core::{Command, Index};
-use raft_node::replica::{Stage, StageEvent};
+use raft_driver::replica::{Stage, StageEvent};
 
 use super::archive::LogTask;
 use super::removals::has_left;

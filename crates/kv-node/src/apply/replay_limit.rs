@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
 
 /// Below the log that a node keeps even on a full disk.
 const MAX_BYTES: u64 = 1 << 20;

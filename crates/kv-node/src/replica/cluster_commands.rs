@@ -28,7 +28,7 @@ use kv_proto::levels::MIN_FEATURE_LEVEL;
 use kv_proto::{ClusterCommand, FEATURE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 use raft_core::{ClusterConfig, NodeId, Time};
-use raft_node::low_level::ClusterVersion;
+use raft_driver::ClusterVersion;
 
 /// How long to wait for the effect of a command before it is repeated.
 const PAUSE: Duration = Duration::from_secs(1);

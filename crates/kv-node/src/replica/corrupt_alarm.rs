@@ -13,7 +13,7 @@
 use kv_proto::admin::Alarm;
 use kv_proto::{LeaseCommand, LogCommand, RpcError, Write};
 use raft_core::Index;
-use raft_node::replica::NodeStatus;
+use raft_driver::replica::NodeStatus;
 
 use super::KvApplication;
 

@@ -2,7 +2,7 @@
 
 use kv_proto::standby::Step;
 use kv_proto::{ClusterCommand, Command, LeaseCommand, LogCommand, Write};
-use raft_node::low_level::CommandClass;
+use raft_driver::CommandClass;
 
 /// Returns how a log command is treated on a full disk.
 pub(super) fn classify(command: &[u8]) -> CommandClass {

@@ -24,8 +24,8 @@ use kv_proto::{
     ClusterCommand, MemberCommand, MemberRecord, MemberRecords, NewMember, RpcError, Wanted,
 };
 use raft_core::{ClusterConfig, ConfigChange, Index, NodeId, Rejection, Term, Time};
-use raft_node::RequestError;
-use raft_node::replica::{NodeStatus, replacement};
+use raft_driver::RequestError;
+use raft_driver::replica::{NodeStatus, replacement};
 
 use crate::members::Members;
 

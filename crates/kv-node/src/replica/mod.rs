@@ -1,7 +1,7 @@
 //! The store's part in the event loop of its node, without I/O: which requests a node rejects, how
 //! it words a failure, and what a leader proposes by itself.
 //!
-//! [`raft_node::replica`] has the replica, its events and its effects. A simulator runs all of it
+//! [`raft_driver::replica`] has the replica, its events and its effects. A simulator runs all of it
 //! on simulated clocks, disks and networks.
 //!
 //! Reading order: this file connects the parts; `request` has the requests; `responses` has the
@@ -45,9 +45,8 @@ use raft_core::{
     ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleChange, RoleKind,
     Time,
 };
-use raft_node::RequestError;
-use raft_node::low_level::{Application, ClusterVersion, CommandClass};
-use raft_node::replica::{LogRetention, NodeStatus, Stage};
+use raft_driver::replica::{LogRetention, NodeStatus, Stage};
+use raft_driver::{Application, ClusterVersion, CommandClass, RequestError};
 
 pub use cluster_commands::ClusterCommands;
 use corrupt_alarm::CorruptAlarm;
@@ -57,21 +56,21 @@ use lease_commands::LeaseCommands;
 pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
-pub use raft_node::replica::Deadline;
+pub use raft_driver::replica::Deadline;
 pub use request::{Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
 pub use responses::read_error;
 use screening::Screening;
 use ticks::Ticks;
 
-pub type Replica = raft_node::replica::Replica<KvApplication>;
-pub type Event = raft_node::replica::Event<KvApplication>;
-pub type Effect = raft_node::replica::Effect<KvApplication>;
-pub type ApplyWork = raft_node::replica::ApplyWork<KvApplication>;
+pub type Replica = raft_driver::replica::Replica<KvApplication>;
+pub type Event = raft_driver::replica::Event<KvApplication>;
+pub type Effect = raft_driver::replica::Effect<KvApplication>;
+pub type ApplyWork = raft_driver::replica::ApplyWork<KvApplication>;
 /// A query that may now be executed on the store.
-pub type PendingQuery = raft_node::replica::PendingQuery<KvApplication>;
+pub type PendingQuery = raft_driver::replica::PendingQuery<KvApplication>;
 /// A request of a client, checked against the limits.
-pub type Request = raft_node::replica::Request<KvApplication>;
-pub type Call = raft_node::replica::Call<Query>;
+pub type Request = raft_driver::replica::Request<KvApplication>;
+pub type Call = raft_driver::replica::Call<Query>;
 
 /// Why a leader cannot be removed. The gateway recognizes this error.
 pub const NO_SUCCESSOR: &str = "cannot remove the leader, because no other voter took over: they \
@@ -446,7 +445,7 @@ impl KvApplication {
 
 /// Returns true if this node leads, and the member has stopped responding to it.
 fn is_silent(id: NodeId, raft: &raft_core::Status) -> bool {
-    raft.role == RoleKind::Leader && !raft_node::replica::is_running(id, raft)
+    raft.role == RoleKind::Leader && !raft_driver::replica::is_running(id, raft)
 }
 
 impl Application for KvApplication {

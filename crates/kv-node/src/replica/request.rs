@@ -14,8 +14,8 @@ use kv_proto::{
 use kv_report::{BackupHealth, OperationCounts};
 use kv_store::Store;
 use raft_core::Index;
-use raft_node::Histogram;
-use raft_node::replica::{NodeStatus, Stage};
+use raft_driver::Histogram;
+use raft_driver::replica::{NodeStatus, Stage};
 
 use super::Call;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_proto::{DiskState, NodeStatus, Outcome, Part, Role, RpcError, StatusReply};
 use raft_core::{NodeId, Rejection, RoleKind};
-use raft_node::{RequestError, replica};
+use raft_driver::{RequestError, replica};
 
 use super::MemberAddresses;
 

@@ -1,5 +1,5 @@
 //! Snapshots of the store: `offer` makes one for another node, and [`Received`] verifies one that
-//! has arrived. `raft_node` decides when, and carries them.
+//! has arrived. `raft-driver` decides when, and carries them.
 
 mod members;
 
@@ -94,7 +94,7 @@ pub fn boot(
     store: &Store,
 ) -> Result<Boot, String> {
     let cluster = read_members(store.members(), bootstrap_members)?;
-    Ok(raft_node::low_level::boot(recovered, cluster, position(store.position())))
+    Ok(raft_driver::lifecycle::boot(recovered, cluster, position(store.position())))
 }
 
 /// Converts a position of the store into one of the core.

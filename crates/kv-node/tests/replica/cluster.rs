@@ -22,7 +22,7 @@ use raft_core::{
     Body, Boot, Config, Index, LogRead, Message, NodeId, Payload, PersistId, Raft, ReadLog,
     RoleKind, Time,
 };
-use raft_node::replica::{DiskNotice, LogRetention};
+use raft_driver::replica::{DiskNotice, LogRetention};
 use raft_storage::{MemoryLog, Room};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_node::replica::Event;
 use kv_proto::{Consistency, DiskState, Outcome, RpcError, RpcReply};
 use raft_core::NodeId;
-use raft_node::replica::DiskNotice;
+use raft_driver::replica::DiskNotice;
 use raft_storage::Room;
 
 use crate::cluster::Cluster;

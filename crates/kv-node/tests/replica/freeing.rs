@@ -8,7 +8,7 @@ use kv_proto::{
     AlarmCommand, ClusterCommand, Command, Compact, Delete, LeaseCommand, LeaseId, Operation, Put,
     RpcError, Setting, Transaction, Write,
 };
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
 use raft_storage::Room;
 
 use crate::cluster::{Cluster, enclose, enclose_own};

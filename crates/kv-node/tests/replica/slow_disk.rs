@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_node::replica::DiskNotice;
+use raft_driver::replica::DiskNotice;
 use raft_storage::Room;
 
 use crate::cluster::Cluster;

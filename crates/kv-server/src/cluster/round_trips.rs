@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use raft_node::Histogram;
+use raft_driver::Histogram;
 
 /// A histogram for each member. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -8,7 +8,7 @@ use clap::{ArgAction, Args};
 use flags::Misspelling;
 use kv_node::members::Members;
 use kv_proto::{ClusterSettings, Setting};
-use raft_node::replica::LogRetention;
+use raft_driver::replica::LogRetention;
 use units::{Size, whole};
 
 use super::announcement::AnnouncementOptions;

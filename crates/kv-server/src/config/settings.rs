@@ -11,8 +11,8 @@ use kv_node::members::Members;
 use kv_proto::{ClusterSettings, NewMember};
 use kv_store::{MANIFEST_FILE, Retention, old_data};
 use raft_core::ClusterConfig;
-use raft_node::life_cycle::Markers;
-use raft_node::replica::LogRetention;
+use raft_driver::lifecycle::Markers;
+use raft_driver::replica::LogRetention;
 use units::Size;
 
 use super::announcement::Announcement;

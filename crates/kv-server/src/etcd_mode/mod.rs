@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use kv_proto::FEATURE_LEVEL;
-use raft_node::life_cycle::Markers;
+use raft_driver::lifecycle::Markers;
 use raft_storage::{FileDisk, LogIdentity, META_FILE};
 
 use self::given::EtcdFlags;

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use kv_data_dir::restored_alone::RestoredAlone;
 use kv_data_dir::{Unfinished, ownership, set_aside};
-use raft_node::life_cycle::Markers;
-use raft_node::{Resolution, Superseded};
+use raft_driver::lifecycle::{Markers, Resolution, Superseded};
 use raft_storage::{META_FILE, Tree};
 
 use super::OfflineError;
@@ -50,7 +49,7 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
         writeln!(out, "a copy of its data is in {}", copy.display())?;
     }
 
-    raft_node::resolve(dir, resolution).map_err(|error| {
+    raft_driver::lifecycle::resolve(dir, resolution).map_err(|error| {
         OfflineError::Rejected(format!("cannot resolve {}: {error}", dir.display()))
     })?;
     Ok(writeln!(out, "the node in {} {effect}", dir.display())?)

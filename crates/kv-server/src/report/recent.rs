@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kv_report::RecentReport;
 use raft_core::Counters;
-use raft_node::Histogram;
+use raft_driver::Histogram;
 
 const SYNC_PERIOD: Duration = Duration::from_mins(10);
 

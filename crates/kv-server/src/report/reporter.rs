@@ -19,10 +19,9 @@ use kv_report::{
 };
 use kv_store::{LeaseCounts, SharedAuth};
 use raft_core::{NodeId, RoleKind};
+use raft_driver::replica::{DiskState, NodeStatus};
+use raft_driver::{Histogram, Meters};
 use raft_net_tcp::PeerStats;
-use raft_node::Histogram;
-use raft_node::low_level::Meters;
-use raft_node::replica::{DiskState, NodeStatus};
 use raft_storage::{Disk, FileDisk, is_segment_file};
 
 use super::recent::Recent;

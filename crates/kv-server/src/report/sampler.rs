@@ -12,7 +12,7 @@ use kv_node::replica::{Event, Inspection};
 use kv_node::shared::SharedState;
 use kv_proto::{Caller, Consistency};
 use raft_core::{NodeId, PeerStatus};
-use raft_node::replica::DiskState;
+use raft_driver::replica::DiskState;
 
 use super::recent::Recent;
 use super::reporter::Reporter;

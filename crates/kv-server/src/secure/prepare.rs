@@ -15,7 +15,7 @@ use kv_data_dir::names::TLS;
 use kv_node::members::Members;
 use kv_proto::keyring::Keyring;
 use log::warn;
-use raft_node::life_cycle::Markers;
+use raft_driver::lifecycle::Markers;
 use raft_storage::{FileDisk, META_FILE};
 use wire_tls::Step;
 

@@ -27,7 +27,7 @@ use kv_node::replica::Event;
 use kv_node::reply::Reply;
 use kv_node::watches::Watches;
 use kv_proto::RpcError;
-use raft_node::low_level::Engine;
+use raft_driver::Engine;
 
 use self::repair::RepairOutcome;
 pub use self::signals::SignalThread;
@@ -195,7 +195,7 @@ mod tests {
     /// Otherwise the apply thread would wait for the disk, and every read behind it.
     #[test]
     fn a_full_disk_leaves_the_store_memory_for_the_commands_that_a_node_accepts() {
-        let budget = raft_node::replica::FullDiskBudget::default();
+        let budget = raft_driver::replica::FullDiskBudget::default();
         assert!(2 * budget.held_bytes <= kv_store::Options::default().max_unwritten_bytes);
     }
 }

@@ -13,8 +13,7 @@ use kv_node::snapshots::Received;
 use kv_store::{Store, StoreError, damaged};
 use log::warn;
 use raft_core::{Entries, Index, SendSnapshot, Snapshot, Time};
-use raft_node::Problem;
-use raft_node::low_level::{Backend, Clock, ClusterVersion, Engine, LoopTiming, Parts};
+use raft_driver::{Backend, Clock, ClusterVersion, Engine, LoopTiming, Parts, Problem};
 use raft_storage::FileDisk;
 
 use super::wiring::{peer_settings, problem_handler};
@@ -72,7 +71,7 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<RepairOutc
     // Creating the agent renews the certificates, and keeps a secure node from using plaintext.
     Agent::new(settings, remains.auth().keyring()).map_err(StartError::Certificate)?;
 
-    let (senders, inbox) = raft_node::low_level::queues(LoopTiming::default());
+    let (senders, inbox) = raft_driver::queues(LoopTiming::default());
     if let Ok(membership) = membership(&remains, initial_members) {
         Peers::new(own_id, settings.members.clone(), senders.inside.clone()).follow(&membership);
     }

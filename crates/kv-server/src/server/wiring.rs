@@ -29,9 +29,10 @@ use kv_proto::{
 use kv_store::{Pins, Store};
 use log::warn;
 use raft_core::NodeId;
+use raft_driver::{
+    Engine, EventSenders, Inbox, LoopTiming, Parts, PeerSettings, Problem, ProblemHandler,
+};
 use raft_net_tcp::Discovery;
-use raft_node::low_level::{Engine, EventSenders, Inbox, LoopTiming, Parts, PeerSettings};
-use raft_node::{Problem, ProblemHandler};
 use raft_storage::{FileDisk, Log};
 
 use crate::cluster::changed_flags::ChangedFlags;
@@ -459,7 +460,7 @@ impl<'a> Wiring<'a> {
 fn loop_queues(settings: &Settings) -> (EventSenders<KvApplication>, Inbox<KvApplication>, Steps) {
     let is_paced = settings.timing.is_paced;
     let timing = LoopTiming { idle_wait: settings.timing.event_loop_delay, is_paced };
-    let (senders, mut inbox) = raft_node::low_level::queues(timing);
+    let (senders, mut inbox) = raft_driver::queues(timing);
     // Nothing in the server's loop depends on its thread, and this saves wake-ups on every write.
     inbox.run_on_senders();
 

@@ -1,5 +1,5 @@
 //! [`StateFile`] receives snapshots beside the state, and `outbound` limits and measures those to
-//! other nodes. `raft_node` decides when, and carries them.
+//! other nodes. `raft-driver` decides when, and carries them.
 
 mod outbound;
 
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use kv_node::snapshots::Received;
 use kv_store::snapshot::{self, Restore, remove_partial};
 use raft_core::{ClusterConfig, Snapshot};
-use raft_node::low_level::{SnapshotError, SnapshotFiles};
+use raft_driver::{SnapshotError, SnapshotFiles};
 use raft_storage::{FileDisk, OpenError};
 
 use crate::config::Settings;

@@ -25,10 +25,9 @@ use kv_node::members::Members;
 use kv_proto::{Member, MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;
+use raft_driver::lifecycle::{Markers, Rejoin};
 use raft_lifecycle::{Claim, Intent, Marks, Presence, WantedId, choose_id};
 use raft_net_tcp::Security;
-use raft_node::life_cycle::Markers;
-use raft_node::low_level::Rejoin;
 
 use super::StartError;
 use super::contact::ClusterView;

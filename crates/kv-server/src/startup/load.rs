@@ -18,9 +18,9 @@ use kv_store::snapshot::remove_partial;
 use kv_store::{Store, StoreError, old_data};
 use log::{debug, info, warn};
 use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
+use raft_driver::lifecycle::{Markers, seed};
+use raft_driver::{Clock, ReservedThread};
 use raft_net_tcp::PEERS_FILE;
-use raft_node::life_cycle::Markers;
-use raft_node::low_level::{Clock, ReservedThread, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Tree};
 
 use super::damaged_log;

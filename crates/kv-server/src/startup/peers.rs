@@ -6,8 +6,8 @@ use kv_node::peers;
 use kv_node::snapshots::position;
 use kv_store::{Store, Timeline};
 use raft_core::NodeId;
+use raft_driver::lifecycle::Markers;
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
-use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, Log};
 
 use super::StartError;
@@ -47,7 +47,7 @@ pub(crate) fn network_config(
     config.directory = directory;
     config.min_feature_level = kv_proto::levels::MIN_FEATURE_LEVEL;
     config.limits = network_limits();
-    config.timing = raft_node::low_level::network_timing(settings.timing.heartbeat_interval);
+    config.timing = raft_driver::lifecycle::network_timing(settings.timing.heartbeat_interval);
     config.network_delay = settings.timing.network_delay;
     config
 }

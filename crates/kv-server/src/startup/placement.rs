@@ -10,7 +10,7 @@ use std::time::Duration;
 use addresses::Address;
 use kv_node::members::Members;
 use log::warn;
-use raft_node::life_cycle::Markers;
+use raft_driver::lifecycle::Markers;
 use raft_storage::{FileDisk, LogIdentity};
 
 use super::StartError;

@@ -6,10 +6,8 @@ use std::time::Duration;
 use addresses::Address;
 use kv_proto::FEATURE_LEVEL;
 use raft_core::NodeId;
+use raft_driver::lifecycle::{Markers, Rejoin, RejoinError};
 use raft_lifecycle::Place;
-use raft_node::RejoinError;
-use raft_node::life_cycle::Markers;
-use raft_node::low_level::Rejoin;
 use raft_storage::Tree;
 
 use super::StartError;

@@ -26,9 +26,9 @@ use addresses::Address;
 use kv_data_dir::names::RESTORED_ALONE;
 use kv_data_dir::restored_alone::RestoredAlone;
 use kv_node::members::Members;
+use raft_driver::lifecycle::Markers;
 use raft_lifecycle::{Response, Roster};
 use raft_net_tcp::{Reception, RequestsError, inquire_all};
-use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use super::takeover::layout;
@@ -112,7 +112,7 @@ impl<'a> FirstStart<'a> {
 
     fn wait(&self, reception: &Reception, waiting: &mut Waiting<'_>) -> Result<(), StartError> {
         let settings = self.settings;
-        let timing = raft_node::low_level::network_timing(settings.timing.heartbeat_interval);
+        let timing = raft_driver::lifecycle::network_timing(settings.timing.heartbeat_interval);
         let timeout = timing.connect_timeout.max(MIN_TIMEOUT);
         // Running members redial a missing one with pauses, so listen for several such pauses.
         let listened_at = Instant::now() + 3 * timing.backoff_max;

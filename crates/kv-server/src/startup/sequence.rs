@@ -13,10 +13,9 @@ use std::{fs, io, thread};
 use kv_data_dir::Unfinished;
 use kv_node::members::Members;
 use log::warn;
+use raft_driver::Problem;
+use raft_driver::lifecycle::{Inquirer, Markers, Rejoin};
 use raft_lifecycle::{Contents, Decision, Intent, Marks, Place, Plan, Reason};
-use raft_node::Problem;
-use raft_node::life_cycle::{Inquirer, Markers};
-use raft_node::low_level::Rejoin;
 use raft_storage::{FileDisk, META_FILE};
 
 use super::join::{self, JoinOutcome};

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use addresses::Address;
 use kv_store::StoreError;
 use raft_core::BootError;
+use raft_driver::lifecycle::RejoinError;
 use raft_lifecycle::Reason;
-use raft_net_tcp::RefusalCode;
-use raft_net_tcp::StartError as NetworkError;
-use raft_node::RejoinError;
+use raft_net_tcp::{RefusalCode, StartError as NetworkError};
 use raft_storage::{Damage, OpenError, RepairError};
 
 use crate::config::SettingsError;

@@ -6,8 +6,8 @@ use std::{fmt, io};
 
 use log::warn;
 use raft_core::Payload;
+use raft_driver::lifecycle::Markers;
 use raft_lifecycle::RecoveryPoint;
-use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, Log, Options};
 
 use super::superseded::is_of_client;

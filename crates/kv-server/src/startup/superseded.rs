@@ -10,8 +10,8 @@ use kv_proto::auth::AuthCommand;
 use kv_proto::keyring::KeyringCommand;
 use kv_proto::{ClusterCommand, LogCommand, MemberCommand};
 use log::warn;
+use raft_driver::lifecycle::Markers;
 use raft_lifecycle::Intent;
-use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use crate::config::Settings;

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
+use raft_driver::lifecycle::Superseded;
 use raft_lifecycle::Reason;
-use raft_node::Superseded;
 use raft_storage::FileDisk;
 
 use super::successor::Successor;

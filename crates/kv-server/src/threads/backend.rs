@@ -1,4 +1,4 @@
-//! [`KvBackend`]: gives the [`Applier`] its threads and files, and `raft-node` its backend.
+//! [`KvBackend`]: gives the [`Applier`] its threads and files, and `raft-driver` its backend.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -26,9 +26,8 @@ use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending};
 use kv_store::{Auth, MANIFEST_FILE, Store, StoreError};
 use log::{info, warn};
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
+use raft_driver::{Backend, ClusterVersion, LogReader, Problem, ReservedThread, SyncTimes};
 use raft_net_tcp::SnapshotSender;
-use raft_node::Problem;
-use raft_node::low_level::{Backend, ClusterVersion, LogReader, ReservedThread, SyncTimes};
 
 use super::audit::AuditThread;
 use super::backups::Backups;

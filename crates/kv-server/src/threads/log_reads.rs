@@ -1,7 +1,6 @@
 //! The thread that reads the log for archivers, and waits for the log's own thread in their place.
 
-use std::io;
-use std::thread;
+use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use kv_node::apply::LogTask;
@@ -9,7 +8,7 @@ use kv_node::clock::SharedClock;
 use kv_node::reply::{Replies, Reply};
 use kv_proto::{RpcError, RpcReply};
 use log::warn;
-use raft_node::low_level::LogReader;
+use raft_driver::LogReader;
 use raft_storage::ReadError;
 
 /// The size of the entries in one reply. Writes wait for the few milliseconds that they take.

@@ -27,7 +27,7 @@ use kv_proto::{ClusterCommand, Revision};
 use kv_store::{RevisionTime, Store, Timeline};
 use log::warn;
 use raft_core::NodeId;
-use raft_node::low_level::seed;
+use raft_driver::lifecycle::seed;
 use raft_storage::{Tree, TreeError};
 
 pub(crate) use revision_time::{Recorder, last_recorded};

@@ -263,7 +263,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
     (0..3_000).for_each(|_| writer.write());
 
     let (sender, searches) = unbounded();
-    let clock = SystemClock(raft_node::low_level::Clock::start());
+    let clock = SystemClock(raft_driver::Clock::start());
     let settings = [(Setting::CacheSize, 32 << 20)];
     let settings = SettingsInForce::new(&settings.into_iter().collect());
     let thread = WatchThread::start(

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 use handoff::Sender;
 use log::warn;
 use raft_core::{Entries, Entry, Index, NodeId, Payload, SendSnapshot, Snapshot};
+use raft_driver::replica::{ClusterVersion, Event, PendingQuery};
+use raft_driver::{Backend, Problem, ProblemHandler};
 
 use super::changes::Published;
 use super::comparison::{Message, Report, StateDigest, is_recent};
@@ -33,9 +35,6 @@ use super::saved_state::{Pieces, StateFile};
 use super::settings::Settings;
 use super::status::Progress;
 use super::{STOP_TIMEOUT, lock};
-use crate::engine::backend::Backend;
-use crate::problem::{Problem, ProblemHandler};
-use crate::replica::{ClusterVersion, Event, PendingQuery};
 use crate::state::store::StateStore;
 use crate::state::task::{Cancellation, Task};
 

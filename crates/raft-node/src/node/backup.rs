@@ -3,13 +3,14 @@
 //! A backup has the format of the state file. A restored node starts like one that lost power after
 //! installing a snapshot: its state is ahead of its empty log, which then begins after it.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
+use std::{fmt, io};
 
 use log::warn;
 use raft_core::{ClusterConfig, Index, Position, Term};
+use raft_driver::Problem;
+use raft_driver::replica::RequestError;
 use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered, skip_damage};
 
 use super::member::{Member, Records, TIMELINE};
@@ -18,8 +19,6 @@ use super::save::{ReadBack, Save, Saved};
 use super::saved_state::{Checkpoint, StateFile};
 use super::settings::Settings;
 use super::{Node, lock};
-use crate::problem::Problem;
-use crate::replica::RequestError;
 use crate::state::store::StateStore;
 use crate::state::task::Cancellation;
 

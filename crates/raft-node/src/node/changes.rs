@@ -5,11 +5,10 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 
 use raft_core::{NodeId, RoleKind, Term};
+use raft_driver::{Problem, callbacks};
 
 use super::lock;
 use super::member::Member;
-use crate::callbacks;
-use crate::problem::Problem;
 
 /// A cluster, as one of its nodes sees it.
 #[derive(Clone, Debug)]

@@ -9,6 +9,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use raft_core::{Command, Index, NodeId};
+use raft_driver::lifecycle::seed;
+use raft_driver::replica::{Call, RequestError};
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
@@ -18,8 +20,6 @@ use super::envelope::{Envelope, Purpose};
 use super::job::Route;
 use super::levels::ENVELOPES;
 use super::member::NodeCommand;
-use crate::lifecycle::startup::seed;
-use crate::replica::{Call, RequestError};
 use crate::state::store::StateStore;
 
 /// A node that replays an older request does not hash its state for it. The margin is for clocks

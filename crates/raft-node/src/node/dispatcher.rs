@@ -5,14 +5,16 @@
 //! number of requests is limited here instead.
 
 use std::collections::{HashMap, VecDeque};
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use handoff::Sender;
 use raft_core::{Command, Limits, NodeId, Rejection, Term};
+use raft_driver::ProblemHandler;
+use raft_driver::lifecycle::seed;
+use raft_driver::replica::{Call, Event, Request, RequestError};
 use raft_net_tcp::Requests;
 
 use super::changes::Published;
@@ -25,9 +27,6 @@ use super::lock;
 use super::member::{NodeCommand, Tag};
 use super::pending::Expiring;
 use super::submissions::Submissions;
-use crate::lifecycle::startup::seed;
-use crate::problem::ProblemHandler;
-use crate::replica::{Call, Event, Request, RequestError};
 use crate::state::store::StateStore;
 
 /// The interval at which requests are retried and timed out.

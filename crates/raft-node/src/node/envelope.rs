@@ -8,12 +8,12 @@
 //! command records its writer.
 
 use raft_core::Command;
+use raft_driver::replica::RequestError;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use super::levels::{covers, level_of, level_of_untyped, version_of};
 use super::member::{NodeCommand, Tag};
-use crate::replica::RequestError;
 use crate::state::store::StateStore;
 use crate::state::typed_hooks::Writer;
 

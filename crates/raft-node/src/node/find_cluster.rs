@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 use pacing::LogThrottle;
 use raft_core::NodeId;
+use raft_driver::lifecycle::{Inquirer, Markers, Rejoin, RejoinError, SUPERSEDED, exists};
 use raft_lifecycle::{Contents, Marks, Place, Plan, Reason};
 use raft_storage::META_FILE;
 
@@ -21,12 +22,6 @@ use super::saved_state::StateFile;
 use super::settings::Settings;
 use super::start::bind;
 use super::start_error::StartError;
-use crate::lifecycle::inquirer::Inquirer;
-use crate::lifecycle::markers::{Markers, SUPERSEDED, exists};
-use crate::lifecycle::rejoin::{Rejoin, RejoinError};
-
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::node::arrive";
 
 /// For how many of the longest election timeouts a node that was told to rejoin retries before its
 /// last round of inquiries.
@@ -157,7 +152,7 @@ impl Search {
 
             if self.begun.elapsed() >= QUIET_TIME && self.reminders.is_due((), Instant::now()) {
                 let id = settings.id;
-                warn!(target: LOG_TARGET, "{id} has no data, and is waiting: {why}");
+                warn!("{id} has no data, and is waiting: {why}");
             }
             // A rejection and a requested rejoin have a time limit, and end in an error.
             if !is_rejected && !settings.rejoins {

@@ -18,9 +18,9 @@
 use std::io::{self, Write};
 
 use log::warn;
+use raft_driver::Problem;
 
 use super::saved_state::StateSummary;
-use crate::problem::Problem;
 use crate::state::store::StateStore;
 
 /// The record must fit into an entry.

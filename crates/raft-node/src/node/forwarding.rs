@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use log::{debug, warn};
 use raft_core::{Command, Limits, NodeId, Term};
+use raft_driver::ProblemHandler;
 use raft_net_tcp::Requests;
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -25,7 +26,6 @@ use wire::transport::Transport;
 use super::envelope::Envelope;
 use super::lock;
 use super::member::NodeCommand;
-use crate::problem::ProblemHandler;
 
 /// The maximum number of commands that wait for the connection to the leader.
 const MAX_QUEUED: usize = 1 << 14;

@@ -8,6 +8,9 @@ use std::time::Duration;
 use raft_core::{
     ClusterConfig, Command, Message, NodeId, Raft, Rejection, RoleChange, RoleKind, Status, Time,
 };
+use raft_driver::replica::{
+    Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError,
+};
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
@@ -17,7 +20,6 @@ use super::levels::{ENVELOPES, Levels, Obstacle, level_of};
 use super::member::NodeCommand;
 use super::rejoin_filter::RejoinFilter;
 use super::ticker::Ticker;
-use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
 use crate::state::store::StateStore;
 
 /// A request that changes no state.

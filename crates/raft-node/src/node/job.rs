@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use raft_core::Rejection;
+use raft_driver::callbacks;
+use raft_driver::replica::{Call, NodeStatus, RequestError};
 
 use super::in_loop::Query;
 use super::lock;
 use super::pending::Expiring;
 use super::replicated::Replicated;
-use crate::callbacks;
-use crate::replica::{Call, NodeStatus, RequestError};
 use crate::state::store::StateStore;
 
 /// The successful outcome of a request.

@@ -13,8 +13,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::{Index, NodeId, Status};
-
-use crate::replica::is_running;
+use raft_driver::replica::is_running;
 
 /// The level that a submitted command needs.
 pub(crate) const SUBMISSIONS: u32 = 1;

@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 
 use raft_core::{ClusterConfig, Command, NodeId, Term};
+use raft_driver::replica::RequestError;
 use wire::codec::{self, CodecError};
-
-use crate::replica::RequestError;
 
 /// A member of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -56,10 +56,9 @@ pub use self::pending::Pending;
 use self::replicated::Replicated;
 use self::status::Progress;
 pub use self::status::{Metrics, Status};
-use crate::callbacks;
-use crate::engine::Meters;
-use crate::problem::{Problem, ProblemHandler};
-use crate::replica::{Call, Event, MemberChange, RequestError};
+use raft_driver::replica::{Call, Event, MemberChange, RequestError};
+use raft_driver::{Meters, Problem, ProblemHandler, callbacks};
+
 use crate::state::store::StateStore;
 
 /// How long a stopping node waits for its submitted commands, and for its state machine's queue.

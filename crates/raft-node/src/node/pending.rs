@@ -6,8 +6,9 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
+use raft_driver::replica::RequestError;
+
 use super::lock;
-use crate::replica::RequestError;
 
 /// A request in progress. Await it on any async runtime, or block with [`wait`](Self::wait). It
 /// completes within [`Settings::timeout`](crate::Settings::timeout).

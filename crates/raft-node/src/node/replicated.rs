@@ -4,6 +4,7 @@ use std::io;
 use std::panic::{self, AssertUnwindSafe};
 
 use raft_core::{Entry, Index, Payload};
+use raft_driver::Problem;
 
 use super::comparison::Message;
 use super::envelope::{Envelope, Purpose, shortfall};
@@ -11,7 +12,6 @@ use super::first_state::FirstState;
 use super::levels::{SUBMISSIONS, covers, level_of, raised};
 use super::member::{Member, NodeCommand, TIMELINE, Tag};
 use super::saved_state::{Checkpoint, StateFile, StateReader};
-use crate::problem::Problem;
 use crate::state::store::{Batch, StateStore};
 use crate::state::typed_hooks::Writer;
 

@@ -22,6 +22,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use durable_fs::{AtomicWrite, path_error};
 use raft_core::{ClusterConfig, Index, NodeId, Position, Snapshot, Term};
+use raft_driver::replica::ClusterVersion;
+use raft_driver::{SnapshotError, SnapshotFiles};
 use raft_net_tcp::SnapshotSource;
 use serde::{Deserialize, Serialize};
 use wire::codec;
@@ -29,8 +31,6 @@ use wire::frame::{FrameReader, write_frame};
 
 use super::levels::{WRITERS, raised};
 use super::member::{self, Records};
-use crate::engine::backend::{SnapshotError, SnapshotFiles};
-use crate::replica::ClusterVersion;
 
 /// The version of this format.
 const VERSION: u32 = 1;

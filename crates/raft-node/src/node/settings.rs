@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use addresses::Address;
 use raft_core::{ClusterConfig, Config, NodeId};
+use raft_driver::ProblemHandler;
+use raft_driver::lifecycle::{network_timing, seed};
+use raft_driver::replica::LogRetention;
 use raft_lifecycle::Intent;
 use raft_net_tcp::Security;
 use raft_storage::Options;
 
 use super::member::Member;
-use crate::lifecycle::inquirer::network_timing;
-use crate::lifecycle::startup::seed;
-use crate::problem::ProblemHandler;
-use crate::replica::LogRetention;
 
 /// The default timing on a network, which is that of etcd.
 const NETWORK_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,14 +5,19 @@
 //! search for the cluster has to wait, the rest of the start moves to the node's own thread. Such a
 //! node has no log, admits no peer and casts no vote, just like a waiting server.
 
-use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread;
+use std::{io, thread};
 
 use log::{error, info, warn};
 use raft_core::{BootError, Index, Position, Raft, RoleKind, Term, Time};
+use raft_driver::lifecycle::{FIRST_BOOTS, Markers, OpenLogError, OpenedLog, boot, open_log, seed};
+use raft_driver::replica::{Event, Replica, Request, RequestError};
+use raft_driver::{
+    Clock, Engine, EventSenders, Inbox, Meters, Parts, PeerSettings, Problem, ProblemHandler,
+    unbounded_queues,
+};
 use raft_lifecycle::Marks;
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
 use raft_storage::{FileDisk, Options, discard_damage};
@@ -29,15 +34,6 @@ use super::replicated::Replicated;
 use super::saved_state::{Checkpoint, StateFile};
 use super::settings::Settings;
 use super::start_error::StartError;
-use crate::engine::clock::Clock;
-use crate::engine::event_loop::{EventSenders, Inbox, unbounded_queues};
-use crate::engine::peers::PeerSettings;
-use crate::engine::{Engine, Meters, Parts};
-use crate::lifecycle::markers::Markers;
-use crate::lifecycle::rejoin::FIRST_BOOTS;
-use crate::lifecycle::startup::{OpenLogError, OpenedLog, boot, open_log, seed};
-use crate::problem::{Problem, ProblemHandler};
-use crate::replica::{Event, Replica, Request, RequestError};
 use crate::state::store::StateStore;
 
 /// How many round trips must fit into the shortest election timeout.

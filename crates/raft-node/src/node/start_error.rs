@@ -1,13 +1,10 @@
 //! [`StartError`]: why a node does not start.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 use raft_core::{BootError, NodeId};
-
-use crate::lifecycle::rejoin::RejoinError;
-use crate::lifecycle::startup::OpenLogError;
+use raft_driver::lifecycle::{OpenLogError, RejoinError};
 
 /// The reason why a node failed to start.
 #[derive(Debug)]

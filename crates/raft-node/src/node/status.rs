@@ -5,11 +5,11 @@ use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
 use raft_core::{Index, NodeId, RoleKind};
+use raft_driver::Histogram;
+use raft_driver::replica::{DiskState, NodeStatus};
 use raft_net_tcp::NetStats;
 
 use super::member::Member;
-use crate::engine::histogram::Histogram;
-use crate::replica::{DiskState, NodeStatus};
 
 /// The status of a node.
 #[derive(Clone, Debug)]

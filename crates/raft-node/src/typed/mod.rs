@@ -12,6 +12,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use log::warn;
+use raft_driver::replica::RequestError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -20,7 +21,6 @@ use self::results::{DROPPED, Identity, Limits, Results, Saved, Tick, fingerprint
 use crate::node::settings::Settings;
 use crate::node::start_error::StartError;
 use crate::node::{Node, Pending};
-use crate::replica::RequestError;
 use crate::state::digest::{digest_of, has_empty_some, length_of};
 use crate::state::machine::{StateMachine, View};
 use crate::state::pending_digest::PendingDigest;

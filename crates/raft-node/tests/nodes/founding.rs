@@ -197,7 +197,7 @@ fn in_production_one_permission_founds_a_cluster_once() {
     cluster.nodes.clear();
     for file in (1..=3).flat_map(|id| cluster.dir(id).read_dir().unwrap()) {
         let path = file.unwrap().path();
-        if !path.ends_with(raft_node::life_cycle::IDENTITY) {
+        if !path.ends_with(raft_driver::lifecycle::IDENTITY) {
             fs::remove_file(path).unwrap();
         }
     }

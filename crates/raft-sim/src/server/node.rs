@@ -24,8 +24,8 @@ use kv_proto::{ClusterCommand, FEATURE_LEVEL, Header, Revision};
 use kv_store::snapshot::remove_partial;
 use kv_store::{Options, Retention, Steps, Store, StoreError, damaged};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
-use raft_node::low_level::Reports;
-use raft_node::replica::FullDiskBudget;
+use raft_driver::Reports;
+use raft_driver::replica::FullDiskBudget;
 use raft_node_sim::parts::silence::SilentPeers;
 use raft_storage::{Log, LogQueue, LogWork, OpenError, Recovered, RepairError, Room};
 

@@ -8,7 +8,7 @@ use kv_node::reads::ReadLimits;
 use kv_proto::levels::{MIN_FEATURE_LEVEL, QUOTA_LEVEL, STANDBY_LEVEL};
 use kv_proto::{ClusterSettings, FEATURE_LEVEL, Setting};
 use raft_core::Limits;
-use raft_node::replica::{FullDiskBudget, LogRetention};
+use raft_driver::replica::{FullDiskBudget, LogRetention};
 
 use super::driver_mutations::{DriverMutation, Mistake};
 use super::faults::ServerFault;

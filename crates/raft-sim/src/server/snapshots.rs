@@ -7,7 +7,7 @@ use kv_node::replica::Event;
 use kv_node::snapshots::Received;
 use kv_store::snapshot::{Restore, SnapshotError};
 use raft_core::{Message, NodeId, Position, SendSnapshot, Snapshot, Term, Time};
-use raft_node::low_level::SnapshotBackoff;
+use raft_driver::SnapshotBackoff;
 
 use super::driver_mutations::DriverMutation;
 use super::node::{End, NodeFailure, adopt_members, bootstrap_members, open_store};

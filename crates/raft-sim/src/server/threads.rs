@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_node::replica::{Effect, Event};
 use kv_node::reply::Reply;
 use raft_core::{DropReason, Entries, Event as CoreEvent, Payload, RoleKind};
-use raft_node::replica::{DiskNotice, FullDiskBudget};
+use raft_driver::replica::{DiskNotice, FullDiskBudget};
 use raft_storage::Room;
 use raft_storage::thread::{LogEvent, LogRequest};
 

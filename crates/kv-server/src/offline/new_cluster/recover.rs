@@ -26,8 +26,8 @@ use kv_store::{
 };
 use log::error;
 use raft_core::{Index, Payload, Position};
+use raft_driver::lifecycle::Markers;
 use raft_lifecycle::{DirectoryId, Marks, Recoveries, RecoveryPoint};
-use raft_node::life_cycle::Markers;
 use raft_storage::{
     Disk, FileDisk, Log, LogIdentity, META_FILE, OpenError, Options, Recovered, Tree, Verified,
 };

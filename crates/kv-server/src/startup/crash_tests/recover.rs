@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use raft_driver::lifecycle::Markers;
 use raft_lifecycle::Marks;
-use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use super::disk::write_image;

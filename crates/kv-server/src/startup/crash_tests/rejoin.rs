@@ -3,8 +3,7 @@
 use std::fs;
 
 use raft_core::{HardState, Term};
-use raft_node::life_cycle::Markers;
-use raft_node::low_level::Rejoin;
+use raft_driver::lifecycle::{Markers, Rejoin};
 use raft_storage::{Log, Tree};
 
 use super::fixtures::{log_options, start};

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use raft_core::NodeId;
+use raft_driver::lifecycle::{Markers, Superseded};
 use raft_lifecycle::{Contents, Intent};
-use raft_node::Superseded;
-use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use super::disk::{read_image, write_image};

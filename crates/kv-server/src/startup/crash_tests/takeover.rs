@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raft_node::life_cycle::Markers;
+use raft_driver::lifecycle::Markers;
 use raft_storage::Tree;
 
 use super::disk::read_image;

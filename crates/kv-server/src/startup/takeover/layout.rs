@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use kv_data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
 use kv_data_dir::{Unfinished, next_numbered, set_aside, unfinished};
 use log::{error, warn};
-use raft_node::life_cycle::Markers;
+use raft_driver::lifecycle::Markers;
 use raft_storage::{META_FILE, Tree};
 
 use super::left_behind;

@@ -82,7 +82,7 @@ pub(super) fn renew(dir: &Tree, applied_index: u64) -> io::Result<()> {
     let last = Record::read(dir.path())?.and_then(Record::marker);
     // The markers of two nodes must differ.
     let marker =
-        last.map_or_else(|| raft_node::low_level::seed(NodeId::new(0)), |it| it.wrapping_add(1));
+        last.map_or_else(|| raft_driver::lifecycle::seed(NodeId::new(0)), |it| it.wrapping_add(1));
     let note = "Quorate's data is beside the directory member. If this file is missing, a node \
                 moves that data aside.";
 

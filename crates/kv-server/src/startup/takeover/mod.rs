@@ -32,11 +32,10 @@ mod marker;
 mod offer;
 pub(super) mod preflight;
 
-use std::io;
 use std::net::TcpListener;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use addresses::Address;
 use etcd_file::{HighWater, Member};
@@ -44,9 +43,9 @@ use kv_data_dir::Unfinished;
 use kv_node::members::Members;
 use log::info;
 use raft_core::NodeId;
+use raft_driver::lifecycle::Markers;
 use raft_lifecycle::Marks;
 use raft_net_tcp::{Reception, Roster};
-use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
 use self::choice::{Found, Step};
@@ -148,7 +147,7 @@ fn take_over(
     } else {
         info!("converting etcd's database, which is the most recent one");
         service_manager::report("converting etcd's database");
-        let timeline = choice::timeline(&offer, raft_node::low_level::seed(NodeId::new(own.id)));
+        let timeline = choice::timeline(&offer, raft_driver::lifecycle::seed(NodeId::new(own.id)));
         let conversion = Conversion {
             wal,
             high_water: negotiation.high_water,
@@ -293,7 +292,7 @@ impl Negotiation {
 
         // Running members redial a missing one with pauses, so listen for several such pauses.
         let redial =
-            raft_node::low_level::network_timing(settings.timing.heartbeat_interval).backoff_max;
+            raft_driver::lifecycle::network_timing(settings.timing.heartbeat_interval).backoff_max;
         let listened_at = Instant::now() + 3 * redial;
 
         loop {

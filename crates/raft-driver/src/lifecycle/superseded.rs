@@ -6,7 +6,7 @@
 //! contradicts. No node serves from a marked directory again:
 //!
 //! - If no client has written to it, the next start discards it, and the node rejoins.
-//! - Otherwise only the operator can [decide](crate::resolve) which history counts.
+//! - Otherwise only the operator can [decide](super::resolve) which history counts.
 //!
 //! A member whose cluster was replaced by a recovery has the same mark, and always waits for the
 //! operator.

@@ -47,16 +47,13 @@ use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError, Tree, i
 use super::markers::{Markers, REJOINING, SUPERSEDED, exists};
 use super::startup::seed;
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::rejoin";
-
 /// How many times a silent member is asked for its term before the timeout.
 const MAX_ATTEMPTS: u32 = 240;
 
 /// The start counter of the new directory is at least this large, and random. No earlier counter of
 /// this node gets that far, so a late reply to the lost directory never matches a request of the
 /// new one.
-pub(crate) const FIRST_BOOTS: u64 = 1 << 19;
+pub const FIRST_BOOTS: u64 = 1 << 19;
 
 /// Restores a member that has lost its data directory.
 #[derive(Debug)]
@@ -87,10 +84,7 @@ impl Rejoin {
         }
 
         if !is_unfinished && raft_storage::identity(&FileDisk::create(dir)?)?.is_some() {
-            info!(
-                target: LOG_TARGET,
-                "{} already contains a log: no need to rejoin", dir.display()
-            );
+            info!("{} already contains a log: no need to rejoin", dir.display());
             return Ok(None);
         }
         if !has_peers {
@@ -212,7 +206,6 @@ impl Rejoin {
         Markers::on(&self.dir).remove(REJOINING)?;
 
         warn!(
-            target: LOG_TARGET,
             "rejoining in term {term}: copying the data from the other members; this node will \
              not vote until it has caught up"
         );
@@ -449,7 +442,8 @@ pub enum RejoinError {
 
 impl RejoinError {
     /// Converts the reason why a node has not started after `timeout`, if it is about a rejoin.
-    pub(crate) fn of(reason: &Reason, timeout: Duration) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn of(reason: &Reason, timeout: Duration) -> Option<Self> {
         Some(match *reason {
             Reason::MembersSilent(ref silent) => {
                 Self::Unanswered { silent: silent.keys().copied().collect(), timeout }

@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | `identity` | the node's [`Marks`] |
 //! | `joined` | the node was no founder, and which id it has asked for |
-//! | `rejoining` | a [`Rejoin`](crate::low_level::Rejoin) is unfinished |
-//! | `superseded` | the directory is [`Superseded`](crate::Superseded) |
+//! | `rejoining` | a [`Rejoin`](super::Rejoin) is unfinished |
+//! | `superseded` | the directory is [`Superseded`](super::Superseded) |
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -43,7 +43,7 @@ pub struct Markers {
 ///
 /// [`Resolution::Rejoin`] confirms that the node's data is lost, so that it gets the state from the
 /// other members. [`Resolution::Separate`] makes an empty node a new one, and lets a
-/// [`Superseded`](crate::Superseded) one continue. Use it only if the other cluster is unrelated,
+/// [`Superseded`](super::Superseded) one continue. Use it only if the other cluster is unrelated,
 /// or gone for good: the leader of the same cluster may replace the data.
 ///
 /// # Errors
@@ -80,7 +80,7 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
 }
 
 /// Lets the empty node in `dir` found a cluster, which it needs in
-/// [production](crate::Settings::is_production). Call it for any one initial member, before its
+/// production (`Settings::is_production`). Call it for any one initial member, before its
 /// first start or while it waits. The directory is created if it does not exist, so call this as
 /// the node's user.
 ///
@@ -129,7 +129,7 @@ impl Markers {
         self.dir.join(PEERS_FILE).exists() || self.has_joined()
     }
 
-    /// Returns true if the directory is [`Superseded`](crate::Superseded).
+    /// Returns true if the directory is [`Superseded`](super::Superseded).
     pub fn is_superseded(&self) -> bool {
         self.dir.join(SUPERSEDED).exists()
     }
@@ -263,6 +263,10 @@ impl Markers {
 }
 
 /// Unlike [`Path::exists`], fails if the path cannot be checked.
-pub(crate) fn exists(path: &Path) -> io::Result<bool> {
+///
+/// # Errors
+///
+/// If a directory on the path cannot be searched.
+pub fn exists(path: &Path) -> io::Result<bool> {
     path.try_exists().map_err(|error| path_error("find", path, error))
 }

@@ -9,7 +9,7 @@ thread_local! {
 
 /// Runs a closure that cannot change the node's state. Returns `None` if it panics: the panic hook
 /// has reported that, and the thread continues.
-pub(crate) fn run<T>(callback: impl FnOnce() -> T) -> Option<T> {
+pub fn run<T>(callback: impl FnOnce() -> T) -> Option<T> {
     let was_running = IS_RUNNING.replace(true);
     let result = catch_unwind(AssertUnwindSafe(callback));
     IS_RUNNING.set(was_running);
@@ -17,6 +17,6 @@ pub(crate) fn run<T>(callback: impl FnOnce() -> T) -> Option<T> {
 }
 
 /// Returns true within [`run`], where waiting for a node's threads may deadlock.
-pub(crate) fn is_running() -> bool {
+pub fn is_running() -> bool {
     IS_RUNNING.get()
 }

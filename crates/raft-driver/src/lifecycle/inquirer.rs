@@ -18,9 +18,6 @@ use raft_net_tcp::{Reception, RequestsError, Security, Timing, inquire_all};
 
 use super::markers::is_overruled;
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::inquirer";
-
 /// The longest pause between two attempts to connect to a peer that is down.
 const MAX_REDIAL: Duration = Duration::from_millis(500);
 
@@ -149,7 +146,7 @@ impl Inquirer {
             RequestsError::Tls(why) => {
                 // Without this warning, the operator would only learn that the node is silent.
                 if self.tls_failures.insert(address.to_owned()) {
-                    warn!(target: LOG_TARGET, "cannot connect to {address}: {why}");
+                    warn!("cannot connect to {address}: {why}");
                 }
                 self.probe_without_tls(address)
             }

@@ -32,9 +32,6 @@ use crate::panics;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, Effect, Event, Pace, Replica};
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::event_loop";
-
 /// The capacity of the queues from clients and peers. A batch of requests counts as one event.
 const MAX_WAITING: usize = 1024;
 
@@ -103,7 +100,7 @@ pub fn queues<A: Application>(timing: LoopTiming) -> (EventSenders<A>, Inbox<A>)
 }
 
 /// Like [`queues`], but clients never wait. The caller must limit the number of their requests.
-pub(crate) fn unbounded_queues<A: Application>() -> (EventSenders<A>, Inbox<A>) {
+pub fn unbounded_queues<A: Application>() -> (EventSenders<A>, Inbox<A>) {
     queues_with(LoopTiming::default(), None)
 }
 
@@ -365,9 +362,9 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         let awaited = raft.is_rolled_back().then(|| raft.awaited_members());
         if let Some(members) = awaited.as_ref().filter(|_| awaited != self.awaited) {
             if self.awaited.is_none() {
-                warn!(target: LOG_TARGET, "{} {}", self.own, log_messages::ROLLED_BACK);
+                warn!("{} {}", self.own, log_messages::ROLLED_BACK);
             }
-            warn!(target: LOG_TARGET, "{} {}", self.own, log_messages::awaited(members));
+            warn!("{} {}", self.own, log_messages::awaited(members));
         }
         self.awaited = awaited;
     }
@@ -385,7 +382,6 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 }
                 Some(Pace::Abandon(log_bytes)) => {
                     warn!(
-                        target: LOG_TARGET,
                         "{} aborts the snapshot for {to}: the log grew by {log_bytes} bytes while \
                          {} were sent; check the network and the disks, reduce the write load, or \
                          retain more of the log",
@@ -421,7 +417,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Effect::Apply(work) => apply_work.push(work),
                 Effect::DiscardSnapshot => self.runtime.discard_snapshot(),
                 Effect::FollowCluster(cluster) => {
-                    info!(target: LOG_TARGET, "{}", log_messages::cluster(&cluster));
+                    info!("{}", log_messages::cluster(&cluster));
                     self.runtime.follow_cluster(cluster);
                 }
                 Effect::FollowPeers(peers) => self.runtime.follow_peers(peers),
@@ -429,14 +425,11 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Effect::RoleChanged(change) => {
                     // One line for each leader change: an election has many steps, and may fail.
                     let level = if change.leader.is_some() { Level::Info } else { Level::Debug };
-                    log!(
-                        target: LOG_TARGET,
-                        level, "{} {}", self.own, log_messages::role(&change, self.own)
-                    );
+                    log!(level, "{} {}", self.own, log_messages::role(&change, self.own));
                 }
                 Effect::Trace(event) => trace(self.own, &event, &mut self.warnings),
-                Effect::Disk(notice) => warn!(target: LOG_TARGET, "{} {notice}", self.own),
-                Effect::SlowWrite(write) => warn!(target: LOG_TARGET, "{} {write}", self.own),
+                Effect::Disk(notice) => warn!("{} {notice}", self.own),
+                Effect::SlowWrite(write) => warn!("{} {write}", self.own),
                 Effect::Stop => flow = ControlFlow::Break(()),
             }
         }
@@ -465,13 +458,13 @@ fn show_progress<A: Application>(own: NodeId, effect: &Effect<A>) {
         Effect::Persist(Write { entries, .. }) => {
             if let Some(last) = entries.last_position() {
                 let count = log_messages::entries(entries.len(), "");
-                debug!(target: LOG_TARGET, "{own} writes {count} to its log, up to {last}");
+                debug!("{own} writes {count} to its log, up to {last}");
             }
         }
         Effect::Apply(ApplyWork::Entries { entries, .. }) => {
             if let Some(last) = entries.last_position() {
                 let count = log_messages::entries(entries.len(), "committed ");
-                debug!(target: LOG_TARGET, "{own} applies {count}, up to {last}");
+                debug!("{own} applies {count}, up to {last}");
             }
         }
         _ => {}
@@ -485,5 +478,5 @@ fn trace(own: NodeId, event: &TraceEvent, warnings: &mut LogThrottle) {
         TraceEvent::MessageDropped { .. } if warnings.is_due((), Instant::now()) => Level::Warn,
         _ => Level::Debug,
     };
-    log!(target: LOG_TARGET, level, "{own} {}", log_messages::event(event));
+    log!(level, "{own} {}", log_messages::event(event));
 }

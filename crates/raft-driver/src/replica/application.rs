@@ -14,7 +14,7 @@ use super::{Call, LogRetention, NodeStatus, Stage};
 ///
 /// Once the loop runs, it calls every method on its own thread, and drops the application there.
 /// The methods may therefore use thread-local state, unless the program has chosen
-/// [`Inbox::run_on_senders`](crate::low_level::Inbox::run_on_senders).
+/// [`Inbox::run_on_senders`](crate::Inbox::run_on_senders).
 pub trait Application: Debug + Send + 'static {
     /// Identifies the client waiting for a response, such as an id or a channel.
     type Waiter: Debug + Send + 'static;
@@ -245,8 +245,8 @@ pub enum RequestError {
     /// in the same way.
     KeyReused,
     /// The recent idempotency keys and their results fill their
-    /// [space](crate::TypedState::REMEMBERED_BYTES), and the program has
-    /// [chosen rejection](crate::TypedState::REJECTS_KEYS_WHEN_FULL). Retry when
+    /// space (`TypedState::REMEMBERED_BYTES`), and the program has
+    /// chosen rejection (`TypedState::REJECTS_KEYS_WHEN_FULL`). Retry when
     /// some keys have expired.
     TooManyKeys,
     /// The command with this idempotency key was applied earlier, but its result cannot be read,
@@ -267,7 +267,7 @@ pub enum RequestError {
         /// Whether the command may still be applied. If false, it was not and never will be.
         may_be_applied: bool,
     },
-    /// The node has no data, and still [waits](crate::Node::waits_for) for what this text says.
+    /// The node has no data, and still waits (`Node::waits_for`) for what this text says.
     Waiting(String),
 }
 

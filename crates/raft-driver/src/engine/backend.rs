@@ -13,7 +13,7 @@ use crate::problem::Problem;
 use crate::replica::{Application, ClusterVersion, PendingQuery};
 
 /// A replicated state machine that manages its own files, responses and threads. If your state fits
-/// in memory, [`StateMachine`](crate::StateMachine) is simpler.
+/// in memory, `raft-node`'s `StateMachine` is simpler.
 ///
 /// A single thread calls all methods, in the order in which the event loop queued the work. This
 /// makes queries linearizable: a query is queued behind every entry that it must see. Any error is
@@ -47,12 +47,12 @@ pub trait Backend: Send + 'static {
 
     /// Returns the thread that should call the other methods, if it exists already. Called once,
     /// when the node starts.
-    fn take_thread(&mut self) -> Option<crate::low_level::ReservedThread> {
+    fn take_thread(&mut self) -> Option<crate::ReservedThread> {
         None
     }
 
     /// Passes a reader of the node's log. Called once, when the node starts.
-    fn attach_log(&mut self, _log: crate::low_level::LogReader) {}
+    fn attach_log(&mut self, _log: crate::LogReader) {}
 
     /// Returns true if buffered responses should be sent before more work is done.
     fn must_flush(&self) -> bool {

@@ -17,9 +17,6 @@ use crate::lifecycle::markers::Markers;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ClusterVersion, Event};
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::peers";
-
 /// The minimum time between two warnings that a peer rejects this node although it continues.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
 
@@ -182,10 +179,7 @@ impl AdmissionMonitor {
         };
 
         if let Err(error) = thread::Builder::new().name("removed".into()).spawn(check) {
-            log::warn!(
-                target: LOG_TARGET,
-                "this node may no longer be a member, but cannot verify that: {error}"
-            );
+            log::warn!("this node may no longer be a member, but cannot verify that: {error}");
         }
     }
 

@@ -14,3 +14,12 @@ mod records;
 pub(crate) mod rejoin;
 pub(crate) mod startup;
 pub(crate) mod superseded;
+
+pub use inquirer::{Inquirer, network_timing};
+pub use markers::{
+    FORMER_MEMBERS, IDENTITY, JOINED, Markers, RECOVERED_FROM, REJOINING, Resolution, SUPERSEDED,
+    SUPERSEDED_BY, exists, permit_bootstrap, resolve,
+};
+pub use rejoin::{FIRST_BOOTS, Rejoin, RejoinError};
+pub use startup::{OpenLogError, OpenedLog, boot, open_log, seed};
+pub use superseded::Superseded;

@@ -21,9 +21,6 @@ use super::snapshots::{Guarded, SnapshotReceiver};
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, Event};
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::apply";
-
 /// How many more entries must be durable in the state before the loop is notified again.
 const STORED_STEP: u64 = 1024;
 
@@ -114,8 +111,7 @@ impl<B: Backend> Applier<B> {
         queue: ApplyQueue<B::Application>,
         surroundings: Surroundings<B>,
     ) -> io::Result<Self> {
-        let thread =
-            backend.take_thread().map_or_else(crate::low_level::ReservedThread::start, Ok)?;
+        let thread = backend.take_thread().map_or_else(crate::ReservedThread::start, Ok)?;
         let ApplyQueue { sender: queue, receiver: work } = queue;
         let reports = Reports::new(backend.version());
         surroundings.stored.store(backend.stored().get(), Ordering::Release);
@@ -150,7 +146,7 @@ impl<B: Backend> Applier<B> {
     pub(crate) fn stop(self) {
         drop(self.queue);
         if self.thread.join().is_err() {
-            error!(target: LOG_TARGET, "the apply thread panicked");
+            error!("the apply thread panicked");
         }
     }
 }
@@ -314,7 +310,7 @@ impl<B: Backend> Worker<B> {
                     self.surroundings.snapshots.send(request.message(snapshot), source);
                 }
                 Err(why) => {
-                    error!(target: LOG_TARGET, "cannot send a snapshot to {}: {why}", request.to);
+                    error!("cannot send a snapshot to {}: {why}", request.to);
                     self.notify(Event::SnapshotSent { to: request.to, arrived: None });
                 }
             }
@@ -326,10 +322,7 @@ impl<B: Backend> Worker<B> {
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), Problem> {
         let at = snapshot.at;
         let Some((complete, outcome)) = self.surroundings.receiver.take_arrived(at) else {
-            error!(
-                target: LOG_TARGET,
-                "cannot install the snapshot that ends at {at}: it was discarded"
-            );
+            error!("cannot install the snapshot that ends at {at}: it was discarded");
             self.notify(Event::SnapshotInstalled(None));
             return Ok(());
         };
@@ -338,7 +331,7 @@ impl<B: Backend> Worker<B> {
             Ok(()) => {
                 self.unreported = Some(at);
                 self.reports.replaced(self.backend.stored());
-                info!(target: LOG_TARGET, "this node has installed a snapshot up to {}", at.index);
+                info!("this node has installed a snapshot up to {}", at.index);
                 self.notify(Event::SnapshotInstalled(Some(at.index)));
                 outcome.report(Ok(()));
             }

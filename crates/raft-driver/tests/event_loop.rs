@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use raft_core::{Boot, ClusterConfig, Config, Index, Message, NodeId, Raft, ReadLog, Time, Write};
-use raft_node::low_level::{
-    Application, Clock, ClusterVersion, EventLoop, EventSenders, LoopTiming, Runtime, queues,
+use raft_driver::replica::{ApplyWork, Call, Event, LogRetention, Replica, Request};
+use raft_driver::{
+    Application, Clock, ClusterVersion, EventLoop, EventSenders, LoopTiming, ProblemHandler,
+    RequestError, Runtime, queues,
 };
-use raft_node::replica::{ApplyWork, Call, Event, LogRetention, Replica, Request};
-use raft_node::{ProblemHandler, RequestError};
 
 /// Longer than any of these tests takes.
 const FOR_EVER: Duration = Duration::from_hours(1);

@@ -344,7 +344,9 @@ impl<B: Backend> Engine<B> {
         self.requests.clone()
     }
 
-    pub(crate) fn problems(&self) -> &ProblemHandler {
+    /// Returns the handler of this node's problems.
+    #[doc(hidden)]
+    pub fn problems(&self) -> &ProblemHandler {
         &self.problems
     }
 

@@ -13,9 +13,6 @@ use super::markers::{FORMER_MEMBERS, Markers, RECOVERED_FROM, SUPERSEDED_BY};
 use super::rejoin::Rejoin;
 use super::superseded::Superseded;
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::records";
-
 #[expect(clippy::missing_errors_doc, reason = "each fails if the disk does")]
 impl Markers {
     /// Returns the recoveries that have led to the cluster with this id.
@@ -92,10 +89,7 @@ impl Markers {
 
     /// Makes an emptied node a new one, because all members of its cluster are empty.
     pub fn forget_cluster(&self) -> io::Result<()> {
-        log::warn!(
-            target: LOG_TARGET,
-            "all members of this node's former cluster are empty: starting as a new node"
-        );
+        log::warn!("all members of this node's former cluster are empty: starting as a new node");
         Rejoin::abandon(self.dir.path())?;
         self.set_joined(None)?;
 

@@ -10,16 +10,14 @@ use crate::problem::{Problem, ProblemHandler};
 
 impl ProblemHandler {
     /// Runs work without which the node cannot continue. Returns `None` if it has panicked.
-    pub(crate) fn halt_on_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
+    #[doc(hidden)]
+    pub fn halt_on_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
         catch(name, work).map_err(|what| self.halt(&Problem::Panicked(what))).ok()
     }
 
     /// Runs work whose failure the node survives. The error describes its panic.
-    pub(crate) fn report_panic<T>(
-        &self,
-        name: &str,
-        work: impl FnOnce() -> T,
-    ) -> Result<T, String> {
+    #[doc(hidden)]
+    pub fn report_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Result<T, String> {
         catch(name, work).inspect_err(|what| self.report(&Problem::TaskPanicked(what.clone())))
     }
 }

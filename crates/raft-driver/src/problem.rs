@@ -1,5 +1,6 @@
 //! [`Problem`]: what an operator has to know, and what ends a node.
 
+use std::error::Error;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,8 +10,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_storage::thread::LogFailure;
 
+use crate::callbacks;
 use crate::lifecycle::superseded::Superseded;
-use crate::{StartError, callbacks};
 
 /// A condition that the operator must know about. It displays as a full sentence.
 #[derive(Clone, Debug)]
@@ -94,8 +95,9 @@ pub enum Problem {
     Panicked(String),
     /// A snapshot transfer, a digest or another task has panicked. Only that task has failed.
     TaskPanicked(String),
-    /// The node had to [wait](crate::Node::waits_for), and its start has failed afterwards.
-    StartFailed(Arc<StartError>),
+    /// The node had to wait for its cluster, and its start has failed afterwards. In `raft-node`,
+    /// the error is a `StartError`.
+    StartFailed(Arc<dyn Error + Send + Sync>),
 }
 
 impl Problem {
@@ -137,7 +139,7 @@ impl fmt::Display for Problem {
             Self::LogFailed(failure) => write!(f, "the log failed: {failure}"),
             Self::StateFailed(why) => write!(f, "the state cannot be stored: {why}"),
             Self::Panicked(what) | Self::TaskPanicked(what) => f.write_str(what),
-            Self::StartFailed(why) => why.fmt(f),
+            Self::StartFailed(why) => write!(f, "{why}"),
             Self::Incompatible(why) => write!(
                 f,
                 "this node cannot apply {why}. Restart it with the version of the program that \
@@ -244,7 +246,9 @@ impl ProblemHandler {
     }
 
     /// Returns the handler for a node that starts. A node that has its own already keeps it.
-    pub(crate) fn for_new_node(&self, dir: Option<PathBuf>) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_new_node(&self, dir: Option<PathBuf>) -> Self {
         if self.node.dir.is_some() {
             return self.clone();
         }
@@ -252,7 +256,8 @@ impl ProblemHandler {
     }
 
     /// Reports a problem, and halts the node if it is fatal.
-    pub(crate) fn report(&self, problem: &Problem) {
+    #[doc(hidden)]
+    pub fn report(&self, problem: &Problem) {
         if problem.is_fatal() {
             self.halt(problem);
         } else {
@@ -262,7 +267,8 @@ impl ProblemHandler {
 
     /// Reports a fatal problem, and ends the process or the node. No message and no response may
     /// leave the node after that, not even for a graceful shutdown.
-    pub(crate) fn halt(&self, problem: &Problem) {
+    #[doc(hidden)]
+    pub fn halt(&self, problem: &Problem) {
         self.halt_after(problem, || {});
     }
 
@@ -307,12 +313,14 @@ impl ProblemHandler {
     }
 
     /// Returns the problem that has halted the node. Its threads must then end.
-    pub(crate) fn fatal(&self) -> Option<&Problem> {
+    #[doc(hidden)]
+    pub fn fatal(&self) -> Option<&Problem> {
         self.node.fatal.get()
     }
 
     /// Ignores fatal problems from now on, because the node has stopped.
-    pub(crate) fn close(&self) {
+    #[doc(hidden)]
+    pub fn close(&self) {
         *self.node.is_over.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 }

@@ -15,9 +15,6 @@ use super::guarded::Guarded;
 use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
 use crate::replica::Event;
 
-/// Programs filter their logs by this name, so it is independent of the module's path.
-const LOG_TARGET: &str = "raft_node::snapshots::receiver";
-
 /// How often a snapshot that waits for installation checks whether this node stops.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -179,7 +176,7 @@ impl<B: Backend> SnapshotReceiver<B> {
 
     fn remove_partial(&self) {
         if let Err(error) = self.files.remove_partial() {
-            warn!(target: LOG_TARGET, "cannot remove a partial snapshot: {error}");
+            warn!("cannot remove a partial snapshot: {error}");
         }
     }
 
