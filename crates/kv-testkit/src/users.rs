@@ -1,7 +1,7 @@
 //! Two users for tests of authentication: root, and ann, who may read and write `ann/`.
 
+use etcd_messages::{AuthenticateRequest, AuthenticateResponse};
 use kv_client::{Client, Config, Credentials};
-use kv_gateway::etcd::messages::{AuthenticateRequest, AuthenticateResponse};
 use kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
 use prost::Message;
 

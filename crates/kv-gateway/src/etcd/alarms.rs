@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use etcd_messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use kv_node::admission::Action;
 use kv_proto::admin::Alarm;
 use kv_proto::{AlarmCommand, ClusterCommand, Rpc};
 
 use super::auth::Freshness;
-use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use super::server::Etcd;
 use super::status::{Result, Status};
 use crate::node::Node;

@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use etcd_messages::{self as m, Permission, PermissionType, ResponseHeader};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use kv_node::admission::Action;
@@ -17,7 +18,6 @@ use kv_proto::auth::{
 };
 use kv_proto::{AdminReply, ClusterCommand, Principal, Rpc, RpcError, RpcReply};
 
-use super::messages::{self as m, Permission, PermissionType, ResponseHeader};
 use super::server::Etcd;
 use super::status::{Result, Status};
 use crate::calls::unexpected;

@@ -6,6 +6,11 @@
 
 use std::time::{Duration, Instant};
 
+use etcd_messages::{
+    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+};
 use kv_node::member_ids::MemberIds;
 use kv_node::replica::NO_SUCCESSOR;
 use kv_proto::{
@@ -14,11 +19,6 @@ use kv_proto::{
 };
 use kv_report::Report;
 
-use super::messages::{
-    self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
-};
 use super::reconfiguration::Change;
 use super::server::Etcd;
 use super::status::{
@@ -280,13 +280,13 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Returns the members after every change that any node has acknowledged.
-    async fn confirmed_members(&self) -> Result<Vec<messages::Member>> {
+    async fn confirmed_members(&self) -> Result<Vec<etcd_messages::Member>> {
         self.calls.confirm().await?;
         Ok(self.members().await?.1)
     }
 
     /// Returns the members, with a header that has no revision: etcd's has none here.
-    async fn members(&self) -> Result<(ResponseHeader, Vec<messages::Member>)> {
+    async fn members(&self) -> Result<(ResponseHeader, Vec<etcd_messages::Member>)> {
         let (header, StatusReply { members, .. }) = self.calls.status().await?;
         let Report { members: records, mut profiles, .. } = self.node.report().await?;
 
@@ -310,7 +310,7 @@ impl<N: Node> Etcd<N> {
             let client_urls = member
                 .client_address
                 .map(|address| urls(&address, self.client_scheme(), profile.client_urls));
-            messages::Member {
+            etcd_messages::Member {
                 id: member.id,
                 name: match profile.name {
                     // Clients take a member without a name for one that has not started.
@@ -329,7 +329,7 @@ impl<N: Node> Etcd<N> {
     }
 
     /// Gives the members of a response the IDs of etcd's API. Until then, they have their nodes'.
-    fn translate_all(&self, mut members: Vec<messages::Member>) -> Vec<messages::Member> {
+    fn translate_all(&self, mut members: Vec<etcd_messages::Member>) -> Vec<etcd_messages::Member> {
         for member in &mut members {
             member.id = self.translate(member.id);
         }
@@ -347,7 +347,7 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-fn find(members: &[messages::Member], id: u64) -> Result<&messages::Member> {
+fn find(members: &[etcd_messages::Member], id: u64) -> Result<&etcd_messages::Member> {
     members.iter().find(|member| member.id == id).ok_or(MEMBER_NOT_FOUND)
 }
 
@@ -356,7 +356,10 @@ fn has_etcd_flags(profile: &MemberProfile) -> bool {
     !profile.name.is_empty() && !profile.peer_urls.is_empty() && !profile.client_urls.is_empty()
 }
 
-fn is_taken<'m>(address: &str, mut members: impl Iterator<Item = &'m messages::Member>) -> bool {
+fn is_taken<'m>(
+    address: &str,
+    mut members: impl Iterator<Item = &'m etcd_messages::Member>,
+) -> bool {
     let urls = [url(address, Scheme::Http), url(address, Scheme::Https)];
     members.any(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
 }

@@ -3,8 +3,6 @@
 use kv_proto::{KeyValue, LeaseId, Revision};
 use prost::bytes::Bytes;
 
-use super::messages;
-
 /// Returns a revision as a client gets it.
 pub(super) fn revision(revision: Revision) -> i64 {
     signed(revision.get())
@@ -31,8 +29,8 @@ pub(super) fn lease_number(lease: LeaseId) -> i64 {
 }
 
 /// Converts a pair without copying its key or value.
-pub(super) fn key_value(pair: KeyValue) -> messages::KeyValue {
-    messages::KeyValue {
+pub(super) fn key_value(pair: KeyValue) -> etcd_messages::KeyValue {
+    etcd_messages::KeyValue {
         key: Bytes::from_owner(pair.key),
         create_revision: revision(pair.create_revision),
         mod_revision: revision(pair.mod_revision),
@@ -42,6 +40,6 @@ pub(super) fn key_value(pair: KeyValue) -> messages::KeyValue {
     }
 }
 
-pub(super) fn key_values(pairs: Vec<KeyValue>) -> Vec<messages::KeyValue> {
+pub(super) fn key_values(pairs: Vec<KeyValue>) -> Vec<etcd_messages::KeyValue> {
     pairs.into_iter().map(key_value).collect()
 }

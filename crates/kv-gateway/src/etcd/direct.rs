@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_messages::{PutRequest, RangeRequest, RangeResponse, RequestOpRequest, TxnRequest};
 use hyper::body::Bytes;
 use kv_node::memory::ResponseMemory;
 use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
@@ -22,7 +23,6 @@ use prost::Message;
 use super::decoding::FEW_ELEMENTS;
 use super::grpc::{self, Call, CallLimits};
 use super::kv::{put, query, range_response};
-use super::messages::{PutRequest, RangeRequest, RangeResponse, RequestOpRequest, TxnRequest};
 use super::meters::Metered;
 use super::paths::{GET, PUT, TXN};
 use super::server::Etcd;

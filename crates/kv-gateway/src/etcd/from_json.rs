@@ -320,6 +320,7 @@ fn write_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use etcd_messages::{PutRequest, RangeRequest, SortOrder, TxnRequest, WatchRequest};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::{Index, select};
@@ -327,7 +328,6 @@ mod tests {
 
     use super::*;
     use crate::etcd::json::method;
-    use crate::etcd::messages::{PutRequest, RangeRequest, SortOrder, TxnRequest, WatchRequest};
     use crate::etcd::to_json::object;
     use crate::seeded;
 

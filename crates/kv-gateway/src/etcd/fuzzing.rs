@@ -1,11 +1,11 @@
 //! The properties of the request decoders, for the fuzzer and for the tests below.
 
+use etcd_messages::{RequestOpRequest, TxnRequest};
 use hyper::body::Bytes;
 use prost::Message;
 use serde_json::Value;
 
 use super::grpc::Buffered;
-use super::messages::{RequestOpRequest, TxnRequest};
 use super::paths::TXN;
 use super::schema::{Method, SCHEMA};
 use super::{elements, from_json, nested};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::messages::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use etcd_messages::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
+
 use super::schema::SCHEMA;
 use super::server::Etcd;
 use super::status::{Code, Result, Status};

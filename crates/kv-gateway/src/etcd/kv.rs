@@ -2,6 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use etcd_messages::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
+};
 use kv_proto::{
     Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
     Limits, Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
@@ -12,10 +16,6 @@ use super::blocking::run_blocking;
 use super::convert::{asked_revision, key_value, key_values, lease, signed};
 use super::grpc;
 use super::lists::{self, List};
-use super::messages::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
-};
 use super::ranges::{self, Encoded, Pages};
 use super::server::Etcd;
 use super::status::{Code, EMPTY_KEY, INVALID_SORT, LEASE_GIVEN, Result, Status, VALUE_GIVEN};

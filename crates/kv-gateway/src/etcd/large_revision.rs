@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use etcd_messages::WatchResponse;
 use kv_node::memory::{Charge, ResponseMemory};
 use kv_node::watches::{Excerpt, SharedEvent};
 use kv_proto::{Event, Revision};
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout_at};
 use super::blocking::run_blocking;
 use super::delivery::PacedSender;
 use super::format::Format;
-use super::messages::WatchResponse;
 use super::status::{Code, Result, Status};
 use super::watch_events::{self, Pieces};
 

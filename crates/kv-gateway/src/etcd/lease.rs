@@ -3,6 +3,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
 
+use etcd_messages::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::{
     Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Principal, Rpc, RpcError, RpcReply,
@@ -15,11 +20,6 @@ use tokio::task::JoinSet;
 
 use super::convert::{lease, lease_number, signed};
 use super::grpc::{self, PREFIX_BYTES};
-use super::messages::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
 use super::renewals::{Renewal, Renewed};
 use super::server::Etcd;
 use super::status::{Code, LEASE_EXISTS, Result, STOPPED, Status, TTL_TOO_LARGE};

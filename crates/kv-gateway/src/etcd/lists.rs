@@ -23,6 +23,7 @@ use std::ops::Range;
 use std::pin::pin;
 use std::time::Duration;
 
+use etcd_messages::{RangeResponse, ResponseHeader};
 use hyper::body::Bytes;
 use kv_node::memory::{Charge, ResponseMemory};
 use kv_proto::{KeyValue, RangeReply};
@@ -33,7 +34,6 @@ use tokio::time::{Instant, timeout};
 use super::convert::signed;
 use super::delivery::PacedSender;
 use super::format::Format;
-use super::messages::{RangeResponse, ResponseHeader};
 use super::pair_fields::{self, encoded_bytes};
 use super::ranges::Pages;
 use super::status::{RESPONSE_TOO_LONG, Result};

@@ -7,12 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_node::watches::{SharedEvent, SharedReply};
-use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, prefix_end};
-use prost::bytes::Bytes;
-
-use super::convert::{key_value, revision};
-use super::messages::{
+use etcd_messages::{
     CampaignRequest, CampaignResponse, Compare, CompareResult, CompareTarget, CompareTargetUnion,
     DeleteRangeRequest, KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
     LockRequest, LockResponse, ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest,
@@ -20,6 +15,11 @@ use super::messages::{
     ResponseOpResponse, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest,
     UnlockResponse,
 };
+use kv_node::watches::{SharedEvent, SharedReply};
+use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, prefix_end};
+use prost::bytes::Bytes;
+
+use super::convert::{key_value, revision};
 use super::server::Etcd;
 use super::status::{AT_CONNECTION_LIMIT, Code, Result, STOPPED, Status};
 use super::stream::{Requests, Responder};

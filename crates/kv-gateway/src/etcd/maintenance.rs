@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use kv_proto::{AdminCall, Consistency, KeyValue, LeaseId, Range, Rpc, RpcError};
-use tokio::time::{Instant, sleep};
-
-use super::convert::{asked_revision, revision, signed};
-use super::messages::{
+use etcd_messages::{
     DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeInfo, DowngradeRequest,
     DowngradeResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
+use kv_proto::{AdminCall, Consistency, KeyValue, LeaseId, Range, Rpc, RpcError};
+use tokio::time::{Instant, sleep};
+
+use super::convert::{asked_revision, revision, signed};
 use super::ranges::Pages;
-use super::server::Etcd;
-use super::server::{CLUSTER_VERSION, VERSION};
+use super::server::{CLUSTER_VERSION, Etcd, VERSION};
 use super::status::{BAD_TRANSFEREE, Code, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
 use crate::node::{Node, QueryError};
 

@@ -1,7 +1,7 @@
 //! etcd's API, version 3, with gRPC and with JSON.
 //!
-//! `api.tsv` lists every method, message and field. [`messages`] is generated from it, and `schema`
-//! reads it for everything that works with any message.
+//! `api.tsv` lists every method, message and field. [`etcd_messages`] is generated from it, and
+//! `schema` reads it for everything that works with any message.
 //!
 //! The modules form layers, and none imports from a layer that is listed before its own:
 //!
@@ -69,8 +69,6 @@ mod watch_events;
 mod watch_stream;
 mod writes;
 mod written;
-
-pub use etcd_messages as messages;
 
 pub(crate) use self::auth::{grpc_token, token};
 pub(crate) use self::grpc::{Call as GrpcCall, explain_rejection, grpc_unavailable, is_grpc};

@@ -3,13 +3,13 @@
 //! Its recursion limit ends at 50 transactions, and is the only protection of the stack in all
 //! other messages. So it stays, and a deep transaction is decoded one level at a time.
 
+use etcd_messages::{Compare, RequestOp, RequestOpRequest, TxnRequest};
 use kv_proto::transaction::MAX_DEPTH;
 use prost::Message;
 use prost::bytes::Bytes;
 
 use super::elements::too_deep;
 use super::grpc;
-use super::messages::{Compare, RequestOp, RequestOpRequest, TxnRequest};
 use super::status::Result;
 
 /// A [`TxnRequest`] whose operations are still encoded.
@@ -61,12 +61,12 @@ fn decode_operation(operation: Bytes, depth: usize) -> Result<RequestOp> {
 
 #[cfg(test)]
 mod tests {
+    use etcd_messages::PutRequest;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::Index;
 
     use super::*;
-    use crate::etcd::messages::PutRequest;
     use crate::seeded;
 
     /// Wraps an empty transaction in one more for each element, which chooses the branch.

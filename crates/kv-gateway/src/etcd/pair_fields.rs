@@ -68,11 +68,11 @@ fn fields(pair: &KeyValue) -> impl Iterator<Item = (u32, Field<'_>)> {
 
 #[cfg(test)]
 mod tests {
+    use etcd_messages::RangeResponse;
     use kv_proto::Revision;
     use prost::Message;
 
     use super::super::convert::key_values;
-    use super::super::messages::RangeResponse;
     use super::*;
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use etcd_messages::RangeResponse;
 use kv_proto::{
     Bytes, Consistency, Direction, Header, KeyValue, Outcome, Query, RangeOptions, RangeReply,
     RpcError, SortBy,
@@ -12,7 +13,6 @@ use super::assembly::Assembly;
 use super::blocking::run_blocking;
 use super::convert::key_value;
 use super::grpc;
-use super::messages::RangeResponse;
 use super::pair_fields::encoded_bytes;
 use super::status::{RESPONSE_TOO_LONG, Status};
 use crate::calls::Calls;

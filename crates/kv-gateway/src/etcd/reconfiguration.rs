@@ -4,7 +4,8 @@
 //! etcd also demands that a connection is five seconds old. Its clients retry until then, and gain
 //! nothing by it.
 
-use super::messages::Member;
+use etcd_messages::Member;
+
 use super::status::{Result, TOO_FEW_STARTED, UNHEALTHY};
 
 #[derive(Clone, Copy, Debug)]

@@ -2,6 +2,11 @@
 //!
 //! The descriptors are built from the [schema](super::schema), with one file for each package.
 
+use etcd_messages::{
+    ErrorResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
+    ServerReflectionRequestMessageRequest as Query, ServerReflectionResponse,
+    ServerReflectionResponseMessageResponse as Found, ServiceResponse,
+};
 use prost::Message;
 use prost::bytes::Bytes;
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -10,11 +15,6 @@ use prost_types::{
     FileDescriptorProto, MethodDescriptorProto, OneofDescriptorProto, ServiceDescriptorProto,
 };
 
-use super::messages::{
-    ErrorResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
-    ServerReflectionRequestMessageRequest as Query, ServerReflectionResponse,
-    ServerReflectionResponseMessageResponse as Found, ServiceResponse,
-};
 use super::schema::{Field, Kind, Method, SCHEMA};
 use super::server::Etcd;
 use super::status::{Code, Result};

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use etcd_messages::ResponseHeader;
 use kv_node::buffers::Buffers;
 use kv_node::memory::ResponseMemory;
 use kv_proto::{Caller, Header};
@@ -12,7 +13,6 @@ use tokio::sync::Semaphore;
 
 use super::convert;
 use super::decoding::Decoding;
-use super::messages::ResponseHeader;
 use super::meters::Meters;
 use super::renewals::Renewals;
 use super::status::Result;

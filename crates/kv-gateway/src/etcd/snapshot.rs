@@ -12,6 +12,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use etcd_file::{CHECKSUM_BYTES, Layout, STORAGE_VERSION};
+use etcd_messages::SnapshotResponse;
 use kv_node::admission::Action;
 use kv_proto::{Consistency, Header, Revision};
 use log::warn;
@@ -19,7 +20,6 @@ use prost::bytes::Bytes;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::messages::SnapshotResponse;
 use super::server::Etcd;
 use super::status::{Code, NO_LEADER, Result, STOPPED, Status};
 use super::stream::Responder;

@@ -220,10 +220,10 @@ fn read_field<'m>(bytes: &mut &'m [u8]) -> Option<(u32, WireValue<'m>)> {
 
 #[cfg(test)]
 mod tests {
+    use etcd_messages::{KeyValue, RangeResponse, ResponseHeader};
     use prost::Message;
 
     use super::*;
-    use crate::etcd::messages::{KeyValue, RangeResponse, ResponseHeader};
 
     #[test]
     fn answers_have_the_form_of_etcd() {

@@ -1,5 +1,10 @@
 //! `Txn`: converts transactions into the native protocol, and their results back.
 
+use etcd_messages::{
+    CompareResult, CompareTarget, CompareTargetUnion as Union, DeleteRangeResponse, PutResponse,
+    RangeResponse, RequestOp, RequestOpRequest, ResponseHeader, ResponseOp, ResponseOpResponse,
+    TxnRequest, TxnResponse,
+};
 use kv_proto::{
     Compare, Header, LimitKind, Operation, OperationReply, Operator, Revision, RpcReply, Setting,
     Target, Transaction, TransactionReply, Write,
@@ -7,11 +12,6 @@ use kv_proto::{
 
 use super::convert::{key_value, key_values, lease, revision, signed};
 use super::kv::{delete, put, query, range_response};
-use super::messages::{
-    self, CompareResult, CompareTarget, CompareTargetUnion as Union, DeleteRangeResponse,
-    PutResponse, RangeResponse, RequestOp, RequestOpRequest, ResponseHeader, ResponseOp,
-    ResponseOpResponse, TxnRequest, TxnResponse,
-};
 use super::server::Etcd;
 use super::status::{EMPTY_KEY, KEY_NOT_FOUND, Result, Status, TOO_MANY_OPERATIONS};
 use super::writes::{has_changed, revision_before};
@@ -76,7 +76,7 @@ fn operation(operation: &RequestOp, left: usize) -> Result<Operation<'_>> {
     })
 }
 
-fn comparison(compare: &messages::Compare) -> Result<Compare<'_>> {
+fn comparison(compare: &etcd_messages::Compare) -> Result<Compare<'_>> {
     if compare.key.is_empty() {
         return Err(EMPTY_KEY);
     }

@@ -3,6 +3,7 @@
 //! The events are the last field of a response, in protocol buffers and in JSON. So a response is
 //! its other fields, which differ between watches, followed by shared bytes.
 
+use etcd_messages::{EventType, WatchResponse};
 use hyper::body::Bytes;
 use kv_node::watches::SharedEvent;
 use kv_proto::{Event, EventKind};
@@ -10,7 +11,6 @@ use prost::Message;
 
 use super::convert::key_value;
 use super::format::Format;
-use super::messages::{self, EventType, WatchResponse};
 use super::schema::Method;
 use super::{grpc, to_json};
 
@@ -178,12 +178,12 @@ fn json_object(event: &Event) -> Bytes {
     to_json::object("mvccpb.Event", &message(event).encode_to_vec()).into()
 }
 
-fn message(event: &Event) -> messages::Event {
+fn message(event: &Event) -> etcd_messages::Event {
     let kind = match event.kind {
         EventKind::Put => EventType::Put,
         EventKind::Delete => EventType::Delete,
     };
-    messages::Event {
+    etcd_messages::Event {
         r#type: kind as i32,
         kv: Some(key_value(event.kv.clone())),
         prev_kv: event.prev.clone().map(key_value),
@@ -194,11 +194,11 @@ fn message(event: &Event) -> messages::Event {
 mod tests {
     use std::sync::Arc;
 
+    use etcd_messages::ResponseHeader;
     use kv_proto::{KeyValue, Revision};
 
     use super::*;
     use crate::etcd::json;
-    use crate::etcd::messages::ResponseHeader;
 
     #[test]
     fn the_parts_are_the_bytes_of_the_whole_response() {

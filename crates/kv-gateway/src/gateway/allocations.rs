@@ -8,6 +8,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use allocation_counter::{measure, opt_out};
+use etcd_messages::{Compare, PutRequest, RangeRequest, RequestOp, RequestOpRequest, TxnRequest};
 use kv_node::admission::Action;
 use kv_proto::{
     Header, KeyValue, OperationReply, PutReply, RangeReply, Revision, Rpc, RpcError, RpcReply,
@@ -16,9 +17,6 @@ use kv_proto::{
 use prost::Message;
 
 use super::*;
-use crate::etcd::messages::{
-    Compare, PutRequest, RangeRequest, RequestOp, RequestOpRequest, TxnRequest,
-};
 use crate::node::stub_other_methods;
 use crate::{Report, Responder, WatchCall};
 

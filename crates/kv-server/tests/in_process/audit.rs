@@ -1,10 +1,10 @@
 //! The audit log: what it records, how it limits floods, and who may read it.
 
-use kv_client::{Client, Kv};
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     AlarmAction, AlarmRequest, AlarmType, PutRequest, SnapshotRequest, WatchCreateRequest,
     WatchRequest, WatchRequestRequestUnion,
 };
+use kv_client::{Client, Kv};
 use kv_proto::admin::Alarm;
 use kv_proto::audit::AuditFilter;
 use kv_proto::auth::ROOT;

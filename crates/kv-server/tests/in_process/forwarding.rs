@@ -1,8 +1,8 @@
 //! Nodes whose client addresses do not lead to them: loopback addresses of other hosts, or the
 //! address of a load balancer.
 
+use etcd_messages::PutResponse;
 use kv_client::{Client, Kv, Options};
-use kv_gateway::etcd::messages::PutResponse;
 use kv_proto::{LeaseCommand, LeaseQuery, LeaseReply, Setting};
 use kv_testkit::etcd::{PUT, put};
 use kv_testkit::grpc::Client as EtcdClient;

@@ -1,6 +1,6 @@
 //! What a node reports about its health.
 
-use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
+use etcd_messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
 use kv_proto::admin::{Alarm, Health};
 use kv_proto::levels::FEATURE_LEVEL;
 use kv_testkit::grpc::Client;

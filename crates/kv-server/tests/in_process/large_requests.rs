@@ -1,6 +1,6 @@
 //! Requests above the default limits, which `max-request-bytes` and `max-txn-ops` allow.
 
-use kv_gateway::etcd::messages::{PutRequest, PutResponse};
+use etcd_messages::{PutRequest, PutResponse};
 use kv_proto::{Compare, Put, Range, Setting, Transaction, Watch};
 use kv_testkit::etcd::{PUT, connect, failure};
 use kv_testkit::grpc::Failure;

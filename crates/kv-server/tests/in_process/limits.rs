@@ -2,9 +2,7 @@
 
 use std::fmt::{Debug, Display};
 
-use kv_gateway::etcd::messages::{
-    RangeRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
-};
+use etcd_messages::{RangeRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse};
 use kv_proto::{
     Delete, LeaseCommand, LeaseId, Range, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
     Setting, Transaction, Watch, WatchEnd, WatchReply,

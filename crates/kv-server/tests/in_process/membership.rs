@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use kv_client::Error;
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
 };
+use kv_client::Error;
 use kv_proto::{MemberCommand, Outcome};
 use kv_testkit::{Cluster, free_address, grpc, wait_until};
 

@@ -9,8 +9,8 @@ use std::thread;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use etcd_messages::{self as pb, RequestOpRequest as Request};
 use kv_client::Client;
-use kv_gateway::etcd::messages::{self as pb, RequestOpRequest as Request};
 use kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
 use kv_proto::{Compare, Delete, Operation, Put, Range, RpcError, Transaction};
 use kv_testkit::Cluster;

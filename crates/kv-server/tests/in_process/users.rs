@@ -2,11 +2,11 @@
 
 use std::thread;
 
-use kv_client::{Client, Credentials, Kv};
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LockRequest, PutRequest, StatusRequest,
     WatchCreateRequest, WatchRequest, WatchRequestRequestUnion, WatchResponse,
 };
+use kv_client::{Client, Credentials, Kv};
 use kv_proto::auth::{AuthCommand, AuthError, ROOT, Right};
 use kv_proto::{LeaseCommand, LeaseId, RpcError, Setting, Watch};
 use kv_testkit::grpc::Client as EtcdClient;

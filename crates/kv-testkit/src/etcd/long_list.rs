@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
+use etcd_messages::{RangeRequest, RangeResponse};
 use kv_proto::Setting;
 
 use crate::etcd::{Served, range};

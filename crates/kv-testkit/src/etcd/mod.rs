@@ -3,7 +3,7 @@
 pub mod long_list;
 pub mod watch;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, Member,
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,

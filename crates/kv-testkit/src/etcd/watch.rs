@@ -1,6 +1,6 @@
 //! Requests and responses on a stream of etcd's `Watch` service.
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     EventType, PutRequest, PutResponse, WatchCreateRequest, WatchRequest,
     WatchRequestRequestUnion as Request, WatchResponse,
 };

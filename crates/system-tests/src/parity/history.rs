@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::KeyValue;
+use etcd_messages::KeyValue;
 
 /// A cluster serves once all of its clients have made progress for this long without an error.
 pub(super) const STEADY_TIME: Duration = Duration::from_secs(10);

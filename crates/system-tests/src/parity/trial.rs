@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, io, panic, thread};
 
-use kv_gateway::etcd::messages::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+use etcd_messages::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kv_testkit::grpc::Client;
 use serde::{Deserialize, Serialize};
 use xtask::failure::{Context, Failure};

@@ -16,6 +16,10 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::ready;
 
+use etcd_messages::{
+    FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
+    WatchRequestRequestUnion as RequestKind, WatchResponse,
+};
 use hyper::body::Bytes;
 use kv_node::memory::Charge;
 use kv_node::watches::{Excerpt, SharedEvent, SharedReply};
@@ -26,10 +30,6 @@ use tokio::sync::Notify;
 use super::convert::{asked_revision, signed};
 use super::format::Format;
 use super::large_revision::LargeRevision;
-use super::messages::{
-    FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
-    WatchRequestRequestUnion as RequestKind, WatchResponse,
-};
 use super::server::Etcd;
 use super::status::{COMPACTED, Code, Result, Status};
 use super::stream::{Requests, Responder};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use etcd_messages::WatchProgressRequest;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use kv_node::admission::Action;
@@ -12,7 +13,6 @@ use kv_proto::{Caller, KeyValue, RpcRequest};
 use super::*;
 use crate::etcd::grpc::Buffered;
 use crate::etcd::json;
-use crate::etcd::messages::WatchProgressRequest;
 use crate::etcd::paths::WATCH;
 use crate::{Report, Settings, WatchCall};
 

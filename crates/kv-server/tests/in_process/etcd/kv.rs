@@ -1,6 +1,6 @@
 //! Reads, writes and compactions.
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, SortOrder, SortTarget,
 };

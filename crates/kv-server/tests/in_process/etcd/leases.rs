@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, PutResponse,

@@ -4,7 +4,7 @@ use std::io::{Cursor, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     HashKVRequest, HashKVResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp,
     RequestOpRequest, ResponseOpResponse, SnapshotRequest, SnapshotResponse, SortOrder, SortTarget,
     TxnRequest, TxnResponse,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthEnableRequest,
     AuthEnableResponse, AuthStatusRequest, AuthStatusResponse, AuthenticateRequest,
     AuthenticateResponse, DefragmentRequest, DefragmentResponse, HashKVRequest, HashKVResponse,

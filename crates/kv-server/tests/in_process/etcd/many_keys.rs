@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::thread;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SortOrder,
     SortTarget,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     PutResponse, RangeResponse, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion,
     WatchResponse,
 };

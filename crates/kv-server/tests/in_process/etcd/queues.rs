@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, LeaseGrantRequest,
     LeaseGrantResponse, LockRequest, LockResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse, UnlockRequest, UnlockResponse,

@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::time::Duration;
 
+use etcd_messages::{PutRequest, PutResponse};
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
-use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::Setting;
 use kv_testkit::etcd::{PUT, Served, put, range};
 use kv_testkit::grpc::encode;

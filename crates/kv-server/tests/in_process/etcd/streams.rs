@@ -1,6 +1,6 @@
 //! The limit of the streams of one connection.
 
-use kv_gateway::etcd::messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeResponse};
+use etcd_messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeResponse};
 use kv_proto::Setting;
 use kv_testkit::etcd::{RANGE, Served, connect, range};
 

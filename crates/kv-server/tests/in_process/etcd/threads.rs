@@ -1,7 +1,7 @@
 //! What must hold across the threads that serve clients. Connections that are open at the same time
 //! are on different threads, of which every node in these tests has four.
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     CompactionRequest, CompactionResponse, PutResponse, RangeRequest, RangeResponse,
 };
 use kv_testkit::Cluster;

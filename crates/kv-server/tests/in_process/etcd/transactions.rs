@@ -1,6 +1,6 @@
 //! Transactions.
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     Compare, CompareResult, CompareTarget, CompareTargetUnion, DeleteRangeRequest,
     DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, RequestOpRequest,
     ResponseOpResponse, TxnRequest, TxnResponse,
@@ -83,7 +83,7 @@ fn operations_see_those_before_them_and_share_a_revision() {
     };
     // Headers inside a transaction have nothing but a revision.
     let revision = |header: &Option<_>| {
-        let header: &kv_gateway::etcd::messages::ResponseHeader = header.as_ref().unwrap();
+        let header: &etcd_messages::ResponseHeader = header.as_ref().unwrap();
         assert_eq!((header.member_id, header.cluster_id, header.raft_term), (0, 0, 0));
         header.revision
     };

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     CompactionRequest, CompactionResponse, EventType, FilterType, PutRequest, PutResponse,
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest,
     WatchRequestRequestUnion as Asked, WatchResponse,

@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use etcd_messages::PutRequest;
 use kv_client::{Client, Kv};
-use kv_gateway::etcd::messages::PutRequest;
 use kv_proto::{Delete, LeaseChange, LeaseCommand, LeaseId, Put, Setting, Transaction};
 use kv_testkit::audit::{records, select};
 use kv_testkit::grpc::Client as EtcdClient;

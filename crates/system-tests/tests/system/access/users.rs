@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use etcd_messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusRequest};
 use kv_client::{Client, Connection, Credentials, Deadline, Kv};
-use kv_gateway::etcd::messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusRequest};
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, ROOT};
 use kv_proto::{
     AdminCall, BackupRequest, ClusterCommand, Command, Compact, Consistency, Forward, LeaseCommand,
@@ -15,10 +15,10 @@ use kv_proto::{
     WriteId,
 };
 use kv_testkit::grpc::Client as EtcdClient;
-use kv_testkit::programs::server;
+use kv_testkit::programs::{self, server};
 use kv_testkit::users::{PASSWORD, add_users, config, enable_auth, status_code, token};
 use kv_testkit::workload::StopOnDrop;
-use kv_testkit::{Cluster, TIMEOUT, programs, run, wait_for};
+use kv_testkit::{Cluster, TIMEOUT, run, wait_for};
 
 fn encoded(command: &ClusterCommand) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use etcd_messages::{StatusRequest, StatusResponse};
 use kv_client::{Client, Error, Kv, Options};
-use kv_gateway::etcd::messages::{StatusRequest, StatusResponse};
 use kv_proto::Watch;
 use kv_testkit::grpc::Client as EtcdClient;
 use kv_testkit::{Cluster, TIMEOUT, programs, run, wait_for, wait_for_ok};

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use kv_gateway::etcd::messages::{MemberListRequest, MemberListResponse};
+use etcd_messages::{MemberListRequest, MemberListResponse};
 use kv_testkit::http::get;
 use kv_testkit::programs::server;
 use kv_testkit::{Cluster, free_address, run, wait_for};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse, WatchCreateRequest,
     WatchRequest, WatchRequestRequestUnion, WatchResponse,
 };

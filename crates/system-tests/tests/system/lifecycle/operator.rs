@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use etcd_messages::{PutRequest, PutResponse};
 use jiff::Timestamp;
 use kv_client::{Client, Options};
-use kv_gateway::etcd::messages::{PutRequest, PutResponse};
 use kv_proto::MemberCommand;
 use kv_testkit::{Cluster, wait_for, wait_for_ok};
 use rand_xoshiro::SplitMix64;

@@ -1,7 +1,7 @@
 //! A removal is reported when it is final, or it is rejected with its reason.
 
+use etcd_messages::{MemberRemoveRequest, MemberRemoveResponse};
 use kv_client::Error;
-use kv_gateway::etcd::messages::{MemberRemoveRequest, MemberRemoveResponse};
 use kv_proto::MemberCommand;
 use kv_testkit::grpc::{Client as EtcdClient, Failure};
 use kv_testkit::http::get;

@@ -6,10 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use etcd_messages::{LeaseGrantRequest, LeaseGrantResponse, MemberListRequest, MemberListResponse};
 use kv_client::{Kv, Options};
-use kv_gateway::etcd::messages::{
-    LeaseGrantRequest, LeaseGrantResponse, MemberListRequest, MemberListResponse,
-};
 use kv_proto::{MemberCommand, NewMember};
 use kv_testkit::{Cluster, Need, TIMEOUT, free_address, require, run, wait_for};
 

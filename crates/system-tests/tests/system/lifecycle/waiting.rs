@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
+use etcd_messages::{RangeRequest, RangeResponse};
 use kv_client::{Client, Options};
-use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
 use kv_testkit::grpc::Client as EtcdClient;
 use kv_testkit::http::{get, post};
 use kv_testkit::{Cluster, TIMEOUT, free_address, programs, run, wait_for};

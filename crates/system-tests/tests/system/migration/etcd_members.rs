@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use kv_client::BackupOptions;
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use kv_client::BackupOptions;
 use kv_proto::{MemberCommand, NewMember};
 use kv_testkit::{Cluster, free_ports, programs, run, wait_for, wait_for_ok};
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
-use kv_client::{Kv, Options};
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     AlarmAction, AlarmRequest, AlarmResponse, AlarmType, MemberAddRequest, MemberAddResponse,
     MemberPromoteRequest, MemberPromoteResponse, StatusRequest, StatusResponse,
 };
+use kv_client::{Kv, Options};
 use kv_proto::admin::Alarm;
 use kv_proto::quota::{QuotaCommand, QuotaRule};
 use kv_proto::{Compact, RpcError, Setting};

@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use etcd_messages::{Member, MemberListRequest, MemberListResponse};
 use kv_client::{Kv, Options};
-use kv_gateway::etcd::messages::{Member, MemberListRequest, MemberListResponse};
 use kv_testkit::programs::{self, SMALL_LOG_FILES};
 use kv_testkit::{Cluster, Need, TIMEOUT, free_address, grpc, require, run};
 

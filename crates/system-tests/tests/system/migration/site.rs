@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 use std::process::Command;
 
+use etcd_messages::{AlarmRequest, AlarmResponse};
 use kv_client::{Client, Kv};
-use kv_gateway::etcd::messages::{AlarmRequest, AlarmResponse};
 use kv_proto::admin::Alarm;
 use kv_proto::standby::{Phase, Standby};
 use kv_proto::{AlarmCommand, LeaseCommand, LeaseId};

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{net, thread};
 
+use etcd_messages::{MemberListResponse, RangeRequest, WatchResponse};
 use h2::RecvStream;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use http::{Request, Response};
-use kv_gateway::etcd::messages::{MemberListResponse, RangeRequest, WatchResponse};
 use prost::Message;
 use prost::bytes::{Buf, Bytes, BytesMut};
 use tokio::net::{TcpListener, TcpStream};

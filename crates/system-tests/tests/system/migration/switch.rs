@@ -8,10 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use etcd_messages::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse};
 use kv_client::Kv;
-use kv_gateway::etcd::messages::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
-};
 use kv_proto::admin::Alarm;
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::quota::{QuotaCommand, QuotaRule};

@@ -5,11 +5,11 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
-use kv_client::tls::{ClientTls, KeyFiles, Options};
-use kv_client::{Client, Compact, Config};
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     HashKVRequest, HashKVResponse, PutRequest, RequestOp, RequestOpRequest, TxnRequest, TxnResponse,
 };
+use kv_client::tls::{ClientTls, KeyFiles, Options};
+use kv_client::{Client, Compact, Config};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::standby::{Notes, Phase};
 use kv_proto::{Revision, Setting};

@@ -8,11 +8,11 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
-use flate2::read::GzDecoder;
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     AuthStatusRequest, AuthStatusResponse, HashKVRequest, HashKVResponse, Member, StatusRequest,
     StatusResponse,
 };
+use flate2::read::GzDecoder;
 use kv_proto::admin::Alarm;
 use kv_proto::{LeaseQuery, LeaseReply, Range, Revision, RpcError};
 use kv_testkit::programs::server;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::PutResponse;
+use etcd_messages::PutResponse;
 use kv_proto::{Rpc, RpcError, RpcRequest, RpcResponse, Watch};
 use kv_testkit::etcd::{PUT, put};
 use kv_testkit::http::{begin_post, get, post};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
+use etcd_messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
 use kv_proto::{Import, Revision};
 use kv_testkit::grpc::Client;
 use kv_testkit::http::{console_call, get};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use kv_client::{Client, Connection, Deadline, Kv};
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     AlarmAction, AlarmRequest, AlarmType, CompactionRequest, MemberListRequest, MemberRemoveRequest,
 };
+use kv_client::{Client, Connection, Deadline, Kv};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::{
     Compact, DiskState, LeaseCommand, Outcome, Put, Rpc, RpcResponse, Setting, Transaction, Write,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use kv_gateway::etcd::messages::{SnapshotRequest, SnapshotResponse};
+use etcd_messages::{SnapshotRequest, SnapshotResponse};
 use kv_proto::Setting;
 use kv_testkit::etcd::{Served, range};
 use kv_testkit::{Cluster, peak_memory_bytes};

@@ -1,6 +1,6 @@
 //! Calls that last until their client's deadline.
 
-use kv_gateway::etcd::messages::WatchResponse;
+use etcd_messages::WatchResponse;
 use kv_testkit::Cluster;
 use kv_testkit::grpc::Client;
 use kv_testkit::http::metrics;

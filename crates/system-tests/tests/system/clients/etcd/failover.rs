@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, MoveLeaderRequest, MoveLeaderResponse,
     PutRequest, PutResponse, RangeRequest, RangeResponse,
 };

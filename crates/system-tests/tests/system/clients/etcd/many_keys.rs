@@ -1,6 +1,6 @@
 //! Deletions of more keys than the apply thread handles in one step.
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     DeleteRangeRequest, DeleteRangeResponse, EventType, LeaseRevokeRequest, LeaseRevokeResponse,
     RangeRequest, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion, WatchResponse,
 };

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::RangeResponse;
+use etcd_messages::RangeResponse;
 use kv_proto::{Operation, Put, Setting, Transaction};
 use kv_testkit::etcd::long_list::{KEYS, all, begin_json, filled, finish_json, pairs, pairs_of};
 use kv_testkit::etcd::watch::{HUGE_KEYS, write_huge_revision};

@@ -2,9 +2,7 @@
 
 use std::thread;
 
-use kv_gateway::etcd::messages::{
-    WatchCreateRequest, WatchRequest, WatchRequestRequestUnion, WatchResponse,
-};
+use etcd_messages::{WatchCreateRequest, WatchRequest, WatchRequestRequestUnion, WatchResponse};
 use kv_testkit::faults::Tracer;
 use kv_testkit::grpc::Client;
 use kv_testkit::http::get;

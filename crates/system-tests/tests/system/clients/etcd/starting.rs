@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use kv_gateway::etcd::messages::{RangeRequest, RangeResponse};
+use etcd_messages::{RangeRequest, RangeResponse};
 use kv_proto::Setting;
 use kv_testkit::grpc::{Client, Failure};
 use kv_testkit::http::{get, post};

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use kv_gateway::etcd::messages::{LockRequest, LockResponse, PutResponse};
+use etcd_messages::{LockRequest, LockResponse, PutResponse};
 use kv_testkit::etcd::{PUT, Served, connect, failure, keys, put, range};
 use kv_testkit::{Cluster, Signal, TIMEOUT, wait_for};
 

@@ -3,10 +3,10 @@
 
 use std::{fs, thread};
 
-use kv_gateway::etcd::messages::{PutRequest, PutResponse, WatchResponse};
+use etcd_messages::{PutRequest, PutResponse, WatchResponse};
 use kv_testkit::etcd::{PUT, connect, put, watch};
-use kv_testkit::programs::single_node;
-use kv_testkit::{Cluster, Need, Process, programs, require, wait_for};
+use kv_testkit::programs::{self, single_node};
+use kv_testkit::{Cluster, Need, Process, require, wait_for};
 use tempfile::TempDir;
 
 /// Returns the number of threads that serve HTTP, and of those that serve the native protocol.

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion,
 };
 use kv_testkit::etcd::{PUT, connect, put};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     Compare, CompareTarget, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     RequestOp, RequestOpRequest, SortTarget, TxnRequest, WatchCreateRequest, WatchRequest,
     WatchRequestRequestUnion, WatchResponse,

@@ -2,9 +2,7 @@
 
 use std::net::TcpStream;
 
-use kv_gateway::etcd::messages::{
-    PutRequest, PutResponse, RangeRequest, RangeResponse, SortTarget,
-};
+use etcd_messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, SortTarget};
 use kv_testkit::etcd::watch::{create, keys};
 use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
 use kv_testkit::{Cluster, grpc};

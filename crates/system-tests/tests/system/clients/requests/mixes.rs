@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
     RequestOp, RequestOpRequest, ResponseOpResponse, TxnRequest, TxnResponse,
 };

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kv_gateway::etcd::messages::{
+use etcd_messages::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, RequestOpRequest, TxnRequest,
 };
 use kv_proto::{Operation, Rpc, Transaction};

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeResponse};
+use etcd_messages::{PutRequest, PutResponse, RangeResponse};
 use kv_proto::{Command, Put, Rpc, RpcError, RpcRequest, RpcResponse, Setting, Transaction};
 use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
 use kv_testkit::faults::Tracer;
