@@ -2,9 +2,9 @@
 
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use kv_http2::Body;
 use serde_json::json;
 
-use crate::body::Body;
 use crate::etcd::Etcd;
 use crate::incoming::Incoming;
 use crate::node::{Node, Responder};

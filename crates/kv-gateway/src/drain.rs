@@ -16,9 +16,6 @@ use tokio::sync::watch;
 /// How long a drain waits for requests in flight.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a connection still accepts requests that its client sent before it knew of the drain.
-pub(crate) const GRACE_PERIOD: Duration = Duration::from_millis(250);
-
 /// Tells tasks that the drain has begun, and waits for them. Each thread has its own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Drain(watch::Sender<bool>);

@@ -16,14 +16,13 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use kv_http2::Socket;
 use log::info;
 use tokio::io::AsyncReadExt;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
 
-use crate::http2;
 use crate::node::{Node, NodeQueries};
-use crate::socket::Socket;
 
 /// How long a request waits for the gate. Its client needs time to try another endpoint.
 const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -120,7 +119,7 @@ impl Gate {
         socket: &mut Socket,
         input: &mut Vec<u8>,
     ) -> io::Result<()> {
-        while !http2::has_request(input) {
+        while !kv_http2::has_request(input) {
             tokio::select! {
                 biased;
                 () = self.0.opened.wait() => break,

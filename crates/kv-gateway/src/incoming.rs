@@ -2,13 +2,11 @@
 
 use http_body_util::BodyExt;
 
-use crate::http2;
-
 /// The content of a request, as it arrives.
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Http1(hyper::body::Incoming),
-    Http2(http2::StreamHandle),
+    Http2(kv_http2::StreamHandle),
 }
 
 impl Incoming {

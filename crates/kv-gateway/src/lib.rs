@@ -24,11 +24,10 @@
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
 //! and must arrive within [`Settings::head_timeout`]. Bodies are charged to the node's budget for
 //! requests. At most [`MAX_PENDING_QUERIES`] queries about the node are pending at a time, and
-//! `http2` limits streams and their memory. `kv-server` performs the TLS handshakes.
+//! `kv-http2` limits streams and their memory. `kv-native` performs the TLS handshakes.
 //!
 //! This crate is internal: its API may change in any release.
 
-mod body;
 mod calls;
 mod connections;
 mod console;
@@ -39,7 +38,6 @@ mod gate;
 mod gateway;
 mod head_timer;
 mod health;
-mod http2;
 mod incoming;
 mod lane;
 mod leader;
@@ -52,9 +50,7 @@ mod process;
 mod relay;
 mod routes;
 mod settings;
-mod socket;
 mod upload;
-mod wait_limit;
 mod waiting;
 mod watches;
 
@@ -63,7 +59,6 @@ pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gate::Gate;
 pub use gateway::{Gateway, NO_ADDRESS};
-pub use http2::has_request;
 pub use kv_report::Report;
 pub use metrics::with_open_files;
 pub use node::{

@@ -8,6 +8,7 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kv_http2::Socket;
 use kv_proto::{Caller, Principal};
 use log::debug;
 use tokio::io::Interest;
@@ -19,7 +20,6 @@ use wire_tls::ServerTls;
 
 use crate::node::Node;
 use crate::routes::Routes;
-use crate::socket::Socket;
 
 /// The maximum number of connections. One more closes the oldest, so that idle connections cannot
 /// make a liveness probe fail. They do not count as clients.

@@ -1,14 +1,14 @@
 //! [`Routes`]: checks the origin of a request, and finds its handler by the path.
 
 use std::sync::Arc;
-use std::time::Duration;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use hyper::body::Bytes;
 use hyper::header::{
     ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode};
+use kv_http2::{Body, GRACE_PERIOD, Head, Limits, Service, StreamHandle};
 use kv_node::buffers::Buffers;
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
@@ -16,20 +16,16 @@ use kv_proto::{Caller, Setting};
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::body::Body;
 use crate::connections::Accepted;
-use crate::console;
-use crate::drain::GRACE_PERIOD;
 use crate::etcd::{self, Etcd, GrpcCall};
 use crate::gate::{Closed, Gate};
 use crate::health::{Parameters, Probe, health, probe};
-use crate::http2::{Head, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
-use crate::metrics;
 use crate::node::Node;
 use crate::origin::{self, Origins, Rejection};
 use crate::process::Process;
 use crate::settings::Settings;
+use crate::{console, metrics};
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";

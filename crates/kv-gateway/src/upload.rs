@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use kv_http2::{StreamHandle, WaitLimit};
 use kv_node::buffers::Buffers;
 use kv_node::request_memory::{
     Exhausted, Reservation, SMALL_REQUEST_BYTES, STALL_CHECK_INTERVAL, UNRESERVED_UPLOAD_BYTES,
@@ -17,10 +18,8 @@ use pacing::LogThrottle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::calls::Calls;
-use crate::http2::StreamHandle;
 use crate::incoming::Incoming;
 use crate::node::Node;
-use crate::wait_limit::WaitLimit;
 
 /// How long the rest of a rejected body is read, and how long its client may pause meanwhile.
 const SKIP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,19 +9,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use kv_http2::{Body, Head, Limits, Memory, Service, Socket, StreamHandle};
 use tokio::io::{AsyncReadExt, join, split};
 use tokio::time::{sleep, timeout};
 use wire::transport::Transport;
 
-use crate::body::Body;
 use crate::connections::HttpVersion;
 use crate::health::{self, Parameters, Probe};
-use crate::http2::{self, Head, Limits, Memory, Service, StreamHandle};
 use crate::incoming::Incoming;
 use crate::origin::{self, Origins};
 use crate::process::Process;
 use crate::routes::{JSON, TEXT, response};
-use crate::socket::Socket;
 use crate::{etcd, metrics};
 
 const MAX_HEAD_BYTES: usize = 16 << 10;
@@ -63,7 +61,8 @@ impl Waiting {
                 HttpVersion::Http2 => {
                     let service = Arc::new(self);
                     let stop = sleep(HTTP2_LIFETIME);
-                    http2::serve(socket, first_bytes, service, Memory::default(), limit, stop).await
+                    kv_http2::serve(socket, first_bytes, service, Memory::default(), limit, stop)
+                        .await
                 }
             }
         };

@@ -257,7 +257,8 @@ const BINCODE_HOME: &str = "wire";
 /// The only crates that may depend on an async runtime: to serve etcd's API, to import from it,
 /// to test it, and for S3. Everything else is built on threads; examples and tests may show how to
 /// call it.
-const RUNTIME_HOMES: [&str; 5] = ["kv-gateway", "kv-cli", "kv-migrate", "kv-testkit", "kv-backup"];
+const RUNTIME_HOMES: [&str; 6] =
+    ["kv-gateway", "kv-http2", "kv-cli", "kv-migrate", "kv-testkit", "kv-backup"];
 
 /// The async runtimes, and the libraries that need one.
 const RUNTIMES: [&str; 7] = ["tokio", "async-std", "smol", "hyper", "hyper-util", "axum", "tonic"];

@@ -43,12 +43,13 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use self::first_attempt::{Continuation, FirstAttempt};
+use kv_http2::WaitLimit;
+
 use crate::dispatch::Dispatcher;
 use crate::lane::{Lane, Lanes};
 use crate::leader::{Backlog, Leader, timed_out};
 use crate::message_limit::MessageLimit;
 use crate::node::{Audited, Node, Responder};
-use crate::wait_limit::WaitLimit;
 
 /// Unlike a client, the gateway does not try other nodes when one is overloaded or shutting down.
 const CAN_FAIL_OVER: bool = false;

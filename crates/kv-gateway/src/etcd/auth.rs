@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use etcd_messages::{self as m, Permission, PermissionType, ResponseHeader};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use kv_http2::Fields;
 use kv_node::admission::Action;
 use kv_node::request_memory::Login;
 use kv_proto::auth::{
@@ -21,7 +22,6 @@ use kv_proto::{AdminReply, ClusterCommand, Principal, Rpc, RpcError, RpcReply};
 use super::server::Etcd;
 use super::status::{Result, Status};
 use crate::calls::unexpected;
-use crate::http2::Fields;
 use crate::node::{Credential, Node};
 
 const TOKEN: HeaderName = HeaderName::from_static("token");

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use etcd_messages::{PutRequest, RangeRequest, RangeResponse, RequestOpRequest, TxnRequest};
 use hyper::body::Bytes;
+use kv_http2::StreamHandle;
 use kv_node::memory::ResponseMemory;
 use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
 use prost::Message;
@@ -29,7 +30,6 @@ use super::server::Etcd;
 use super::unary::Unary;
 use super::writes::returns_ranges;
 use crate::calls::{Continuation, FirstAttempt};
-use crate::http2::StreamHandle;
 use crate::node::Node;
 
 /// A shorter deadline needs a timer. A longer one is left to the node and to the client.

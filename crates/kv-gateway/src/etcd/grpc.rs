@@ -12,18 +12,16 @@ use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Response, StatusCode};
+use kv_http2::{Body, Exceeded, Fields, Head, StreamHandle, WaitLimit};
 use kv_proto::LimitKind;
 use prost::Message;
 use prost::bytes::{Buf, BytesMut};
 
 use super::status::{Code, Result, Status};
-use crate::body::Body;
 use crate::calls::Calls;
-use crate::http2::{Exceeded, Fields, Head, StreamHandle};
 use crate::message_limit::MessageLimit;
 use crate::node::Node;
 use crate::upload::UploadError;
-use crate::wait_limit::WaitLimit;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
+use kv_http2::Body;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -23,7 +24,6 @@ use super::status::{AT_CONNECTION_LIMIT, Code, DEADLINE_EXCEEDED, Result, Status
 use super::stream::{Requests, Responder};
 use super::to_json::{http_status, object};
 use super::unary::Unary;
-use crate::body::Body;
 use crate::incoming::Incoming;
 use crate::node::Node;
 use crate::upload::{self, Held};

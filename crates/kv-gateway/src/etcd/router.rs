@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use hyper::Response;
 use hyper::body::Bytes;
+use kv_http2::Body;
 use kv_node::request_memory::SMALL_REQUEST_BYTES;
 use prost::Message;
 
@@ -28,7 +29,6 @@ use super::status::{
 use super::stream::{Requests, Responder};
 use super::unary::Unary;
 use super::{elements, nested};
-use crate::body::Body;
 use crate::node::Node;
 
 impl<N: Node> Etcd<N> {

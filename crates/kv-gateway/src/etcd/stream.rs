@@ -1,6 +1,7 @@
 //! The two ends of a call with many messages, whether the client speaks gRPC or JSON.
 
 use hyper::body::{Bytes, Frame};
+use kv_http2::{Body, Streamed};
 use kv_node::request_memory::SMALL_REQUEST_BYTES;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
@@ -14,7 +15,6 @@ use super::schema::{Method, SCHEMA};
 use super::status::{Code, Result, Status};
 use super::watch_events::Batch;
 use super::{elements, to_json};
-use crate::body::{Body, Streamed};
 use crate::upload::{Held, UploadError};
 use crate::watches::Unfetched;
 

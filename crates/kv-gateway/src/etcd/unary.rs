@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use hyper::body::Bytes;
+use kv_http2::Body;
 use kv_node::memory::{Charge, ResponseMemory};
 
 use super::format::Format;
@@ -11,7 +12,6 @@ use super::lists::List;
 use super::meters::Metered;
 use super::server::Etcd;
 use super::stream::Responder;
-use crate::body::Body;
 use crate::node::Node;
 
 /// The response to a call with one request.

@@ -23,6 +23,7 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use kv_http2::{GRACE_PERIOD, Memory, Socket};
 use kv_proto::{Caller, Principal};
 use log::{debug, error};
 use tokio::io::{AsyncReadExt, join, split};
@@ -32,16 +33,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::connections::{Accepted, Connections, Event, HttpVersion, Inbox, Inboxes};
 use crate::dispatch::Responses;
-use crate::drain::{DRAIN_TIMEOUT, GRACE_PERIOD};
+use crate::drain::DRAIN_TIMEOUT;
 use crate::head_timer::HeadTimer;
-use crate::http2::{self, Memory};
 use crate::incoming::Incoming;
-use crate::metrics_port;
 use crate::node::Node;
-use crate::relay;
 use crate::routes::Routes;
 use crate::settings::Settings;
-use crate::socket::Socket;
+use crate::{metrics_port, relay};
 
 /// Stands for the address of a client on a Unix socket.
 pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -223,7 +221,8 @@ async fn serve_connection<N: Node>(
                     None => stop.await,
                 }
             };
-            http2::serve(socket, first_bytes, Arc::clone(&routes), memory, head_timeout, stop).await
+            kv_http2::serve(socket, first_bytes, Arc::clone(&routes), memory, head_timeout, stop)
+                .await
         }
     }
 }

@@ -29,9 +29,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::backlog::{Backlog, Callback, Waiter, timed_out};
+use kv_http2::Socket;
+
 use crate::lane::Lane;
 use crate::node::{MemberConnection, Node, Responder};
-use crate::socket::Socket;
 
 /// How often a connection is checked for silence within the timeout of a request, at least.
 const CHECKS_PER_TIMEOUT: u32 = 8;

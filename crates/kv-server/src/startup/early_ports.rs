@@ -23,7 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
-use kv_gateway::{HttpVersion, Waiting, has_request};
+use kv_gateway::{HttpVersion, Waiting};
+use kv_http2::has_request;
 use kv_native::{
     ClientPortTls, HELLO_TIMEOUT, Listener, Protocol, REQUIRES_TLS, protocol, rejection,
 };

@@ -9,14 +9,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::frame::{
+use crate::frame::{
     self, DATA, END_HEADERS, END_STREAM, Frame, HEADERS, RST_STREAM, SETTINGS, StreamId,
     WINDOW_UPDATE,
 };
-use super::hpack::{Decoder, Field};
-use super::tests::{LIMITS, POST, frames};
-use super::{EndStream, Limits, Memory, Session};
+use crate::hpack::{Decoder, Field};
 use crate::seeded;
+use crate::tests::{LIMITS, POST, frames};
+use crate::{EndStream, Limits, Memory, Session};
 
 static CONTENT: [u8; 200_000] = [0; 200_000];
 

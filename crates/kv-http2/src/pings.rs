@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-pub(super) struct Pings {
+pub(crate) struct Pings {
     interval: Duration,
     timer: Pin<Box<Sleep>>,
     heard_at: Instant,
@@ -19,19 +19,19 @@ pub(super) struct Pings {
 }
 
 impl Pings {
-    pub(super) fn new(interval: Duration) -> Self {
+    pub(crate) fn new(interval: Duration) -> Self {
         let timer = Box::pin(sleep(interval));
         Self { interval, timer, heard_at: Instant::now(), awaits_reply: false }
     }
 
     /// Any input counts as a reply, because the acknowledgement may be behind a large request.
-    pub(super) fn on_input(&mut self) {
+    pub(crate) fn on_input(&mut self) {
         self.heard_at = Instant::now();
         self.awaits_reply = false;
     }
 
     /// Is ready when a ping is due. Must be polled again after input.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // A client could take a backlog of unread pings for a flood.
         if self.awaits_reply {
             return Poll::Pending;

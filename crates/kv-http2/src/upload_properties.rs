@@ -13,13 +13,13 @@ use kv_proto::Setting;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::frame::{
+use crate::frame::{
     self, DATA, END_HEADERS, END_STREAM, Frame, HEADERS, MAX_PAYLOAD_BYTES, PING, RST_STREAM,
     SETTINGS, StreamId, WINDOW_UPDATE,
 };
-use super::tests::{LIMITS, POST, frames};
-use super::{EndStream, Memory, Session};
 use crate::seeded;
+use crate::tests::{LIMITS, POST, frames};
+use crate::{EndStream, Memory, Session};
 
 const BUDGET_BYTES: usize = 512 << 10;
 const MAX_REQUEST_BYTES: usize = 200_000;

@@ -5,45 +5,45 @@
 //! ```
 
 /// Names a stream. Those of clients are odd and rise; 0 is the connection.
-pub(super) type StreamId = u32;
+pub(crate) type StreamId = u32;
 
 /// The first bytes of a client.
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-pub(super) const HEADER_BYTES: usize = 9;
+pub(crate) const HEADER_BYTES: usize = 9;
 
 /// The largest payload that both ends take without an agreement.
-pub(super) const MAX_PAYLOAD_BYTES: usize = 16 << 10;
+pub(crate) const MAX_PAYLOAD_BYTES: usize = 16 << 10;
 
 /// The highest bit of stream ids and of window sizes is reserved.
-pub(super) const MAX_NUMBER: u32 = (1 << 31) - 1;
+pub(crate) const MAX_NUMBER: u32 = (1 << 31) - 1;
 
 // Kinds.
-pub(super) const DATA: u8 = 0;
-pub(super) const HEADERS: u8 = 1;
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
 const PRIORITY: u8 = 2;
-pub(super) const RST_STREAM: u8 = 3;
-pub(super) const SETTINGS: u8 = 4;
+pub(crate) const RST_STREAM: u8 = 3;
+pub(crate) const SETTINGS: u8 = 4;
 const PUSH_PROMISE: u8 = 5;
-pub(super) const PING: u8 = 6;
-pub(super) const GOAWAY: u8 = 7;
-pub(super) const WINDOW_UPDATE: u8 = 8;
-pub(super) const CONTINUATION: u8 = 9;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
 // Flags.
-pub(super) const END_STREAM: u8 = 1;
-pub(super) const ACK: u8 = 1;
-pub(super) const END_HEADERS: u8 = 4;
+pub(crate) const END_STREAM: u8 = 1;
+pub(crate) const ACK: u8 = 1;
+pub(crate) const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 const HAS_PRIORITY: u8 = 0x20;
 
 // Settings.
-pub(super) const HEADER_TABLE_SIZE: u16 = 1;
-pub(super) const ENABLE_PUSH: u16 = 2;
-pub(super) const MAX_CONCURRENT_STREAMS: u16 = 3;
-pub(super) const INITIAL_WINDOW_SIZE: u16 = 4;
-pub(super) const MAX_FRAME_SIZE: u16 = 5;
-pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
+pub(crate) const ENABLE_PUSH: u16 = 2;
+pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
+pub(crate) const MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// Returns true if the beginning of an HTTP/2 connection has the beginning of a request.
 pub fn has_request(input: &[u8]) -> bool {
@@ -59,7 +59,7 @@ pub fn has_request(input: &[u8]) -> bool {
 
 /// Why a stream or a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code {
+pub(crate) enum Code {
     NoError = 0,
     ProtocolError = 1,
     InternalError = 2,
@@ -75,20 +75,20 @@ pub(super) enum Code {
 
 /// A mistake of the client that ends its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Violation(pub(super) Code, pub(super) &'static str);
+pub(crate) struct Violation(pub(crate) Code, pub(crate) &'static str);
 
 /// A frame whose length and stream are possible for its kind.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Frame<'a> {
-    pub(super) kind: u8,
+pub(crate) struct Frame<'a> {
+    pub(crate) kind: u8,
     flags: u8,
-    pub(super) stream: StreamId,
-    pub(super) payload: &'a [u8],
+    pub(crate) stream: StreamId,
+    pub(crate) payload: &'a [u8],
 }
 
 impl<'a> Frame<'a> {
     /// Removes the first frame from `input`, if all of it is there.
-    pub(super) fn take(input: &mut &'a [u8]) -> Result<Option<Self>, Violation> {
+    pub(crate) fn take(input: &mut &'a [u8]) -> Result<Option<Self>, Violation> {
         let Some((header, rest)) = input.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
@@ -120,12 +120,12 @@ impl<'a> Frame<'a> {
         Ok(Some(Self { kind, flags, stream, payload }))
     }
 
-    pub(super) fn has(&self, flag: u8) -> bool {
+    pub(crate) fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
     /// Returns the payload of `DATA` or `HEADERS` without padding and priority.
-    pub(super) fn content(&self) -> Result<&'a [u8], Violation> {
+    pub(crate) fn content(&self) -> Result<&'a [u8], Violation> {
         let mut start = 0;
         let mut padding = 0;
         if self.has(PADDED) {
@@ -143,13 +143,13 @@ impl<'a> Frame<'a> {
     }
 
     /// Returns the number at the beginning of the payload.
-    pub(super) fn number(&self) -> u32 {
+    pub(crate) fn number(&self) -> u32 {
         self.payload.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes) & MAX_NUMBER)
     }
 }
 
 /// Appends a frame of at most [`MAX_PAYLOAD_BYTES`].
-pub(super) fn put(out: &mut Vec<u8>, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
+pub(crate) fn put(out: &mut Vec<u8>, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
     let [.., high, middle, low] = payload.len().to_be_bytes();
     let [first, second, third, fourth] = stream.to_be_bytes();
     out.reserve(HEADER_BYTES + payload.len());

@@ -9,7 +9,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// The default allows no wait.
 #[derive(Debug, Default)]
-pub(crate) struct WaitLimit {
+pub struct WaitLimit {
     /// Follows from the client's deadline, if it has sent one.
     ends_at: Option<Instant>,
     /// Otherwise, each wait may take this long. The time of the upload itself does not count.
@@ -19,13 +19,13 @@ pub(crate) struct WaitLimit {
 
 impl WaitLimit {
     /// Returns the limit of a request that has just arrived.
-    pub(crate) fn new(client_timeout: Option<Duration>, server_timeout: Duration) -> Self {
+    pub fn new(client_timeout: Option<Duration>, server_timeout: Duration) -> Self {
         let ends_at = client_timeout.map(|timeout| Instant::now() + max_wait(timeout));
         Self { ends_at, server_timeout, timer: None }
     }
 
     /// Returns whether the request has waited for too long. Must follow each attempt to get memory.
-    pub(crate) fn is_exceeded(&mut self, is_waiting: bool, context: &mut Context<'_>) -> bool {
+    pub fn is_exceeded(&mut self, is_waiting: bool, context: &mut Context<'_>) -> bool {
         if !is_waiting {
             self.timer = None;
             return false;

@@ -15,7 +15,7 @@ use wire::transport::Transport;
 const READ_BYTES: usize = 32 << 10;
 
 #[derive(Debug)]
-pub(crate) enum Socket {
+pub enum Socket {
     /// tokio's own type reads into uninitialised memory, and saves a system call per request.
     Plain(TcpStream),
     Encrypted {
@@ -26,7 +26,7 @@ pub(crate) enum Socket {
 }
 
 #[derive(Debug)]
-pub(crate) struct Encrypted(Arc<dyn Transport>);
+pub struct Encrypted(Arc<dyn Transport>);
 
 impl AsRawFd for Encrypted {
     fn as_raw_fd(&self) -> RawFd {
@@ -41,7 +41,7 @@ impl From<TcpStream> for Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Arc<dyn Transport>) -> io::Result<Self> {
+    pub fn new(stream: Arc<dyn Transport>) -> io::Result<Self> {
         stream.socket().set_nonblocking(true)?;
         if stream.is_encrypted() {
             // The replacement for `AsyncFd::new` is `unsafe`. It requires that the descriptor stays
@@ -60,7 +60,7 @@ impl Socket {
     }
 
     /// Is ready when there may be something to read.
-    pub(crate) fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Plain(socket) => socket.poll_read_ready(context),
             Self::Encrypted { is_new: true, .. } => Poll::Ready(Ok(())),

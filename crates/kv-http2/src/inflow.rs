@@ -13,7 +13,7 @@
 //!   window is renewed again.
 //! * A window cannot be taken back, but a large one is harmless while the initial window is narrow.
 //!   So a connection that *rests* becomes narrow too, and returns its part of the budget.
-//! * Once its waiting uploads have [blocked](super::blockage) a connection, they also get a window
+//! * Once its waiting uploads have [blocked](crate::blockage) a connection, they also get a window
 //!   for what fits into the node's overflow.
 //!
 //! Outside the budget, a connection therefore holds at most [`MAX_UNCOVERED_BYTES`], one free
@@ -30,11 +30,11 @@ use kv_node::request_memory::{
     UNRESERVED_UPLOAD_BYTES, Window,
 };
 
-use super::blockage::{Blockage, Remedy};
-use super::frame::MAX_PAYLOAD_BYTES;
+use crate::blockage::{Blockage, Remedy};
+use crate::frame::MAX_PAYLOAD_BYTES;
 
 /// Every window has this size until its receiver says otherwise.
-pub(super) const DEFAULT_WINDOW_BYTES: usize = 65_535;
+pub(crate) const DEFAULT_WINDOW_BYTES: usize = 65_535;
 
 const MAX_CONNECTION_WINDOW_BYTES: usize = 16 << 20;
 
@@ -50,7 +50,7 @@ const MODEST_REQUEST_BYTES: usize = 64 << 10;
 
 /// The requests of one connection.
 #[derive(Debug)]
-pub(super) struct Inflow {
+pub(crate) struct Inflow {
     budget: RequestMemory,
     buffers: Buffers,
     /// The bytes that the client may still send on all streams together.
@@ -79,8 +79,8 @@ pub(super) struct Inflow {
 
 /// The request of one stream.
 #[derive(Debug, Default)]
-pub(super) struct Upload {
-    pub(super) login: Login,
+pub(crate) struct Upload {
+    pub(crate) login: Login,
     /// The unread content, and what the stream's task holds.
     content_bytes: usize,
     /// The size that the task expects its current message to have.
@@ -107,11 +107,11 @@ struct Usage {
 
 /// The client has sent more than a stream's window allows.
 #[derive(Debug)]
-pub(super) struct WindowExceeded;
+pub(crate) struct WindowExceeded;
 
 // The connection as a whole.
 impl Inflow {
-    pub(super) fn new(budget: RequestMemory, buffers: Buffers) -> Self {
+    pub(crate) fn new(budget: RequestMemory, buffers: Buffers) -> Self {
         Self {
             extra_window: budget.window(),
             budget,
@@ -131,22 +131,22 @@ impl Inflow {
     }
 
     /// Returns whether the connection may hold a part of the budget.
-    pub(super) fn may_hold_memory(&self) -> bool {
+    pub(crate) fn may_hold_memory(&self) -> bool {
         let Usage { modest_bytes, large_bytes, .. } = self.usage;
         modest_bytes + large_bytes > SMALL_REQUEST_BYTES || self.extra_window.bytes() > 0
     }
 
-    pub(super) fn has_waiting_uploads(&self) -> bool {
+    pub(crate) fn has_waiting_uploads(&self) -> bool {
         self.usage.waiting_streams > 0
     }
 
-    pub(super) fn may_overflow(&self) -> bool {
+    pub(crate) fn may_overflow(&self) -> bool {
         self.may_overflow
     }
 
-    /// Must be called at [intervals](super::blockage::CHECK_INTERVAL) while uploads wait, with
+    /// Must be called at [intervals](crate::blockage::CHECK_INTERVAL) while uploads wait, with
     /// those whose task waits for content.
-    pub(super) fn check_blockage<'u>(
+    pub(crate) fn check_blockage<'u>(
         &mut self,
         uploads: impl Iterator<Item = &'u Upload>,
     ) -> Option<Remedy> {
@@ -171,24 +171,24 @@ impl Inflow {
         remedy
     }
 
-    pub(super) fn on_ping_acknowledged(&mut self) {
+    pub(crate) fn on_ping_acknowledged(&mut self) {
         self.blockage.on_ping_acknowledged();
     }
 
     /// Counts a frame against the connection's window.
-    pub(super) fn on_frame(&mut self, payload_bytes: usize) {
+    pub(crate) fn on_frame(&mut self, payload_bytes: usize) {
         self.window_bytes = self.window_bytes.saturating_sub(payload_bytes);
         self.bytes_since_check = self.bytes_since_check.saturating_add(payload_bytes);
         self.is_resting &= self.bytes_since_check < DEFAULT_WINDOW_BYTES;
     }
 
     /// Must be called at intervals, while the connection [may hold memory](Self::may_hold_memory).
-    pub(super) fn check_rest(&mut self) {
+    pub(crate) fn check_rest(&mut self) {
         self.is_resting = std::mem::take(&mut self.bytes_since_check) < DEFAULT_WINDOW_BYTES;
     }
 
     /// Returns the new initial window, if it has to change.
-    pub(super) fn adapt_initial_window(&mut self) -> Option<usize> {
+    pub(crate) fn adapt_initial_window(&mut self) -> Option<usize> {
         let Usage { uncovered_bytes, waiting_streams, .. } = self.usage;
         let has_backlog = if self.is_narrow {
             waiting_streams > 0 || uncovered_bytes >= UNRESERVED_UPLOAD_BYTES
@@ -211,7 +211,7 @@ impl Inflow {
 
     /// Returns the budget of the connection's window, if the client rests. The client must have
     /// acknowledged all settings, so that nothing is in flight under a wider initial window.
-    pub(super) fn release_resting_window(&mut self) {
+    pub(crate) fn release_resting_window(&mut self) {
         if self.is_resting && self.usage.uncovered_bytes <= MAX_UNCOVERED_BYTES {
             self.tolerated_bytes = self.tolerated_bytes.min(DEFAULT_WINDOW_BYTES);
             self.extra_window.resize(0);
@@ -220,7 +220,7 @@ impl Inflow {
 
     /// Returns by how much to extend the connection's window now. The window follows what the
     /// client sends in a round trip, so that a distant client can fill its link.
-    pub(super) fn extend_connection(
+    pub(crate) fn extend_connection(
         &mut self,
         login: Login,
         bytes_per_round: usize,
@@ -261,7 +261,7 @@ impl Inflow {
 // One stream.
 impl Inflow {
     /// Counts a frame against the stream's window.
-    pub(super) fn on_stream_frame(
+    pub(crate) fn on_stream_frame(
         &mut self,
         upload: &mut Upload,
         payload_bytes: usize,
@@ -282,7 +282,7 @@ impl Inflow {
     }
 
     /// Returns by how much to extend the window of a stream whose task waits for content.
-    pub(super) fn extend_stream(&mut self, upload: &mut Upload) -> Option<usize> {
+    pub(crate) fn extend_stream(&mut self, upload: &mut Upload) -> Option<usize> {
         let initial_bytes = self.initial_window_bytes();
         let allowed_bytes = initial_bytes.max(upload.covered_bytes());
         let size_bytes = allowed_bytes.checked_sub(upload.content_bytes).filter(|it| *it > 0)?;
@@ -300,7 +300,7 @@ impl Inflow {
     }
 
     /// Notes the size of a message that is still arriving, and reserves for it if that is due.
-    pub(super) fn poll_expect(
+    pub(crate) fn poll_expect(
         &mut self,
         upload: &mut Upload,
         bytes: usize,
@@ -324,7 +324,7 @@ impl Inflow {
     }
 
     /// Reserves a message of `bytes`, or a part that is in proportion to `arrived_bytes`.
-    pub(super) fn poll_reserve(
+    pub(crate) fn poll_reserve(
         &mut self,
         upload: &mut Upload,
         arrived_bytes: usize,
@@ -368,13 +368,13 @@ impl Inflow {
     }
 
     /// Counts more content.
-    pub(super) fn hold(&mut self, upload: &mut Upload, bytes: usize) {
+    pub(crate) fn hold(&mut self, upload: &mut Upload, bytes: usize) {
         self.change(upload, |upload| upload.content_bytes += bytes);
     }
 
     /// Counts less content, and gives up any wait. The reservation keeps what the client may still
     /// send beyond the initial window, unless no more content is accepted.
-    pub(super) fn release(&mut self, upload: &mut Upload, bytes: usize, expects_more: bool) {
+    pub(crate) fn release(&mut self, upload: &mut Upload, bytes: usize, expects_more: bool) {
         let granted_bytes = if expects_more { upload.window_offset.max(0) } else { 0 };
 
         self.change(upload, |upload| {
@@ -391,11 +391,11 @@ impl Inflow {
     }
 
     /// Stops counting a stream that has ended.
-    pub(super) fn forget(&mut self, upload: &Upload) {
+    pub(crate) fn forget(&mut self, upload: &Upload) {
         self.usage.subtract(upload.usage());
     }
 
-    pub(super) fn is_stalled(&self, upload: &mut Upload) -> bool {
+    pub(crate) fn is_stalled(&self, upload: &mut Upload) -> bool {
         upload.reservation.as_mut().is_some_and(|it| it.is_stalled(self.uploaded_bytes))
     }
 
@@ -411,16 +411,16 @@ impl Inflow {
 }
 
 impl Upload {
-    pub(super) fn content_bytes(&self) -> usize {
+    pub(crate) fn content_bytes(&self) -> usize {
         self.content_bytes
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.reservation.as_ref().is_some_and(Reservation::is_waiting)
     }
 
     /// Returns whether the rest of the message gets no window for lack of memory.
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.is_waiting() && self.arriving_bytes > self.receivable_bytes()
     }
 

@@ -24,12 +24,12 @@ const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
 /// Counts the bytes of one connection, and those of all connections together. Connections without a
 /// login have a separate sum, so they cannot make the requests of the others fail.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub struct Memory {
     own_bytes: usize,
     login: Login,
     sums: Arc<Sums>,
     requests: RequestMemory,
-    pub(crate) buffers: Buffers,
+    pub buffers: Buffers,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    pub(crate) fn new(requests: RequestMemory) -> Self {
+    pub fn new(requests: RequestMemory) -> Self {
         Self {
             own_bytes: 0,
             login: Login::Valid,
@@ -55,22 +55,23 @@ impl Memory {
         }
     }
 
-    pub(crate) fn for_connection(&self) -> Self {
+    #[must_use]
+    pub fn for_connection(&self) -> Self {
         let requests = self.requests.clone();
         let sums = Arc::clone(&self.sums);
         Self { own_bytes: 0, login: Login::Valid, sums, requests, buffers: Buffers::Wide }
     }
 
     /// Returns the budget for the content of requests.
-    pub(super) fn requests(&self) -> &RequestMemory {
+    pub(crate) fn requests(&self) -> &RequestMemory {
         &self.requests
     }
 
-    pub(super) fn login(&self) -> Login {
+    pub(crate) fn login(&self) -> Login {
         self.login
     }
 
-    pub(crate) fn set_login(&mut self, login: Login) {
+    pub fn set_login(&mut self, login: Login) {
         if login != self.login {
             self.sum().fetch_sub(self.own_bytes, Ordering::Relaxed);
             self.login = login;
@@ -112,7 +113,7 @@ impl Memory {
         self.sum().fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn all_bytes(&self) -> usize {
+    pub(crate) fn all_bytes(&self) -> usize {
         self.sum().load(Ordering::Relaxed)
     }
 

@@ -9,7 +9,7 @@ use hyper::body::{Bytes, Frame, SizeHint};
 use tokio::sync::mpsc::Receiver;
 
 #[derive(Debug)]
-pub(crate) enum Body {
+pub enum Body {
     Whole(Bytes),
     /// The only message of a gRPC call that has succeeded. HTTP/2 adds the content type and the
     /// status, so nearly all responses need no map of fields.
@@ -21,7 +21,7 @@ pub(crate) enum Body {
 }
 
 #[derive(Debug)]
-pub(crate) enum Streamed {
+pub enum Streamed {
     Frame(Frame<Bytes>),
     /// Complete messages. Their parts are queued together, so no trailers can come between them.
     Parts(Vec<Bytes>),
@@ -31,10 +31,10 @@ pub(crate) enum Streamed {
 
 impl Body {
     /// A response that consists of its head.
-    pub(crate) const EMPTY: Self = Self::Whole(Bytes::new());
+    pub const EMPTY: Self = Self::Whole(Bytes::new());
 
     /// Waits for the beginning of a JSON stream, which decides the status of its response.
-    pub(crate) async fn begin(self) -> (StatusCode, Self) {
+    pub async fn begin(self) -> (StatusCode, Self) {
         let Self::Stream(mut rest) = self else { return (StatusCode::OK, self) };
 
         let first = match rest.recv().await.map(|first| *first) {

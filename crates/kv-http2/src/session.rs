@@ -31,12 +31,12 @@ use hyper::{HeaderMap, StatusCode};
 use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES};
 use tokio::task::AbortHandle;
 
-use super::blockage::Remedy;
-use super::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
-use super::head::{Fields, Head, MAX_HEAD_BYTES, PartialHead};
-use super::hpack::{Decoder, Encoder, GRPC_OK, GRPC_TYPE, Plain, plain};
-use super::inflow::{DEFAULT_WINDOW_BYTES, Inflow, Upload};
-use super::memory::Memory;
+use crate::blockage::Remedy;
+use crate::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, Violation};
+use crate::head::{Fields, Head, MAX_HEAD_BYTES, PartialHead};
+use crate::hpack::{Decoder, Encoder, GRPC_OK, GRPC_TYPE, Plain, plain};
+use crate::inflow::{DEFAULT_WINDOW_BYTES, Inflow, Upload};
+use crate::memory::Memory;
 
 /// Beyond this much output, the content of responses waits in its stream.
 const FULL_OUTPUT_BYTES: usize = 128 << 10;
@@ -64,7 +64,7 @@ const MAX_SETTINGS: usize = 32;
 const MAX_BLOCK_FRAMES: usize = 4096;
 
 /// The reason in the `GOAWAY` of a graceful shutdown.
-pub(super) const STOPPING: &str =
+pub(crate) const STOPPING: &str =
     "the node is starting or shutting down, or has too many connections";
 
 /// The payloads of pings, which tell their acknowledgements apart.
@@ -73,32 +73,32 @@ const KEEPALIVE_PING: [u8; 8] = [1; 8];
 const BLOCKAGE_PING: [u8; 8] = [2; 8];
 
 /// The payload by which Go's gRPC recognizes its window probe.
-pub(super) const WINDOW_PROBE: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
+pub(crate) const WINDOW_PROBE: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 
 const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window exceeds 2 GiB");
 
 /// Beyond these, requests are rejected.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    pub(crate) streams: usize,
+pub struct Limits {
+    pub streams: usize,
     /// The limit that the client learns at the start, and at which it queues its requests.
-    pub(crate) advertised_streams: Option<u32>,
-    pub(crate) memory_bytes: usize,
+    pub advertised_streams: Option<u32>,
+    pub memory_bytes: usize,
     /// Returns the fields of a response that explains why a request with these fields is rejected.
     /// Without one, the request is reset.
-    pub(crate) explain: fn(Exceeded, &Fields) -> Option<HeaderMap>,
+    pub explain: fn(Exceeded, &Fields) -> Option<HeaderMap>,
 }
 
 /// A limit that a request exceeds, with its value.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Exceeded {
+pub enum Exceeded {
     Streams(usize),
     MemoryBytes(usize),
     HeadBytes(u32),
 }
 
 #[derive(Debug)]
-pub(super) struct Session {
+pub(crate) struct Session {
     expected: Expected,
     streams: BTreeMap<StreamId, Stream>,
     /// The highest stream that the client has opened.
@@ -146,7 +146,7 @@ enum Expected {
 
 /// Whether header fields are the last that the server sends on their stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EndStream {
+pub(crate) enum EndStream {
     Yes,
     No,
 }
@@ -193,7 +193,7 @@ type Requests = Vec<(StreamId, Head)>;
 
 // The connection as a whole.
 impl Session {
-    pub(super) fn new(memory: Memory, limits: Limits) -> Self {
+    pub(crate) fn new(memory: Memory, limits: Limits) -> Self {
         let head_bytes = (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES);
         // `limits.streams` is not advertised: clients would wait at it without a message.
         let streams = limits.advertised_streams.map(|count| (frame::MAX_CONCURRENT_STREAMS, count));
@@ -229,21 +229,21 @@ impl Session {
         }
     }
 
-    pub(super) fn set_limits(&mut self, limits: Limits) {
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    pub(super) fn output(&self) -> &[u8] {
+    pub(crate) fn output(&self) -> &[u8] {
         &self.output
     }
 
     /// Wakes a task when there is more output.
-    pub(super) fn wake_for_output(&mut self, waker: &Waker) {
+    pub(crate) fn wake_for_output(&mut self, waker: &Waker) {
         self.connection.get_or_insert_with(|| waker.clone());
     }
 
     /// Notes that the socket has taken the first bytes of the output.
-    pub(super) fn on_written(&mut self, count: usize) {
+    pub(crate) fn on_written(&mut self, count: usize) {
         self.output.drain(..count);
         if self.output.is_empty() {
             self.is_socket_full = false;
@@ -256,12 +256,12 @@ impl Session {
 
     /// Notes that the socket takes no more. Until it does, responses stay with their senders, which
     /// then produce no further ones.
-    pub(super) fn on_socket_full(&mut self) {
+    pub(crate) fn on_socket_full(&mut self) {
         self.is_socket_full = true;
     }
 
     /// Returns whether the output is full, although the socket may take more.
-    pub(super) fn needs_flush(&self) -> bool {
+    pub(crate) fn needs_flush(&self) -> bool {
         !self.is_socket_full && self.output.len() >= self.full_output_bytes()
     }
 
@@ -269,12 +269,12 @@ impl Session {
         self.memory.buffers.limit(FULL_OUTPUT_BYTES)
     }
 
-    pub(super) fn takes_input(&self) -> bool {
+    pub(crate) fn takes_input(&self) -> bool {
         self.output.len() < MAX_OUTPUT_BYTES
     }
 
     /// Returns the stream whose head is incomplete, or 0 during the handshake.
-    pub(super) fn awaited_head(&self) -> Option<StreamId> {
+    pub(crate) fn awaited_head(&self) -> Option<StreamId> {
         match &self.expected {
             Expected::Preface | Expected::Settings => Some(0),
             Expected::Continuation(block) => Some(block.stream),
@@ -282,17 +282,17 @@ impl Session {
         }
     }
 
-    pub(super) fn has_acknowledged_settings(&self) -> bool {
+    pub(crate) fn has_acknowledged_settings(&self) -> bool {
         self.acknowledged_settings > 0
     }
 
-    pub(super) fn ping(&mut self) {
+    pub(crate) fn ping(&mut self) {
         self.put(frame::PING, 0, 0, &KEEPALIVE_PING);
     }
 
     /// Tells the client to open no further stream, without rejecting those in flight (RFC 9113,
     /// section 6.8). All of them have arrived when the ping is acknowledged.
-    pub(super) fn announce_stop(&mut self) {
+    pub(crate) fn announce_stop(&mut self) {
         if !self.is_going_away {
             self.is_stop_announced = true;
             self.put_go_away(MAX_NUMBER, Code::NoError, STOPPING);
@@ -301,7 +301,7 @@ impl Session {
     }
 
     /// Tells the client that later streams are not served, so that it may retry them elsewhere.
-    pub(super) fn go_away(&mut self, code: Code, reason: &str) {
+    pub(crate) fn go_away(&mut self, code: Code, reason: &str) {
         // A second GOAWAY would name a later stream.
         if !std::mem::replace(&mut self.is_going_away, true) {
             self.put_go_away(self.last_stream, code, reason);
@@ -313,11 +313,11 @@ impl Session {
         self.put(frame::GOAWAY, 0, 0, &[numbers.as_flattened(), reason.as_bytes()].concat());
     }
 
-    pub(super) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.is_going_away && self.streams.is_empty()
     }
 
-    pub(super) fn close_streams(&mut self) {
+    pub(crate) fn close_streams(&mut self) {
         while let Some((&id, _)) = self.streams.first_key_value() {
             self.cancel(id);
         }
@@ -357,7 +357,7 @@ impl Session {
 impl Session {
     /// Handles the whole frames in `input`, and returns their size. Each of the new `requests`
     /// needs a response.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &mut self,
         input: &[u8],
         requests: &mut Requests,
@@ -387,7 +387,7 @@ impl Session {
     }
 
     /// Starts the task of a request, unless the client has reset it already.
-    pub(super) fn start(&mut self, id: StreamId, spawn: impl FnOnce() -> AbortHandle) {
+    pub(crate) fn start(&mut self, id: StreamId, spawn: impl FnOnce() -> AbortHandle) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.task = Some(spawn());
         }
@@ -664,7 +664,7 @@ impl Session {
 impl Session {
     /// Lets the client send more, as far as the requests have memory. The tasks should have had
     /// their turn since the last input, or their content counts as uncovered.
-    pub(super) fn grant_windows(&mut self, bytes_per_round: usize) {
+    pub(crate) fn grant_windows(&mut self, bytes_per_round: usize) {
         if let Some(bytes) = self.inflow.adapt_initial_window() {
             let settings = settings_payload([(frame::INITIAL_WINDOW_SIZE, number(bytes))]);
             self.put(frame::SETTINGS, 0, 0, &settings);
@@ -685,14 +685,14 @@ impl Session {
         }
     }
 
-    pub(super) fn is_free(&self, id: StreamId) -> bool {
+    pub(crate) fn is_free(&self, id: StreamId) -> bool {
         let is_small = |it: &Stream| {
             it.is_request_complete && it.upload.content_bytes() <= SMALL_REQUEST_BYTES
         };
         self.memory.login() == Login::Valid && self.streams.get(&id).is_some_and(is_small)
     }
 
-    pub(super) fn set_login(&mut self, id: StreamId, login: Login) {
+    pub(crate) fn set_login(&mut self, id: StreamId, login: Login) {
         // One login is enough: a client logs in again on the same connection, without a token.
         if login == Login::Valid {
             self.memory.set_login(Login::Valid);
@@ -703,7 +703,7 @@ impl Session {
         }
     }
 
-    pub(super) fn poll_reserve(
+    pub(crate) fn poll_reserve(
         &mut self,
         id: StreamId,
         bytes: usize,
@@ -717,38 +717,38 @@ impl Session {
         }
     }
 
-    pub(super) fn waits_for_memory(&self, id: StreamId) -> bool {
+    pub(crate) fn waits_for_memory(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_some_and(|stream| stream.upload.is_waiting())
     }
 
-    pub(super) fn hold(&mut self, id: StreamId, bytes: usize) {
+    pub(crate) fn hold(&mut self, id: StreamId, bytes: usize) {
         if let Some(stream) = self.streams.get_mut(&id) {
             self.inflow.hold(&mut stream.upload, bytes);
         }
     }
 
-    pub(super) fn release(&mut self, id: StreamId, bytes: usize) {
+    pub(crate) fn release(&mut self, id: StreamId, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let expects_more = !stream.is_request_complete && !stream.has_lost_content;
         self.inflow.release(&mut stream.upload, bytes, expects_more);
     }
 
-    pub(super) fn may_hold_memory(&self) -> bool {
+    pub(crate) fn may_hold_memory(&self) -> bool {
         self.inflow.may_hold_memory()
     }
 
     /// Notes whether the client has sent so little that its window can return to the budget.
-    pub(super) fn check_rest(&mut self) {
+    pub(crate) fn check_rest(&mut self) {
         self.inflow.check_rest();
     }
 
     /// Returns whether a waiting upload has other streams that it could block.
-    pub(super) fn may_be_blocked(&self) -> bool {
+    pub(crate) fn may_be_blocked(&self) -> bool {
         self.inflow.has_waiting_uploads() && self.streams.len() > 1
     }
 
-    /// Ends a [blockage](super::blockage) step by step, if there is one.
-    pub(super) fn check_blockage(&mut self) {
+    /// Ends a [blockage](crate::blockage) step by step, if there is one.
+    pub(crate) fn check_blockage(&mut self) {
         let reading = self.streams.values().filter(|stream| stream.reader.is_some());
         let remedy = self.inflow.check_blockage(reading.map(|stream| &stream.upload));
         if remedy == Some(Remedy::Ping) {
@@ -771,7 +771,7 @@ impl Session {
     }
 
     /// Fails the requests whose client has stopped sending, if others need their memory.
-    pub(super) fn drop_stalled_uploads(&mut self) {
+    pub(crate) fn drop_stalled_uploads(&mut self) {
         let stalled = self.streams.iter_mut().filter_map(|(id, stream)| {
             let waits_for_client = stream.reader.is_some();
             (self.inflow.is_stalled(&mut stream.upload) && waits_for_client).then_some(*id)
@@ -783,7 +783,7 @@ impl Session {
 
     /// Rejects a request for lack of memory, when its task reads on.
     #[cold]
-    pub(super) fn drop_content(&mut self, id: StreamId) {
+    pub(crate) fn drop_content(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.has_lost_content = true;
         wake(&mut stream.reader);
@@ -796,7 +796,7 @@ impl Session {
 // Calls of the tasks that serve requests.
 impl Session {
     /// Returns the next content. The task expects its current message to have `message_bytes`.
-    pub(super) fn poll_data(
+    pub(crate) fn poll_data(
         &mut self,
         id: StreamId,
         message_bytes: usize,
@@ -835,13 +835,13 @@ impl Session {
     }
 
     /// Returns the size of a request that was not read yet, if it has a content length.
-    pub(super) fn content_length(&self, id: StreamId) -> Option<u64> {
+    pub(crate) fn content_length(&self, id: StreamId) -> Option<u64> {
         let stream = self.streams.get(&id)?;
         Some(stream.missing_bytes? + stream.unread.len() as u64)
     }
 
     /// Returns the unread content of a request that is complete, and need not wait for memory.
-    pub(super) fn whole_content(&mut self, id: StreamId) -> Option<&mut Vec<u8>> {
+    pub(crate) fn whole_content(&mut self, id: StreamId) -> Option<&mut Vec<u8>> {
         let stream = self.streams.get_mut(&id)?;
         if !stream.is_request_complete || stream.has_lost_content {
             return None;
@@ -853,11 +853,11 @@ impl Session {
         (reserved == Poll::Ready(Ok(()))).then_some(&mut stream.unread)
     }
 
-    pub(super) fn has_stream(&self, id: StreamId) -> bool {
+    pub(crate) fn has_stream(&self, id: StreamId) -> bool {
         self.streams.contains_key(&id)
     }
 
-    pub(super) fn mark_urgent(&mut self, id: StreamId) {
+    pub(crate) fn mark_urgent(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_urgent = true;
         }
@@ -865,7 +865,7 @@ impl Session {
 
     /// Sends all of a successful response of gRPC. Returns false, and sends nothing, if its message
     /// would have to wait.
-    pub(super) fn send_message(&mut self, id: StreamId, message: &[u8]) -> bool {
+    pub(crate) fn send_message(&mut self, id: StreamId, message: &[u8]) -> bool {
         let available_bytes = self.available_bytes();
         let Some(stream) = self.streams.get_mut(&id) else { return true };
         if message.len() > available_bytes.min(usable(stream.window_bytes)) {
@@ -883,7 +883,7 @@ impl Session {
     }
 
     /// Sends the head of a response, or its trailers, which have no status.
-    pub(super) fn send_fields<'a>(
+    pub(crate) fn send_fields<'a>(
         &mut self,
         id: StreamId,
         status: Option<StatusCode>,
@@ -926,7 +926,7 @@ impl Session {
     }
 
     /// Sends content. Returns false if the caller must wait for [`poll_sent`](Self::poll_sent).
-    pub(super) fn send_data(&mut self, id: StreamId, content: Bytes) -> bool {
+    pub(crate) fn send_data(&mut self, id: StreamId, content: Bytes) -> bool {
         let available_bytes = self.available_bytes();
         let Some(stream) = self.streams.get_mut(&id) else { return false };
 
@@ -960,7 +960,7 @@ impl Session {
     }
 
     /// Is ready when all content is in the output. After a reset it never is: the task is aborted.
-    pub(super) fn poll_sent(&mut self, id: StreamId, context: &Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_sent(&mut self, id: StreamId, context: &Context<'_>) -> Poll<()> {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.unsent.is_empty() => return Poll::Ready(()),
             Some(stream) => stream.writer = Some(context.waker().clone()),
@@ -969,7 +969,7 @@ impl Session {
         Poll::Pending
     }
 
-    pub(super) fn send_end(&mut self, id: StreamId) {
+    pub(crate) fn send_end(&mut self, id: StreamId) {
         if self.streams.contains_key(&id) {
             self.put(frame::DATA, frame::END_STREAM, id, &[]);
             self.finish(id);

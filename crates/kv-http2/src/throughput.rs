@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 #[derive(Debug)]
-pub(super) struct Throughput {
+pub(crate) struct Throughput {
     /// The time until the client acknowledged the first settings. It includes any delay of either
     /// side, which only makes the window larger than necessary.
     round_trip: Option<Duration>,
@@ -16,12 +16,12 @@ pub(super) struct Throughput {
 
 impl Throughput {
     /// `now` is when the first settings are sent.
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { round_trip: None, round_began: now, current_bytes: 0, previous_bytes: 0 }
     }
 
     /// Counts the input of a client that has, or has not yet, acknowledged the settings.
-    pub(super) fn on_input(&mut self, now: Instant, bytes: usize, has_acknowledged: bool) {
+    pub(crate) fn on_input(&mut self, now: Instant, bytes: usize, has_acknowledged: bool) {
         let elapsed = now.duration_since(self.round_began);
         if has_acknowledged && elapsed >= *self.round_trip.get_or_insert(elapsed) {
             self.round_began = now;
@@ -31,7 +31,7 @@ impl Throughput {
     }
 
     /// Returns the bytes of the busier one of the last two rounds with any input.
-    pub(super) fn bytes_per_round(&self) -> usize {
+    pub(crate) fn bytes_per_round(&self) -> usize {
         self.current_bytes.max(self.previous_bytes)
     }
 }

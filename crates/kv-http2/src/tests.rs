@@ -8,17 +8,17 @@ use hyper::header::HeaderValue;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::frame::{
+use crate::frame::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
     SETTINGS, WINDOW_UPDATE,
 };
-use super::session::WINDOW_PROBE;
-use super::*;
+use crate::session::WINDOW_PROBE;
+use crate::*;
 
 /// Responds with the fields and the content of the request.
 struct Echo;
 
-pub(super) const LIMITS: Limits =
+pub(crate) const LIMITS: Limits =
     Limits { streams: 200, advertised_streams: None, memory_bytes: 64 << 20, explain: |_, _| None };
 
 impl Service for Echo {
@@ -205,7 +205,7 @@ async fn a_stream_sends_its_backlog_in_one_turn_if_its_client_has_space() {
 }
 
 /// `POST /` with `http`, from the static table.
-pub(super) const POST: &[u8] = &[0x83, 0x84, 0x86];
+pub(crate) const POST: &[u8] = &[0x83, 0x84, 0x86];
 
 #[test]
 fn a_request_that_crosses_the_announcement_of_a_stop_is_served() {
@@ -239,7 +239,7 @@ fn a_request_beyond_the_advertised_limit_may_be_retried() {
 }
 
 /// Returns the handshake of a client, and these frames.
-pub(super) fn frames<'a>(
+pub(crate) fn frames<'a>(
     frames: impl IntoIterator<Item = (u8, u8, StreamId, &'a [u8])>,
 ) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();

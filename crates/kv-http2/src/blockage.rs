@@ -21,14 +21,14 @@
 use std::time::Duration;
 
 /// How often a connection is checked while an upload waits beside other streams.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After this many checks without content, waiting uploads are rejected. The pause must be shorter
 /// than the time that the shortest lease has left at its renewal, which is 1.3 seconds.
 const MAX_SILENT_CHECKS: u32 = 7;
 
 #[derive(Debug, Default)]
-pub(super) struct Blockage {
+pub(crate) struct Blockage {
     /// The checks in a row without content, apart from those during a ping.
     silent_checks: u32,
     is_pinging: bool,
@@ -37,7 +37,7 @@ pub(super) struct Blockage {
 
 /// What a connection must do after a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remedy {
+pub(crate) enum Remedy {
     Ping,
     Overflow,
     Reject,
@@ -46,7 +46,7 @@ pub(super) enum Remedy {
 impl Blockage {
     /// `received_bytes` is a total. `is_owed` means that the client could send on some uploads,
     /// while others wait for a window.
-    pub(super) fn check(&mut self, received_bytes: u64, is_owed: bool) -> Option<Remedy> {
+    pub(crate) fn check(&mut self, received_bytes: u64, is_owed: bool) -> Option<Remedy> {
         let is_silent =
             std::mem::replace(&mut self.received_bytes, received_bytes) == received_bytes;
         if !is_silent || !is_owed {
@@ -71,7 +71,7 @@ impl Blockage {
         }
     }
 
-    pub(super) fn on_ping_acknowledged(&mut self) {
+    pub(crate) fn on_ping_acknowledged(&mut self) {
         self.is_pinging = false;
     }
 }

@@ -8,10 +8,10 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use hyper::{Method, Request, Uri, Version};
 
-use super::hpack::{Field, MAX_STRING_BYTES};
+use crate::hpack::{Field, MAX_STRING_BYTES};
 
 /// The largest head of a request, after decompression.
-pub(super) const MAX_HEAD_BYTES: u32 = 64 << 10;
+pub(crate) const MAX_HEAD_BYTES: u32 = 64 << 10;
 
 // A string that HPACK skips must not pass for a value.
 const _: () = assert!(MAX_HEAD_BYTES as usize <= MAX_STRING_BYTES);
@@ -21,34 +21,34 @@ const USUAL_FIELDS: usize = 8;
 
 /// The head of a well-formed request.
 #[derive(Clone, Debug)]
-pub(crate) struct Head {
-    pub(crate) method: Method,
-    pub(crate) path: PathAndQuery,
+pub struct Head {
+    pub method: Method,
+    pub path: PathAndQuery,
     authority: Option<Bytes>,
-    pub(crate) fields: Fields,
+    pub fields: Fields,
 }
 
 /// The fields that are not pseudo-headers. All are valid.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fields(Vec<Field>);
+pub struct Fields(Vec<Field>);
 
 /// The fields of a head or of trailers, as far as they are decoded.
 #[derive(Debug, Default)]
-pub(super) struct PartialHead {
+pub(crate) struct PartialHead {
     method: Option<Bytes>,
     scheme: Option<Bytes>,
     authority: Option<Bytes>,
     path: Option<Bytes>,
-    pub(super) others: Fields,
+    pub(crate) others: Fields,
     is_malformed: bool,
     /// Some fields were left out.
-    pub(super) is_too_large: bool,
-    pub(super) content_length: Option<u64>,
-    pub(super) size_bytes: usize,
+    pub(crate) is_too_large: bool,
+    pub(crate) content_length: Option<u64>,
+    pub(crate) size_bytes: usize,
 }
 
 impl PartialHead {
-    pub(super) fn add(&mut self, field: Field) {
+    pub(crate) fn add(&mut self, field: Field) {
         // Later fields that still fit are kept: the content type decides the form of the rejection.
         if self.size_bytes + field.size_bytes() > MAX_HEAD_BYTES as usize {
             self.is_too_large = true;
@@ -105,13 +105,13 @@ impl PartialHead {
     }
 
     /// Returns whether the fields are valid as trailers, which have no pseudo-headers.
-    pub(super) fn is_valid_trailer(&self) -> bool {
+    pub(crate) fn is_valid_trailer(&self) -> bool {
         let pseudo = [&self.method, &self.scheme, &self.authority, &self.path];
         !self.is_malformed && pseudo.iter().all(|field| field.is_none())
     }
 
     /// Returns `None` if the request is malformed.
-    pub(super) fn finish(self) -> Option<Head> {
+    pub(crate) fn finish(self) -> Option<Head> {
         let path = self.path.filter(|path| !path.is_empty())?;
         if self.is_malformed || self.scheme.is_none() {
             return None;
@@ -128,13 +128,13 @@ impl PartialHead {
 
 impl Fields {
     /// Returns the value of the first field with this name.
-    pub(crate) fn get(&self, name: &str) -> Option<&Bytes> {
+    pub fn get(&self, name: &str) -> Option<&Bytes> {
         self.0.iter().find(|field| field.name == name).map(|field| &field.value)
     }
 }
 
 impl Head {
-    pub(crate) fn into_request<B>(self, body: B) -> Request<B> {
+    pub fn into_request<B>(self, body: B) -> Request<B> {
         let mut uri = Parts::default();
         uri.path_and_query = Some(self.path);
         // Some of etcd's clients send their whole list of endpoints here, instead of a host. Only

@@ -19,8 +19,11 @@
 //!
 //! Not here: server push, a client's priorities, `CONNECT`, and the upgrade from HTTP/1.1.
 //! Trailers of requests are dropped.
+//!
+//! This crate is internal: its API may change in any release.
 
 mod blockage;
+mod body;
 mod frame;
 mod head;
 mod hpack;
@@ -30,11 +33,13 @@ mod pings;
 #[cfg(test)]
 mod properties;
 mod session;
+mod socket;
 #[cfg(test)]
 mod tests;
 mod throughput;
 #[cfg(test)]
 mod upload_properties;
+mod wait_limit;
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -56,15 +61,17 @@ use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
 use self::pings::Pings;
 use self::session::{EndStream, STOPPING, Session};
 use self::throughput::Throughput;
-use crate::body::Body;
-use crate::drain::GRACE_PERIOD;
-use crate::socket::Socket;
-use crate::wait_limit::WaitLimit;
 
+pub use self::body::{Body, Streamed};
 pub use self::frame::has_request;
-pub(crate) use self::head::{Fields, Head};
-pub(crate) use self::memory::Memory;
-pub(crate) use self::session::{Exceeded, Limits};
+pub use self::head::{Fields, Head};
+pub use self::memory::Memory;
+pub use self::session::{Exceeded, Limits};
+pub use self::socket::Socket;
+pub use self::wait_limit::WaitLimit;
+
+/// How long a connection still accepts requests that its client sent before it knew of a stop.
+pub const GRACE_PERIOD: Duration = Duration::from_millis(250);
 
 /// The maximum number of bytes that are read from a connection before the others have their turn.
 const READ_BYTES: usize = 64 << 10;
@@ -79,7 +86,7 @@ thread_local! {
 /// How long a client may take to fetch the last frames of its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub(crate) trait Service: Send + Sync + 'static {
+pub trait Service: Send + Sync + 'static {
     /// Begins to serve a request, and sees to it that its stream gets a response.
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle);
 
@@ -93,7 +100,7 @@ pub(crate) trait Service: Send + Sync + 'static {
 
 /// Serves a connection of which `input` was read already. After `stop`, it accepts only the
 /// requests that are in flight, and ends with the last response.
-pub(crate) async fn serve(
+pub async fn serve(
     socket: impl Into<Socket>,
     input: Vec<u8>,
     service: Arc<impl Service>,
@@ -346,7 +353,7 @@ impl<S: Service> Connection<S> {
 
 /// One stream of a connection, through which a service reads the request and responds.
 #[derive(Clone, Debug)]
-pub(crate) struct StreamHandle {
+pub struct StreamHandle {
     session: Arc<SharedSession>,
     id: StreamId,
     wants_body: bool,
@@ -354,7 +361,7 @@ pub(crate) struct StreamHandle {
 
 impl StreamHandle {
     /// Sends the response, without a task if it can.
-    pub(crate) fn respond(&self, response: Response<Body>) {
+    pub fn respond(&self, response: Response<Body>) {
         if let Body::Message(message) = response.body()
             && response.headers().is_empty()
             && self.session.lock().send_message(self.id, message)
@@ -365,28 +372,25 @@ impl StreamHandle {
     }
 
     /// Starts a task that sends the response. The future is dropped if the client cancels.
-    pub(crate) fn respond_later(
-        &self,
-        response: impl Future<Output = Response<Body>> + Send + 'static,
-    ) {
+    pub fn respond_later(&self, response: impl Future<Output = Response<Body>> + Send + 'static) {
         // In a box, so that a long stream does not keep the memory of its beginning.
         let send = self.clone().send(Box::pin(response));
         self.session.lock().start(self.id, || tokio::spawn(send).abort_handle());
     }
 
     /// Lets the content of the response overtake that of the connection's other streams.
-    pub(crate) fn mark_urgent(&self) {
+    pub fn mark_urgent(&self) {
         self.session.lock().mark_urgent(self.id);
     }
 
     /// Returns whether the stream can still take a response.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.session.lock().has_stream(self.id)
     }
 
     /// Shows `look` the content of the request, if all of it has arrived and has its memory. The
     /// content stays unread.
-    pub(crate) fn peek_whole<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
+    pub fn peek_whole<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
         let content = Bytes::from(std::mem::take(self.session.lock().whole_content(self.id)?));
         let seen = look(content.clone());
         if let Some(unread) = self.session.lock().whole_content(self.id) {
@@ -453,7 +457,7 @@ impl StreamHandle {
     ///
     /// The caller expects its current message to have `message_bytes`. If the rest of that gets no
     /// memory within `limit`, this fails with [`io::ErrorKind::OutOfMemory`].
-    pub(crate) fn data(
+    pub fn data(
         &self,
         message_bytes: usize,
         limit: &mut WaitLimit,
@@ -464,11 +468,7 @@ impl StreamHandle {
     }
 
     /// Waits until the request has this much memory. Keeps its place if it is cancelled.
-    pub(crate) async fn reserve(
-        &self,
-        bytes: usize,
-        limit: &mut WaitLimit,
-    ) -> Result<(), Exhausted> {
+    pub async fn reserve(&self, bytes: usize, limit: &mut WaitLimit) -> Result<(), Exhausted> {
         if bytes <= SMALL_REQUEST_BYTES {
             return Ok(());
         }
@@ -495,7 +495,7 @@ impl StreamHandle {
     }
 
     /// Reads the rest of the request, and drops it.
-    pub(crate) async fn discard(&self) -> io::Result<()> {
+    pub async fn discard(&self) -> io::Result<()> {
         // Content that is dropped immediately needs no memory.
         let mut limit = WaitLimit::default();
         while let Some(data) = self.data(0, &mut limit).await {
@@ -505,29 +505,36 @@ impl StreamHandle {
     }
 
     /// Returns the announced size of a request that was not read yet.
-    pub(crate) fn content_length(&self) -> Option<u64> {
+    pub fn content_length(&self) -> Option<u64> {
         self.session.lock().content_length(self.id)
     }
 
     /// Returns whether the request's [login](Self::set_login) would change nothing: the request is
     /// complete and small, and its connection has had a login.
-    pub(crate) fn is_free(&self) -> bool {
+    pub fn is_free(&self) -> bool {
         self.session.lock().is_free(self.id)
     }
 
     /// Chooses the pool of the request's memory, before it is read.
-    pub(crate) fn set_login(&self, login: Login) {
+    pub fn set_login(&self, login: Login) {
         self.session.lock().set_login(self.id, login);
     }
 
     /// Counts bytes that the task has derived from the request, and has [reserved](Self::reserve).
-    pub(crate) fn hold(&self, bytes: usize) {
+    pub fn hold(&self, bytes: usize) {
         self.session.lock().hold(self.id, bytes);
     }
 
     /// Notes that this many bytes of the request are not in memory any more. The others count until
     /// the stream ends.
-    pub(crate) fn release(&self, bytes: usize) {
+    pub fn release(&self, bytes: usize) {
         self.session.lock().release(self.id, bytes);
     }
+}
+
+/// The configuration of property tests. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override it.
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { rng_seed: RngSeed::Fixed(1), ..Config::default() }
 }

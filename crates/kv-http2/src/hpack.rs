@@ -14,7 +14,7 @@ use httlib_huffman::encoder::table::ENCODE_TABLE;
 use hyper::body::Bytes;
 use hyper::{HeaderMap, StatusCode};
 
-use super::frame::{Code, Violation};
+use crate::frame::{Code, Violation};
 
 /// The size of the dynamic table, unless the receiver asks for less.
 const TABLE_BYTES: usize = 4096;
@@ -29,7 +29,7 @@ const LITERAL: u8 = 0;
 const HUFFMAN: u8 = 0x80;
 
 /// The longest string that is decoded. A longer one fits into no table, even in Huffman code.
-pub(super) const MAX_STRING_BYTES: usize = 64 << 10;
+pub(crate) const MAX_STRING_BYTES: usize = 64 << 10;
 
 /// Stands for a string that was skipped, and exceeds the same limits.
 static SKIPPED: [u8; MAX_STRING_BYTES] = [0; MAX_STRING_BYTES];
@@ -65,33 +65,33 @@ const STATUS_OK: u8 = 8;
 
 /// The fields in every gRPC response. The encoder adds only these, so that its table never fills.
 const FREQUENT: [Plain<'_>; 2] = [GRPC_TYPE, GRPC_OK];
-pub(super) const GRPC_TYPE: Plain<'_> = ("content-type", b"application/grpc");
-pub(super) const GRPC_OK: Plain<'_> = ("grpc-status", b"0");
+pub(crate) const GRPC_TYPE: Plain<'_> = ("content-type", b"application/grpc");
+pub(crate) const GRPC_OK: Plain<'_> = ("grpc-status", b"0");
 
 /// The name and the value of a field in a response.
-pub(super) type Plain<'a> = (&'a str, &'a [u8]);
+pub(crate) type Plain<'a> = (&'a str, &'a [u8]);
 
 /// Returns the fields of a map as the [`Encoder`] takes them.
-pub(super) fn plain(fields: &HeaderMap) -> impl Iterator<Item = Plain<'_>> {
+pub(crate) fn plain(fields: &HeaderMap) -> impl Iterator<Item = Plain<'_>> {
     fields.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Field {
-    pub(super) name: Bytes,
-    pub(super) value: Bytes,
+pub(crate) struct Field {
+    pub(crate) name: Bytes,
+    pub(crate) value: Bytes,
 }
 
 impl Field {
     /// Returns the size by which both ends limit tables and heads.
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.name.len() + self.value.len() + 32
     }
 }
 
 /// Reads the fields that one client sends.
 #[derive(Debug)]
-pub(super) struct Decoder {
+pub(crate) struct Decoder {
     dynamic: VecDeque<Field>,
     size_bytes: usize,
     max_bytes: usize,
@@ -131,7 +131,7 @@ enum Stop {
 }
 
 impl Decoder {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             dynamic: VecDeque::new(),
             size_bytes: 0,
@@ -144,7 +144,7 @@ impl Decoder {
 
     /// Passes each field in a part of a block to `each`. Every block must come here, even that of
     /// a rejected request, because it may change the table.
-    pub(super) fn decode(
+    pub(crate) fn decode(
         &mut self,
         part: &[u8],
         is_last: bool,
@@ -252,7 +252,7 @@ impl Decoder {
 
 /// Writes the fields of the responses to one client.
 #[derive(Debug, Default)]
-pub(super) struct Encoder {
+pub(crate) struct Encoder {
     /// The dynamic table, as places in [`FREQUENT`].
     dynamic: VecDeque<usize>,
     table: Table,
@@ -269,14 +269,14 @@ enum Table {
 
 impl Encoder {
     /// Notes how large a table the client keeps. One that wants less than usual gets none.
-    pub(super) fn limit_table(&mut self, max_bytes: usize) {
+    pub(crate) fn limit_table(&mut self, max_bytes: usize) {
         if max_bytes < TABLE_BYTES {
             self.table = Table::Closing;
         }
     }
 
     /// Appends the head of a response, or its trailers, which have no status.
-    pub(super) fn encode<'a>(
+    pub(crate) fn encode<'a>(
         &mut self,
         status: Option<StatusCode>,
         fields: impl IntoIterator<Item = Plain<'a>>,
