@@ -86,7 +86,8 @@
 //!    which users may call it in `kv-store/src/auth/decide.rs`, and for a read in
 //!    `StateMachine::authorize`.
 //! 7. **Serve it in `kv-gateway`** if etcd's API has it: a method in the service's file under
-//!    `etcd/`, a route in `etcd/mod.rs`, and etcd's wording for each new error in `etcd/status.rs`.
+//!    `etcd/services/`, a route in `etcd/entry/router.rs`, and etcd's wording for each new error in
+//!    `etcd/basics/status.rs`.
 //! 8. **Expose it**: a method in `kv-client/src/session.rs`, wrapped by `Client`, `AsyncKv` and
 //!    `Kv`, and a command in `kv-cli/src/args/commands.rs`.
 //!
