@@ -24,7 +24,7 @@
 //! These connections count toward `kv-server`'s client limit. Request headers are limited to 64 KiB
 //! and must arrive within [`Settings::head_timeout`]. Bodies are charged to the node's budget for
 //! requests. At most [`MAX_PENDING_QUERIES`] queries about the node are pending at a time, and
-//! `kv-http2` limits streams and their memory. `kv-native` performs the TLS handshakes.
+//! `kv-http2` limits streams and their memory. `kv-port` performs the TLS handshakes.
 //!
 //! This crate is internal: its API may change in any release.
 

@@ -5,11 +5,11 @@
 //!               | committed                                              replies |
 //! peers  --> raft-net-tcp --> THE LOOP: replica (raft-core) --> log thread (raft-storage)
 //! peers  <-- raft-net-tcp <------+    ^
-//! clients --> kv-native (mio) --------+----> replies back through their wakers
+//! clients --> kv-port (mio) ----------+----> replies back through their wakers
 //! ```
 //!
 //! `raft-driver` provides the event loop, and `kv-node` what a node of the store decides. This crate
-//! gives them flags, threads, files (`kv-data-dir`) and clients (`kv-native`, `kv-gateway`). Each
+//! gives them flags, threads, files (`kv-data-dir`) and clients (`kv-port`, `kv-gateway`). Each
 //! module imports only those listed after it.
 //!
 //! * [`demo`] runs a temporary cluster.
@@ -73,7 +73,7 @@ pub use config::{
 pub use embedded::{Embedded, EmbeddedError};
 pub use kv_client;
 pub use kv_data_dir::ownership;
-pub use kv_native::ListenAddress;
+pub use kv_port::ListenAddress;
 pub use output::{logging, stdio};
 pub use server::{Server, SignalThread, Stopper};
 pub use startup::{PreparedStart, StartError, check_start, prepare_start, takeover_warnings};

@@ -122,7 +122,7 @@ fn test(program: &str) -> Result<Command, Failure> {
     // Some mutations are found only with the full number of cases.
     test.env("CI", "true");
     // To optimise these would take longer than the few runs that use them.
-    for package in ["kv-data-dir", "kv-native", "kv-server", "raft-net-tcp"] {
+    for package in ["kv-data-dir", "kv-port", "kv-server", "raft-net-tcp"] {
         test.arg("--config").arg(format!("profile.dev.package.{package}.opt-level=0"));
     }
     Ok(test)

@@ -114,7 +114,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // The client port passes HTTP connections to the gateway.
     (
-        "kv-native",
+        "kv-port",
         &[
             "wire",
             "wire-tls",
@@ -156,7 +156,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv-data-dir",
             "kv-gateway",
             "kv-limits",
-            "kv-native",
+            "kv-port",
             "kv-node",
             "units",
             "text-file",

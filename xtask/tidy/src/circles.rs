@@ -13,7 +13,7 @@ const LAYERED: [&str; 9] = [
     "crates/kv-client/src/",
     "crates/kv-data-dir/src/",
     "crates/kv-gateway/src/",
-    "crates/kv-native/src/",
+    "crates/kv-port/src/",
     "crates/kv-node/src/",
     "crates/kv-server/src/",
     "crates/raft-driver/src/",

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kv_native::{ClientPortTls, JoinCheck};
 use kv_node::admission::operator_command;
 use kv_node::joins::{Applicant, JoinRejection, JoinRules, Seat, decide};
 use kv_node::shared::SharedState;
+use kv_port::{ClientPortTls, JoinCheck};
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, ClusterCommand, MemberCommand, MemberRecord, Rpc, RpcError};
 use kv_store::Need;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::{fmt, io};
 
 use addresses::Address;
-use kv_native::{ListenAddress, Listener};
+use kv_port::{ListenAddress, Listener};
 
 /// Where a node listens for clients. `A` is its TCP address, as written or resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -88,7 +88,7 @@ pub struct NodeOptions {
     /// Maximum number of client connections, as far as the open file limit allows. Operators and
     /// probes have a reserve beyond it [default: one for each 64KiB of memory up to 16384, or one
     /// for each 512KiB if that is more]
-    #[arg(long, value_name = "N", value_parser = whole(kv_native::MIN_CLIENTS..=100_000_000))]
+    #[arg(long, value_name = "N", value_parser = whole(kv_port::MIN_CLIENTS..=100_000_000))]
     pub max_connections: Option<usize>,
 
     /// The memory that this node may use, such as 2GiB. Defaults follow it, and writes that add

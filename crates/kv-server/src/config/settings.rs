@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use addresses::{Address, AddressError};
 use kv_data_dir::names::CREDENTIALS;
-use kv_native::ListenAddress;
 use kv_node::members::Members;
+use kv_port::ListenAddress;
 use kv_proto::{ClusterSettings, NewMember};
 use kv_store::{MANIFEST_FILE, Retention, old_data};
 use raft_core::ClusterConfig;

@@ -9,7 +9,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
 use durable_fs::AtomicWrite;
 use kv_data_dir::names::{FIXTURES, TLS};
-use kv_native::ClientPortTls;
+use kv_port::ClientPortTls;
 use kv_proto::auth::Secret;
 use raft_net_tcp::Security;
 use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Version};

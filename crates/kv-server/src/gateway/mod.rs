@@ -13,7 +13,6 @@ use kv_gateway::{
     Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot, Pin,
     Responder, WatchCall,
 };
-use kv_native::submit;
 use kv_node::admission::{Action, inspect};
 use kv_node::admission::{Admitted, Operation, admit, admit_request};
 use kv_node::audit::Client;
@@ -25,6 +24,7 @@ use kv_node::reply::Reply;
 use kv_node::request_memory::RequestMemory;
 use kv_node::shared::SharedState;
 use kv_node::watches::{ClientId, Outlet};
+use kv_port::submit;
 use kv_proto::{
     Bytes, Caller, Consistency, LeaseId, Limits, Principal, Rpc, RpcError, RpcRequest, Setting,
 };

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_gateway::{Connections, Gate};
-use kv_native::{Bounds, ClientCounters};
 use kv_node::replica::Inspection;
 use kv_node::request_memory::RequestMemory;
 use kv_node::shared::SharedStandbyNode;
 use kv_node::watches::Watches;
+use kv_port::{Bounds, ClientCounters};
 use kv_proto::Setting;
 use kv_proto::standby::Exposure;
 use kv_report::{

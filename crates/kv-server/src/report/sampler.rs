@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_console::{Moment, Replicated, Situation, Totals, Trends};
-use kv_native::ClientCounters;
 use kv_node::admission::inspect;
 use kv_node::replica::{Event, Inspection};
 use kv_node::shared::SharedState;
+use kv_port::ClientCounters;
 use kv_proto::{Caller, Consistency};
 use raft_core::{NodeId, PeerStatus};
 use raft_driver::replica::DiskState;

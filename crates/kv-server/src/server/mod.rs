@@ -22,10 +22,10 @@ use std::sync::Arc;
 
 use handoff::Sender;
 use kv_gateway::Gateway;
-use kv_native::{Clients, Drainer};
 use kv_node::replica::Event;
 use kv_node::reply::Reply;
 use kv_node::watches::Watches;
+use kv_port::{Clients, Drainer};
 use kv_proto::RpcError;
 use raft_driver::Engine;
 

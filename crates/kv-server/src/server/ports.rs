@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use kv_gateway::Connections;
-use kv_native::{ClientPortTls, Listener};
+use kv_port::{ClientPortTls, Listener};
 use kv_proto::standby::{self, Protection, StandbyNode};
 use kv_store::Store;
 use log::warn;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 use flags::{Configuration, ConfigurationError};
 use kv_gateway::DRAIN_TIMEOUT;
-use kv_native::FIRST_BYTES_TIMEOUT;
+use kv_port::FIRST_BYTES_TIMEOUT;
 use log::warn;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};

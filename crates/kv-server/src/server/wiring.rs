@@ -11,7 +11,6 @@ use std::time::Duration;
 use handoff::Sender;
 use kv_console::Steps;
 use kv_gateway::{Gate, Gateway};
-use kv_native::{Bounds, ClientPortTls, Clients, HELLO_TIMEOUT, Listener, Services};
 use kv_node::admission::{inspect, searcher};
 use kv_node::apply::{Completeness, ReportTask, version};
 use kv_node::auth::Tokens;
@@ -22,6 +21,7 @@ use kv_node::reply::{Replies, Reply};
 use kv_node::settings::SettingsInForce;
 use kv_node::shared::{SharedStandbyNode, SharedState};
 use kv_node::watches::Watches;
+use kv_port::{Bounds, ClientPortTls, Clients, HELLO_TIMEOUT, Listener, Services};
 use kv_proto::{
     Caller, Consistency, Difference, FEATURE_LEVEL, Header, Limits, PROTOCOL_VERSION, RpcError,
     Setting, Welcome,

@@ -13,7 +13,7 @@
 
 use std::os::fd::RawFd;
 
-use kv_native::MIN_CLIENTS;
+use kv_port::MIN_CLIENTS;
 use log::warn;
 use platform::{open_file_limit, raise_open_file_limit};
 

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use kv_gateway::{HttpVersion, Waiting};
 use kv_http2::has_request;
-use kv_native::{
+use kv_port::{
     ClientPortTls, HELLO_TIMEOUT, Listener, Protocol, REQUIRES_TLS, protocol, rejection,
 };
 use kv_proto::auth::ROOT;

@@ -19,9 +19,9 @@ use std::io;
 
 use addresses::Address;
 use kv_client::ConnectionError;
-use kv_native::REQUIRES_TLS;
 use kv_node::joins::{self, Applicant, JoinRules, Seat};
 use kv_node::members::Members;
+use kv_port::REQUIRES_TLS;
 use kv_proto::{Member, MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;

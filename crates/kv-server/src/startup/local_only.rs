@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_data_dir::names::LOCAL_ONLY;
-use kv_native::ClientPortTls;
+use kv_port::ClientPortTls;
 use kv_store::Auth;
 use log::debug;
 use raft_storage::Tree;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use addresses::Address;
-use kv_native::{ClientPortTls, LOCAL_ONLY};
+use kv_port::{ClientPortTls, LOCAL_ONLY};
 use kv_report::{Limit, PortKind, PortReport, Resource};
 use wire_tls::{Expiry, ExpiryKind, ServerTls, Step};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_client::{Connection, ConnectionError, Deadline};
-use kv_native::Bounds;
+use kv_port::Bounds;
 use kv_proto::{
     AdminCall, ClusterCommand, Command, Forward, HEADER_BYTES, MemberCommand, NewMember, Principal,
     Put, Range, Rpc, RpcError, RpcRequest, Watch,

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use handoff::Parker;
-use kv_native::{Bounds, Clients, FREE_HELD_BYTES, Services};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Event, Request};
 use kv_node::reply::Reply;
 use kv_node::request_memory::{Login, RequestMemory};
 use kv_node::settings::SettingsInForce;
 use kv_node::watches::Watches;
+use kv_port::{Bounds, Clients, FREE_HELD_BYTES, Services};
 use kv_proto::{
     ClientHello, Command, Header, Limits, Put, Range, RangeReply, Revision, Rpc, RpcError,
     RpcRequest, RpcResponse, Setting, Welcome,
