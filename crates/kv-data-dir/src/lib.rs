@@ -16,7 +16,7 @@
 //!    `kv-server`'s `startup::crash_tests` can crash it at every step.
 //!
 //! This crate does not decide when a procedure runs, and has no subcommands: see `startup` and
-//! `offline` in `kv-server`. The rejoin is in `raft-driver`, because the library needs it too.
+//! `new_cluster` in `kv-server`. The rejoin is in `raft-driver`, because the library needs it too.
 //!
 //! This crate is internal: its API may change in any release.
 

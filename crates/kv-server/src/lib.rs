@@ -24,6 +24,7 @@
 //! * `maintenance` calls the other members periodically, to compare digests and record changes.
 //! * `snapshots` has the files of Raft snapshots, and the progress of their transfers.
 //! * [`offline`] has the subcommands for stopped nodes.
+//! * `new_cluster` creates the first node of a cluster from a backup, a survivor or etcd's files.
 //! * `readiness` knows what a new node waits for before it says that it is ready.
 //! * `secure` issues certificates, and admits nodes with a join token.
 //! * `cluster` calls other members, and knows what they must learn of this node.
@@ -53,6 +54,7 @@ mod gateway;
 mod incomplete;
 mod log_messages;
 mod maintenance;
+mod new_cluster;
 pub mod offline;
 mod old_data;
 mod output;

@@ -8,7 +8,7 @@ use raft_storage::{FileDisk, Recovered, Verified};
 
 use super::OfflineError;
 use crate::log_messages;
-use crate::offline::new_cluster::recover::after_harmless_damage;
+use crate::new_cluster::recover::after_harmless_damage;
 
 /// Prints every record of the log in `dir`.
 pub fn inspect(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {

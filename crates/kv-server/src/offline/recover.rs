@@ -15,7 +15,7 @@ use raft_storage::{FileDisk, Tree};
 use super::OfflineError;
 use crate::config::RecoverOptions;
 use crate::log_messages;
-use crate::offline::new_cluster::recover::{self, LOSSES_FILE, OnDamage, Survivor};
+use crate::new_cluster::recover::{self, LOSSES_FILE, OnDamage, Survivor};
 use crate::secure::keyring_file;
 
 const JOIN_WITH_FLAGS: &str = "add each as a new member, with 'kv-cli member add ADDRESS' or \

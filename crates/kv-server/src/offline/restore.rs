@@ -19,7 +19,8 @@ use raft_storage::Tree;
 
 use super::{OfflineError, snapshot};
 use crate::config::{MemberSettings, MemberStart, RestoreOptions};
-use crate::offline::new_cluster::restore::{Restoration, reject_used};
+use crate::new_cluster::backup_file;
+use crate::new_cluster::restore::{Restoration, reject_used};
 use crate::secure::FirstKeyring;
 
 const OLD_AUTHORITIES: &str = "It is secure, with the old authorities.";
@@ -60,8 +61,8 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let is_alone = members.iter().count() == 1;
 
     reject_used(&dir)?;
-    let checked = snapshot::check(&file);
-    snapshot::reject_pipe(&file)?;
+    let checked = backup_file::check(&file);
+    backup_file::reject_pipe(&file)?;
     let (summary, _) = checked?;
     if start == MemberStart::AsEtcd {
         reject_incomplete_list(node_id, &members, &summary.profiles)?;

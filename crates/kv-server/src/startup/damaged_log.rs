@@ -15,7 +15,7 @@ use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 use super::load::has_peers;
 use super::start_error::StartError;
 use crate::config::Settings;
-use crate::offline::new_cluster::recover::corrected_remains;
+use crate::new_cluster::recover::corrected_remains;
 
 /// The size of one read of the log. Beside a damaged state, the log keeps the last two such pieces
 /// of the entries that the state has applied.

@@ -30,7 +30,7 @@ use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Settings, is_anywhere};
 use crate::incomplete;
-use crate::offline::etcd::Conversion;
+use crate::new_cluster::etcd::Conversion;
 use crate::timeline::begin_timeline;
 
 /// How long writes may pause before the log records that the last ones are committed. An idle

@@ -29,10 +29,10 @@ use super::{EarlyPorts, LocalOnly, StartError, force_flag, placement, rejoin, re
 use crate::config::{
     NodeOptions, RecoverOptions, RevisionOptions, Settings, SettingsError, address_to_bind,
 };
-use crate::offline::{new_cluster, recover};
+use crate::offline::recover;
 use crate::output::halt::{Halt, restart};
 use crate::output::service_manager;
-use crate::secure;
+use crate::{new_cluster, secure};
 
 /// How long the address of a probe port may take to resolve.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);

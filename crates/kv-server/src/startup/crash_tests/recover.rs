@@ -12,7 +12,7 @@ use super::fixtures::{
 };
 use super::harness::Harness;
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::offline::new_cluster::recover::{self, LOSSES_FILE, OnDamage};
+use crate::new_cluster::recover::{self, LOSSES_FILE, OnDamage};
 use crate::startup::StartError;
 use crate::startup::load::reject_unusable;
 use crate::timeline::Bump;

@@ -10,8 +10,8 @@ use tempfile::NamedTempFile;
 use super::fixtures::{KEYS, create_node, has_key, members, start};
 use super::harness::Harness;
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::offline::new_cluster::restore::{Restoration, reject_used};
-use crate::offline::snapshot;
+use crate::new_cluster::backup_file;
+use crate::new_cluster::restore::{Restoration, reject_used};
 use crate::secure::FirstKeyring;
 use crate::startup::StartError;
 use crate::startup::load::reject_unusable;
@@ -42,7 +42,7 @@ impl Procedure for Restore {
 
     fn run(&self, dir: &Tree) -> Checked {
         reject_used(dir.path())?;
-        let (summary, _) = snapshot::check(self.backup.path())?;
+        let (summary, _) = backup_file::check(self.backup.path())?;
 
         let restoration = Restoration {
             snapshot: self.backup.path(),

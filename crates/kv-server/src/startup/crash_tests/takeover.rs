@@ -12,7 +12,7 @@ use super::fixtures::{
 use super::harness::Harness;
 use super::rejoin::Rejoining;
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::offline::etcd::{Conversion, DATABASE, Database, addresses};
+use crate::new_cluster::etcd::{Conversion, DATABASE, Database, addresses};
 use crate::startup::{layout, takeover};
 
 /// Converts etcd's database. The variants are the decisions of the members after a crash.

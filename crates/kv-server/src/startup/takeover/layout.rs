@@ -26,8 +26,8 @@ use raft_storage::{META_FILE, Tree};
 use super::left_behind;
 use super::marker::{self, MARKER, Record};
 use crate::config::EtcdOptions;
-use crate::offline::etcd::{Conversion, DATABASE, Database, SNAP, WAL};
-use crate::offline::new_cluster::recover;
+use crate::new_cluster::etcd::{Conversion, DATABASE, Database, SNAP, WAL};
+use crate::new_cluster::recover;
 
 /// The content of [`DATABASE`] in place of etcd's. k0s and RKE2 look for etcd's files to see
 /// whether a member has started before, and etcd stops at this one instead of starting empty.

@@ -7,7 +7,7 @@ use etcd_file::{ReadError, v2_keys};
 
 use super::marker::MARKER;
 use crate::config::Settings;
-use crate::offline::etcd::{SNAP, WAL};
+use crate::new_cluster::etcd::{SNAP, WAL};
 
 /// How many keys or files a warning names.
 const MAX_NAMES: usize = 5;

@@ -19,7 +19,7 @@ use kv_data_dir::names::ETCD_INDEX;
 use raft_core::NodeId;
 use raft_storage::Tree;
 
-use crate::offline::etcd::{DATABASE, SNAP};
+use crate::new_cluster::etcd::{DATABASE, SNAP};
 use crate::old_data::takeover::FileTime;
 
 /// The marker is beside the database, because some procedures replace only that directory.

@@ -53,8 +53,8 @@ pub(super) use self::left_behind::check_api_v2;
 use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
 use crate::config::{Settings, state_file};
-use crate::offline::OfflineError;
-use crate::offline::etcd::{Conversion, Database, addresses};
+use crate::new_cluster::OfflineError;
+use crate::new_cluster::etcd::{Conversion, Database, addresses};
 use crate::output::service_manager;
 
 /// The pause between two rounds of requests.

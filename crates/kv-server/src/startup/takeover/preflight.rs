@@ -16,7 +16,7 @@ use units::Size;
 
 use super::{layout, left_behind};
 use crate::config::{NodeOptions, Settings};
-use crate::offline::etcd::{DATABASE, SNAP, WAL, read_wal};
+use crate::new_cluster::etcd::{DATABASE, SNAP, WAL, read_wal};
 
 /// Returns a sentence for each obstacle. A node without etcd's flags has none.
 pub fn takeover_warnings(options: &NodeOptions, settings: &Settings) -> Vec<String> {

@@ -15,7 +15,7 @@ use kv_store::snapshot::{Restore, Summary};
 use raft_storage::{META_FILE, Tree};
 
 use super::bootstrap::{ClusterOrigin, record_bump};
-use crate::offline::{OfflineError, snapshot};
+use crate::new_cluster::{OfflineError, backup_file};
 use crate::secure::{FirstKeyring, has_only_own_authority};
 use crate::timeline::Bump;
 
@@ -49,7 +49,7 @@ impl Restoration<'_> {
 
     fn stage_and_publish(&self, dir: &Tree) -> Result<u64, OfflineError> {
         // The snapshot is opened first, because only the caller may be able to read it.
-        let opened = snapshot::open(self.snapshot)?;
+        let opened = backup_file::open(self.snapshot)?;
         let _as_owner = ownership::act_as_owner(dir.path()).map_err(OfflineError::Disk)?;
 
         let stage = Stage::begin(dir, RESTORING)?;
@@ -133,10 +133,10 @@ fn not_empty(dir: &Path, entry: &Path) -> OfflineError {
 
 fn restore_state(file: &Path, opened: File, stage: &Tree) -> Result<(), OfflineError> {
     let begun = Restore::begin_on(stage.clone());
-    let mut restore = begun.map_err(|source| snapshot::at(file, 0, source))?;
+    let mut restore = begun.map_err(|source| backup_file::at(file, 0, source))?;
     restore.begin_cluster();
 
-    let size_bytes = snapshot::for_each_piece(file, opened, |piece| restore.take(piece))?;
-    let restored = restore.finish().map_err(|source| snapshot::at(file, size_bytes, source))?;
+    let size_bytes = backup_file::for_each_piece(file, opened, |piece| restore.take(piece))?;
+    let restored = restore.finish().map_err(|source| backup_file::at(file, size_bytes, source))?;
     Ok(restored.put_in_place()?)
 }

@@ -11,7 +11,7 @@ use log::warn;
 use raft_core::{Entries, HardState, Index, NodeId, PersistId, Position, Term, Write};
 use raft_storage::{Log, Options, Tree};
 
-use crate::offline::OfflineError;
+use crate::new_cluster::OfflineError;
 use crate::timeline::{self, Bump};
 
 /// The state with which a new cluster starts.

@@ -29,8 +29,8 @@ use log::{error, info};
 use raft_storage::{META_FILE, Tree};
 
 use super::{Database, addresses, explain};
-use crate::offline::OfflineError;
-use crate::offline::new_cluster::ClusterOrigin;
+use crate::new_cluster::OfflineError;
+use crate::new_cluster::bootstrap::ClusterOrigin;
 use crate::timeline::{etcd_restore, unix_micros};
 
 /// What a node needs besides etcd's database.

@@ -35,7 +35,7 @@ use raft_storage::{
 use super::bootstrap::{self, ClusterOrigin, record_bump};
 use super::losses::Report;
 use crate::config::state_file;
-use crate::offline::OfflineError;
+use crate::new_cluster::OfflineError;
 use crate::timeline::{self, Bump};
 
 /// The directory of the old files within that of the new node.
